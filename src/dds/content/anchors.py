@@ -1,7 +1,7 @@
-"""The anchor of a head or log: filler that follows from the key, so that its ContentID and segment id do too. No I/O.
+"""The anchor of a head or log: filler derived from the key, so that its ContentID and segment id are too. No I/O.
 
-A log's is a UnixFS file whose root carries data of its own; a head's is one block. No block compresses, so every release
-arrives at the same segment. A room has these addresses without the filler. Source: docs/spec/rooms.md.
+A log's anchor is a UnixFS file whose root carries its own data; a head's is one block. All blocks are incompressible, so every
+release derives the same segment. A room has the same addresses but stores no filler. Source: docs/spec/rooms.md.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ from dds.wire.segment import CODEC_PLAIN, IndexEntry, encode_index, segment_id_o
 
 ROOM_UNIT_BYTES: Final = 256 * KIB
 ROOM_BYTES_MAX: Final = 12 * MIB  # the anchor fits one segment of any geometry
-ANCHOR_ROOMS: Final = 5  # coded 10 + 6 that makes 8 rooms of fragments, which pay for 7 copies of the log
+ANCHOR_ROOMS: Final = 5  # at 10+6, the fragments take 8 times the room, which pays for 7 copies of the log
 LEAF_BYTES: Final = 640 * KIB
 LEAVES_PER_UNIT: Final = ANCHOR_ROOMS * ROOM_UNIT_BYTES // LEAF_BYTES
-ROOT_DATA_BYTES: Final = 98_321  # outweighs the links, which compress; and a size that other content avoids
+ROOT_DATA_BYTES: Final = 98_321  # outweighs the compressible links, and is an unlikely size for other content
 
 
 class AnchorLayout(NamedTuple):
@@ -45,12 +45,12 @@ def is_room(room_bytes: int) -> bool:
 
 
 def anchor_bytes(room_bytes: int) -> int:
-    """The size of an anchor as a file; of a head's for 0."""
+    """An anchor's size as a file; `room_bytes` is 0 for a head."""
     return ANCHOR_ROOMS * room_bytes + ROOT_DATA_BYTES if room_bytes else ANCHOR_BYTES
 
 
 def anchor_blocks(public: bytes, room_bytes: int) -> Iterator[Block]:
-    """The leaves, then the root; a head's only block for a room of 0."""
+    """Yield the leaves, then the root. A head (`room_bytes` 0) has only one block."""
     if not room_bytes:
         block = anchor_block(public)
         yield Block(cid_of(block), block)
@@ -76,12 +76,12 @@ def find_anchor(room: Room) -> AnchorLayout:
 
 
 def is_anchor_of(room: Room, segment_id: bytes) -> bool:
-    """`room` may be foreign input."""
+    """`room` may be untrusted input."""
     return (not room.log_bytes or is_room(room.log_bytes)) and find_anchor(room).segment == segment_id
 
 
 def derive_block(room: Room, entry: IndexEntry) -> bytes:
-    """One of the blocks that `find_anchor` lists."""
+    """Regenerate one of the blocks that `find_anchor` lists."""
     *leaves, root = find_anchor(room).entries
     if entry != root:
         return _filler(room.key, leaves.index(entry) + 1, LEAF_BYTES)

@@ -1,10 +1,10 @@
 """Blocks, references to blocks, and positions.
 
-A *position* says where a block lies in the post-order traversal of a DAG (children in link order, then the node), counted in
-serialized block bytes, repeats included. Because a link's Tsize is the size of everything below it, positions follow top-down
-from the nodes alone: the subtree that starts at s has its first child's subtree at s, the next at s + Tsize of the first, and
-so on, and ends at s + its own Tsize. A manifest is sorted by position, so a range read finds its blocks without reading all
-of it. Where others wrote a wrong Tsize a position is wrong too, and the block is looked for. See docs/spec/content-id.md.
+A *position* is a block's offset in the post-order traversal of a DAG (children in link order, then the node), counted in
+serialized bytes including repeats. A link's Tsize is the size of everything below it, so positions can be computed top-down: a
+subtree that starts at s has its first child's subtree at s, the next at s + Tsize of the first, and so on, and ends at s + its
+own Tsize. A manifest is sorted by position, so a range read needs only part of it. If other software wrote a wrong Tsize, the
+position is wrong too, and the reader searches for the block. See docs/spec/content-id.md.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from dds.primitives.units import BLOCK_BYTES_MAX
 
 @dataclass(frozen=True, slots=True)
 class Block:
-    """One node of a content DAG. `data` hashes to `cid`: whoever makes a Block has seen to it.
+    """One node of a DAG. The creator of a Block guarantees that `data` hashes to `cid`.
 
-    `reread` gives the same bytes again from their source, or raises SourceChangedError: such a block needs no copy on disk.
+    `reread` reads the same bytes again from their source, or raises SourceChangedError; such a block needs no copy on disk.
     """
 
     cid: CID
@@ -31,8 +31,10 @@ class Block:
 
 
 class Built(NamedTuple):
-    """A finished subtree: its root, the serialized bytes of all its blocks (repeats counted), the user bytes in it (0 for
-    directories and symbolic links)."""
+    """A finished subtree: its root, the size of all its blocks including repeats, and its file size.
+
+    The file size is 0 for directories and symbolic links.
+    """
 
     cid: CID
     tsize: int
@@ -40,8 +42,11 @@ class Built(NamedTuple):
 
 
 class Ref(NamedTuple):
-    """A subtree that is to be read. `start`: position of its first byte; None when a link above carries no Tsize, and then
-    the block can only be found by its CID. `bytes_max`: whoever fetches the block has room for no more."""
+    """A reference to a subtree to read.
+
+    `start` is the position of its first byte; None if a link above has no Tsize, so that the block can only be found by its
+    CID. `bytes_max` is the largest block that the fetcher has room for.
+    """
 
     cid: CID
     start: int | None = 0
@@ -50,20 +55,19 @@ class Ref(NamedTuple):
 
     @property
     def end(self) -> int | None:
-        """The position just behind the subtree's own block, which comes last: the block is the one with the greatest
-        position below `end`."""
+        """The position just after the subtree's root block, which is therefore the last block that starts below `end`."""
         return None if self.start is None or self.tsize is None else self.start + self.tsize
 
 
 def child_refs(start: int | None, links: tuple[PBLink, ...]) -> Iterator[Ref]:
-    """The subtrees behind the links, in order; positions are None from the first link without a Tsize on."""
+    """The linked subtrees in order; positions are None after the first link without a Tsize."""
     for link in links:
         yield Ref(link.cid, start, link.tsize)
         start = None if start is None or link.tsize is None else start + link.tsize
 
 
 class Output(Protocol):
-    """Where builders put their blocks."""
+    """Receives the blocks of a builder."""
 
     def emit(self, data: bytes, codec: int) -> CID:
-        """Take the next block of the traversal and name it."""
+        """Take the next block of the traversal and return its CID."""

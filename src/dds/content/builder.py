@@ -1,9 +1,9 @@
-"""Building UnixFS DAGs, block by block, in post-order.
+"""Builds UnixFS DAGs, block by block, in post-order.
 
 Decides the shape of files, directories and symbolic links under the profile `unixfs-v1-2025`: raw leaves, balanced files with
-at most 1024 links a node, a lone trailing child wrapped at each level, basic directories up to 262,144 bytes. Each block goes
-to a sink the moment it is known, children before parents, with its position; memory is O(depth x 1024 links) for files and
-O(entries) for one directory. Sharded directories: hamt.py. Reading files and choosing what to build: storage/trees/source.py.
+at most 1024 links per node, a lone trailing child wrapped at each level, basic directories up to 262,144 bytes. Each block goes
+to a sink with its position as soon as it is known, children before parents. Memory is O(depth x 1024 links) for a file and
+O(entries) for a directory. hamt.py builds sharded directories; storage/trees/source.py reads the files.
 Source: IPIP-499; UnixFS specification.
 """
 
@@ -32,8 +32,7 @@ Sink = Callable[[Block, int], None]
 
 
 class PostOrder:
-    """Names each block and hands it with its position to `sink`. One PostOrder per content root, shared by the builders of
-    all its files and directories."""
+    """Hashes each block and passes it to `sink` with its position. All builders under one root share one PostOrder."""
 
     __slots__ = ("_sink", "position")
 
@@ -45,22 +44,21 @@ class PostOrder:
         return self.take(Block(cid_of(data, codec), data))
 
     def take(self, block: Block) -> CID:
-        """`emit` for a block that is named already."""
+        """Like `emit`, for a block that already has its CID."""
         self._sink(block, self.position)
         self.position += len(block.data)
         return block.cid
 
 
 class SizeOnly:
-    """An output that forgets its blocks: for learning a subtree's Tsize without hashing it. Sizes do not depend on what the
-    CIDs are, because all have the same length."""
+    """An output that discards its blocks, to compute a subtree's Tsize without hashing: all CIDs have the same length."""
 
     def emit(self, data: bytes, codec: int) -> CID:
         return _ANY_CID[codec]
 
 
 class FileBuilder:
-    """Builds one file from its chunks, in order; `finish` gives its root."""
+    """Builds one file from its chunks, in order; `finish` returns its root."""
 
     def __init__(self, out: Output) -> None:
         self._out = out
@@ -72,11 +70,11 @@ class FileBuilder:
         self.add_emitted(self._out.emit(chunk, RAW), len(chunk))
 
     def add_emitted(self, cid: CID, size_bytes: int) -> None:
-        """Append the chunk that the output has just been given."""
+        """Append a chunk that the caller has just emitted."""
         self._push(0, Built(cid, size_bytes, size_bytes))
 
     def finish(self) -> Built:
-        """The root: the single leaf itself, or the node above all; an empty file is the raw leaf of no bytes."""
+        """Return the root, which is the leaf itself for a single chunk, and an empty raw leaf for an empty file."""
         level = 0
         while True:
             waiting, higher = self._levels[level], any(self._levels[level + 1 :])
@@ -96,7 +94,7 @@ class FileBuilder:
             self._close(level)
 
     def _close(self, level: int) -> None:
-        """Put a node above all that waits on a level; it follows its last child at once, which is what post-order asks."""
+        """Emit the parent of a level's waiting nodes, directly after its last child as post-order requires."""
         children, self._levels[level] = self._levels[level], []
         block = _file_node(children)
         filesize = sum(child.filesize for child in children)
@@ -106,14 +104,14 @@ class FileBuilder:
 
 def _file_node(children: list[Built]) -> bytes:
     sizes = tuple(child.filesize for child in children)
-    links = tuple(PBLink(child.cid, b"", child.tsize) for child in children)  # an empty name, not none: as others write it
+    links = tuple(PBLink(child.cid, b"", child.tsize) for child in children)  # empty, not absent, as in other software
     return encode_node(PBNode(links, encode_unixfs(UnixFSData(DataType.FILE, filesize=sum(sizes), blocksizes=sizes))))
 
 
 def fixed_file_tsize(size: int) -> int:
-    """The Tsize of a file of `size` bytes under the fixed chunker, without its bytes.
+    """The Tsize of a file of `size` bytes under the fixed chunker, without reading it.
 
-    Every level is a run of equal subtrees and at most one odd subtree behind it, so the work is O(levels).
+    Every level is a run of equal subtrees followed by at most one smaller one, so the work is O(levels).
     """
     count, whole = size // CHUNK_BYTES, (CHUNK_BYTES, CHUNK_BYTES)
     odd = (size % CHUNK_BYTES, size % CHUNK_BYTES)
@@ -134,7 +132,7 @@ def _node_sizes(runs: list[tuple[int, int, int]]) -> tuple[int, int]:
 
 
 def build_symlink(out: Output, target: bytes) -> Built:
-    """A symbolic link's node.
+    """Emit a symbolic link's node.
 
     Raises:
         InputError: the target is empty or longer than SYMLINK_TARGET_BYTES_MAX.
@@ -156,7 +154,7 @@ def needs_shards(entries: Iterable[tuple[bytes, int]]) -> bool:
 
 
 def needs_shards_by_names(names: Iterable[bytes]) -> bool | None:
-    """The same from the names alone, or None when it depends on the entries' sizes (some 4,200 to 4,800 entries)."""
+    """Like `needs_shards`, from the names alone; None if it depends on the sizes (about 4,200 to 4,800 entries)."""
     least = most = _EMPTY_DIRECTORY_BYTES
     for name in names:
         least += link_bytes(len(name), 0)
@@ -192,7 +190,7 @@ class DirectoryBuilder:
         self._next = 0
 
     def add(self, name: bytes, child: Built) -> None:
-        """The next entry of `order`; its blocks have been emitted just before."""
+        """Add the next entry of `order`, whose blocks must have just been emitted."""
         assert name == self.order[self._next], "entries come in the builder's own order"
         self._next += 1
         self._basic_bytes += link_bytes(len(name), child.tsize)
@@ -202,10 +200,10 @@ class DirectoryBuilder:
             self._links.append(PBLink(child.cid, name, child.tsize))
 
     def finish(self) -> Built:
-        """The directory's root.
+        """Return the directory's root.
 
         Raises:
-            SourceChangedError: the entries' sizes call for the other kind of directory than the one that was announced.
+            SourceChangedError: the entries' sizes contradict the `sharded` argument.
         """
         assert self._next == len(self.order), "every entry has been added"
         if (self._basic_bytes > BASIC_DIRECTORY_BYTES_MAX) != self._sharded:
@@ -218,10 +216,10 @@ class DirectoryBuilder:
 
 
 def build_directory(out: Output, entries: Mapping[bytes, Built]) -> Built:
-    """A directory over entries that exist already.
+    """Build a directory over existing entries.
 
-    Positions hold when `out` is told of the entries' blocks in this directory's own order; where that does not matter (only
-    the ContentID is wanted, or sizes), any order will do.
+    Positions are correct only if `out` received the entries' blocks in this directory's order. Any order will do if only the
+    ContentID or the sizes are needed.
     """
     sharded = needs_shards((name, child.tsize) for name, child in entries.items())
     builder = DirectoryBuilder(out, entries, sharded=sharded)

@@ -1,11 +1,11 @@
-"""CAR files: the DAGs that IPFS software passes on as one stream (CARv1), and those with an index around it (CARv2).
+"""CAR files: a DAG as one stream (CARv1), optionally wrapped with an index (CARv2).
 
     CARv1    header length | header: dag-cbor {roots: [links], version: 1} | sections
-    section  length of what follows | CID as its writer spells it | the block's bytes            (lengths are varints)
+    section  length of what follows | CID in its original form | the block's bytes               (lengths are varints)
     CARv2    pragma 11 bytes | characteristics 16 | offset, size of a CARv1 and offset of an index: three u64, little endian
 
-Decides their exact bytes, which of them are read, and that a block is the one its CID names. Of a CARv2 the CARv1 in it is
-read, and its index passed over. Does not decide which blocks make up a DAG, nor in which order they belong.
+Encodes and parses the format, and verifies each block against its CID. A CARv2's index is ignored. The caller decides which
+blocks make up a DAG, and their order.
 Source: the CARv1 and CARv2 specifications (ipld.io/specs/transport/car).
 """
 
@@ -25,7 +25,7 @@ from dds.wire.dagcbor import peek_dag_cbor
 
 CAR_HEADER_BYTES_MAX: Final = MIB
 CAR_ROOTS_MAX: Final = 4096
-CAR_CID_BYTES_MAX: Final = 4096  # a CID may hold its block, which is small then
+CAR_CID_BYTES_MAX: Final = 4096  # an identity CID contains its small block
 CAR_SECTION_BYTES_MAX: Final = BLOCK_BYTES_MAX + CAR_CID_BYTES_MAX
 
 _V2_PRAGMA: Final = bytes.fromhex("0aa16776657273696f6e02")  # a header that says {version: 2}
@@ -42,14 +42,14 @@ _DIGESTS: Final[dict[int, Callable[[bytes], Any]]] = {  # by multihash code
 
 
 class Section(NamedTuple):
-    """A block, and the CID that it was checked against, as its writer spelled it: also of version 0."""
+    """A verified block, and its CID in the original form, which may be version 0."""
 
     cid: bytes
     block: bytes
 
 
 def car_header(roots: Sequence[bytes]) -> bytes:
-    """What a CARv1 begins with. `roots` are CIDs in their binary form."""
+    """The header of a CARv1. `roots` are binary CIDs."""
     assert 0 < len(roots) <= CAR_ROOTS_MAX
     links = b"".join(_LINK_HEAD + _cbor_head(2, len(cid) + 1) + b"\x00" + cid for cid in roots)
     header = b"\xa2\x65roots" + _cbor_head(4, len(roots)) + links + b"\x67version\x01"
@@ -62,29 +62,31 @@ def car_section(cid_bytes: bytes, block: bytes) -> bytes:
 
 
 class CarReader:
-    """Takes a CAR in pieces of any length and gives its blocks in their order, each checked. `roots` is None until the header
-    has been read. Holds one section, and the piece that it was given."""
+    """An incremental CAR parser that yields verified blocks in order.
+
+    `roots` is None until the header has been read. Buffers one section plus the last input.
+    """
 
     def __init__(self) -> None:
         self.roots: tuple[bytes, ...] | None = None
         self._held = bytearray()
-        self._skip = 0  # bytes of a CARv2 before the CARv1 in it
-        self._left: int | None = None  # of a CARv2's inner CARv1; None: a CARv1, which ends where it ends
-        self._at = 0  # in the file, of what is held
+        self._skip = 0  # bytes of a CARv2 before its inner CARv1
+        self._left: int | None = None  # bytes left of a CARv2's inner CARv1; None for a plain CARv1
+        self._at = 0  # the buffer's offset in the file
         self._is_padding = False
 
     @property
     def position(self) -> int:
-        """In the file: what lies behind the block that was given last."""
+        """The file offset just after the last block returned."""
         return self._at
 
     def feed(self, data: bytes) -> Iterator[Section]:
-        """The blocks that are complete with `data`. Take all of them before the next call.
+        """Yield the blocks that `data` completes. Consume all of them before the next call.
 
         Raises:
-            FormatError: this is no CAR, or one that is damaged.
-            IntegrityError: a block is not the one that its CID names.
-            LimitError: a header or block is larger than any that DDS reads.
+            FormatError: this is not a CAR, or it is damaged.
+            IntegrityError: a block does not match its CID.
+            LimitError: a header or block is larger than DDS supports.
         """
         self._held += data
         if self.roots is None and not self._begin():
@@ -93,18 +95,14 @@ class CarReader:
             yield self._section(body)
 
     def finish(self) -> None:
-        """Say that nothing follows.
-
-        Raises:
-            FormatError: the file ends before it should.
-        """
+        """Signal the end of the input; raises FormatError if the file is truncated."""
         if self.roots is None:
             raise FormatError("not a CAR file: it ends inside its header")
         if self._held or self._left:
             raise FormatError(f"this CAR file is truncated: it ends inside the block that begins at byte {self._at}")
 
     def _begin(self) -> bool:
-        """Whether the header is there."""
+        """Try to parse the header; return whether it is complete."""
         if self._at == 0 and self._left is None and self._held.startswith(_V2_PRAGMA):
             if len(self._held) < len(_V2_PRAGMA) + _V2_HEADER.size:
                 return False
@@ -125,7 +123,7 @@ class CarReader:
         return True
 
     def _next(self, what: str, bytes_max: int) -> bytes | None:
-        """What stands behind the length that comes next; None: not all of it is there, or nothing follows."""
+        """The next length-prefixed item; None if it is incomplete or there is none."""
         if self._left == 0 or self._is_padding:
             self._pass_over()
             return None
@@ -159,7 +157,7 @@ class CarReader:
         return body
 
     def _pass_over(self) -> None:
-        """What stands behind the blocks: the index of a CARv2, or the zeros that some writers fill up a CARv1 with."""
+        """Skip the trailer: the index of a CARv2, or the zeros with which some writers pad a CARv1."""
         if self._left is None and any(self._held):
             raise FormatError(f"damaged CAR file: unexpected data at byte {self._at}")
         if self._left:

@@ -1,7 +1,7 @@
-"""Cutting a stream of bytes into leaf blocks.
+"""Cuts a stream of bytes into leaf blocks.
 
-Decides where chunks end, from the bytes alone: never from how they arrived. `fixed` is the canonical chunker of the profile
-`unixfs-v1-2025` (IPIP-499); `fastcdc` is for files that are edited again and again and gives another ContentID.
+Chunk boundaries depend only on the bytes, never on how they arrive. `fixed` is the canonical chunker of the profile
+`unixfs-v1-2025` (IPIP-499); `fastcdc` suits frequently edited files, and gives a different ContentID.
 Source: Xia et al., "FastCDC: a Fast and Efficient Content-Defined Chunking Approach for Data Deduplication", USENIX ATC 2016;
 the rolling hash and its table are those of PyPI `fastcdc` 1.7, frozen by tests/vectors.
 """
@@ -23,18 +23,18 @@ CHUNKERS: Final = (FIXED, FASTCDC)
 FASTCDC_BYTES_MIN: Final = 256 * KIB
 FASTCDC_BYTES_AVERAGE: Final = 512 * KIB
 FASTCDC_BYTES_MAX: Final = CHUNK_BYTES
-_SCAN_BYTES = 4 * MIB  # gathered before a scan, so that the tail scanned twice stays a small part
+_SCAN_BYTES = 4 * MIB  # buffered before a scan, so that the rescanned tail is a small part
 
 
 class Chunker(Protocol):
-    """Takes bytes in any slices, gives chunks of 1 to CHUNK_BYTES bytes as soon as they are certain."""
+    """Takes bytes in any slices, and returns chunks of 1 to CHUNK_BYTES bytes as soon as their boundaries are known."""
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Chunks that are complete now."""
+        """Return the chunks that are now complete."""
         ...
 
     def finish(self) -> list[bytes]:
-        """The rest. The chunker is used up."""
+        """Return the remaining chunks. The chunker cannot be used afterwards."""
         ...
 
 
@@ -52,14 +52,14 @@ def make_chunker(name: str) -> Chunker:
 
 
 def read_chunks(read: Callable[[int], bytes], chunker: Chunker) -> Iterator[bytes]:
-    """The chunks of all that `read` gives until it gives nothing."""
+    """Yield the chunks of everything that `read` returns until end of file."""
     while data := read(CHUNK_BYTES):
         yield from chunker.feed(data)
     yield from chunker.finish()
 
 
 class FixedChunker:
-    """Chunks of exactly CHUNK_BYTES, the last one shorter. A slice of just that size passes through uncopied."""
+    """Chunks of exactly CHUNK_BYTES, except the last. An input of exactly that size is not copied."""
 
     def __init__(self) -> None:
         self._rest = bytearray()
@@ -79,8 +79,8 @@ class FixedChunker:
 
 
 def _fastcdc() -> Any:
-    with redirect_stdout(StringIO()):  # where it has no compiled part, the import prints a notice into the caller's output
-        from fastcdc import fastcdc  # here, because it pulls in a command-line library that a node has no use for
+    with redirect_stdout(StringIO()):  # without its compiled extension, the import prints a notice to stdout
+        from fastcdc import fastcdc  # imported late: it loads a command-line library that nodes do not need
     return fastcdc
 
 
@@ -91,8 +91,7 @@ def is_fastcdc_compiled() -> bool:
 class FastCDCChunker:
     """Content-defined chunks of 256 KiB to 1 MiB, about 512 KiB on average.
 
-    A boundary depends on the FASTCDC_BYTES_MAX bytes behind the previous one and on nothing else, so it is certain as soon as
-    that many are there.
+    A boundary depends only on the FASTCDC_BYTES_MAX bytes after the previous one, so it is final once that many have arrived.
     """
 
     def __init__(self) -> None:

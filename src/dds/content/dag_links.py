@@ -1,6 +1,6 @@
-"""The links in a block of any codec that DDS keeps, as its writer spelled them, in the order in which they stand there.
+"""Extracts the links from a block of any supported codec, in their original form and order.
 
-Decides what a link is in dag-pb, dag-cbor and dag-json; blocks of all other codecs have none. Does not follow them.
+Only dag-pb, dag-cbor and dag-json blocks have links.
 Source: the IPLD specifications of the three codecs: tag 42 in dag-cbor, {"/": "CID"} in dag-json.
 """
 
@@ -20,11 +20,11 @@ BLOCK_LINKS_MAX: Final = 1 << 17
 
 _LINK: Final = b"\xd8\x2a"  # tag 42
 _BYTES, _TEXT = 2, 3  # major types of CBOR
-_WIDTHS: Final = {24: 1, 25: 2, 26: 4, 27: 8}  # additional information to bytes of the length that follows
-_LEAST_LENGTHS: Final = {1: 24, 2: 1 << 8, 4: 1 << 16, 8: 1 << 32}  # that are written in so many bytes
+_WIDTHS: Final = {24: 1, 25: 2, 26: 4, 27: 8}  # additional information -> bytes of the length
+_LEAST_LENGTHS: Final = {1: 24, 2: 1 << 8, 4: 1 << 16, 8: 1 << 32}  # the smallest length for each width
 _LENGTH_INFO_MAX: Final = 27
 
-# Items without a link in them, as many as follow each other: a block may have millions.
+# Matches a whole run of items without links at once: a block may have millions.
 _NUMBERS: Final = rb"[\x00-\x17\x20-\x37\x80-\x97\xa0-\xb7\xf4-\xf6]|[\x18\x38\x98\xb8].|[\x19\x39\x99\xb9\xf9].."
 _WIDE_NUMBERS: Final = rb"[\x1a\x3a\x9a\xba\xfa].{4}|[\x1b\x3b\x9b\xbb\xfb].{8}"
 _SHORT_TEXTS: Final = b"|".join(b"[\\x%02x\\x%02x].{%d}" % (0x40 + size, 0x60 + size, size) for size in range(24))
@@ -32,10 +32,10 @@ _PLAIN_ITEMS: Final = re.compile(b"(?:%s|%s|%s)*+" % (_NUMBERS, _WIDE_NUMBERS, _
 
 
 def block_links(cid: bytes, block: bytes) -> list[bytes]:
-    """The CIDs, in binary form, that the block `cid` links to; repeats included.
+    """The binary CIDs that the block `cid` links to, including repeats.
 
     Raises:
-        FormatError: not of its codec, a link that is no CID, or more than BLOCK_LINKS_MAX.
+        FormatError: the block is invalid for its codec, has an invalid link, or has more than BLOCK_LINKS_MAX.
     """
     codec = split_cid(cid).codec
     if codec == DAG_PB:
@@ -73,13 +73,15 @@ def optional_links(cid: bytes, block: bytes) -> frozenset[bytes]:
 
 
 def is_json(block: bytes) -> bool:
-    """Whether what is kept as dag-cbor (primitives/foreign_cid.py) is dag-json. A map or list of JSON would begin a text or
-    byte string of CBOR with far more bytes than a block has."""
+    """Whether a block stored as dag-cbor (primitives/foreign_cid.py) is really dag-json.
+
+    Read as CBOR, a JSON map or list would start a string far longer than any block.
+    """
     return block[:1] in (b"{", b"[") and (len(block) < 9 or int.from_bytes(block[1:9], "big") > len(block))
 
 
 def _cbor_links(block: bytes) -> list[bytes]:
-    """One item after the other: what lists and maps hold follows their heads, so how they are nested does not matter here."""
+    """Scan the items in sequence. The members of lists and maps follow their heads, so nesting can be ignored."""
     links: list[bytes] = []
     at = _past_plain(block, 0)
     while at < len(block):

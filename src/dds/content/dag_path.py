@@ -1,6 +1,6 @@
-"""What a path leads to inside a block of data: the first link on it, and the names that remain behind that.
+"""Resolves a path inside one dag-cbor or dag-json block, up to the first link.
 
-Decides how lists and maps of dag-cbor and dag-json are walked; blocks are not fetched here. Numbers are places in a list.
+Numbers in a path are list indices. The caller fetches blocks.
 Source: the IPLD specifications of the two codecs.
 """
 
@@ -20,17 +20,14 @@ _WIDTHS: Final = {24: 1, 25: 2, 26: 4, 27: 8}
 
 
 class Led(NamedTuple):
-    """`link`: a CID's bytes; None: the path ends inside the block, at `rest`'s beginning."""
+    """The first link on a path (a binary CID) and the names after it. `link` is None if the path ends inside the block."""
 
     link: bytes | None
     rest: tuple[bytes, ...]
 
 
 def follow(block: bytes, names: Sequence[bytes]) -> Led:
-    """
-    Raises:
-        NoEntryError: the block has nothing there. FormatError: it is malformed.
-    """
+    """Follow `names`; raises NoEntryError if the path does not exist, FormatError if the block is malformed."""
     return _in_json(block, names) if is_json(block) else _in_cbor(block, names)
 
 
@@ -85,7 +82,7 @@ def _in_cbor(block: bytes, names: Sequence[bytes]) -> Led:
 
 
 def _in_map(block: bytes, at: int, count: int, name: bytes) -> int:
-    """Where the value of a key begins."""
+    """The offset of a key's value."""
     for _ in range(count):
         major, length, start = _head(block, at)
         if major != _TEXT:
@@ -98,7 +95,7 @@ def _in_map(block: bytes, at: int, count: int, name: bytes) -> int:
 
 
 def _behind(block: bytes, at: int, count: int) -> int:
-    """The offset behind `count` items."""
+    """The offset after `count` items."""
     while count:
         major, number, at = _head(block, at)
         count -= 1
@@ -112,7 +109,7 @@ def _behind(block: bytes, at: int, count: int) -> int:
 
 
 def _head(block: bytes, at: int) -> tuple[int, int, int]:
-    """Major type and number of an item, and the offset behind them."""
+    """An item's major type and number, and the offset after them."""
     if at >= len(block):
         raise FormatError("truncated dag-cbor")
     major, info = block[at] >> 5, block[at] & 31

@@ -1,10 +1,9 @@
 """dag-pb: the two-field protobuf envelope of every directory and of every inner node of a file.
 
-Decides the exact bytes of the nodes that are written here, and which others are read: what the codec allows, and nothing else.
-Does not know what Data means (unixfs.py) nor which links make sense (nodes.py).
+Writes canonical nodes, and reads exactly what the codec allows. unixfs.py interprets Data, and nodes.py validates the links.
 Source: IPLD "DAG-PB" codec specification: Links before Data, fields of a link in the order Hash, Name, Tsize, absent fields
-kept apart from empty ones, minimal varints, no unknown fields. Old writers put Data in front, which readers must accept; and
-their links may be of any CID, of version 0 above all.
+distinct from empty ones, minimal varints, no unknown fields. Readers must also accept Data first, as old writers put it, and
+links of any CID, especially version 0.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from dds.primitives.foreign_cid import linked_cid
 from dds.primitives.units import BLOCK_BYTES_MAX, CID_BYTES, KIB
 from dds.primitives.varint import decode_varint, encode_varint
 
-NODE_LINKS_MAX: Final = 32 * KIB  # the widest basic directory that other software makes is well below
+NODE_LINKS_MAX: Final = 32 * KIB  # well above the widest basic directory that other software makes
 LINK_NAME_BYTES_MAX: Final = KIB
 
 _NODE_DATA, _NODE_LINK = 0x0A, 0x12  # PBNode: Data = 1, Links = 2
@@ -27,9 +26,11 @@ _HASH_FIELD_BYTES = len(_HASH_FIELD) + CID_BYTES
 
 
 class PBLink(NamedTuple):
-    """One link. `cid` may be another's, which names no block that is kept here (foreign_cid.py). `name` are raw bytes (None:
-    field absent, which is not the empty name). `tsize` should count the serialized bytes of every block below, repeats included
-    (None: absent); nobody checks that, so it's a hint and never a reason to refuse or to trust anything."""
+    """One link. None means that a field is absent, which differs from an empty name.
+
+    `cid` may be of a kind that DDS cannot store (foreign_cid.py). `tsize` should be the size of all blocks below, including
+    repeats. Nobody verifies it, so it is only a hint, never a reason to refuse or trust anything.
+    """
 
     cid: CID
     name: bytes | None
@@ -55,7 +56,7 @@ def link_bytes(name_bytes: int, tsize: int) -> int:
 
 
 def encode_link(link: PBLink) -> bytes:
-    """A link as it stands inside its node, outer tag and length included."""
+    """A link as encoded inside its node, including the outer tag and length."""
     body = _HASH_FIELD + link.cid
     if link.name is not None:
         body += b"\x12" + encode_varint(len(link.name)) + link.name
@@ -73,10 +74,10 @@ def encode_node(node: PBNode) -> bytes:
 
 
 def decode_node(block: bytes) -> PBNode:
-    """Decode foreign block bytes.
+    """Decode an untrusted block.
 
     Raises:
-        FormatError: not an encoding of a node, or beyond a limit (block bytes, links, name bytes).
+        FormatError: not a valid node, or beyond a limit (block bytes, links, name bytes).
     """
     if len(block) > BLOCK_BYTES_MAX:
         raise FormatError(f"a block of {len(block)} bytes exceeds the limit of {BLOCK_BYTES_MAX}")
@@ -95,11 +96,7 @@ def decode_node(block: bytes) -> PBNode:
 
 
 def link_hashes(block: bytes) -> list[bytes]:
-    """The CIDs that a node links to, as its writer spelled them: a PBLink has those of version 0 as version 1.
-
-    Raises:
-        FormatError: as of `decode_node`.
-    """
+    """A node's linked CIDs in their original form; a PBLink converts version 0 to 1. Raises as `decode_node`."""
     decode_node(block)
     hashes, at = [], 0
     while at < len(block):
@@ -112,7 +109,7 @@ def link_hashes(block: bytes) -> list[bytes]:
 
 
 def _data_field(block: bytes, at: int) -> tuple[bytes | None, int]:
-    """The Data that begins at `at`, if it does, and the offset behind it."""
+    """The Data field at `at`, if there is one, and the offset after it."""
     if at == len(block) or block[at] != _NODE_DATA:
         return None, at
     start, stop = _field(block, at, len(block))

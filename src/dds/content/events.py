@@ -1,7 +1,7 @@
-"""What a reader is told, in order, while a DAG is read.
+"""The events that a DAG reader emits, in order.
 
-`OpenDirectory` and `OpenFile` are closed by `Close`; between them lie their contents. Names are the entry's bytes, empty at
-the root, and have passed names.check_name. A file's `Data` add up to exactly its `size` (or to the asked range of it).
+`OpenDirectory` and `OpenFile` are followed by their contents and then `Close`. Names are the entry's bytes, empty at the root,
+and have passed names.check_name. A file's `Data` events add up to exactly its `size`, or to the requested range.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from dds.content.block import Ref
 
 @dataclass(frozen=True, slots=True)
 class OpenDirectory:
-    """`below_bytes`: of all blocks below, repeats counted, as far as the links say it."""
+    """`below_bytes` is the size of all blocks below, including repeats, according to the links."""
 
     name: bytes
     ref: Ref
@@ -50,7 +50,7 @@ class TreeEntry:
 
 @dataclass(frozen=True, slots=True)
 class Unreadable:
-    """An entry of a directory that is neither file, directory nor symbolic link; `what` it is, in a few words."""
+    """A directory entry that is not a file, directory or symbolic link; `what` describes it."""
 
     name: bytes
     ref: Ref

@@ -1,7 +1,7 @@
-"""From one verified node to what follows from it: events that are ready, and children that must be fetched, in output order.
+"""Expands one verified node into ready events and children to fetch, in output order.
 
-Decides which children are needed (a range touches only some), what each must turn out to be, and the limits on depth. It is
-lazy: a node's children are produced one at a time. When they are fetched is reader.py's.
+Decides which children are needed (a range touches only some), what each must be, and the limits on depth. Children are produced
+lazily, one at a time; reader.py decides when to fetch them.
 """
 
 from __future__ import annotations
@@ -16,14 +16,16 @@ from dds.content.hamt import HASH_BITS, name_hash
 from dds.content.nodes import DirectoryNode, FileNode, Node, OtherNode, ShardNode, SymlinkNode, bucket_of, parse_node
 from dds.primitives.errors import FormatError, InputError
 
-FILE_DEPTH_MAX: Final = 32  # 1024 links a node reach 10 TB at depth 3; other layouts are deeper
+FILE_DEPTH_MAX: Final = 32  # 1024 links per node reach 10 TB at depth 3; other layouts are deeper
 DIRECTORY_DEPTH_MAX: Final = 4096
 
 
 @dataclass(frozen=True, slots=True)
 class Whole:
-    """The block is a root or a directory's entry: of any kind. `descend` False lists a directory's entries only.
-    [start, stop) clips a file's bytes; `stop` None means its end, a negative `start` counts from there."""
+    """The block is a root or a directory entry, of any kind. With `descend` False, a directory is only listed.
+
+    [start, stop) clips a file's bytes; `stop` None means its end, and a negative `start` counts from the end.
+    """
 
     name: bytes = b""
     depth: int = 0
@@ -58,18 +60,18 @@ Role = Whole | Part | SubShard
 
 @dataclass(frozen=True, slots=True)
 class Child:
-    """A block that is needed next, and what it must be."""
+    """A block to fetch, and the role that it must have."""
 
     ref: Ref
     role: Role
 
 
 def expand(child: Child, block: bytes) -> Iterator[Event | Child]:
-    """What follows from a fetched block. The first step validates it.
+    """Validate a fetched block and return its events and children.
 
     Raises:
         FormatError: malformed, of the wrong kind, or too deep.
-        InputError: a file was asked for and the root is none.
+        InputError: a file was requested and the root is not one.
     """
     node = parse_node(child.ref.cid, block)
     match child.role:
@@ -84,10 +86,10 @@ def expand(child: Child, block: bytes) -> Iterator[Event | Child]:
 
 
 def unread(child: Child, what: str) -> Unreadable:
-    """What stands for a block that is no part of a tree of files: an entry like others in a directory, else the end.
+    """The event for a block that is not UnixFS, which is allowed only as a directory entry.
 
     Raises:
-        FormatError: it's the root, or in the middle of a file or directory.
+        FormatError: it is the root, or an inner part of a file or directory.
     """
     if not isinstance(child.role, Whole):
         raise FormatError(f"a part of a file or directory is not readable: {what}")
@@ -127,8 +129,10 @@ def _part(ref: Ref, node: Node, part: Part) -> Iterator[Event | Child]:
 
 
 def _pieces(ref: Ref, node: FileNode, part: Part) -> Iterator[Event | Child]:
-    """Inline bytes, then the children that [start, stop) touches. A part of no bytes is passed over unread: it has nothing to
-    give, and what lies below it could go on for ever."""
+    """Yield the inline bytes, then the children that [start, stop) touches.
+
+    An empty part is skipped unread: it has no data, and the DAG below it could be arbitrarily large.
+    """
     if part.start >= part.stop:
         return
     if part.start < len(node.inline):

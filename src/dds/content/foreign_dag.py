@@ -1,8 +1,7 @@
-"""A DAG that others made, walked in the order in which DDS stores blocks: post-order, each at its position (block.py).
+"""Walks a DAG from other software in the order in which DDS stores blocks: post-order, with positions (block.py).
 
-Decides which blocks belong to it, where each lies in the walk, and what its files add up to. A part that occurs again is walked
-once and counts each time. Does not fetch blocks, nor judge whether they can be read as files: what is malformed in UnixFS is
-kept like any other block. Depth is bounded by the number of blocks, not by the call stack.
+Finds the DAG's blocks, their positions and its totals. A repeated subtree is walked once but counted each time. Blocks that are
+malformed as UnixFS are kept like any other. The walk is iterative, so the call stack does not limit its depth.
 """
 
 from __future__ import annotations
@@ -21,11 +20,11 @@ from dds.primitives.errors import FormatError
 from dds.primitives.foreign_cid import DAG_JSON_NAME, codec_name, inline_block, kept_cid
 
 MISSING_NAMED_MAX: Final = 1000
-_SIZE_MAX: Final = (1 << 63) - 1  # a few blocks can say the same so often that no number has room for it
+_SIZE_MAX: Final = (1 << 63) - 1  # a few blocks with repeated links can overflow any size
 
 
 class Sums(NamedTuple):
-    """Of a block and all below it, repeats counted."""
+    """Totals of a block and everything below it, including repeats."""
 
     tsize: int = 0
     content_bytes: int = 0
@@ -42,7 +41,7 @@ NOTHING: Final = Sums()
 
 
 class Blocks(Protocol):
-    """Where the blocks are, by the names that DDS keeps them under."""
+    """A source of blocks, by the CIDs under which DDS stores them."""
 
     def read(self, cid: CID) -> bytes | None: ...
 
@@ -51,8 +50,11 @@ class Blocks(Protocol):
 
 @dataclass(slots=True)
 class ForeignDag:
-    """One walk. After it, `missing` are the first links that lead to no block, as they are spelled, and `missing_count` is how
-    many there are; `external` are optional links without a block. `blocks` and `unique_bytes` are of distinct blocks."""
+    """One walk and its results.
+
+    `missing` has the first dangling links in their original form, and `missing_count` counts all of them. `external` has the
+    optional links without a block. `blocks` and `unique_bytes` count distinct blocks.
+    """
 
     source: Blocks
     missing: list[bytes] = field(default_factory=list)
@@ -63,10 +65,10 @@ class ForeignDag:
     _done: dict[bytes, Sums] = field(default_factory=dict)
 
     def run(self, root: bytes, sink: Sink | None = None) -> Sums:
-        """Hand every block with its position to `sink`; without one, blocks that have no links are not read.
+        """Pass every block with its position to `sink`; without a sink, raw blocks are not read.
 
         Raises:
-            FormatError: a block is not of its codec. Whatever the source and `sink` raise.
+            FormatError: a block is invalid for its codec. Errors of the source and `sink` propagate.
         """
         stack = [_Open(root, None, iter((root,)), 0)]
         while True:
@@ -90,7 +92,7 @@ class ForeignDag:
             part.below = part.below.plus(self._done[link])
 
     def cids(self) -> set[CID]:
-        """After a walk: the blocks that it met."""
+        """The blocks that the walk visited."""
         return {kept for kept in map(kept_cid, self._done) if kept is not None and self.source.length(kept) is not None}
 
     def _has(self, link: bytes) -> bool:
@@ -98,7 +100,7 @@ class ForeignDag:
         return (inline_block(CID(link)) if kept is None else self.source.length(kept)) is not None
 
     def _open(self, link: bytes, begins: int, sink: Sink | None) -> _Open | None:
-        """Begin with a block that has not been met before; None: it is done already, for nothing lies below it."""
+        """Start on a new block; None if it is a leaf or missing, and so already done."""
         kept = kept_cid(link)
         if kept is not None and codec_of(kept) == RAW:
             length = self.source.length(kept)
@@ -118,7 +120,7 @@ class ForeignDag:
         return _Open(link, kept, iter(block_links(link, block)), begins, optional=optional_links(link, block))
 
     def _close(self, part: _Open, sink: Sink | None) -> None:
-        """Everything below a block is done: its own turn has come. It was not kept in memory meanwhile."""
+        """Finish a block after all its children. It is read again, since it was not kept in memory."""
         if part.kept is None:
             held = inline_block(CID(part.cid))
             assert held is not None
@@ -156,11 +158,11 @@ class _Open:
     """A block whose links are being followed."""
 
     cid: bytes
-    kept: CID | None  # None: the CID has the block in itself
+    kept: CID | None  # None for an inline (identity) CID
     links: Iterator[bytes]
     begins: int  # position of the first block below it
     below: Sums = NOTHING
-    optional: frozenset[bytes] = frozenset()  # of its links
+    optional: frozenset[bytes] = frozenset()  # its optional links
 
 
 def _sums(cid: CID, block: bytes, below: Sums) -> Sums:
@@ -176,14 +178,14 @@ def _sums(cid: CID, block: bytes, below: Sums) -> Sums:
             return Sums(tsize, 0, 0, 0, 1)
         case DirectoryNode():
             return below._replace(tsize=tsize, directories=min(below.directories + 1, _SIZE_MAX))
-        case ShardNode(names=names):  # a shard below it is a part of the same directory
+        case ShardNode(names=names):  # a sub-shard is part of the same directory
             return below._replace(tsize=tsize, directories=max(below.directories - names.count(b""), 0) + 1)
         case _:
             return below._replace(tsize=tsize, content_bytes=min(below.content_bytes + len(block), _SIZE_MAX))
 
 
 def kind_of(cid: CID, block: bytes) -> str:
-    """What a root is, as a manifest says it: "file", "directory", "symlink", or else the codec."""
+    """A root's kind as a manifest states it: "file", "directory", "symlink", or else the codec."""
     try:
         node = parse_node(cid, block)
     except FormatError:

@@ -28,7 +28,7 @@ _LEVELS = HASH_BITS // 8
 
 
 def name_hash(name: bytes) -> bytes:
-    """The 8 bytes that lead to a name: one per level at fanout 256, first byte first."""
+    """A name's 8-byte hash: one byte per level at fanout 256, first byte first."""
     return mmh3.mmh3_x64_128_digest(name)[7::-1]
 
 
@@ -62,12 +62,12 @@ class ShardBuilder:
         key, name = self._keys[at], self._names[at]
         before = _shared(key, self._keys[at - 1]) if at else 0
         behind = _shared(key, self._keys[at + 1]) if at + 1 < len(self._keys) else 0
-        while len(self._path) < max(before, behind):  # as deep as it must be to stand alone in its bucket
+        while len(self._path) < max(before, behind):  # descend until the entry is alone in its bucket
             self._path += key[len(self._path) : len(self._path) + 1]
             self._open.append([])
         bucket = key[len(self._path)]
         self._open[-1].append((bucket, PBLink(child.cid, b"%02X%s" % (bucket, name), child.tsize)))
-        while len(self._path) > behind:  # now, not with the next entry: its blocks come behind the shards that end here
+        while len(self._path) > behind:  # close now: the next entry's blocks must come after the shards that end here
             self._close()
 
     def finish(self) -> Built:

@@ -1,7 +1,7 @@
 """Which names a directory entry may have.
 
-A name is bytes: UnixFS calls it a string, yet file systems and other writers store whatever bytes they have, and a name that
-was decoded and encoded again could change a ContentID. For people it is UTF-8 with undecodable bytes escaped.
+A name is bytes. UnixFS calls it a string, but file systems and other writers store arbitrary bytes, and decoding and encoding a
+name again could change a ContentID. It is displayed as UTF-8 with undecodable bytes escaped.
 Source: UnixFS specification, "Restricted Names".
 """
 
@@ -31,13 +31,15 @@ def check_name(name: bytes) -> None:
 
 
 def default_name(content: CID, path: str) -> str:
-    """What something is called that lies at `path` in a content, where nobody gives it a name."""
+    """The default name for the entry at `path` in an object."""
     return path.rstrip("/").rpartition("/")[2] or cid_text(content)
 
 
 def spellings(name: bytes) -> tuple[bytes, ...]:
-    """The name as it is, then as other systems store the same letters: a Mac writes an umlaut as two characters (NFD), others
-    as one (NFC). For finding what a person typed; what is stored never changes."""
+    """The name and its NFC and NFD forms: macOS stores an umlaut as two characters, other systems as one.
+
+    Used only to look up what a person typed; stored names never change.
+    """
     try:
         text = name.decode()
     except UnicodeDecodeError:

@@ -1,9 +1,8 @@
-"""What a block means: strict validation of the UnixFS nodes inside foreign DAGs.
+"""Parses and strictly validates the UnixFS nodes of untrusted DAGs.
 
-Decides whether a block, whose bytes already match its CID, is a well-formed raw leaf, file node, directory, shard or symbolic
-link, or something else that is no part of a tree of files, and whether the sizes of a file's parts agree with each other. A
-hash proves only that the bytes are the named ones, not that whoever made them was honest. Order and extent of reading are
-reader.py's.
+Classifies a block that already matches its CID as a raw leaf, file node, directory, shard, symbolic link or something else, and
+checks that the sizes of a file's parts agree. A hash proves only that the bytes are the named ones, not that their author was
+honest. reader.py decides what is read, and in which order.
 Source: UnixFS specification; bounds on fanout from CVE-2023-23625.
 """
 
@@ -71,19 +70,19 @@ class SymlinkNode:
 
 @dataclass(frozen=True, slots=True)
 class OtherNode:
-    """A valid block that is none of these; `what` it is, in a few words."""
+    """A valid block of any other kind; `what` describes it."""
 
     what: str
 
 
 Node = FileNode | DirectoryNode | ShardNode | SymlinkNode | OtherNode
 NO_LINKS: Final[tuple[PBLink, ...]] = ()
-KEPT_NODES_MAX: Final = 8  # that were parsed last
-KEPT_BYTES: Final = range(KIB, 64 * KIB)  # of such a node's block
+KEPT_NODES_MAX: Final = 8  # recently parsed nodes in the cache
+KEPT_BYTES: Final = range(KIB, 64 * KIB)  # the block sizes that are cached
 
 
 def parse_node(cid: CID, block: bytes) -> Node:
-    """The meaning of a block that matches `cid`.
+    """Parse a block that matches `cid`.
 
     Raises:
         FormatError: malformed, or sizes that contradict each other.
@@ -100,7 +99,9 @@ def parse_node(cid: CID, block: bytes) -> Node:
 
 @lru_cache(KEPT_NODES_MAX)
 def _parse_kept(block: bytes) -> Node:
-    """Each range of a large file begins at the same node, and a thousand links take as long as 10 MiB take to send."""
+    """Cached, since each range of a large file starts at the same node, and parsing 1,000 links costs as much as sending 10
+    MiB.
+    """
     return _parse_pb(block)
 
 
@@ -195,10 +196,10 @@ def _parse_symlink(links: tuple[PBLink, ...], meta: UnixFSData) -> SymlinkNode:
 
 
 def bucket_of(name_hash: bytes, path: int, used_bits: int, node: ShardNode) -> int:
-    """The bucket of this shard that a name's hash leads to; `path` are the `used_bits` hash bits that led to the shard.
+    """The bucket of this shard for a name's hash; `path` holds the `used_bits` hash bits that led to the shard.
 
     Raises:
-        FormatError: the shard is deeper than the hash has bits, or this name's hash does not lead to it at all.
+        FormatError: the shard is deeper than the hash has bits, or the name does not belong in this shard.
     """
     left = HASH_BITS - used_bits - node.bits
     if left < 0:

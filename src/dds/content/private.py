@@ -1,11 +1,11 @@
 """Private content: an ordinary DAG, encrypted block by block into one file, the only entry of an ordinary directory.
 
     directory -> "dds-private-2-SALT":  piece  piece  ...  padding  table  footer
-    piece:  nonce, AES-256-GCM of one block, tag      in post-order, so that a position (block.py) says which piece it is
+    piece:  nonce, AES-256-GCM of one block, tag      in post-order, so that a position (block.py) identifies a piece
     footer: a piece that holds the table's length     format 1, which is only read, has that length in clear and no padding
 
-Nodes and gateways store and check the directory like any other. Decides keys and bytes; how they are stored and fetched is
-client/write/private.py's and client/read/private.py's. Browsers read the same in gateway/page/web/content.js.
+Nodes and gateways store and verify the directory like any other. This module defines the keys and the format;
+client/write/private.py and client/read/private.py do the I/O. The reader for browsers is gateway/page/web/content.js.
 Source: docs/spec/private.md.
 """
 
@@ -35,10 +35,10 @@ BLOCKS_MAX: Final = 1 << 24  # 16 TiB, or as many small files
 TAIL: Final = struct.Struct(">I")  # a length: of the table in the footer, of a block in the table
 FOOTER_BYTES: Final = {1: TAIL.size, 2: TAIL.size + 32 + PIECE_EXTRA_BYTES}  # by format
 TABLE_BYTES_MAX: Final = TAIL.size * BLOCKS_MAX + 128 * KIB
-ROOT_BYTES_MAX: Final = 256  # a longer block is no private content's root
-_HEAD: Final = struct.Struct(">36sIH")  # the root's CID, how many blocks, bytes of the name
+ROOT_BYTES_MAX: Final = 256  # a longer block cannot be the root of private content
+_HEAD: Final = struct.Struct(">36sIH")  # the root's CID, the number of blocks, the name's length
 _ENTRY: Final = re.compile(rb"dds-private-([1-9][0-9]{0,3})-([0-9a-f]{48})")
-_SALT_OWN_BYTES: Final = 16  # and 8 by which a home knows it again
+_SALT_OWN_BYTES: Final = 16  # followed by an 8-byte tag by which a home recognizes its own salt
 
 
 def _derive(secret: bytes, purpose: bytes, data: bytes = b"") -> bytes:
@@ -46,17 +46,17 @@ def _derive(secret: bytes, purpose: bytes, data: bytes = b"") -> bytes:
 
 
 class Keys:
-    """All keys of one home. They follow from its secret and each content's public salt: no backup is too old for one."""
+    """A home's keys, derived from its secret and each object's public salt, so that a backup of any age has them all."""
 
     def __init__(self, secret: bytes) -> None:
         self._secret = secret
 
     def salt_for(self, what: bytes) -> bytes:
-        """The same for the same, and without meaning to others."""
+        """A deterministic salt that reveals nothing about `what` to others."""
         return self._marked(_derive(self._secret, b"salt", what))
 
     def key_of(self, salt: bytes) -> bytes:
-        """Empty: the salt is another home's."""
+        """The key for a salt; empty if the salt belongs to another home."""
         return _derive(self._secret, b"key", salt) if hmac.compare_digest(salt, self._marked(salt)) else b""
 
     def _marked(self, salt: bytes) -> bytes:
@@ -66,7 +66,7 @@ class Keys:
 
 @dataclass(frozen=True, slots=True)
 class Envelope:
-    """What everybody can see of a private content."""
+    """The publicly visible part of a private object."""
 
     salt: bytes
     file: Ref
@@ -78,10 +78,11 @@ def entry_name(salt: bytes) -> bytes:
 
 
 def envelope_of(cid: CID, block: bytes) -> Envelope | None:
-    """From a content's root block; None: the content is public.
+    """Parse an object's root block; None if the object is public.
 
     Raises:
-        InputError: a newer dds has encrypted it. FormatError: the block is malformed.
+        InputError: a newer dds encrypted it.
+        FormatError: the block is malformed.
     """
     node = parse_node(cid, block) if len(block) <= ROOT_BYTES_MAX else None
     if not isinstance(node, DirectoryNode) or len(node.links) != 1:
@@ -96,10 +97,10 @@ def envelope_of(cid: CID, block: bytes) -> Envelope | None:
 
 
 class Cipher:
-    """A nonce follows from key and block: the same block gives the same piece, and no two others share a nonce."""
+    """Deterministic encryption: the nonce is derived from key and block, so only equal blocks share a nonce."""
 
     def __init__(self, key: bytes) -> None:
-        from cryptography.hazmat.primitives.ciphers.aead import AESGCM  # here: nodes and most commands never need it
+        from cryptography.hazmat.primitives.ciphers.aead import AESGCM  # imported late: nodes and most commands never need it
 
         self._key, self._aes = key, AESGCM(_derive(key, b"cipher"))
 
@@ -108,7 +109,7 @@ class Cipher:
         return nonce + self._aes.encrypt(nonce, block.data, None)
 
     def decrypt(self, piece: bytes) -> bytes | None:
-        """None: it was not made with this key."""
+        """None if the piece was not encrypted with this key."""
         from cryptography.exceptions import InvalidTag
 
         try:
@@ -127,17 +128,17 @@ class Cipher:
 
 
 def padded_bytes(size: int) -> int:
-    """The next size that a file may have: a multiple of 4 KiB, and from 128 KiB on at most 1/32 more (the Padmé scheme)."""
+    """The next allowed file size: a multiple of 4 KiB, and from 128 KiB on at most 1/32 more (the Padmé scheme)."""
     exponent = size.bit_length() - 1
     step = max(PADDED_TO_BYTES, 1 << max(0, exponent - exponent.bit_length()))
     return size + -size % step
 
 
 def encrypted_bytes(tsize: int, blocks: int, name: bytes) -> int:
-    """The size of the file for a DAG of `tsize` bytes in so many blocks that are not empty.
+    """The size of the encrypted file for a DAG of `tsize` bytes in `blocks` non-empty blocks.
 
     Raises:
-        LimitError: there are too many.
+        LimitError: there are too many blocks.
     """
     if blocks > BLOCKS_MAX:
         raise LimitError(f"private content may have at most {BLOCKS_MAX:,} blocks", hint="store it in several parts")
@@ -146,7 +147,7 @@ def encrypted_bytes(tsize: int, blocks: int, name: bytes) -> int:
 
 
 class Encrypting:
-    """Takes a DAG's blocks in post-order (`add` is a builder's sink), and hands the file's bytes to `write`."""
+    """Encrypts a DAG's blocks in post-order (`add` is a builder's sink), and passes the file's bytes to `write`."""
 
     def __init__(self, key: bytes, write: Callable[[bytes], object]) -> None:
         self._cipher, self._write = Cipher(key), write
@@ -160,7 +161,7 @@ class Encrypting:
             self._write(self._cipher.encrypt(block))
 
     def finish(self, root: CID, name: bytes) -> None:
-        """`name`: what the root is called; a browser knows a single file's type by it."""
+        """Write the padding, table and footer. Browsers derive a single file's type from the root's `name`."""
         count = len(self._lengths) // TAIL.size
         size = encrypted_bytes(self._tsize, count, name)
         table = _HEAD.pack(root, count, len(name)) + name + self._lengths
@@ -177,7 +178,8 @@ def table_bytes_in(footer: bytes, version: int, key: bytes) -> int:
     """The length of the table's piece, from the file's last FOOTER_BYTES.
 
     Raises:
-        PrivateError: the key is wrong. FormatError: no table has that length.
+        PrivateError: the key is wrong.
+        FormatError: the length is invalid.
     """
     if version == 1:
         return table_bytes(footer)
@@ -188,11 +190,7 @@ def table_bytes_in(footer: bytes, version: int, key: bytes) -> int:
 
 
 def table_bytes(tail: bytes) -> int:
-    """The length of the table's piece, from its four bytes in the footer.
-
-    Raises:
-        FormatError: no table is like that.
-    """
+    """The length of the table's piece, from its four bytes in the footer; raises FormatError if it is invalid."""
     size = int.from_bytes(tail, "big")
     if len(tail) != TAIL.size or not _HEAD.size + PIECE_EXTRA_BYTES <= size <= TABLE_BYTES_MAX:
         raise _malformed("it does not end with a table")
@@ -200,13 +198,10 @@ def table_bytes(tail: bytes) -> int:
 
 
 class Table:
-    """Where the blocks of the plain DAG lie in the file, and what they are. Its author is trusted no more than any other."""
+    """Locates and verifies the blocks of the plaintext DAG in the file. Its author is not trusted."""
 
     def __init__(self, key: bytes, piece: bytes) -> None:
-        """
-        Raises:
-            PrivateError: it is another key. FormatError: the table makes no sense.
-        """
+        """Decrypt the table; raises PrivateError if the key is wrong, FormatError if the table is malformed."""
         self._cipher = Cipher(key)
         table = self._cipher.decrypt(piece)
         if table is None:
@@ -222,7 +217,7 @@ class Table:
         self.root = Ref(CID(root), 0, self._ends[-1])
 
     def span(self, ref: Ref) -> tuple[int, int]:
-        """Bytes [start, stop) of the file are this block's piece.
+        """The byte range [start, stop) of this block's piece in the file.
 
         Raises:
             FormatError: no block ends where its link says.
@@ -234,10 +229,7 @@ class Table:
         return ends[at - 1] + (at - 1) * PIECE_EXTRA_BYTES, ends[at] + at * PIECE_EXTRA_BYTES
 
     def block(self, ref: Ref, piece: bytes) -> bytes:
-        """
-        Raises:
-            IntegrityError: the piece is not that block.
-        """
+        """Decrypt a piece; raises IntegrityError unless it is the referenced block."""
         block = self._cipher.decrypt(piece)
         if block is None or cid_of(block, codec_of(ref.cid)) != ref.cid:
             raise IntegrityError("this private content is malformed: a piece does not match its link")

@@ -1,16 +1,16 @@
-"""Reading content DAGs without I/O: which blocks are needed, in which order, and what they add up to.
+"""Reads DAGs without I/O: which blocks are needed, in which order, and what they contain.
 
-`DagReader` walks a file, a byte range of one, a directory's list of entries or a whole tree. The host fetches what it
-requests, many at a time and in any order, and gets events strictly in order. Memory is bounded by a window of bytes, however
-big the content: a block is only requested when what is under way or waiting to be taken leaves room for it, and plans are
-unfolded a link at a time. Blocks handed in must already match their CIDs; everything else about them is distrusted.
+`DagReader` walks a file, a byte range, a directory listing or a whole tree. The host fetches the requested blocks concurrently
+and in any order, and gets events strictly in order. A window of bytes bounds the memory, however large the content: a block is
+requested only when the data in flight or not yet consumed leaves room for it, and nodes are expanded one link at a time. Blocks
+passed in must already match their CIDs; nothing else about them is trusted.
 
     while not reader.done:
         for request in reader.requests(): start fetching request.ref
         for event in reader.events(): use it
         reader.receive(request, block) for each that arrived
 
-Paths are found by `resolve`. What a block means: nodes.py; what follows from it: expand.py.
+`resolve` looks up paths. nodes.py parses blocks, and expand.py turns them into events and children.
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ from dds.primitives.units import BLOCK_BYTES_MAX, MIB
 
 WINDOW_BYTES: Final = 16 * MIB
 WINDOW_REQUESTS: Final = 256
-OPEN_NODE_BYTES_MAX: Final = 32 * MIB  # encoded directories and file nodes that are being walked through at one time
-ENTRIES_MAX: Final = 50_000_000  # a small DAG can spell out a tree without end by naming one directory many times
-EMPTY_BLOCK: Final = cid_of(b"", RAW)  # known without asking anybody
+OPEN_NODE_BYTES_MAX: Final = 32 * MIB  # total size of the directory and file nodes being walked at once
+ENTRIES_MAX: Final = 50_000_000  # a small DAG can describe a huge tree by linking one directory many times
+EMPTY_BLOCK: Final = cid_of(b"", RAW)  # never needs to be fetched
 
 
 @dataclass(frozen=True, slots=True)
 class Window:
-    """How far to read ahead. `bytes_max` bounds blocks under way and data not yet taken, `requests_max` their number."""
+    """How far to read ahead. `bytes_max` bounds the blocks in flight and unconsumed data, `requests_max` their number."""
 
     bytes_max: int = WINDOW_BYTES
     requests_max: int = WINDOW_REQUESTS
@@ -47,8 +47,10 @@ class Window:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Request:
-    """A block to fetch. `bytes_max`: what there is room for; exact for a file's leaves, else what the link to it says. As that
-    may be wrong, a longer block is no lie: tell `put_off`."""
+    """A block to fetch. `bytes_max` is the space reserved for it: exact for a file's leaves, otherwise taken from its link.
+
+    A link may be wrong, so a longer block is not the sender's fault: report it with `put_off`.
+    """
 
     ref: Ref
     bytes_max: int
@@ -56,16 +58,16 @@ class Request:
 
 @dataclass(slots=True, eq=False)
 class _Waiting:
-    """A place in the output where a block that was requested will unfold."""
+    """A slot in the output for a requested block."""
 
     child: Child
     cost: int
-    is_put_off: bool = False  # until there's room for the largest block
+    is_put_off: bool = False  # until there is room for the largest possible block
 
 
 @dataclass(slots=True, eq=False)
 class _Unfolding:
-    """A place in the output where a node's children still follow."""
+    """A slot in the output for a node's remaining children."""
 
     steps: Iterator[Event | Child]
     cost: int
@@ -78,17 +80,17 @@ class _Ready:
 
 
 class DagReader:
-    """The state of one read; see the module's text for the loop around it.
+    """The state of one read; the module's docstring shows the loop that drives it.
 
     Raises (from `receive`, `requests` and `events`):
         FormatError: the DAG is malformed, contradicts itself or is too deep.
-        InputError: the root is not of the kind that was asked for.
+        InputError: the root is not of the requested kind.
         LimitError: it has more than ENTRIES_MAX entries, or walking it would hold more than OPEN_NODE_BYTES_MAX of nodes.
     """
 
     def __init__(self, root: Ref, role: Whole, window: Window | None = None) -> None:
         self._window = window or Window()
-        self._line: list[_Waiting | _Unfolding | _Ready] = []  # the output still to come, first place first
+        self._line: list[_Waiting | _Unfolding | _Ready] = []  # the pending output, in order
         self._places: dict[Request, _Waiting] = {}
         self._fresh: list[Request] = []
         self._held_bytes = self._open_bytes = self._entries = 0
@@ -99,7 +101,7 @@ class DagReader:
         return not self._line
 
     def set_window(self, window: Window) -> None:
-        """For further requests; those under way stay."""
+        """Change the window for later requests; those in flight are unaffected."""
         self._window = window
 
     def requests(self) -> list[Request]:
@@ -109,7 +111,7 @@ class DagReader:
         return fresh
 
     def events(self) -> Iterator[Event]:
-        """What is ready, in order. Taking events makes room for further requests."""
+        """Yield the events that are ready, in order. Consuming them makes room for further requests."""
         while self._line:
             head = self._line[0]
             if isinstance(head, _Waiting):
@@ -122,15 +124,15 @@ class DagReader:
             yield head.event
 
     def receive(self, request: Request, block: bytes) -> None:
-        """The bytes of a requested block, which match its CID."""
+        """Supply a requested block, which must match its CID."""
         place = self._places.pop(request)
         self._unfold(self._line.index(place), place, block)
 
     def put_off(self, request: Request) -> None:
-        """The block is longer than `bytes_max`. It's requested again when there is room for it.
+        """Report that a block is longer than `bytes_max`. It is requested again when there is room for it.
 
         Raises:
-            FormatError: it can't be, whatever links say.
+            FormatError: it exceeds the block limit, or the size that its parent declares for a leaf.
         """
         place = self._places.pop(request)
         if request.bytes_max >= BLOCK_BYTES_MAX:
@@ -141,7 +143,7 @@ class DagReader:
         place.cost, place.is_put_off = 0, True
 
     def _advance(self) -> None:
-        """Unfold from the front until the window is full."""
+        """Expand from the front until the window is full."""
         at = 0
         while at < len(self._line):
             place = self._line[at]
@@ -198,7 +200,7 @@ class DagReader:
     def _unfold(self, at: int, place: _Waiting, block: bytes) -> None:
         steps = expand(place.child, block)
         self._held_bytes -= place.cost
-        if codec_of(place.child.ref.cid) == RAW:  # data, not a node that stays open: it counts on against the window
+        if codec_of(place.child.ref.cid) == RAW:  # data, not an open node: it keeps counting against the window
             self._line[at : at + 1] = [self._ready(step) for step in steps if not isinstance(step, Child)]
             return
         self._open_bytes += len(block)
@@ -208,41 +210,41 @@ class DagReader:
 
 
 def _at_hand(cid: CID) -> bytes | None:
-    """The block, where nobody needs to be asked for it."""
+    """The block if it needs no fetch: the empty block, or an inline one."""
     return b"" if cid == EMPTY_BLOCK else inline_block(cid)
 
 
 def _is_leaf(ref: Ref, role: Role) -> bool:
-    """Whether it's a file's own bytes: how many, the node above it says, and is held to it."""
+    """Whether this is a raw leaf of a file, whose size must match its parent's declaration."""
     return isinstance(role, Part) and codec_of(ref.cid) == RAW
 
 
 def _bytes_max(ref: Ref, role: Role) -> int:
-    """The longest that the block can be, if links tell the truth; a Tsize of 0 never does."""
+    """The largest that the block can be if its link is correct; a Tsize of 0 never is."""
     if isinstance(role, Part) and _is_leaf(ref, role):
         return role.size
     return min(ref.tsize or BLOCK_BYTES_MAX, BLOCK_BYTES_MAX)
 
 
 def read_tree(root: Ref, window: Window | None = None) -> DagReader:
-    """Everything below the root: a file, a symbolic link or a directory with all that is in it."""
+    """Read everything below the root: a file, a symbolic link or a whole directory tree."""
     return DagReader(root, Whole(), window)
 
 
 def read_file(root: Ref, start: int = 0, stop: int | None = None, window: Window | None = None) -> DagReader:
-    """Bytes [start, stop) of a file; what lies beyond its end is clipped. A negative `start` counts from there."""
+    """Read bytes [start, stop) of a file, clipped to its end. A negative `start` counts from the end."""
     if stop is not None and not 0 <= start <= stop:
         raise InputError(f"invalid byte range: {start} to {stop}")
     return DagReader(root, Whole(start=start, stop=stop, file_only=True), window)
 
 
 def list_directory(root: Ref, window: Window | None = None) -> DagReader:
-    """One `Entry` for each entry of a directory, in stored order; a file or symbolic link shows as itself, a file unread."""
+    """Emit a `TreeEntry` for each directory entry, in stored order. A file or symbolic link appears as itself, without data."""
     return DagReader(root, Whole(descend=False, stop=0), window)
 
 
 def run(reader: DagReader, fetch: Callable[[Ref], bytes]) -> Iterator[Event]:
-    """Drive a reader with a plain function, one block at a time: for blocks that are at hand."""
+    """Drive a reader synchronously, one block at a time; for local blocks."""
     while not reader.done:
         for request in reader.requests():
             reader.receive(request, fetch(request.ref))
@@ -251,8 +253,10 @@ def run(reader: DagReader, fetch: Callable[[Ref], bytes]) -> Iterator[Event]:
 
 
 def resolve(root: Ref, path: Sequence[bytes]) -> Generator[Ref, bytes, Ref]:
-    """Find what lies at `path` (names of entries, outermost first) below a root: yields each block it needs, is sent its
-    bytes, returns the subtree. A name that is there in another spelling only (see `spellings`) is found too.
+    """Look up `path` (entry names, outermost first) below a root.
+
+    Yields each block that it needs, is sent its bytes, and returns the subtree. Names also match in another Unicode normal form
+    (see `spellings`).
 
     Raises:
         NoEntryError: no such entry, or the path leads through a file or a symbolic link.
@@ -281,7 +285,7 @@ def resolve(root: Ref, path: Sequence[bytes]) -> Generator[Ref, bytes, Ref]:
 
 
 def _node(ref: Ref) -> Generator[Ref, bytes, Node]:
-    """What a block means, which is asked for where it must be."""
+    """Parse a block, requesting it if necessary."""
     block = _at_hand(ref.cid)
     what = why_unreadable(ref.cid) if block is None else None
     if what is not None:

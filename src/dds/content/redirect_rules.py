@@ -27,7 +27,7 @@ _URLS: Final = ("https://", "http://")
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    parts: tuple[str, ...]  # of the path: ":name" matches any one; a last part that ends in "*" matches all that follows
+    parts: tuple[str, ...]  # path segments: ":name" matches any one; a last one that ends in "*" matches the rest
     to: str
     status: int = 301
 
@@ -61,10 +61,7 @@ def parse_rules(data: bytes) -> Rules:
 
 
 def _rule(words: list[str]) -> Rule:
-    """
-    Raises:
-        InputError: why the line cannot be used.
-    """
+    """Parse one line; raises InputError with the reason if it cannot be used."""
     if any("\udc80" <= char <= "\udcff" for word in words if not word.isascii() for char in word):
         raise InputError("it is not UTF-8")
     if any("=" in word and not word.startswith(("/", *_URLS)) for word in words[1:]):

@@ -1,7 +1,7 @@
-"""UnixFS Data: the small protobuf inside a dag-pb node that says what the node is.
+"""UnixFS Data: the small protobuf inside a dag-pb node that gives the node's type.
 
-Decides its exact bytes and refuses what no writer of this format produces. `mode` and `mtime` of other writers are checked
-for shape and dropped; they are never written, because two copies of the same bytes must have the same ContentID.
+Writes the canonical bytes, and refuses encodings that no known writer produces. `mode` and `mtime` are validated and dropped.
+They are never written, because two copies of the same bytes must have the same ContentID.
 Source: UnixFS specification (specs.ipfs.tech/unixfs), protobuf wire format; `blocksizes` is unpacked.
 """
 
@@ -18,7 +18,7 @@ from dds.primitives.varint import decode_varint, encode_varint
 
 MURMUR3_X64_64: Final = 0x22  # multihash code of the only hash that sharded directories use
 FANOUT_MAX: Final = 1024
-SYMLINK_TARGET_BYTES_MAX: Final = 4096  # PATH_MAX where symbolic links live
+SYMLINK_TARGET_BYTES_MAX: Final = 4096  # PATH_MAX on Linux
 _MTIME_BYTES_MAX = 32
 
 _TYPE, _DATA, _FILESIZE, _BLOCKSIZE, _HASHTYPE, _FANOUT, _MODE, _MTIME = 0x08, 0x12, 0x18, 0x20, 0x28, 0x30, 0x38, 0x42
@@ -50,7 +50,7 @@ DIRECTORY_DATA: Final = b"\x08\x01"
 
 
 def encode_unixfs(value: UnixFSData) -> bytes:
-    """The bytes that stand in a node's Data field."""
+    """Encode a node's Data field."""
     parts = [b"\x08" + encode_varint(value.type)]
     if value.data is not None:
         parts.append(b"\x12" + encode_varint(len(value.data)) + value.data)
@@ -65,10 +65,10 @@ def encode_unixfs(value: UnixFSData) -> bytes:
 
 
 def decode_unixfs(raw: bytes) -> UnixFSData:
-    """Decode the Data field of a foreign node.
+    """Decode the Data field of an untrusted node.
 
     Raises:
-        FormatError: fields unknown, repeated, out of order, or packed; a type without a meaning; a limit exceeded.
+        FormatError: fields unknown, repeated, out of order, or packed; an unknown type; a limit exceeded.
     """
     if len(raw) > BLOCK_BYTES_MAX:
         raise FormatError(f"UnixFS data of {len(raw)} bytes exceeds the limit of {BLOCK_BYTES_MAX}")

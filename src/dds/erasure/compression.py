@@ -1,8 +1,8 @@
-"""Compression of blocks below the CID: zstd where it pays, the raw bytes where it does not.
+"""Block compression below the CID: zstd if it saves enough, otherwise the raw bytes.
 
-A block's CID is of its raw bytes, so compression may differ between releases of zstd without changing any ContentID; what
-was chosen is written in the segment index (codec, stored and raw length). Decompression trusts nothing: the frame must state
-exactly the length that the index states, and gets no more memory than that.
+A CID covers a block's raw bytes, so zstd's output may change between releases without changing any ContentID. The segment index
+records the codec and the stored and raw lengths. Decompression trusts nothing: the frame must state exactly the index's length,
+and gets no more memory than that.
 Source: RFC 8878; docs/spec/segments.md, "Blocks".
 """
 
@@ -24,7 +24,7 @@ _PROBE_LEVEL: Final = 1
 _PROBE_SAMPLES: Final = 16
 _PROBE_SAMPLE_BYTES: Final = 2 * KIB
 _PROBE_FROM_BYTES: Final = 128 * KIB  # smaller blocks are simply compressed
-_PROBE_PERCENT_MAX: Final = 99  # more lenient than the verdict: samples see no long matches
+_PROBE_PERCENT_MAX: Final = 99  # more lenient than STORED_PERCENT_MAX: samples miss long matches
 
 _Pool = list[zstandard.ZstdCompressor]
 _idle: _Pool = []
@@ -32,7 +32,7 @@ _idle_probes: _Pool = []
 
 
 class StoredBlock(NamedTuple):
-    """A block as it will lie in a segment."""
+    """A block as it is stored in a segment."""
 
     cid: CID
     raw_bytes: int
@@ -56,11 +56,11 @@ def compress(block: Buffer) -> tuple[int, Buffer]:
 
 
 def decompress(codec: int, stored: Buffer, raw_bytes: int) -> Buffer:
-    """The block behind `stored`, which must have exactly `raw_bytes` bytes (codec and lengths as the segment index says).
+    """Decode a stored block, which must have exactly `raw_bytes` bytes; codec and length come from the segment index.
 
     Raises:
-        FormatError: an unknown codec, an impossible length, or not one whole zstd frame.
-        IntegrityError: a frame of another length than the index says.
+        FormatError: an unknown codec, an impossible length, or not exactly one zstd frame.
+        IntegrityError: the length differs from the index's.
     """
     if not 0 <= raw_bytes <= BLOCK_BYTES_MAX:
         raise FormatError(f"invalid block size: {raw_bytes} bytes", actual=raw_bytes, expected=BLOCK_BYTES_MAX)
@@ -97,7 +97,7 @@ def _looks_compressible(block: Buffer) -> bool:
 
 
 def _compress_with(idle: _Pool, level: int, data: Buffer) -> bytes:
-    """Borrow a compressor that no other thread uses (`pop` and `append` are atomic), as many as ever ran at once."""
+    """Borrow a compressor from a pool that grows on demand; `pop` and `append` are atomic, so no lock is needed."""
     try:
         compressor = idle.pop()
     except IndexError:

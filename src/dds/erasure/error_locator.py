@@ -30,7 +30,7 @@ _LOG: Final = {value: power for power, value in enumerate(_EXP)}
 
 
 def wrong_by_column(k: int, word: Mapping[int, bytes]) -> Iterator[set[int]]:
-    """For each column that is no codeword, the indices that are wrong in it; exact where at most (len(word) - k) / 2 are.
+    """Yield the wrong indices of each column that is not a codeword; exact for up to (len(word) - k) / 2 errors.
 
     `word`: more than k fragments of one length, by index.
     """
@@ -41,7 +41,7 @@ def wrong_by_column(k: int, word: Mapping[int, bytes]) -> Iterator[set[int]]:
 
 
 def _point(index: int) -> int:
-    """Adding a constant keeps all differences, and leaves no point at zero, which a locator cannot name."""
+    """Adding a constant preserves all differences and avoids the point zero, which a locator cannot represent."""
     return index ^ N_MAX
 
 

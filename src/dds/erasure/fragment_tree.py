@@ -1,7 +1,7 @@
-"""Fragment trees: what makes a fragment verifiable alone, leaf by leaf.
+"""Fragment trees, which make a fragment verifiable on its own, leaf by leaf.
 
-A fragment is cut into leaves of 3,968 bytes; the last is hashed as if filled up with zero bytes, but stored and sent as it
-is. The record binds root, size and leaf count, so the filler cannot be taken for content.
+A fragment is cut into leaves of 3,968 bytes. The last is hashed as if padded with zero bytes, but stored and sent unpadded. The
+record binds root, size and leaf count, so the padding cannot be mistaken for content.
 Source: docs/spec/segments.md, "Fragment records"; RFC 9162 section 2.1.
 """
 
@@ -41,13 +41,13 @@ def path_for(hashes: Sequence[bytes], leaf: int) -> list[bytes]:
 
 
 def leaf_range(size: int, leaf: int) -> tuple[int, int]:
-    """First byte and the byte behind the last of a leaf, in a fragment of `size` bytes."""
+    """A leaf's byte range [start, stop) in a fragment of `size` bytes."""
     assert 0 <= leaf < leaf_count_of(size)
     return leaf * LEAF_BYTES, min((leaf + 1) * LEAF_BYTES, size)
 
 
 def verify_leaf(record: FragmentRecord, leaf: int, stored: Buffer, path: Sequence[bytes]) -> bool:
-    """Whether `stored` (unpadded, as it lies on disk) is leaf `leaf` of the fragment. Wrong lengths are a plain False."""
+    """Whether `stored` (unpadded, as on disk) is leaf `leaf` of the fragment. Wrong lengths give False, not an error."""
     if not 0 <= leaf < record.leaf_count or record.leaf_count != leaf_count_of(record.size):
         return False
     lo, hi = leaf_range(record.size, leaf)

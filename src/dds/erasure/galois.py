@@ -19,8 +19,10 @@ TABLES_CACHED: Final = 64
 
 @lru_cache(TABLES_CACHED)
 def tables(k: int, sources: tuple[int, ...], wanted: tuple[int, ...]) -> bytes:
-    """Each wanted fragment is a sum of multiples of the k source fragments. For each factor, row by row: its products with
-    the 16 low nibbles and the 16 high ones."""
+    """The multiplication tables that compute each wanted fragment from the k source fragments.
+
+    For each coefficient, row by row: its products with the 16 low nibbles and the 16 high ones.
+    """
     slots = _inverse([_row(k, index) for index in sources])
     rows = [_combined(_row(k, index), slots) for index in wanted]
     return b"".join(_NIBBLES.translate(_products(factor)) for row in rows for factor in row)
@@ -56,5 +58,5 @@ def _reciprocal(x: int) -> int:
 
 @cache
 def _products(factor: int) -> bytes:
-    """With every byte."""
+    """The products of `factor` with every byte value."""
     return bytes(_POWERS[(_LOGS[factor] + _LOGS[x]) % 255] if factor and x else 0 for x in range(256))

@@ -1,7 +1,7 @@
-"""How many fragments a byte becomes: storage classes, and the stripes that a data space is cut into.
+"""Storage classes, and the stripes that a data space is cut into.
 
-Decides k, m and slot size of every stripe from (class geometry, bytes), with nothing random: the same data space always gets
-the same stripes. Does not decide which class a content deserves (a policy) nor where fragments go (placement).
+Derives k, m and the slot size of every stripe from the class geometry and the size, so the same data space always gets the same
+stripes. The placement package chooses the class and the nodes.
 Source: docs/spec/segments.md, "Geometry".
 """
 
@@ -19,7 +19,7 @@ SLOT_ALIGN_BYTES: Final = 64  # a vector register: slots of other sizes make the
 
 
 class Geometry(NamedTuple):
-    """k data and m parity fragments a stripe: any k of the n = k + m give the data back."""
+    """k data and m parity fragments per stripe: any k of the n = k + m rebuild the data."""
 
     k: int
     m: int
@@ -50,7 +50,7 @@ class Geometry(NamedTuple):
 STANDARD: Final = Geometry(10, 6)
 HOT: Final = Geometry(10, 10)
 ARCHIVE: Final = Geometry(16, 16)
-ARCHIVE_SMALL: Final = Geometry(6, 6)  # archive on a network with fewer than 32 archive nodes, a devnet above all
+ARCHIVE_SMALL: Final = Geometry(6, 6)  # for networks with fewer than 32 archive nodes, such as devnets
 SMALL_GEOMETRIES: Final = (Geometry(1, 2), *(Geometry(half, half) for half in range(2, STANDARD.m + 1)))  # weakest first
 WIDE_LADDER: Final = (Geometry(12, 8), Geometry(18, 12), Geometry(24, 16), Geometry(30, 20))  # narrowest first; all 1.67x
 WIDE_SHORT: Final = Geometry(10, 10)  # for little data: more parity instead of more nodes
@@ -60,12 +60,12 @@ WIDE_CLASS: Final = "wide"  # the default on a network with nodes to spare beyon
 CUSTOM_CLASS: Final = "custom"
 ARCHIVE_CLASS: Final = "archive"
 CLASSES: Final = {"standard": STANDARD, "hot": HOT, ARCHIVE_CLASS: ARCHIVE}
-SIZED_CLASSES: Final = {SMALL_CLASS: SMALL_GEOMETRIES, WIDE_CLASS: (WIDE_SHORT, *WIDE_LADDER)}  # the network's size chooses
-ARCHIVES: Final = {str(each): each for each in (ARCHIVE, ARCHIVE_SMALL)}  # as a network's configuration names them
+SIZED_CLASSES: Final = {SMALL_CLASS: SMALL_GEOMETRIES, WIDE_CLASS: (WIDE_SHORT, *WIDE_LADDER)}  # chosen by network size
+ARCHIVES: Final = {str(each): each for each in (ARCHIVE, ARCHIVE_SMALL)}  # by their names in a network's configuration
 
 
 def custom_geometry(k: int, m: int) -> Geometry:
-    """A geometry that a creator names.
+    """Validate a geometry that a user chose.
 
     Raises:
         InputError: k outside 1..64, no parity at all, or more than 128 fragments.
@@ -78,7 +78,7 @@ def custom_geometry(k: int, m: int) -> Geometry:
 
 
 def contract_class(name: str, k: int, m: int) -> str:
-    """What the contract is called that pays for this class: each custom, small or wide geometry has its own."""
+    """The name of the contract that pays for this class: each custom, small or wide geometry has its own."""
     return f"{name}-{k}-{m}" if name == CUSTOM_CLASS or name in SIZED_CLASSES else name
 
 
@@ -93,10 +93,10 @@ def built_in_contracts() -> list[str]:
 
 
 def class_geometry(name: str, k: int | None = None, m: int | None = None) -> Geometry:
-    """The geometry of a storage class; `k` and `m` belong to "custom", "small", "wide" and "archive", which has one of two.
+    """The geometry of a storage class. `k` and `m` apply to "custom", "small", "wide" and "archive", which has two variants.
 
     Raises:
-        InputError: no such class, or k and m where they do not belong or are out of bounds.
+        InputError: an unknown class, or k and m are not allowed for it or out of bounds.
     """
     if name == CUSTOM_CLASS:
         if k is None or m is None:
@@ -119,10 +119,10 @@ def full_stripe(geometry: Geometry) -> StripeShape:
 
 
 def last_stripe(geometry: Geometry, rest_bytes: int) -> StripeShape:
-    """The stripe of what is left behind the full ones: 0 < `rest_bytes` < k MiB.
+    """The stripe for the remainder after the full ones: 0 < `rest_bytes` < k MiB.
 
-    Slots shrink with the rest, so that little data still spreads over k nodes; under 4 KiB a slot, copies are cheaper than
-    requests to k nodes, and the stripe becomes k = 1 with m + 1 verbatim copies.
+    Slots shrink with the remainder, so that little data still spreads over k nodes. Under 4 KiB per slot, copies are cheaper
+    than requests to k nodes, and the stripe becomes k = 1 with m + 1 verbatim copies.
     """
     k, m = geometry
     assert 0 < rest_bytes < geometry.stripe_bytes
@@ -140,17 +140,17 @@ def stripe_shapes(geometry: Geometry, data_bytes: int) -> list[StripeShape]:
 
 
 def stripes_max(geometry: Geometry, data_bytes: int) -> list[StripeShape]:
-    """Stripes that no data space of 1 to `data_bytes` bytes exceeds, neither in what one node keeps of it nor in all.
+    """An upper bound, per node and in total, on the stripes of any data space of 1 to `data_bytes` bytes.
 
-    A larger data space may take less: as soon as its rest is coded and no longer copied, its slots are small. So what a put
-    needs at most is not what the stripes of the most bytes need. Where there are full stripes, the last is counted as
-    broad as they are, as nodes are drawn and paid for by the largest fragment of the segment.
+    The space used is not monotonic: once the remainder is large enough to be coded instead of copied, its slots are small. If
+    there are full stripes, the last counts as equally wide, since nodes are selected and paid by the segment's largest
+    fragment.
     """
     full, rest = divmod(data_bytes, geometry.stripe_bytes)
     if not rest:
         return [full_stripe(geometry)] * full
     last = last_stripe(geometry, rest)
-    copy_bytes = min(rest, geometry.k * SLOT_BYTES_MIN - 1)  # the largest copies on the way there
+    copy_bytes = min(rest, geometry.k * SLOT_BYTES_MIN - 1)  # the largest copies of any smaller size
     if full:
         slot = max(last.slot_bytes, copy_bytes)
         return [*[full_stripe(geometry)] * full, StripeShape(geometry.k, geometry.m, slot, rest)]
@@ -159,14 +159,14 @@ def stripes_max(geometry: Geometry, data_bytes: int) -> list[StripeShape]:
 
 
 def copies_excess_bytes(geometry: Geometry) -> int:
-    """How much more data space a segment might have for what its last stripe takes beyond its share, rounded up."""
+    """The most that a last stripe takes beyond its proportional share, expressed as data space and rounded up."""
     k, m = geometry
     copy_bytes = k * SLOT_BYTES_MIN - 1
     return max(-(-(m + 1) * copy_bytes * k // geometry.n) - copy_bytes, k * SLOT_ALIGN_BYTES)
 
 
 def stored_bytes(shapes: Iterable[StripeShape]) -> int:
-    """Bytes of all fragments of these stripes: what nodes keep and are paid for."""
+    """The total fragment bytes of these stripes, which nodes store and are paid for."""
     return sum((shape.k + shape.m) * shape.slot_bytes for shape in shapes)
 
 
@@ -176,7 +176,7 @@ def storage_expansion(geometry: Geometry, data_bytes: int) -> float:
 
 
 def loss_probability(geometry: Geometry, node_loss: float) -> float:
-    """Chance that one stripe is lost when each node is lost independently with chance `node_loss` and nothing is repaired.
+    """The probability of losing one stripe if each node fails independently with probability `node_loss`, without repair.
 
     A binomial tail: more than m of n. Independence is an assumption; print it with every figure.
     """

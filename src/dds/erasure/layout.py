@@ -1,6 +1,6 @@
-"""Where the bytes of a data space lie: ranges of slots to ask for, and how to put them together again.
+"""Maps ranges of a data space to ranges of slots, and reassembles the results.
 
-Pure arithmetic over an encoding record's stripes. Does not choose whom to ask, nor fetch.
+Pure arithmetic over an encoding record's stripes.
 Source: docs/spec/segments.md, "Data space".
 """
 
@@ -17,7 +17,7 @@ from dds.wire.segment import EncodingRecord, IndexEntry, StripeShape
 
 
 class SlotRange(NamedTuple):
-    """Bytes [lo, hi) of one data slot. Where that slot's holder fails, the same [lo, hi) of any k fragments decodes it."""
+    """Bytes [lo, hi) of one data slot. If that slot's holder fails, the same range of any k fragments decodes it."""
 
     stripe: int
     slot: int
@@ -45,10 +45,10 @@ class Layout:
         return self._starts[stripe], self._starts[stripe + 1]
 
     def locate(self, lo: int, hi: int) -> list[SlotRange]:
-        """The slot ranges whose bytes, end to end, are [lo, hi) of the data space.
+        """The slot ranges that concatenate to [lo, hi) of the data space.
 
         Raises:
-            FormatError: a range that the data space does not have (it came from an index or manifest).
+            FormatError: the range, which comes from an index or manifest, is outside the data space.
         """
         if not 0 <= lo <= hi <= self.data_bytes:
             raise FormatError(f"bytes {lo}..{hi} are outside the data space of {self.data_bytes} bytes")
@@ -66,20 +66,20 @@ class Layout:
         return ranges
 
     def locate_entry(self, entry: IndexEntry) -> list[SlotRange]:
-        """Where a block's stored bytes lie; one range for a 1 MiB chunk of a full, incompressible stripe."""
+        """The slot ranges of a block's stored bytes; just one for a 1 MiB chunk of a full, incompressible stripe."""
         return self.locate(entry.offset, entry.offset + entry.stored_bytes)
 
 
 def verbatim_indices(shape: StripeShape, slot: int) -> range:
-    """Fragments that hold the slot's bytes as they are: the slot's own, or for k = 1 every one of the copies."""
+    """The fragments that hold the slot's bytes unencoded: the slot's own, or all copies if k = 1."""
     return range(shape.k + shape.m) if shape.k == 1 else range(slot, slot + 1)
 
 
 def assemble(ranges: Sequence[SlotRange], parts: Iterable[Buffer]) -> bytes:
-    """The bytes that `locate` was asked for, from what the ranges gave, in the same order.
+    """Join the parts fetched for the ranges from `locate`, given in the same order.
 
     Raises:
-        FormatError: a part of another length than its range.
+        FormatError: a part's length differs from its range's.
     """
     parts = list(parts)
     if [len(part) for part in parts] != [at.hi - at.lo for at in ranges]:

@@ -1,15 +1,14 @@
-"""Reed-Solomon over GF(2^8) with ISA-L's Cauchy matrix, by pyeclib: columns in, columns out.
+"""Reed-Solomon over GF(2^8) with ISA-L's Cauchy matrix, by pyeclib.
 
-The code is systematic: fragments 0..k-1 are the data slots themselves, fragment i >= k is the sum over slots j of
-inv(i xor j) * slot j in GF(2^8) under polynomial 0x11d, byte by byte. So every column of bytes is a codeword of its own: any
-range of columns may be decoded alone, and the strip size used here is a matter of speed only, never of bytes.
+The code is systematic: fragments 0..k-1 are the data slots themselves, and fragment i >= k is the sum over slots j of inv(i xor
+j) * slot j in GF(2^8) under polynomial 0x11d, byte by byte. So every column of bytes is its own codeword: any range of columns
+can be decoded alone, and the strip size affects only speed, never the result.
 
-Our own kernel (primitives/_lanes.c), if built, encodes and hashes large stripes in one pass, and decodes them
-with equal results.
-k = 1 bypasses the codec: every fragment is a verbatim copy (ISA-L's matrix would scale the copies).
+Our own kernel (primitives/_lanes.c), if built, encodes and hashes large stripes in one pass, and decodes them, with identical
+results. k = 1 bypasses the codec: every fragment is a verbatim copy (ISA-L's matrix would scale the copies).
 
-The code cannot tell good input from bad: a corrupt or mislabelled fragment gives wrong bytes silently. Callers check the
-fragments' roots before and after. Thread-safe; pyeclib is loaded at the first use.
+The code does not detect bad input: a corrupt or mislabelled fragment silently gives wrong bytes. Callers check the fragments'
+roots before and after. Thread-safe; pyeclib is loaded on first use.
 Source: docs/spec/segments.md, "Reed-Solomon"; the ISA-L documentation of gf_gen_cauchy1_matrix; docs/why/segments.md.
 """
 
@@ -29,8 +28,8 @@ from dds.primitives.units import K_MAX, KIB, LEAF_BYTES, MIB, N_MAX
 
 STRIP_BYTES: Final = 16 * KIB  # of each fragment in one codec call: measured fastest for all classes
 _STRIP_BYTES_MIN: Final = 64
-_ONE_PASS_BYTES_MIN: Final = 64 * KIB  # of a slot: less does not pay for the tables and the coder's check
-_HEADER_BYTES: Final = 80  # what pyeclib puts before a fragment: sizes and library versions, never stored
+_ONE_PASS_BYTES_MIN: Final = 64 * KIB  # per slot; less does not repay the tables and the coder's self-test
+_HEADER_BYTES: Final = 80  # pyeclib's fragment header of sizes and library versions; never stored
 _GEOMETRIES_CACHED: Final = 32
 _HEAP_SLACK_BYTES: Final = 24 * MIB  # glibc then keeps twice as much: one stripe of 10+6 and the codec's own buffers
 
@@ -62,11 +61,7 @@ def encode(k: int, m: int, slots: Sequence[Buffer]) -> list[bytes]:
 
 
 def encode_and_hash(k: int, m: int, slots: Sequence[bytes]) -> tuple[Sequence[bytes], list[bytes]]:
-    """The parity fragments as `encode` gives them, and the leaf hashes of each of the k + m fragments, end to end.
-
-    Raises:
-        As `encode`.
-    """
+    """The parity fragments, and the concatenated leaf hashes of each of the k + m fragments. Raises as `encode`."""
     if 1 < k == len(slots) and _check(k, m, slots) >= _ONE_PASS_BYTES_MIN and (coder := _sound_coder()) is not None:
         _keep_heap()
         return in_one_pass(coder, m, slots)
@@ -91,7 +86,7 @@ def in_one_pass(coder: Coder, m: int, slots: Sequence[bytes]) -> tuple[Sequence[
 
 @lru_cache(1)
 def _sound_coder() -> Coder | None:
-    """The compiled one, if it agrees with ISA-L on this machine."""
+    """The compiled coder, if it agrees with ISA-L on this machine."""
     slots = [shake_128(bytes([slot])).digest(5 * LEAF_BYTES + 45) for slot in range(3)]
     if KERNEL.code is None:
         return None
@@ -104,11 +99,11 @@ def _sound_coder() -> Coder | None:
 
 
 def decode(k: int, m: int, have: Mapping[int, Buffer], want: Sequence[int]) -> dict[int, bytes]:
-    """The fragments `want` (data or parity, by index) from any k others, over one and the same range of columns.
+    """Rebuild the fragments `want` (data or parity, by index) from any k others, all over the same range of columns.
 
     Raises:
         InputError: a geometry out of bounds.
-        FormatError: an index outside 0..k+m-1, or buffers of unequal or no length.
+        FormatError: an index outside 0..k+m-1, or buffers that are empty or of unequal length.
         NotEnoughFragments: fewer than k in `have`.
     """
     length = _check(k, m, list(have.values()))
@@ -138,7 +133,7 @@ def _rebuild(k: int, m: int, have: Mapping[int, Buffer], missing: list[int], len
     chosen = sorted(have)[:k]  # data first: those need no arithmetic
     if length >= _ONE_PASS_BYTES_MIN and (coder := _sound_coder()) is not None:
         sources = tuple(have[index] for index in chosen)
-        made, _ = coder(sources, tables(k, tuple(chosen), tuple(missing)), length + 1, b"")  # no row is so wide: no hashing
+        made, _ = coder(sources, tables(k, tuple(chosen), tuple(missing)), length + 1, b"")  # wider than the data: no hashing
         return dict(zip(missing, made, strict=True))
     codec = _codec(k, m)
     views = [memoryview(have[index]) for index in chosen]
@@ -152,7 +147,7 @@ def _rebuild(k: int, m: int, have: Mapping[int, Buffer], missing: list[int], len
 
 
 class _Codec:
-    """pyeclib's driver of one geometry, with the header templates that its decoder insists on."""
+    """pyeclib's driver for one geometry, with the header templates that its decoder requires."""
 
     def __init__(self, k: int, m: int) -> None:
         from pyeclib.ec_iface import ECDriver
@@ -192,10 +187,10 @@ def _codec(k: int, m: int) -> _Codec:
 
 @lru_cache(1)
 def _keep_heap() -> None:
-    """Teach glibc's allocator to keep the free heap of one stripe instead of giving it back between stripes.
+    """Make glibc's allocator keep one stripe's worth of free heap instead of returning it between stripes.
 
-    Freeing one large block raises its limits for good (mallopt(3), "dynamic mmap threshold"). Without it every stripe pays
-    for fresh pages, a fifth of the whole pipeline's time. Only encoders ask for it; other allocators are not affected.
+    Freeing one large block permanently raises its thresholds (mallopt(3), "dynamic mmap threshold"). Otherwise every stripe
+    pays for fresh pages, a fifth of the whole pipeline's time. Only encoders call this; other allocators are not affected.
     """
     bytes(_HEAP_SLACK_BYTES)
 

@@ -14,7 +14,7 @@ from dds.wire.segment import EncodingRecord, IndexEntry, encode_index, segment_i
 
 
 def blank_segment(key: bytes, entries: Sequence[IndexEntry], class_name: str, geometry: Geometry) -> ClosedSegment:
-    """`entries`: of the anchor of this key."""
+    """Build the segment from the `entries` of this key's anchor."""
     index, index_offset = encode_index(list(entries)), sum(entry.stored_bytes for entry in entries)
     shapes = tuple(stripe_shapes(geometry, index_offset + len(index)))
     record = EncodingRecord(segment_id_of(index), class_name, index_offset, len(index), shapes, blank_records(key, shapes))

@@ -1,8 +1,7 @@
-"""What a content takes of a segment that it may share with others: raw, compressed and encoded bytes, from the index's rows.
+"""An object's share of a segment that other objects may use too: raw, compressed and encoded bytes, from the index's rows.
 
-Decides how a stripe's fragments are attributed to those who have blocks in it: by stored bytes, so that the shares of all
-users of all rows together are the stripe; padding, parity and the segment's own index are borne in the same proportion. Pure
-arithmetic. Source: docs/spec/deduplication.md, "Statistics".
+A stripe's fragments, including padding, parity and the index, are attributed to its blocks in proportion to their stored bytes,
+so the shares of all rows add up to the stripe. Pure arithmetic. Source: docs/spec/deduplication.md, "Statistics".
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ def stripe_shares(record: EncodingRecord, used: Iterable[IndexEntry]) -> list[in
     A stripe that holds nothing but the index is shared by all rows of the segment.
     """
     used = list(used)
-    if not record.index_offset:  # one empty block, and all there is is its row
+    if not record.index_offset:  # a single empty block: the segment holds only its index row
         return [(shape.k + shape.m) * shape.slot_bytes * bool(used) for shape in record.stripes]
     starts = [0, *accumulate(shape.data_bytes for shape in record.stripes)]
     inside = [0] * len(record.stripes)

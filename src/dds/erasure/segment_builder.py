@@ -1,8 +1,8 @@
 """The packer: blocks in, encoded stripes out, then the index and the encoding record.
 
-Stored blocks lie end to end in the order they came; the index follows them as the last bytes of the data space. A stripe is
-encoded and handed out as soon as its data is complete, so the builder never holds more than one stripe's data. Which blocks
-go into a segment, and when to start the next, is the caller's: `fits` says whether a block still has room.
+Stored blocks are concatenated in arrival order, and the index ends the data space. A stripe is encoded and returned as soon as
+its data is complete, so the builder never holds more than one stripe's data. The caller decides which blocks go into a segment
+and when to start the next; `fits` says whether a block still has room.
 Source: docs/spec/segments.md.
 """
 
@@ -32,12 +32,12 @@ from dds.wire.segment import (
     segment_id_of,
 )
 
-MARK_BYTES: Final = 32  # of the block that tells a segment from another one with the same blocks
+MARK_BYTES: Final = 32  # the extra block that distinguishes two segments with the same blocks
 
 
 @dataclass(frozen=True, slots=True)
 class ClosedSegment:
-    """What `close` gives: the last stripes, and everything that describes the segment."""
+    """The result of `close`: the last stripes, and the segment's metadata."""
 
     stripes: list[EncodedStripe]
     record: EncodingRecord
@@ -46,7 +46,7 @@ class ClosedSegment:
 
 
 class SegmentBuilder:
-    """Builds one segment. Not for use by two threads at once."""
+    """Builds one segment. Not thread-safe."""
 
     def __init__(self, k: int, m: int, class_name: str, *, stripes_max: int = STRIPES_PER_SEGMENT_MAX) -> None:
         assert 1 <= stripes_max <= STRIPES_PER_SEGMENT_MAX
@@ -55,7 +55,7 @@ class SegmentBuilder:
         self._limit_bytes = stripes_max * self.geometry.stripe_bytes
         self._entries: list[IndexEntry] = []
         self._offset = 0  # of the next block in the data space
-        self._pending: list[Buffer] = []  # pieces of the stripe under way
+        self._pending: list[Buffer] = []  # pieces of the incomplete stripe
         self._pending_bytes = 0
         self._shapes: list[StripeShape] = []
         self._records: list[tuple[FragmentRecord, ...]] = []
@@ -72,7 +72,7 @@ class SegmentBuilder:
         return self._offset
 
     def fits(self, stored_bytes: int, *, and_mark: bool = False) -> bool:
-        """Whether a block of so many stored bytes still has room, the index counted; `and_mark`: and a mark behind it."""
+        """Whether a block of `stored_bytes` fits, including the index, and with `and_mark` a mark after it."""
         rows = len(self._entries) + 1 + and_mark
         after = self._offset + stored_bytes + and_mark * MARK_BYTES + INDEX_HEAD_BYTES + rows * INDEX_ROW_BYTES
         return rows <= SEGMENT_ENTRIES_MAX and after <= self._limit_bytes
@@ -82,13 +82,13 @@ class SegmentBuilder:
         return self.add_stored(store_block(cid, block))
 
     def add_stored(self, block: StoredBlock, reread: Callable[[], bytes] | None = None) -> list[EncodedStripe]:
-        """Append a block; the stripes that it completed (seldom more than none) are encoded now.
+        """Append a block, and return the stripes that it completes, usually none.
 
-        The bytes are kept, not copied, until their stripe is complete: do not change them. `reread` gives the raw
-        block again; unless it is stored compressed, its stripes list it.
+        The bytes are referenced, not copied, until their stripe is complete: do not change them. `reread` reads the raw block
+        again; the block's stripes list it unless it is stored compressed.
 
         Raises:
-            LimitError: the segment is full (nothing has changed: close it and add the block to the next).
+            LimitError: the segment is full. Nothing has changed: close it and add the block to the next.
         """
         assert not self._closed
         size = len(block.stored)
@@ -101,7 +101,7 @@ class SegmentBuilder:
         return self._append(block.stored)
 
     def close(self) -> ClosedSegment:
-        """Append the index, encode what is left and seal the segment."""
+        """Append the index, encode the remainder and finish the segment."""
         assert self._entries
         assert not self._closed
         self._closed = True
@@ -109,9 +109,9 @@ class SegmentBuilder:
         return self._seal(self._entries)
 
     def close_beside(self, other: SegmentID) -> ClosedSegment:
-        """Seal a closed segment again, with a mark at its end that makes it another segment than `other` of the same blocks.
+        """Close the segment again with a mark at its end, so that it differs from `other`, which has the same blocks.
 
-        What `close` gave for the last stripes is void; the stripes before them stay.
+        This replaces the last stripes that `close` returned; earlier stripes stay valid.
         """
         assert self._end is not None
         end, mark = self._end, tagged_hash(b"dds/segment-mark/v1", other)
@@ -143,7 +143,7 @@ class SegmentBuilder:
             taken = full.data_bytes - self._pending_bytes
             head, piece = _split(piece, taken)
             slots = cut_slots(full, [*self._pending, head])
-            self._pending, self._pending_bytes = [], 0  # what was copied is freed before the parity is made
+            self._pending, self._pending_bytes = [], 0  # free the copied pieces before computing parity
             stripes.append(self._encode(full, slots))
         if len(piece):
             self._pending.append(piece)
@@ -161,7 +161,7 @@ class SegmentBuilder:
 
 @dataclass(frozen=True, slots=True)
 class _End:
-    """The builder's state behind the last block."""
+    """The builder's state after the last block."""
 
     pending: list[Buffer]
     pending_bytes: int

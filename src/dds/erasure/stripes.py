@@ -1,7 +1,7 @@
 """One stripe: from data to n fragments with their records, and back from any k of them.
 
-Usable alone: a node that is replaced gets its stripe re-encoded from spooled data, a repairer rebuilds one fragment, a change
-of class decodes whole stripes. Everything that leaves `rebuild_fragment` has passed its record.
+Also used on its own: to re-encode a stripe for a replacement node, to repair one fragment, and to decode stripes for a change
+of class. `rebuild_fragment` verifies its result against the record.
 Source: docs/spec/segments.md, "Geometry".
 """
 
@@ -21,7 +21,7 @@ from dds.wire.segment import FragmentRecord, StripeShape, leaf_count_of
 
 
 class Rereadable(NamedTuple):
-    """A block whose stored bytes `read` gives again. It may begin before the stripe that lists it, and end behind it."""
+    """A block whose stored bytes `read` can read again. It may extend beyond the stripe that lists it, on either side."""
 
     offset: int  # from the start of the stripe's data
     size_bytes: int
@@ -40,12 +40,12 @@ class EncodedStripe:
 
 
 def encode_stripe(shape: StripeShape, data: Buffer | Sequence[Buffer], number: int = 0) -> EncodedStripe:
-    """Encode `shape.data_bytes` bytes of data space, in one buffer or in pieces that lie end to end.
+    """Encode `shape.data_bytes` bytes of data space, given in one buffer or in consecutive pieces.
 
-    A piece that fills a slot exactly becomes that slot's fragment without a copy (when it is `bytes`).
+    A `bytes` piece that fills a slot exactly becomes that slot's fragment without a copy.
 
     Raises:
-        FormatError: another number of bytes than the shape says.
+        FormatError: the number of bytes does not match the shape.
     """
     pieces = [data] if isinstance(data, bytes | bytearray | memoryview) else data
     total = sum(len(piece) for piece in pieces)
@@ -60,7 +60,7 @@ def encode_stripe(shape: StripeShape, data: Buffer | Sequence[Buffer], number: i
 
 
 def cut_slots(shape: StripeShape, pieces: Sequence[Buffer]) -> list[bytes]:
-    """The k slots of a stripe's data, the last ones filled up with zero bytes."""
+    """The k slots of a stripe's data, the last ones padded with zero bytes."""
     slots: list[bytes] = []
     room, parts = shape.slot_bytes, list[Buffer]()
     for piece in pieces:
@@ -78,7 +78,7 @@ def cut_slots(shape: StripeShape, pieces: Sequence[Buffer]) -> list[bytes]:
 
 
 def decode_stripe(shape: StripeShape, have: Mapping[int, Buffer]) -> bytes:
-    """The stripe's data bytes from any k whole fragments that passed their records.
+    """Decode the stripe's data from any k complete, verified fragments.
 
     Raises:
         NotEnoughFragments, FormatError.
@@ -89,11 +89,11 @@ def decode_stripe(shape: StripeShape, have: Mapping[int, Buffer]) -> bytes:
 
 
 def rebuild_fragment(shape: StripeShape, record: FragmentRecord, have: Mapping[int, Buffer]) -> bytes:
-    """One lost fragment, data or parity, from any k whole others, checked against its record.
+    """Rebuild one fragment, data or parity, from any k complete others, and verify it against its record.
 
     Raises:
         NotEnoughFragments, FormatError.
-        IntegrityError: an input was not what it should be, or the stripe was encoded wrongly.
+        IntegrityError: an input was corrupt, or the stripe was encoded wrongly.
     """
     _check_sizes(shape, have)
     fragment = decode(shape.k, shape.m, have, [record.index])[record.index]

@@ -1,8 +1,8 @@
-"""A content type (RFC 6838) from a file's name, by a table of our own.
+"""Derives a content type (RFC 6838) from a file's name, using our own table.
 
-Decides the same on every machine and with every version of Python: no system's table is asked, and no byte of the file is
-read. What the table does not know is `application/octet-stream`. Does not decide what follows from a type (policy.py).
-Source: docs/manual/configuration.md, "policy.toml".
+The result is the same on every machine and Python version: neither a system table nor the file's bytes are read. Unknown
+suffixes give `application/octet-stream`. policy.py decides what a type means for storage.
+Source: docs/spec/policy.md, "Content types".
 """
 
 from __future__ import annotations
@@ -91,11 +91,11 @@ _BY_SUFFIX: Final = {suffix: kind for kind, suffixes in _TYPES.items() for suffi
 
 
 def content_type(name: str) -> str:
-    """The type that the last suffix of a file's name stands for."""
+    """The type for the last suffix of a file's name."""
     stem, dot, suffix = name.rpartition(".")
     return _BY_SUFFIX.get(suffix.lower(), UNKNOWN) if dot and stem else UNKNOWN
 
 
 def dominant_type(bytes_by_type: Mapping[str, int]) -> str:
-    """The type that most bytes have; of several with as many, the first by name; of nothing, unknown."""
+    """The type with the most bytes, the first by name on a tie; UNKNOWN if there are none."""
     return min(bytes_by_type, key=lambda kind: (-bytes_by_type[kind], kind), default=UNKNOWN)

@@ -1,17 +1,15 @@
 """Node selection ("a draw"): candidates + spread rules + seed -> an ordered list of nodes, and any rules that were relaxed.
 
-Decides who is asked, first to last, and which spread rules hold: one fragment per node and per subnet, at most m-1 per region
-(any region may vanish), at most max(1, m//3) per operator. Below m-1 the regions share a segment as evenly as their nodes and
-their weight allow; that is an aim and no rule. When the network is too small the softest rule bends first (subnet, then
-operator, then region) and the draw says so; two fragments on one node are never allowed. It does not know whether a node
-answers: that is the upload's business.
+The spread rules allow one fragment per node and per subnet, at most m-1 per region (so any region may fail), and at most max(1,
+m//3) per operator. Below m-1, the selection also aims to spread a segment over regions as evenly as their nodes and weights
+allow. If the network is too small, the softest rule is relaxed first (subnet, then operator, then region) and the result says
+so; two fragments on one node are never allowed. The upload handles nodes that do not answer.
 
-Anyone can draw again from the same inputs. Candidates are put in the order of their NodeIDs, each as long as its weight; a
-word, SHA-256(seed || counter) reduced without bias, points at one of them, and one that is taken or would break a rule is
-passed over for the next word. That is weighted sampling without replacement among those allowed. Picking one by one may lead
-into a dead end although an arrangement exists (three rules at once make finding one NP-hard: 3-dimensional matching), so a
-dead end is left by exchanging one pick, then by starting anew with the next words, before any rule bends. Dead ends look at a
-few candidates of each label and not at all of them, so whoever makes up labels cannot make a draw long.
+Anyone can repeat a selection from the same inputs. It is weighted sampling without replacement: candidates are sorted by
+NodeID, and each random word, SHA-256(seed || counter) reduced without bias, picks one by weight. A candidate that is taken or
+would break a rule is rejected. Picking one by one may reach a dead end although a solution exists (with three rules the problem
+is NP-hard: 3-dimensional matching). So the selection first tries to exchange one pick, then restarts with the next words, and
+only then relaxes a rule. Dead ends examine only a few candidates per label, so invented labels cannot slow it down.
 Source: docs/spec/placement.md.
 """
 
@@ -29,17 +27,17 @@ from dds.primitives.errors import NotEnoughNodes
 from dds.primitives.hashing import xof_integers
 from dds.primitives.ids import NodeID
 
-SPARES: Final = 8  # drawn beyond n, for nodes that refuse or straggle
+SPARES: Final = 8  # selected beyond n, to replace nodes that refuse or straggle
 WEIGHT_MAX: Final = 1 << 40
 RULES: Final = ("subnet", "operator", "region")  # softest first
 ATTEMPTS_MAX: Final = 16
-LOOKS_MAX: Final = 8_000  # attempts times candidates: more attempts are made only where that is kept
-CORE_MAX: Final = (24, 96, 96, 8)  # candidates of one subnet, operator, region, operator in a region that dead ends look at
-MISSES_MAX: Final = 16  # words that point at nobody allowed, before the list is cut down to those allowed
-EVEN_ATTEMPTS_MAX: Final = 4  # with one limit of the regions that is lower than the rule's
-EVEN_LOOKS_MAX: Final = 2_000  # as LOOKS_MAX, with one of those limits
-EVEN_STEPS_MAX: Final = 2  # such limits that are tried, from the least on
-EVEN_STRETCH: Final = 2  # an even spread counts on a region of several operators for so often its weight, on others for once
+LOOKS_MAX: Final = 8_000  # bounds attempts x candidates, after the first attempt
+CORE_MAX: Final = (24, 96, 96, 8)  # candidates that dead ends examine per subnet, operator, region, operator in a region
+MISSES_MAX: Final = 16  # rejections before the list is filtered down to the allowed candidates
+EVEN_ATTEMPTS_MAX: Final = 4  # per region limit below the rule's
+EVEN_LOOKS_MAX: Final = 2_000  # as LOOKS_MAX, for each of those limits
+EVEN_STEPS_MAX: Final = 2  # such limits to try, lowest first
+EVEN_STRETCH: Final = 2  # an even spread may use a region with several operators at this multiple of its weight
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,12 +46,12 @@ class Candidate:
     region: str
     operator: str
     subnet: str
-    weight: int  # clamped to 1..WEIGHT_MAX by the draw
+    weight: int  # clamped to 1..WEIGHT_MAX by the selection
 
 
 @dataclass(frozen=True, slots=True)
 class SpreadLimits:
-    """Upper bounds of fragments of one segment."""
+    """The most fragments of one segment per label."""
 
     per_region: int
     per_operator: int
@@ -69,11 +67,11 @@ Rules = SpreadLimits  # released name
 
 @dataclass(frozen=True, slots=True)
 class Bend:
-    """A rule that the network is too small to keep."""
+    """A rule that was relaxed because the network is too small."""
 
     rule: str  # "subnet", "operator", "region"
     limit: int
-    worst: int  # fragments that share the worst label
+    worst: int  # fragments under the fullest label
 
     def describe(self, m: int) -> str:
         risk = "its loss alone loses data" if self.worst > m else f"its loss leaves {m - self.worst} more losses to survive"
@@ -83,16 +81,16 @@ class Bend:
 @dataclass(frozen=True, slots=True)
 class Draw:
     chosen: tuple[NodeID, ...]  # by fragment index
-    spares: tuple[NodeID, ...]  # in the order they are to be asked
+    spares: tuple[NodeID, ...]  # in order of preference
     bends: tuple[Bend, ...]
-    region_aim: int = 0  # an even spread: the least that the fullest region could have to hold
-    region_limit: int = 0  # what a region might hold when it was drawn; more than the aim where none was found for it
+    region_aim: int = 0  # the fullest region's load under an even spread
+    region_limit: int = 0  # the region limit that was used; above the aim if that could not be met
 
 
 class Regions(NamedTuple):
-    """What the even spread goes by."""
+    """The inputs for an even spread over regions."""
 
-    total: int  # weight of all
+    total: int  # the weight of all nodes
     weights: Mapping[str, int]  # by region
     shared: Set[str]  # regions with nodes of several operators
 
@@ -107,10 +105,10 @@ def draw(
     held: Sequence[Candidate] = (),
     regions: Regions | None = None,
 ) -> Draw:
-    """Draw `n` nodes and up to `spares` more. The candidates' order does not matter; a node counts once.
+    """Select `n` nodes and up to `spares` more. The candidates' order does not matter; a node counts once.
 
-    `held` have fragments of the segment already: they are not drawn, and count in every limit. `regions`: those of the whole
-    network, where the candidates are only some of it.
+    `held` already have fragments of the segment: they are not selected, but count toward every limit. `regions` describes the
+    whole network if the candidates are only a sample.
 
     Raises:
         NotEnoughNodes: fewer than `n` distinct candidates.
@@ -134,7 +132,7 @@ def draw(
     chosen = tuple(hand.picked)
     rest: list[NodeID] = []
     for fits, fitting in ((hand.allows, hand.allowed), (hand.is_free, hand.free)):
-        # A spare may stand in for any index, so it breaks nothing of what is already chosen where that can be helped.
+        # A spare may replace any index, so prefer those that break no rule together with all chosen nodes.
         urn.refill()
         while len(rest) < spares and (spare := urn.pick(fits, fitting)):
             hand.taken.add(spare.node_id)
@@ -143,14 +141,14 @@ def draw(
 
 
 def spares_for(n: int) -> int:
-    """Enough that a put succeeds just after a region of five went down, before anybody knows of it."""
+    """Enough spares for a put to succeed just after one of five regions went down unnoticed."""
     return max(SPARES, n // 2)
 
 
 def _canonical(candidates: Sequence[Candidate], held: Set[NodeID]) -> list[Candidate]:
-    """One entry a node, in NodeID order; of several the least by region, operator, subnet, weight."""
+    """One entry per node, in NodeID order; among duplicates, the least by region, operator, subnet and weight."""
     by_id = {c.node_id: c for c in candidates if c.node_id not in held}
-    if len(by_id) < len(candidates):  # told twice, or held
+    if len(by_id) < len(candidates):  # duplicates, or held nodes
         for c in candidates:
             if c.node_id in by_id and _details(c) < _details(by_id[c.node_id]):
                 by_id[c.node_id] = c
@@ -172,7 +170,7 @@ def _least_limit(pool: Sequence[Candidate], held: Sequence[Candidate], rule: str
 
 
 def _holds(pool: Sequence[Candidate], rule: str, cap: int, used: Counter[str], n: int) -> bool:
-    """Whether `n` of the pool can be chosen under this rule alone; in a large network the first few say so."""
+    """Whether `n` of the pool can be chosen under this rule alone; in a large network the first few suffice."""
     label_of, counts, left = attrgetter(rule), dict(used), n
     for c in pool:
         if left <= 0:
@@ -193,7 +191,7 @@ def _label_counts(nodes: Sequence[Candidate], rule: str) -> Counter[str]:
 
 
 def regions_of(nodes: Iterable[tuple[str, str | bytes, int]]) -> Regions:
-    """Of nodes given as (region, operator, weight)."""
+    """Summarize nodes given as (region, operator, weight)."""
     weights: defaultdict[str, int] = defaultdict(int)
     operator_of: dict[str, str | bytes] = {}
     shared: set[str] = set()
@@ -205,9 +203,9 @@ def regions_of(nodes: Iterable[tuple[str, str | bytes, int]]) -> Regions:
 
 
 def _even_aim(pool: Sequence[Candidate], regions: Regions, held: Sequence[Candidate], limits: dict[str, int], n: int) -> int:
-    """The least limit of the regions under which they could hold `n` more, none of them drawn far beyond its weight.
+    """The lowest region limit under which the regions can hold `n` more, with none used far beyond its weight.
 
-    Were a region counted on for whatever it has, one operator that says "here is another" would be in every segment.
+    Without the weight bound, an operator that declared a new region would get a fragment of every segment.
     """
     total, weights, shared = regions
     rooms, used = _region_rooms(pool, limits), _label_counts(held, "region")
@@ -215,7 +213,7 @@ def _even_aim(pool: Sequence[Candidate], regions: Regions, held: Sequence[Candid
     reached, growing = 0, list(rooms)
     for limit in range(1, limits["region"]):
         counts = {region: min(_room(rooms[region], limit, used[region]) * total, bears[region]) for region in growing}
-        # Few go on: what a region bears is its share of the weight, and a higher limit adds nothing to what is borne.
+        # Few regions keep growing: once one has reached its share of the weight, a higher limit adds nothing.
         growing = [region for region in growing if limit < rooms[region] + used[region] and counts[region] < bears[region]]
         if reached + sum(counts.values()) >= n * total:
             return limit
@@ -224,9 +222,9 @@ def _even_aim(pool: Sequence[Candidate], regions: Regions, held: Sequence[Candid
 
 
 def _region_rooms(pool: Sequence[Candidate], limits: dict[str, int]) -> dict[str, int]:
-    """How many each region could hold for its operators and subnets, each of the two looked at alone: an upper bound.
+    """An upper bound on the fragments that each region can hold under the operator and subnet rules, taken separately.
 
-    Counted as far as the regions' own limit: no more is asked for, and in a large network the first few fill it.
+    Counting stops at the region limit, which the first few candidates reach in a large network.
     """
     rooms: dict[str, int] = {}
     for rule in ("operator", "subnet"):
@@ -254,7 +252,7 @@ class _Words:
 
 
 class _Urn:
-    """Weighted draws by rejection. What is not allowed once must not be allowed later, until the urn is refilled."""
+    """Weighted rejection sampling. A rejected candidate must stay disallowed until the urn is refilled."""
 
     def __init__(self, everyone: Sequence[Candidate], words: _Words) -> None:
         self.everyone, self._words = everyone, words
@@ -266,7 +264,7 @@ class _Urn:
         self._left, self._sums = self._all
 
     def hold(self, left: Sequence[Candidate]) -> None:
-        """Draw from these alone, until the next refill."""
+        """Sample only from these until the next refill."""
         self._left, self._sums = left, list(accumulate(_weights(left)))
 
     def pick(
@@ -281,11 +279,11 @@ class _Urn:
         return self._point() if self._left else None
 
     def core(self) -> list[Candidate]:
-        """Those whom dead ends look at."""
+        """The subset of candidates that dead ends examine."""
         return self._core or self.renew_core(frozenset())
 
     def renew_core(self, taken: Set[NodeID]) -> list[Candidate]:
-        """From where a word points on: whoever could choose its NodeID must not come first in every dead end."""
+        """Start at a random candidate, so that a chosen NodeID cannot come first in every dead end."""
         self.refill()
         first = bisect_right(self._sums, self._words.below(self._sums[-1]))
         self._core = _few_of_each(c for c in (*self.everyone[first:], *self.everyone[:first]) if c.node_id not in taken)
@@ -300,9 +298,9 @@ def _weights(pool: Sequence[Candidate]) -> list[int]:
 
 
 def _few_of_each(pool: Iterable[Candidate]) -> list[Candidate]:
-    """The first of each label and of each operator's region, as far as the core goes.
+    """The first few candidates of each label and of each operator's region, up to CORE_MAX.
 
-    Where nobody is allowed each of them has a label that is full, and n nodes fill few labels: so the core is small then.
+    At a dead end every candidate has a full label, and n nodes fill few labels, so the core is then small.
     """
     kept: tuple[defaultdict[str, int], ...] = tuple(defaultdict(int) for _ in CORE_MAX)
     enough: tuple[set[str], ...] = tuple(set() for _ in CORE_MAX)
@@ -323,7 +321,7 @@ def _few_of_each(pool: Iterable[Candidate]) -> list[Candidate]:
 
 
 class _Hand:
-    """What is picked so far, and what the limits still allow."""
+    """The picks so far, and what the limits still allow."""
 
     def __init__(self, limits: dict[str, int], held: Sequence[Candidate]) -> None:
         self.picked: list[Candidate] = []
@@ -365,7 +363,7 @@ class _Hand:
         return [c for c in pool if c.node_id not in self.taken]
 
     def full_labels(self, c: Candidate) -> tuple[tuple[str, str], ...]:
-        """Its labels (rule, label) that have room for no more."""
+        """The candidate's (rule, label) pairs that are at their limit."""
         return tuple((rule, label) for rule in RULES if (label := getattr(c, rule)) in self._full[rule])
 
     def allows(self, c: Candidate) -> bool:
@@ -381,7 +379,7 @@ class _Hand:
 
 
 def _evenly(n: int, limits: dict[str, int], aim: int, held: Sequence[Candidate], urn: _Urn) -> _Hand | None:
-    """`n` picks within lower limits of the regions, the least first, where a few attempts find them."""
+    """Try a few times to pick `n` under tighter region limits, lowest first."""
     for region in range(aim, min(aim + EVEN_STEPS_MAX, limits["region"])):
         for _ in range(_attempts(EVEN_ATTEMPTS_MAX, EVEN_LOOKS_MAX, urn)):
             hand = _Hand({**limits, "region": region}, held)
@@ -391,7 +389,7 @@ def _evenly(n: int, limits: dict[str, int], aim: int, held: Sequence[Candidate],
 
 
 def _arrange(n: int, limits: dict[str, int], held: Sequence[Candidate], urn: _Urn) -> _Hand:
-    """`n` picks within the limits where one of a few attempts finds them; else the fullest attempt, rules relaxed."""
+    """Try a few times to pick `n` within the limits; failing that, complete the best attempt by relaxing rules."""
     best = _Hand(limits, held)
     for _ in range(_attempts(ATTEMPTS_MAX, LOOKS_MAX, urn)):
         hand = _Hand(limits, held)
@@ -405,12 +403,12 @@ def _arrange(n: int, limits: dict[str, int], held: Sequence[Candidate], urn: _Ur
 
 
 def _attempts(most: int, looks: int, urn: _Urn) -> int:
-    """Each attempt may look at everyone: fewer of them in a large network, where each is likelier to succeed."""
+    """Fewer attempts in a large network, where each may scan all candidates but is likelier to succeed."""
     return max(1, min(most, looks // max(1, len(urn.everyone))))
 
 
 def _fill(hand: _Hand, n: int, urn: _Urn) -> bool:
-    """Pick until there are `n`; False at a dead end that no exchange leaves."""
+    """Pick until there are `n`; False at a dead end that no exchange resolves."""
     urn.refill()
     return _go_on(hand, n, urn)
 
@@ -423,12 +421,12 @@ def _go_on(hand: _Hand, n: int, urn: _Urn) -> bool:
         elif not _exchange(hand, urn.core()):
             return False
         else:
-            urn.hold(hand.allowed(urn.core()))  # the exchange may allow again what was not allowed
+            urn.hold(hand.allowed(urn.core()))  # the exchange may have unblocked candidates
     return True
 
 
 def _exchange(hand: _Hand, core: Sequence[Candidate]) -> bool:
-    """Leave a dead end: give up one pick for two others, the first two of the core that fit together then."""
+    """Escape a dead end by exchanging one pick for the first two of the core that then fit together."""
     held_off = _HeldOff(hand, core)
     for at, old in enumerate(hand.picked):
         full = hand.full_labels(old)
@@ -443,10 +441,10 @@ def _exchange(hand: _Hand, core: Sequence[Candidate]) -> bool:
 
 
 class _HeldOff:
-    """A core by the full labels that keep each one out: of those kept out by the same, as few as tell whether a pair fits.
+    """The core, grouped by the full labels that block each candidate, with just enough of each group to find a pair.
 
-    Two whom different labels keep out can only be in each other's way by a label that neither is kept out by. So whatever
-    stands for one of them, the first of the others will do, or the first that differs from it in that label.
+    Two candidates blocked by different labels can only conflict through a label that blocks neither. So a group needs only its
+    first member, and for each rule the first that has a different label.
     """
 
     def __init__(self, hand: _Hand, core: Sequence[Candidate]) -> None:
@@ -460,9 +458,9 @@ class _HeldOff:
                         same[rule] = place, c
 
     def by(self, labels: Set[tuple[str, str]]) -> list[Candidate]:
-        """In the core's order, those whom only some of these keep out."""
+        """The candidates blocked only by labels among these, in the core's order."""
         if len(labels) < 2:
-            return []  # two would take the place of the one label
+            return []  # two candidates cannot share the one freed label
         ordered = sorted(labels, key=lambda each: RULES.index(each[0]))
         subsets = chain.from_iterable(combinations(ordered, size) for size in range(1, len(ordered) + 1))
         found = {place: c for each in subsets if each in self._by_labels for place, c in self._by_labels[each].values()}
@@ -482,7 +480,7 @@ def _pair(hand: _Hand, near: Sequence[Candidate]) -> tuple[Candidate, Candidate]
 
 
 def _relax(hand: _Hand, urn: _Urn) -> None:
-    """Raise by one the softest limit whose raising lets somebody in; all of them where none does alone."""
+    """Raise by one the softest limit that then admits a candidate; all limits if none does alone."""
     core = urn.core()
     if not hand.free(core):
         core = urn.renew_core(hand.taken)

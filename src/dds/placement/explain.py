@@ -19,7 +19,7 @@ from dds.primitives.money import MILLION
 
 
 class Reason(StrEnum):
-    """Why a node was no candidate; the first that holds, in this order."""
+    """Why a node was not a candidate; the first that applies, in this order."""
 
     NOT_ACTIVE = "not-active"
     WRONG_ROLE = "wrong-role"
@@ -52,7 +52,7 @@ TEXTS: Final = {
     Reason.NOT_DEALT: "could have been dealt to the draw, by its weight, and was not",
 }
 
-BRIEF: Final = {  # behind a number of nodes
+BRIEF: Final = {  # phrases that follow a number of nodes
     Reason.NOT_ACTIVE: "retiring or penalized",
     Reason.WRONG_ROLE: "with a different role",
     Reason.NO_BOND: "whose operator has no bond",
@@ -71,7 +71,7 @@ BRIEF: Final = {  # behind a number of nodes
 
 @dataclass(frozen=True, slots=True)
 class LeftOut:
-    """A node that was no candidate."""
+    """A node that was not a candidate."""
 
     node_id: NodeID
     reason: Reason
@@ -79,7 +79,7 @@ class LeftOut:
 
 @dataclass(frozen=True, slots=True)
 class Drawing:
-    """All that a draw went by, and what came of it."""
+    """All inputs of a node selection, and its result."""
 
     pool: tuple[Candidate, ...]
     left_out: tuple[LeftOut, ...]
@@ -88,15 +88,15 @@ class Drawing:
     seed: bytes
     found: Draw
     role: str = ""
-    held: tuple[Candidate, ...] = ()  # have fragments of the segment already
-    unvetted: frozenset[NodeID] = field(default_factory=frozenset)  # of the pool: newcomers, whose weight is cut
-    regions: Regions | None = None  # of the whole network, where the pool was dealt
-    shares_ppm: Mapping[NodeID, int] = field(default_factory=dict)  # where the pool was dealt: of all weight, not of the pool's
+    held: tuple[Candidate, ...] = ()  # already have fragments of the segment
+    unvetted: frozenset[NodeID] = field(default_factory=frozenset)  # new nodes in the pool, with reduced weight
+    regions: Regions | None = None  # of the whole network, if the pool is a sample
+    shares_ppm: Mapping[NodeID, int] = field(default_factory=dict)  # if the pool is a sample: shares of the network's weight
 
 
 @dataclass(frozen=True, slots=True)
 class NodePlace:
-    """A node in a draw. `full` names its labels that could take no more when the last one was drawn."""
+    """A node in a selection. `full` names its labels that were at their limit when the selection ended."""
 
     node_id: NodeID
     region: str
@@ -109,26 +109,26 @@ class NodePlace:
 
 @dataclass(frozen=True, slots=True)
 class Risk:
-    """A rule that bent, and what it puts at risk."""
+    """A relaxed rule, and the risk that results."""
 
     rule: str
     limit: int
     worst: int
-    survives: int  # more losses, when the worst label is lost; below 0: that loss alone loses data
+    survives: int  # further losses after the fullest label fails; negative: that alone loses data
     text: str
 
 
 @dataclass(frozen=True, slots=True)
 class Explanation:
-    """What a draw went by and why it came out so."""
+    """A selection's inputs, and the reasons for its result."""
 
     role: str
     seed: bytes
     rules: SpreadLimits
     loss_tolerance: int
     candidates: int
-    is_dealt: bool  # they are some of many; who else could have been is left out as `not-dealt`
-    chosen: tuple[NodePlace, ...]  # by the order of what was drawn for
+    is_dealt: bool  # the candidates are a sample; the other eligible nodes are left out as `not-dealt`
+    chosen: tuple[NodePlace, ...]  # in index order
     spares: tuple[NodePlace, ...]
     not_drawn: tuple[NodePlace, ...]
     left_out: tuple[LeftOut, ...]
@@ -138,23 +138,23 @@ class Explanation:
 
 
 def count_left_out(left_out: Iterable[LeftOut]) -> str:
-    """`2 without room, 1 asking more than the price`, in the order of the reasons; empty where nobody was left out."""
+    """`2 offline, 1 asking more than the price`, in the order of the reasons; empty if no node was left out."""
     counts = Counter(each.reason for each in left_out)
     return ", ".join(f"{counts[reason]} {BRIEF[reason]}" for reason in Reason if counts[reason])
 
 
 def redo(drawing: Drawing) -> Draw:
-    """Draw again from what is there.
+    """Replay the selection.
 
     Raises:
-        NotEnoughNodes: it cannot have been drawn from these.
+        NotEnoughNodes: the pool is too small to have produced it.
     """
     rules, spares = SpreadLimits.for_loss_tolerance(drawing.loss_tolerance), max(SPARES, len(drawing.found.spares))
     return draw(drawing.pool, drawing.n, rules, drawing.seed, spares=spares, held=drawing.held, regions=drawing.regions)
 
 
 def explain(drawing: Drawing) -> Explanation:
-    """Every node of the drawing with its reason."""
+    """Give the reason for every node of the selection."""
     rules, found = SpreadLimits.for_loss_tolerance(drawing.loss_tolerance), drawing.found
     by_id = {each.node_id: each for each in drawing.pool}
     total = sum(_weight(each) for each in by_id.values())
@@ -195,7 +195,7 @@ def _weight(each: Candidate) -> int:
 
 
 def _full_labels(holders: Sequence[Candidate], rules: SpreadLimits, found: Draw) -> dict[str, set[str]]:
-    """By rule the labels that hold as many as they might when the draw ended: of a rule that bent as many as the worst has."""
+    """By rule, the labels that were at their limit when the selection ended; a relaxed rule's limit is its worst count."""
     limits = {"subnet": rules.per_subnet, "operator": rules.per_operator} | {bend.rule: bend.worst for bend in found.bends}
     limits["region"] = found.region_limit or rules.per_region
     counts = {rule: Counter(getattr(each, rule) for each in holders) for rule in RULES}

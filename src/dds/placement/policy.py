@@ -21,11 +21,11 @@ from dds.primitives.errors import ConfigError, InputError
 from dds.primitives.text import printable
 from dds.primitives.units import ARCHIVE_AFTER_DAYS_MAX, KIB
 
-AUTO: Final = "auto"  # the class that stands for "by the policy"
+AUTO: Final = "auto"  # the class name that means "use the policy"
 FALLBACK_CLASS: Final = "standard"
 POLICY_BYTES_MAX: Final = 256 * KIB
 RULES_MAX: Final = 256
-GLOBS_MAX: Final = 64  # of one condition
+GLOBS_MAX: Final = 64  # per condition
 TEXT_CHARS_MAX: Final = 128
 SIZE_BYTES_MAX: Final = (1 << 63) - 1
 NUMBER_MAX: Final = 1e12
@@ -34,7 +34,7 @@ DAY_MS: Final = 86_400_000
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """What is known of a content. None: not known, and then no bound on it is met."""
+    """The known facts about an object. None means unknown, which satisfies no bound."""
 
     name: str  # the file's or directory's own
     kind: str  # "file", "directory", "stream"
@@ -42,21 +42,21 @@ class Facts:
     size_bytes: int | None  # of the user's data
     reads_per_day: float | None = None
     age_days: float | None = None  # since it was first put
-    idle_days: float | None = None  # since it was read last
+    idle_days: float | None = None  # since it was last read
 
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """One line of a rule; `wants` is how a person reads it."""
+    """One line of a rule; `wants` describes it for people."""
 
     key: str
     wants: str
-    miss: Callable[[Facts], str | None]  # why it does not hold; None: it holds
+    miss: Callable[[Facts], str | None]  # the reason why it fails, or None
 
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    number: int  # from 1, as they stand in the file
+    number: int  # from 1, in file order
     label: str
     conditions: tuple[Condition, ...]
     class_name: str
@@ -82,7 +82,7 @@ class Policy:
 
 @dataclass(frozen=True, slots=True)
 class PassedOver:
-    """A rule that came before the one that decided."""
+    """An earlier rule that did not match."""
 
     number: int
     label: str
@@ -91,7 +91,7 @@ class PassedOver:
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """`rule` 0: none matched."""
+    """The chosen class and its reason. `rule` is 0 if no rule matched."""
 
     class_name: str
     k: int | None
@@ -102,7 +102,7 @@ class Decision:
     label: str
     why: str
     passed_over: tuple[PassedOver, ...] = ()
-    refused_class: str = ""  # what the rule says, where the network cannot have it
+    refused_class: str = ""  # the rule's class, if the network cannot provide it
 
     @property
     def geometry(self) -> Geometry:
@@ -110,7 +110,7 @@ class Decision:
 
 
 def decide(facts: Facts, rules: Sequence[Rule]) -> Decision:
-    """The first rule whose conditions all hold; where none does, standard."""
+    """Apply the first rule whose conditions all hold; without one, choose class standard."""
     passed: list[PassedOver] = []
     for rule in rules:
         miss = rule.miss(facts)
@@ -132,9 +132,9 @@ def decide(facts: Facts, rules: Sequence[Rule]) -> Decision:
 
 
 def where_archive_fits(decision: Decision, *, has_archive: bool) -> Decision:
-    """The decision, or standard in its place where the network has too few archive nodes for it.
+    """Fall back to class standard if the network has too few archive nodes.
 
-    For what a rule decided; a creator who names archive gets it, or the error that says why not.
+    Only for decisions of the policy: a user who names class archive gets it, or an error.
     """
     if decision.class_name != ARCHIVE_CLASS or has_archive:
         return decision
@@ -146,7 +146,7 @@ def where_archive_fits(decision: Decision, *, has_archive: bool) -> Decision:
 
 
 def parse_policy(text: str, where: str) -> Policy:
-    """A rule file.
+    """Parse a rule file.
 
     Raises:
         ConfigError: naming file, rule and key.
@@ -168,7 +168,7 @@ def parse_policy(text: str, where: str) -> Policy:
 
 
 class _Row:
-    """One rule's table, and where it stands, for messages."""
+    """One rule's table, with its location for error messages."""
 
     def __init__(self, where: str, number: int, table: Mapping[str, Any]) -> None:
         self.number, self._where, self.table = number, where, table
@@ -186,7 +186,7 @@ class _Row:
         return value
 
     def term(self, key: str) -> str:
-        """As `dds put --term` takes it. How long an epoch is, the network says later."""
+        """A term in the syntax of `dds put --term`. It stays text, since the epoch length is not known yet."""
         value = self.text(key)
         if value:
             self._parsed(key, value, lambda text: parse_epochs(text, 1))
@@ -230,7 +230,7 @@ class _Row:
 
     def number_at(self, key: str) -> float:
         value = self.table[key]
-        if type(value) not in (int, float) or not 0 <= value <= NUMBER_MAX:  # nan is neither
+        if type(value) not in (int, float) or not 0 <= value <= NUMBER_MAX:  # also rejects NaN
             raise self.wrong(key, f"not a number from 0 to {NUMBER_MAX:g}: {str(value)[:40]}")
         return float(value)
 
@@ -269,7 +269,7 @@ def _rule(row: _Row) -> Rule:
 
 
 def _check_reach(where: str, rules: Sequence[Rule]) -> None:
-    """Rules behind one without conditions never come to pass: a slip that nothing else would show."""
+    """Refuse rules after an unconditional one: they can never match, and nothing else would reveal the mistake."""
     for rule in rules[:-1]:
         if not rule.conditions:
             lost = f"rule {rule.number + 1}" if rule.number + 1 == len(rules) else f"rules {rule.number + 1} to {len(rules)}"
@@ -295,14 +295,14 @@ def _glob_condition(row: _Row, key: str, what: str, fact: Callable[[Facts], str]
 
 
 def _comparable(name: str) -> str:
-    """One form for a name, however it is written: a Mac stores an umlaut as two characters, other systems as one."""
+    """Normalize case and Unicode form: macOS stores an umlaut as two characters, other systems as one."""
     return unicodedata.normalize("NFC", name.lower())
 
 
 def _bound_condition(
     key: str, what: str, bound: float, fact: Callable[[Facts], float | None], show: Callable[[float], str]
 ) -> Condition:
-    """At least, where the key ends with _min; less than, where it ends with _max."""
+    """A key that ends with _min means "at least"; one with _max means "less than"."""
     is_min = key.endswith("_min")
     wants = f"{what} is {'at least' if is_min else 'less than'} {show(bound)}"
 

@@ -12,7 +12,7 @@ from dds.erasure.geometry import ARCHIVE_CLASS
 from dds.primitives.errors import NotEnoughNodes
 
 SSN: Final = "ssn"  # storage nodes
-ASN: Final = "asn"  # archive nodes: slow reads allowed, longer terms, terms of their own
+ASN: Final = "asn"  # archive nodes: slower reads, longer terms and their own price
 STORAGE_ROLES: Final = frozenset({SSN, ASN})
 
 
@@ -22,7 +22,7 @@ def storage_role(class_name: str) -> str:
 
 
 def too_few(class_name: str, needed: int, known: int) -> NotEnoughNodes:
-    """What to say, and to do, when fewer than `needed` nodes of the class's role are there."""
+    """The error for a network with fewer than `needed` nodes of the class's role."""
     role = storage_role(class_name)
     return NotEnoughNodes(
         f"class {class_name} needs {needed} {role} nodes, but only {known} are known",
@@ -34,15 +34,15 @@ def too_few(class_name: str, needed: int, known: int) -> NotEnoughNodes:
 
 
 def more_nodes(role: str, needed: int) -> str:
-    """What to do where a role has too few nodes."""
+    """Advice for a role that has too few nodes."""
     devnet = f"dds devnet up --asn {needed}" if role == ASN else f"dds devnet up --nodes {needed}"
     command = f"dds node init --role {role}" if role == ASN else "dds network join INVITATION --node"
     return f"add nodes ({command}; a new local network: {devnet})"
 
 
 def fitting_class(nodes: int) -> str:
-    """Advice on an explicit geometry for so many nodes; empty if none has any redundancy."""
-    from dds.placement.sizing import default_geometry  # with node selection, which a reader does not load
+    """Advice on an explicit geometry for this many nodes; empty if none has any redundancy."""
+    from dds.placement.sizing import default_geometry  # imported late: it loads node selection, which readers do not need
 
     k, m = default_geometry(nodes) or (1, nodes - 1)
     return f"store with --class custom -k {k} -m {m}, which survives the loss of {m} node{'s' * (m != 1)}" if m > 0 else ""

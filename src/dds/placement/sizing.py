@@ -33,9 +33,9 @@ class DefaultClass(NamedTuple):
 
 
 def default_class(nodes: int, data_bytes: int | None = None) -> DefaultClass | None:
-    """What a put that names no class gets on so many storage nodes; None if they are too few for any.
+    """The default class on a network with this many storage nodes; None if they are too few for any.
 
-    `data_bytes` None: the size is unknown, and taken to be large.
+    An unknown `data_bytes` (None) counts as large.
     """
     if nodes >= STANDARD.n:
         return class_within(nodes, nodes, data_bytes)
@@ -44,8 +44,10 @@ def default_class(nodes: int, data_bytes: int | None = None) -> DefaultClass | N
 
 
 def class_within(nodes: int, available: int, data_bytes: int | None = None) -> DefaultClass:
-    """The default of a network of `nodes`, 16 or more, of which only `available` can take data now: the widest that leaves
-    one of those spare, and never less than standard."""
+    """The default on a network of 16 or more `nodes`, of which only `available` can take data now.
+
+    It is the widest geometry that leaves one available node spare, and never less than standard.
+    """
     fitting = [each for each in WIDE_LADDER if nodes >= nodes_for_wide(each) and available > each.n]
     if not fitting:
         return DefaultClass("standard", STANDARD)
@@ -53,7 +55,7 @@ def class_within(nodes: int, available: int, data_bytes: int | None = None) -> D
 
 
 def widest_geometry(data_bytes: int | None) -> Geometry:
-    """The default for so much data on the largest network."""
+    """The default for this much data on the largest network."""
     return WIDE_SHORT if data_bytes is not None and data_bytes < WIDE_BYTES_MIN else WIDE_LADDER[-1]
 
 
@@ -63,7 +65,7 @@ def nodes_for_wide(geometry: Geometry) -> int:
 
 
 def default_geometry(nodes: int) -> Geometry | None:
-    """The default up to class standard, for so many registered storage nodes; None if they are too few for any."""
+    """The default up to class standard, for this many registered storage nodes; None if they are too few for any."""
     if nodes >= STANDARD.n:
         return STANDARD
     if nodes < NODES_MIN:
@@ -72,7 +74,7 @@ def default_geometry(nodes: int) -> Geometry | None:
 
 
 def width_of(geometry: Geometry, data_bytes: int) -> int:
-    """The nodes that so much data is spread over: a little is kept as m + 1 copies."""
+    """The number of nodes that this much data is spread over; very little data is stored as m + 1 copies."""
     return stripe_shapes(geometry, min(max(data_bytes, 1), geometry.stripe_bytes))[0].k + geometry.m
 
 
@@ -106,14 +108,16 @@ def nodes_to_move(holders: int, width: int, spares: int = SPARES) -> int:
 
 
 def widening_steps(loss_tolerance: int, data_bytes: int) -> list[DefaultClass]:
-    """What holders may re-encode a segment to without its publisher, in order. The publisher has to compute each of them in
-    advance, so they skip the defaults in between."""
+    """The encodings to which holders may widen a segment without its publisher, in order.
+
+    The publisher must compute each in advance, so the intermediate defaults are skipped.
+    """
     steps = DefaultClass("standard", STANDARD), DefaultClass(WIDE_CLASS, widest_geometry(data_bytes))
     return [each for each in steps if each.geometry.m > loss_tolerance]
 
 
 def nodes_to_widen(holders: int, width: int, loss_tolerance: int, data_bytes: int) -> int:
-    """For such a step: a new put would survive as many losses, and `width` nodes hold nothing of the segment yet."""
+    """The network size for such a step: a new put would survive as many losses, and `width` nodes hold none of the segment."""
     defaults = ((count, default_class(count, data_bytes)) for count in _DEFAULT_CHANGES)
     usual = next((count for count, each in defaults if each and each.geometry.m >= loss_tolerance), _DEFAULT_CHANGES[-1])
     return max(usual, holders + width)

@@ -1,7 +1,7 @@
-"""The subnet that an address shares its fate with: a label for placement, which puts no two fragments of a segment on one.
+"""An address's subnet, as a failure domain for placement, which puts at most one fragment of a segment in each.
 
-IPv4 networks of /24 and IPv6 networks of /48 are what providers hand out to one customer or rack. Addresses that are not global
-say nothing of the kind (a home's 192.168.1.0/24 is everybody's), so they give no label. Source: docs/spec/placement.md.
+Providers assign an IPv4 /24 or an IPv6 /48 to one customer or rack. Non-global addresses give no label, since many unrelated
+hosts use 192.168.1.0/24. Source: docs/spec/placement.md.
 """
 
 from __future__ import annotations

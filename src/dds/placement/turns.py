@@ -16,11 +16,11 @@ TURN_TAG: Final = b"dds/healing-turn/v1"
 
 
 def order_of_turn(segment_id: SegmentID, draw: int, holders: Sequence[NodeID]) -> list[NodeID]:
-    """In which order its holders are to repair a segment for the `draw`-th time; each has its time, then the next one has."""
+    """The order in which holders take turns to repair a segment for the `draw`-th time."""
     return sorted(holders, key=lambda node: tagged_hash(TURN_TAG, segment_id, draw.to_bytes(8, "big"), node))
 
 
 def whose_turn(segment_id: SegmentID, draw: int, holders: Sequence[NodeID], passed: int, each: int) -> NodeID | None:
-    """Who repairs it `passed` units of time after it became due, where everybody has `each` of them. None: nobody is left."""
+    """The scheduled repairer `passed` time units after a repair became due, with turns of `each` units; None if no holders."""
     order = order_of_turn(segment_id, draw, holders)
     return order[passed // max(1, each) % len(order)] if order else None

@@ -12,12 +12,12 @@ from typing import Final
 
 from dds.primitives.errors import InputError
 
-DIGITS_MAX: Final = 18  # of a number, before its point and behind it
-RATE_BYTES_PER_S_MIN: Final = 16_000  # below it, nodes take concurrent transfers for stalled
+DIGITS_MAX: Final = 18  # on each side of the decimal point
+RATE_BYTES_PER_S_MIN: Final = 16_000  # below this, nodes treat concurrent transfers as stalled
 EPOCH_UNITS: Final = ("", "epoch", "epochs")
 YEAR_MS: Final = 365 * 86_400_000 + 21_600_000
 _SPANS_TOLD: Final = ((YEAR_MS, "y"), (86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1_000, "s"), (1, "ms"))
-MONTH_MS: Final = YEAR_MS // 12  # 18 months are a year and a half; a letter alone, m, is a minute
+MONTH_MS: Final = YEAR_MS // 12  # so that 18 months are a year and a half; a bare m means minutes
 _NUMBER = re.compile(r"([0-9]+(?:_[0-9]+)*)(?:\.([0-9]+))? ?([a-z]*)", re.ASCII)
 _COMMA = re.compile(r"[0-9],[0-9]", re.ASCII)
 _SIZES: Final[dict[str, int]] = {
@@ -65,7 +65,7 @@ def parse_size(text: str) -> int:
 
 
 def parse_rate(rate: str | float) -> int:
-    """`500k`, `1.5 MB/s`, `2Mbit`, `2 Mbps`, `2 Mb/s` -> bytes a second; 0 is no limit.
+    """`500k`, `1.5 MB/s`, `2Mbit`, `2 Mbps`, `2 Mb/s` -> bytes per second; 0 is no limit.
 
     Raises:
         InputError: not a rate, or below RATE_BYTES_PER_S_MIN.
@@ -85,12 +85,12 @@ def parse_rate(rate: str | float) -> int:
 
 
 def is_decimal_size(text: str) -> bool:
-    """Whether a size has a unit that is a power of 1000, which many take for one of 1024."""
+    """Whether a size has a power-of-1000 unit, which is often mistaken for a power of 1024."""
     return text.strip().lower().endswith(("kb", "mb", "gb", "tb", "pb"))
 
 
 def duration_text(span_ms: int) -> str:
-    """The largest unit that fits, with one decimal where it is not whole."""
+    """Format in the largest unit that fits, with one decimal if needed."""
     for size, unit in _SPANS_TOLD:
         if span_ms >= size:
             whole, rest = divmod(span_ms * 10 // size, 10)
@@ -112,10 +112,10 @@ def parse_duration_ms(text: str) -> int:
 
 
 def parse_epochs(text: str, epoch_ms: int) -> int:
-    """`720` (epochs), `30d`, `12h`, `18 months` -> epochs, rounded up: what is paid for lasts at least as long as was asked.
+    """`720` (epochs), `30d`, `12h`, `18 months` -> epochs, rounded up so that a term is never shorter than requested.
 
     Raises:
-        InputError: not a span of time, or none at all.
+        InputError: not a duration, or zero.
     """
     hint = "a number of epochs, or for example 30d, 12h, 18 months, 5y"
     number, scale, unit = _split(text, "a duration", hint=hint)
@@ -125,14 +125,14 @@ def parse_epochs(text: str, epoch_ms: int) -> int:
 
 
 def minutes_warning(term: str) -> str:
-    """For a term such as `6m`, which is minutes although people mean months; empty for any other."""
+    """A warning for a term such as `6m`, which means minutes but is often meant as months; empty for any other."""
     found = re.fullmatch(r"([0-9._]{1,20}) ?[mM]", term.strip())
     return f"the term {found[0]} means {found[1]} minutes; for {found[1]} months write {found[1]}mo" if found else ""
 
 
 def _split(text: str, what: str, *, hint: str) -> tuple[int, int, str]:
-    """`1.5 TB` -> 15, 10, "tb": the number without its point, by what it is to be divided, the unit in lower case."""
-    bare = " ".join(text.split()).lower()  # every kind of space: editors and phones write some that do not break a line
+    """`1.5 TB` -> 15, 10, "tb": the digits without the point, their divisor, and the unit in lower case."""
+    bare = " ".join(text.split()).lower()  # split on any space: editors and phones insert non-breaking ones
     found = _NUMBER.fullmatch(bare)
     if found is None or max(len(found[1]), len(found[2] or "")) > DIGITS_MAX:
         if _COMMA.search(bare):

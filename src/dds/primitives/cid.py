@@ -1,9 +1,9 @@
 """CIDv1 with sha2-256: the identifiers of blocks and of content.
 
-Source: the multiformats CID specification. Only what DDS makes is accepted: version 1, a codec of one byte, sha2-256. That
-makes the binary form exactly 36 bytes (01 | codec | 12 20 | digest). A CID is kept as those bytes everywhere inside; text is
-multibase base32 lower case ("b..."). `parse_cid` takes that one spelling, as nodes and files write it; what people paste, and
-what the DAGs of others link to, is foreign_cid.py's.
+Source: the multiformats CID specification. Accepts only the CIDs that DDS creates: version 1, a one-byte codec, sha2-256. The
+binary form, used everywhere internally, is exactly 36 bytes (01 | codec | 12 20 | digest); the text form is multibase base32
+lower case ("b..."). `parse_cid` takes only that spelling, which nodes and files use. foreign_cid.py parses what people paste
+and what other software's DAGs link to.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def cid_of(data: Buffer, codec: int = RAW) -> CID:
 
 
 def cids_of(blocks: Sequence[Buffer], codec: int = RAW) -> list[CID]:
-    """`cid_of` each block. Neighbours of equal length are hashed side by side, which is several times faster."""
+    """`cid_of` for each block. Consecutive blocks of equal length are hashed in parallel, which is several times faster."""
     cids: list[CID] = []
     for length, neighbours in groupby(blocks, len):
         equal = tuple(neighbours)
@@ -55,7 +55,7 @@ def cid_from_digest(digest: bytes, codec: int) -> CID:
 
 
 def codec_of(cid: CID) -> int:
-    """Also of a CIDv1 of others (foreign_cid.py), whose codec may take two bytes and more."""
+    """Also works for a foreign CIDv1 (foreign_cid.py), whose codec may take several bytes."""
     return cid[1] if cid[1] < 0x80 else decode_varint(cid, 1)[0]
 
 
@@ -69,7 +69,7 @@ def matches(cid: CID, data: Buffer) -> bool:
 
 
 def cid_from_bytes(raw: bytes) -> CID:
-    """Check foreign bytes.
+    """Validate untrusted bytes.
 
     Raises:
         FormatError: not a CIDv1 with a known codec and sha2-256.

@@ -27,7 +27,7 @@ _MARKS: Final = (
 )
 _INVISIBLE: Final = re.compile("[\0\x1a\u200b\u200e\u200f\u2060\ufeff]|\udcff\udcfe|\udcfe\udcff")
 _CURLY: Final = frozenset("“”„‟‘’‚‛«»‹›＂＇`´″′")
-_SPACES: Final = "\u00a0\u1680\u2000-\u200b\u202f\u205f\u2060\u3000\ufeff"  # none of them is a space to TOML
+_SPACES: Final = "\u00a0\u1680\u2000-\u200b\u202f\u205f\u2060\u3000\ufeff"  # TOML treats none of these as a space
 _SPACE_OR_TEXT = re.compile(
     r'("""(?:\\.|[^\\])*?"""|\'\'\'.*?\'\'\'|"(?:\\.|[^"\\\n])*"|\'[^\'\n]*\'|#[^\n]*)' + f"|[{_SPACES}]", re.DOTALL
 )
@@ -38,7 +38,7 @@ _PLAIN_HINT: Final = 'a line is key = value; strings and numbers with a unit go 
 
 
 def decode_text(raw: bytes, where: str) -> str:
-    """What a file says, without its byte-order mark; lines end with a line feed.
+    """Decode a file, dropping its byte-order mark and normalizing line endings to line feeds.
 
     Raises:
         ConfigError: naming the first line that cannot be read.
@@ -67,7 +67,7 @@ def decode_lenient(raw: bytes) -> str:
 
 
 def unmarked(raw: bytes) -> bytes:
-    """For files that may hold any bytes: those, or UTF-8 where a byte-order mark says that they are a text."""
+    """Return a file's bytes unchanged, or converted to UTF-8 if a byte-order mark identifies them as text."""
     mark, encoding = _mark_of(raw)
     rest = raw[len(mark) :]
     return rest if encoding == "utf-8" else rest.decode(encoding, "replace").encode()
@@ -78,15 +78,12 @@ def _mark_of(raw: bytes) -> tuple[bytes, str]:
 
 
 def plain_spaces(text: str) -> str:
-    """TOML with a plain space for every other kind, except within texts and comments."""
+    """Replace unusual spaces in TOML with plain ones, except within strings and comments."""
     return text if text.isascii() else _SPACE_OR_TEXT.sub(lambda found: found[1] or " ", text)
 
 
 def parse_toml(text: str, where: str) -> dict[str, Any]:
-    """
-    Raises:
-        ConfigError: naming the line, and the cause where it is a common one.
-    """
+    """Parse TOML; raises ConfigError naming the line, and the cause if it is a common one."""
     plain = plain_spaces(text)
     try:
         return tomllib.loads(plain)
@@ -99,7 +96,7 @@ def parse_toml(text: str, where: str) -> dict[str, Any]:
 def _slip(text: str, where: str, said: str) -> ConfigError:
     place = _PLACE.search(said)
     lines = text.rstrip("\n").split("\n")
-    number = int(place[1]) if place and place[1] else 0  # 0: something is open until the end of the document
+    number = int(place[1]) if place and place[1] else 0  # 0: a construct is still open at the end of the document
     problem, hint = f"not TOML: {_PLACE.sub('', said)}", _PLAIN_HINT
     curly = {at: found for at, line in enumerate(lines, 1) if number in (at, 0) and (found := _curly(line))}
     number = number or next(iter(curly), len(lines))
@@ -118,5 +115,5 @@ def _slip(text: str, where: str, said: str) -> ConfigError:
 
 
 def _curly(line: str) -> str | None:
-    """A quotation mark of word processors and phones that stands where only a straight one can."""
+    """The first typographic quotation mark outside strings and comments, if any."""
     return None if _CURLY.isdisjoint(line) else next((char for char in _SPACE_OR_TEXT.sub("", line) if char in _CURLY), None)

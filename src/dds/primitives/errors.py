@@ -3,13 +3,13 @@
     DDSError
     |- LocalError            our own side, or what the user gave us
     |  |- InputError         a bad argument, path or identifier (exit code 2)
-    |  |  |- PrivateError     a private content without its key
+    |  |  |- PrivateError     private content without its key
     |  |  |- InsufficientBalance the account has too little
     |  |  |- OverLimit        a payment would exceed the accepted quote
-    |  |  `- NoEntryError     a path that leads nowhere in a content
+    |  |  `- NoEntryError     a path does not exist in an object
     |  |- LimitError         a named limit of ours was exceeded
     |  |  `- LogFull         an append log must be truncated first
-    |  |- StorageError       a disk said no
+    |  |- StorageError       a disk operation failed
     |  |  |- DiskFullError   quota or device is full
     |  |  |- CorruptError    bytes at rest fail their checksum
     |  |- SourceChangedError a file changed while it was read
@@ -20,22 +20,22 @@
     |  |- PeerRefused        answered with an error of its own
     |  |- PeerProtocolError  broke the protocol
     |  `- BadBytesError      sent bytes that fail their hash
-    |- FormatError           foreign bytes that do not parse (a record, a block, a manifest)
+    |- FormatError           untrusted bytes that do not parse (a record, a block, a manifest)
     |  |- UnsupportedVersion a version this release does not know
-    |  |- LongBlockError     a block is longer than there is room for now
+    |  |- LongBlockError     a block exceeds the space reserved for it
     |  `- IntegrityError     parses, but a hash or signature does not hold
     `- UnavailableError      the network cannot do it now
-       |- PaymentRequired   a paid node was asked for what nobody pays for
+       |- PaymentRequired   a paid node got a request without payment
        |- ContentRefused    a node's operator does not serve it
        |- LinkDown           this machine reaches too few hosts to blame any of them
-       |- NotFoundError      nobody known has it
+       |- NotFoundError      no known node has it
        |- HeadConflict       another writer has changed a head
        |- LogFenced          another writer has opened an append log
        |- LogSealed          new holders are copying the log
        |- LogBehind          the log has writes that its writer does not remember
-       |- LogIncomplete      no holder gives one of a log's batches
+       |- LogIncomplete      no holder returns one of a log's batches
        |- NotEnoughNodes     too few nodes for the geometry
-       |- NotEnoughFragments fewer than k fragments could be had
+       |- NotEnoughFragments fewer than k fragments are available
        `- LedgerRefused      the ledger's rules refuse a transaction
 
 Every error carries a stable `code` (for `--json` and peers), a message for people and, where there is something to do about
@@ -61,7 +61,7 @@ class DDSError(Exception):
 
     @property
     def hint(self) -> str | None:
-        """What to do about it. Python shows it below a traceback, too."""
+        """What to do about the error. Python also shows it below a traceback."""
         return self._hint
 
     @hint.setter
@@ -74,7 +74,7 @@ class DDSError(Exception):
         return _restored, (type(self), self.args), self.__dict__
 
     def to_dict(self) -> dict[str, object]:
-        """A JSON-ready form: code, message, hint and the error's own fields (bytes as hex, what JSON lacks as text)."""
+        """A JSON-ready form: code, message, hint and the error's own fields (bytes as hex, other non-JSON types as text)."""
         own: dict[str, object] = {"code": self.code, "message": self.message, "hint": self.hint}
         return {**own, **{name: _json_ready(value) for name, value in self.fields.items()}, **own}
 
@@ -105,12 +105,11 @@ class InputError(LocalError):
 
 
 class NoEntryError(InputError):
-    """The content is there, and nothing lies at this path: that is certain, and no fault of the network. Its code is that of an
-    InputError, which it was to programs before it had a name."""
+    """The object exists, but definitely has no entry at this path. Keeps the code of InputError for compatibility."""
 
 
 class InsufficientBalance(InputError):
-    """Its code is that of an InputError too."""
+    """Keeps the code of InputError for compatibility."""
 
 
 class OverLimit(InputError):
@@ -197,7 +196,7 @@ class UnsupportedVersion(FormatError):
 
 
 class LongBlockError(FormatError):
-    """`cids`: the blocks that are longer than whoever asked has room for. Asked for with more room, they come."""
+    """`cids` are the blocks that exceed the space that the caller reserved. A request with more space succeeds."""
 
     code = "long-block"
 
@@ -215,13 +214,13 @@ class UnavailableError(DDSError):
 
 
 class PaymentRequired(UnavailableError):
-    """A paid node stores only what the ledger gave it, and serves beyond its allowance only who pays."""
+    """A paid node stores only what the ledger assigned to it, and serves beyond the free allowance only paying readers."""
 
     code = "payment-required"
 
 
 class ContentRefused(UnavailableError):
-    """By this node alone, and whatever it holds: others may serve it."""
+    """This node refuses the content, whether or not it holds it; other nodes may serve it."""
 
     code = "refused"
 
@@ -239,13 +238,13 @@ class LogFenced(UnavailableError):
 
 
 class LogSealed(UnavailableError):
-    """New holders are copying the log, and the others take nothing more in the writer's epoch."""
+    """New holders are copying the log, and the others accept no more writes in the writer's epoch."""
 
     code = "log-sealed"
 
 
 class LogBehind(UnavailableError):
-    """The log has writes of this writer that the writer does not remember: its machine was put back to an earlier state."""
+    """The log has writes that their writer does not remember: its machine was reverted to an earlier state."""
 
     code = "log-behind"
 
@@ -267,7 +266,7 @@ class NotEnoughFragments(UnavailableError):
 
 
 class LedgerRefused(UnavailableError):
-    """`refusal` is the rule's own code: "insufficient-balance" and the like."""
+    """`refusal` is the rule's own code, such as "insufficient-balance"."""
 
     code = "ledger-refused"
 

@@ -17,7 +17,7 @@ from dds.primitives.errors import FormatError, InputError
 from dds.primitives.units import CID_BYTES
 from dds.primitives.varint import decode_varint, encode_varint
 
-CID_TEXT_CHARS_MAX: Final = 512  # of any base: 128 bytes inside a CID, as others allow, in hexadecimal digits
+CID_TEXT_CHARS_MAX: Final = 512  # fits a CID with 128 inline bytes, the usual limit, even in hexadecimal
 LOOKS_HINT: Final = "a ContentID looks like bafy..., bafk... or Qm..."
 IPNS_HINT: Final = (
     "an IPNS name can change its target: use its present ContentID, which 'dds stat' shows for a site of this network, "
@@ -32,7 +32,7 @@ HASH_IDENTITY: Final = 0x00
 HASH_SHA2_256: Final = 0x12
 _DIGEST_BYTES: Final = 32
 _LIBP2P_KEY: Final = 0x72
-_ONE_CASE: Final = "bBfFkKvVhc"  # multibases whose letters mean the same in either case
+_ONE_CASE: Final = "bBfFkKvVhc"  # case-insensitive multibases
 
 DAG_JSON: Final = 0x0129
 DAG_JSON_NAME: Final = "dag-json"
@@ -65,11 +65,7 @@ _HASHES: Final = {
 
 
 def linked_cid(raw: bytes) -> CID:
-    """The CID in a link of a DAG that others made.
-
-    Raises:
-        FormatError: no CID of any kind.
-    """
+    """Parse the CID in a link of a foreign DAG; raises FormatError if it is not a CID of any kind."""
     if len(raw) == _CID_V0_BYTES and raw.startswith(_CID_V0):
         return cid_from_digest(raw[2:], DAG_PB)
     if is_kept(raw):
@@ -79,11 +75,13 @@ def linked_cid(raw: bytes) -> CID:
 
 
 def kept_cid(raw: bytes) -> CID | None:
-    """The name that a block is kept under here; None where DDS keeps none like it. A CIDv0 is kept as CIDv1; cbor and json,
-    which have no links, as raw; dag-json as dag-cbor: no bytes that have links are both, so who reads them sees which it is.
+    """The CID under which DDS stores a block; None if it cannot store it.
+
+    A CIDv0 is stored as CIDv1; cbor and json, which have no links, as raw; and dag-json as dag-cbor, since no block with links
+    is valid as both.
 
     Raises:
-        FormatError: no CID of any kind.
+        FormatError: not a CID of any kind.
     """
     if is_kept(raw):
         return CID(raw)
@@ -97,17 +95,17 @@ def kept_cid(raw: bytes) -> CID | None:
 
 
 def is_kept(cid: bytes) -> bool:
-    """Whether DDS can keep, find and check the block: every CID that cid.py makes, and no other."""
+    """Whether DDS can store, find and verify the block: true exactly for the CIDs that cid.py creates."""
     return len(cid) == CID_BYTES and cid[0] == 1 and cid[1] in CODEC_NAMES and cid[2:4] == _CID_V0
 
 
 def as_dag_json(kept: CID) -> bytes:
-    """How others name a dag-json block that is kept as dag-cbor."""
+    """The original CID of a dag-json block that is stored as dag-cbor."""
     return b"\x01" + encode_varint(DAG_JSON) + kept[2:]
 
 
 def why_unkept(raw: bytes) -> str:
-    """Why DDS keeps no block of this name, in a few words."""
+    """A short phrase that says why DDS cannot store a block with this CID."""
     parts = split_cid(raw)
     if parts.hash_code != HASH_SHA2_256:
         return f"hashed with {hash_name(parts.hash_code)}, but dds supports only sha2-256"
@@ -115,7 +113,7 @@ def why_unkept(raw: bytes) -> str:
 
 
 def cid_in_text(raw: bytes) -> str:
-    """A CID as its own version is written: Qm... or b..."""
+    """Format a CID in its own version: Qm... or b..."""
     if raw.startswith(_CID_V0):
         from libipld import encode_multibase
 
@@ -125,7 +123,7 @@ def cid_in_text(raw: bytes) -> str:
 
 
 def inline_block(cid: CID) -> bytes | None:
-    """The block itself, where the CID carries it instead of a hash."""
+    """The block itself, if the CID contains it instead of a hash."""
     if is_kept(cid):
         return None
     _, hash_code, digest = _parts(cid)
@@ -133,13 +131,13 @@ def inline_block(cid: CID) -> bytes | None:
 
 
 def codec_name(cid: CID) -> str:
-    """`dag-cbor`; a number where the codec is not a common one."""
+    """A name such as `dag-cbor`, or the number of an uncommon codec."""
     codec = codec_of(cid)
     return _CODECS.get(codec, f"codec {codec:#x}")
 
 
 def why_unreadable(cid: CID) -> str | None:
-    """Why the block can't be a file or directory that is read here, in a few words; None where it can."""
+    """A short phrase that says why the block cannot be read as a file or directory; None if it can."""
     if codec_of(cid) not in (RAW, DAG_PB):
         return f"a {codec_name(cid)} block, not a file or directory"
     if is_kept(cid) or inline_block(cid) is not None:
@@ -148,18 +146,18 @@ def why_unreadable(cid: CID) -> str | None:
 
 
 def read_cid(text: str) -> CID:
-    """A ContentID in whatever way it is spelled, as DDS names it. Raises what `read_spelled_cid` does."""
+    """Parse a ContentID in any spelling into DDS's own form. Raises as `read_spelled_cid`."""
     return read_spelled_cid(text)[0]
 
 
 def read_spelled_cid(text: str) -> tuple[CID, bytes]:
-    """A ContentID in whatever way it is spelled: CIDv0, any multibase, capitals. Nothing may stand around it.
+    """Parse a ContentID in any spelling (CIDv0, any multibase, capitals), without surrounding text.
 
     Returns:
-        it as DDS names it, and its own bytes.
+        DDS's own form, and the original bytes.
 
     Raises:
-        InputError: it is none, or what it names cannot be content; the message says why.
+        InputError: it is not a CID, or cannot name content; the message says why.
     """
     shown = text[:80]
     if len(text) == _CID_V0_CHARS and text.startswith("Qm"):
@@ -179,7 +177,7 @@ def read_spelled_cid(text: str) -> tuple[CID, bytes]:
 def _decoded(text: str, shown: str) -> bytes:
     from libipld import decode_multibase
 
-    if len(text) > CID_TEXT_CHARS_MAX:  # base58 takes time that grows with the square
+    if len(text) > CID_TEXT_CHARS_MAX:  # base58 takes quadratic time
         raise InputError(f"not a ContentID: {shown!r}... has {len(text)} characters; the limit is {CID_TEXT_CHARS_MAX}")
     try:
         raw: bytes = decode_multibase(text)[1]
@@ -189,16 +187,13 @@ def _decoded(text: str, shown: str) -> bytes:
 
 
 def _malformed(shown: str, fault: str) -> InputError:
-    """A short word was never a ContentID, unless it begins like one."""
+    """Do not call a short word a damaged ContentID, unless it begins like one."""
     is_word = len(shown) < _CID_V0_CHARS // 2 and not shown.lower().startswith(("baf", "qm"))
     return InputError(f"not a ContentID: {shown!r}" + ("" if is_word else f" {fault}"), hint=LOOKS_HINT)
 
 
 def _content(raw: bytes, shown: str) -> CID:
-    """
-    Raises:
-        InputError: it is no CID, or its block is no content.
-    """
+    """Convert a binary CID; raises InputError if it is invalid or cannot name content."""
     try:
         cid = linked_cid(raw)
     except FormatError:
@@ -221,7 +216,7 @@ def hash_name(code: int) -> str:
 
 
 class CIDParts(NamedTuple):
-    """`end`: the offset behind the CID."""
+    """`end` is the offset after the CID."""
 
     codec: int
     hash_code: int
@@ -230,11 +225,7 @@ class CIDParts(NamedTuple):
 
 
 def split_cid(raw: bytes) -> CIDParts:
-    """The parts of the CID, of either version, that `raw` begins with.
-
-    Raises:
-        FormatError: it begins with none.
-    """
+    """Split the CID, of either version, at the start of `raw`; raises FormatError if there is none."""
     if raw.startswith(_CID_V0):
         version, codec, at = 1, DAG_PB, 0
     else:
@@ -248,11 +239,7 @@ def split_cid(raw: bytes) -> CIDParts:
 
 
 def _parts(cid: bytes) -> tuple[int, int, bytes]:
-    """Codec, hash function and digest of a CIDv1.
-
-    Raises:
-        FormatError: it is none.
-    """
+    """The codec, hash function and digest of a CIDv1; raises FormatError for anything else."""
     parts = split_cid(cid)
     if parts.end != len(cid) or cid.startswith(_CID_V0):
         raise FormatError(f"not a CID: {cid[:CID_BYTES].hex()}")

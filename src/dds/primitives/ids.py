@@ -1,6 +1,6 @@
 """Typed identifiers and their text forms.
 
-All are 32-byte values unless said: a NodeID is an Ed25519 public key, the others are SHA-256 digests. Text form: lower-case
+All are 32-byte values unless noted: a NodeID is an Ed25519 public key, the others are SHA-256 digests. Text form: lower-case
 RFC 4648 base32 without padding (52 characters), which also fits a DNS label.
 """
 

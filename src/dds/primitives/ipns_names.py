@@ -1,6 +1,6 @@
-"""How names under /ipns/ are written: keys, which are peer IDs too, and the names of the DNS.
+"""Parses and formats the names under /ipns/: keys, which are also peer IDs, and DNS names.
 
-Decides the one spelling of each. Source: libp2p's "Peer Ids and Keys"; the IPFS specification of the subdomain gateway.
+Defines the canonical spelling of each. Source: libp2p's "Peer Ids and Keys"; the IPFS specification of the subdomain gateway.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from dds.primitives.errors import FormatError
 from dds.primitives.foreign_cid import HASH_IDENTITY, HASH_SHA2_256, split_cid
 
 KEY_CHARS_MAX: Final = 100
-DNS_CHARS_MAX: Final = 244  # with "_dnslink." before it, all that the DNS has room for
+DNS_CHARS_MAX: Final = 244  # the DNS limit, after the prefix "_dnslink."
 _KEY_CID: Final = b"\x01\x72"  # version 1, libp2p-key
 _ED25519: Final = b"\x00\x24\x08\x01\x12\x20"  # an identity multihash of a PublicKey message, up to the key's own bytes
 _DNS_NAME: Final = re.compile(r"([a-z0-9_][a-z0-9_-]{0,62}\.)+[a-z][a-z0-9-]{0,62}")
 
 
 def read_key(text: str) -> bytes | None:
-    """The multihash that a key's name stands for, in any spelling; None where it is no such name."""
+    """Parse a key's name, in any spelling, into its multihash; None if it is not one."""
     if not (0 < len(text) <= KEY_CHARS_MAX and text.isascii() and text.isalnum()):
         return None
     try:
@@ -35,12 +35,12 @@ def read_key(text: str) -> bytes | None:
 
 
 def ed25519_key(public: bytes) -> bytes:
-    """The multihash that names it."""
+    """The multihash of an Ed25519 public key."""
     return _ED25519 + public
 
 
 def key_text(key: bytes) -> str:
-    """`k51…`: short enough for one label of a host's name."""
+    """`k51…`: short enough for one DNS label."""
     return str(encode_multibase("k", _KEY_CID + key))
 
 
@@ -50,12 +50,12 @@ def peer_text(key: bytes) -> str:
 
 
 def is_dns_name(text: str) -> bool:
-    """Of two labels or more, in small letters; no address is one."""
+    """Whether this is a lower-case name of two or more labels; IP addresses are not."""
     return len(text) <= DNS_CHARS_MAX and _DNS_NAME.fullmatch(text) is not None
 
 
 def read_name(text: str) -> str | None:
-    """A key or a DNS name in its one spelling, which is safe as a file's name; None where it is neither."""
+    """The canonical spelling of a key or DNS name, which is safe as a file name; None if it is neither."""
     if (key := read_key(text)) is not None:
         return key_text(key)
     name = text.lower().removesuffix(".")
@@ -65,7 +65,7 @@ def read_name(text: str) -> str | None:
 
 
 def label_of(name: str) -> str:
-    """As one label, which a wildcard certificate covers: `my-site.org` is `my--site-org`."""
+    """Encode a name as one label, which a wildcard certificate covers: `my-site.org` is `my--site-org`."""
     return name.replace("-", "--").replace(".", "-")
 
 

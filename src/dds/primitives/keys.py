@@ -43,13 +43,13 @@ class SigningKey:
 
 
 def signed_message(tag: bytes, network: str, payload: bytes) -> bytes:
-    """The exact bytes under a signature. Tag and network hold no zero byte: it ends them, so no two triples share bytes."""
+    """The exact bytes that are signed. A zero byte ends the tag and the network, so the encoding is unambiguous."""
     assert b"\x00" not in tag and "\x00" not in network
     return tag + b"\x00" + network.encode() + b"\x00" + payload
 
 
 def verify(public: bytes, signature: bytes, message: bytes) -> bool:
-    """Whether `signature` is the key's over `message`. Wrong lengths are a plain False."""
+    """Whether `signature` is valid for this key and `message`. Wrong lengths give False, not an error."""
     if len(public) != PUBLIC_KEY_BYTES or len(signature) != SIGNATURE_BYTES:
         return False
     try:
@@ -76,7 +76,7 @@ def encrypt_to(public: bytes, message: bytes) -> bytes:
 
 
 def decrypt_with(key: SigningKey, box: bytes) -> bytes | None:
-    """What `encrypt_to` was given; None if the box is damaged or for another key."""
+    """Decrypt a box from `encrypt_to`; None if it is damaged or for another key."""
     public = bindings.crypto_sign_ed25519_pk_to_curve25519(key.public)
     try:
         return bindings.crypto_box_seal_open(box, public, bindings.crypto_sign_ed25519_sk_to_curve25519(key.seed + key.public))

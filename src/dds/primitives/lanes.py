@@ -1,7 +1,7 @@
-"""SHA-256 of many rows of one length: side by side where the kernel was compiled (_lanes.c), else one by one, alike.
-A compiled kernel can also compute Reed-Solomon parity in the same pass (erasure/reed_solomon.py).
+"""SHA-256 of many rows of equal length: in parallel with a compiled kernel (_lanes.c), otherwise one by one.
 
-A kernel is used only if it agrees with hashlib on this machine, so a compiler's mistake names no content wrongly.
+A compiled kernel can also compute Reed-Solomon parity in the same pass (erasure/reed_solomon.py). A kernel is used only if it
+agrees with hashlib on this machine, so a miscompilation cannot produce wrong ContentIDs.
 Source: docs/why/segments.md, "The code".
 """
 
@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from dds.primitives.hashing import Buffer
 
 DIGEST_BYTES: Final = 32
-PROBED_ROWS: Final = (2, 8, 16)  # a kernel leaves few rows to a narrower one
+PROBED_ROWS: Final = (2, 8, 16)  # a kernel delegates small batches to a narrower one
 
 # (slots, multiplication tables, width, prefix) -> (parity fragments, `hash_rows` of the slots and the parity)
 Coder = Callable[[tuple[Buffer, ...], bytes, int, bytes], tuple[tuple[bytes, ...], bytes]]
@@ -36,7 +36,7 @@ def one_by_one(buffers: tuple[Buffer, ...], width: int, prefix: bytes) -> bytes:
 
 
 def kernels() -> list[Kernel]:
-    """All that this installation and processor have, the fastest first."""
+    """The kernels available on this installation and processor, fastest first."""
     plain = Kernel("hashlib", 1, one_by_one)
     try:
         compiled = import_module("dds.primitives._lanes")
@@ -65,7 +65,7 @@ KERNEL: Final = first_sound(kernels())
 
 
 def hash_rows(buffers: tuple[Buffer, ...], width: int, prefix: bytes = b"") -> bytes:
-    """SHA-256(prefix || row) of every whole row of `width` bytes in each buffer, end to end. A prefix has under 64 bytes."""
+    """The concatenated SHA-256(prefix || row) of every full row of `width` bytes in each buffer; `prefix` is under 64 bytes."""
     return KERNEL.run(buffers, width, prefix)
 
 

@@ -28,12 +28,12 @@ def node_hash(left: bytes, right: bytes) -> bytes:
 
 
 def leaf_level(data: Buffer, leaf_bytes: int) -> bytes:
-    """Hashes, end to end, of `data` cut into leaves of exactly `leaf_bytes`; the last is padded with zero bytes."""
+    """The concatenated hashes of `data` cut into leaves of `leaf_bytes`; the last is padded with zero bytes."""
     return hash_rows((data, padded_rest(data, leaf_bytes)), leaf_bytes, LEAF_PREFIX)
 
 
 def padded_rest(data: Buffer, leaf_bytes: int) -> bytes:
-    """What lies behind the whole leaves, padded to a leaf; empty if nothing does."""
+    """The remainder after the full leaves, padded to a leaf; empty if there is none."""
     rest = len(data) % leaf_bytes
     return bytes(data[-rest:]).ljust(leaf_bytes, b"\x00") if rest else b""
 
@@ -43,7 +43,7 @@ def leaf_hashes(data: Buffer, leaf_bytes: int) -> list[bytes]:
 
 
 class Tree:
-    """Over leaf hashes that lie end to end: hashed once for its root and any number of paths."""
+    """A tree over concatenated leaf hashes, computed once for its root and any number of paths."""
 
     def __init__(self, level: bytes) -> None:
         self._levels: list[bytes] = []  # below the root, the leaves first
@@ -88,7 +88,7 @@ def path_length(index: int, count: int) -> int:
 
 
 def verify_path(leaf: bytes, index: int, count: int, path: Sequence[bytes], root: bytes) -> bool:
-    """Whether `leaf` (a leaf hash) stands at `index` of the tree of `count` leaves with `root`."""
+    """Whether `leaf` (a leaf hash) is at `index` in the tree of `count` leaves with `root`."""
     if not 0 <= index < count:
         return False
     current, last = leaf, count - 1

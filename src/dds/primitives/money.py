@@ -1,8 +1,8 @@
 """Money: integers of the base unit, 10^-12 token, and the two ways of rounding.
 
-The whole supply fits into 63 bits, so every amount fits into one msgpack integer; products are made in unbounded integers and
-checked when they become amounts again. What is paid out is floored and what is charged is ceiled: dust stays with the payer's
-contract and comes back to it.
+The whole supply fits into 63 bits, so every amount fits into one msgpack integer; products use unbounded integers and are
+checked when they become amounts again. Payouts are rounded down and charges up: the dust stays with the payer's contract and is
+refunded to it.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from dds.primitives.errors import InputError
 
 TOKEN: Final = 10**12  # base units
 AMOUNT_MAX: Final = (1 << 63) - 1
-MILLION: Final = 10**6  # parts per million are how the ledger writes shares
+MILLION: Final = 10**6  # the ledger expresses shares in parts per million
 SYMBOL: Final = "ECHO"
-SHORT_DIGITS: Final = 4  # significant, in amounts that are only read
+SHORT_DIGITS: Final = 4  # significant digits for display
 
 _DECIMAL = re.compile(r"(?=\.?[0-9])(0|[1-9][0-9]{0,6})?(?:\.([0-9]{1,12}))?", re.ASCII)
 _GROUPED = re.compile(r"[1-9][0-9]{0,2}(?:(?:,[0-9]{3})+|(?:_[0-9]{3})+)(?:\.[0-9]*)?", re.ASCII)
@@ -45,10 +45,10 @@ def format_tokens(amount: int) -> str:
 
 
 def short_tokens(amount: int, *, up: bool = False, unit_of: int = 0) -> str:
-    """An amount for reading, not for typing back: `5_136_391` -> `5.136 microECHO`.
+    """An amount for display, not for parsing: `5_136_391` -> `5.136 microECHO`.
 
     Keeps four significant digits and at least two decimals. Rounds toward zero, or away from it with `up`, for a limit.
-    `unit_of`: another amount, whose unit it takes; see `largest`.
+    `unit_of` is another amount whose unit is used; see `largest`.
     """
     size = abs(_rounded(amount, up=up))
     lead = unit_of or size
@@ -91,10 +91,10 @@ def parse_tokens(text: str) -> int:
 
 
 def without_commas(text: str) -> str:
-    """`1,000.5`, `1_000.5` -> `1000.5`: commas between thousands, as `format_tokens` writes them, or underscores.
+    """`1,000.5`, `1_000.5` -> `1000.5`: remove thousands separators, as `format_tokens` writes them, or underscores.
 
     Raises:
-        InputError: one that stands elsewhere: 1,5 is one and a half to whoever writes so, and was never fifteen.
+        InputError: a separator is anywhere else: 1,5 may mean one and a half, but never fifteen.
     """
     if _GROUPED.fullmatch(text) is None:
         for mark, name in ((",", "a comma"), ("_", "an underscore")):

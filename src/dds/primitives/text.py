@@ -18,7 +18,7 @@ _BYTES: Final = range(0xDC80, 0xDD00)  # how Python holds bytes of a name that a
 
 
 def printable(text: str) -> str:
-    """`text` on one line, without anything that could steer a terminal; bytes that are not UTF-8 show as `\\xff`."""
+    """`text` on one line, without anything that could control a terminal; bytes that are not UTF-8 show as `\\xff`."""
     return text if text.isprintable() else "".join(map(_shown, text))
 
 

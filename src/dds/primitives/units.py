@@ -27,7 +27,7 @@ SECTION_BYTES_MAX: Final = 256 * KIB  # a manifest section, a segment index
 RECORD_BYTES_MAX: Final = MIB  # an encoding record: at most 64 x 128 fragment records of 46 bytes
 
 # Tiering (docs/spec/tiering.md)
-ARCHIVE_AFTER_DAYS_MAX: Final = 120  # a count of reads has faded to nothing a little later: more could not be told apart
+ARCHIVE_AFTER_DAYS_MAX: Final = 120  # a read count decays to zero soon after, so longer idle times look the same
 
 
 def human_bytes(count: int) -> str:

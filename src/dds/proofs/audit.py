@@ -1,7 +1,7 @@
-"""Judging audit answers: which of the leaves that were asked for did a message prove.
+"""Verifies audit answers: which of the challenged leaves a message proves.
 
-Decides whether a statement holds against what the ledger says of its segment, and the verdict on each leaf. Pure, bounded and
-total: hostile bytes give a verdict, never an exception. Does not decide what follows from a verdict (protocol/audit_round.py).
+Checks each statement against the ledger's facts about its segment. Pure, bounded and total: hostile bytes give a verdict, never
+an exception. protocol/audit_round.py acts on the verdicts.
 Source: docs/spec/proofs.md, "Verification".
 """
 
@@ -23,7 +23,7 @@ class Leaf(Enum):
     """The verdict on one leaf."""
 
     PASS = "pass"  # noqa: S105 - no password
-    WRONG = "wrong"  # the node signed something else
+    WRONG = "wrong"  # the node signed wrong bytes
     MISSING = "missing"  # the node said nothing about it
 
 
@@ -31,14 +31,14 @@ class Outcome(Enum):
     """The verdict on a node and epoch."""
 
     PASS = "pass"  # noqa: S105 - no password
-    FAIL = "fail"  # it was there, and did not have what was asked
-    OFFLINE = "offline"  # nothing was heard of it
-    UNKNOWN = "unknown"  # nothing can be said: our fault, or it had the leaf after all but did not answer
+    FAIL = "fail"  # it was reachable, but lacked challenged data
+    OFFLINE = "offline"  # it never answered
+    UNKNOWN = "unknown"  # undecided: our own fault, or it had the leaf but sent no answer
 
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """What one node is asked in one epoch: a challenge, with the facts to check its answer by."""
+    """One node's challenge in one epoch, with the facts needed to verify its answer."""
 
     network: str
     epoch: int
@@ -46,22 +46,22 @@ class Asked:
     number: int
     node_id: bytes
     targets: tuple[Target, ...]  # distinct, ascending
-    segments: Mapping[bytes, SegmentFacts]  # of every target and room, and of what is scanned
+    segments: Mapping[bytes, SegmentFacts]  # for every target, room and scanned share
     scan: tuple[tuple[bytes, int, int], ...] = ()  # segment id, index and the stripes left out of each share; ascending
-    rooms: tuple[tuple[bytes, int], ...] = ()  # segment id and index of the rooms in which leaves were drawn; ascending
+    rooms: tuple[tuple[bytes, int], ...] = ()  # segment id and index of the rooms that were sampled; ascending
 
     @property
     def proofs(self) -> int:
-        """That it takes to pass: one for each target, and behind them the scan. With rooms alone, any signed answer."""
+        """The number of proofs needed to pass: one per target, then the scan. With only rooms, any signed answer."""
         return len(self.targets) + bool(self.scan) or int(bool(self.rooms))
 
 
 @dataclass(frozen=True, slots=True)
 class Judged:
-    """What one message proved. `problem` says why all of it was refused, or is empty."""
+    """What one message proved. `problem` is the reason if the whole message was refused."""
 
     passed: frozenset[Target] = frozenset()
-    wrong: tuple[tuple[Target, bytes], ...] = ()  # statements about asked leaves that do not hold, as sent
+    wrong: tuple[tuple[Target, bytes], ...] = ()  # false statements about challenged leaves, as sent
     unasked: int = 0  # statements about other leaves, or unreadable
     signed: bytes = b""  # the signed answer, as sent
     problem: str = ""
@@ -77,7 +77,7 @@ def target_named(statement: LeafStatement) -> Target:
 
 
 def statement_of(encoding: EncodingRecord, target: Target, stored: bytes, path: Sequence[bytes]) -> LeafStatement:
-    """What the holder of a fragment says of a leaf that it read; zero bytes that its store keeps behind the end are cut off."""
+    """A holder's statement about a leaf that it read; padding beyond the fragment's end is cut off."""
     record = encoding.records[target.stripe][target.index]
     first, behind = leaf_range(record.size, target.leaf)
     tree = encoding.tree()
@@ -107,7 +107,7 @@ def statement_holds(statement: LeafStatement, facts: SegmentFacts) -> bool:
 
 
 def verify(raw: bytes, asked: Asked) -> Judged:
-    """Judge an encoded AuditMessage. One leaf stated twice, once right and once wrong, counts as wrong too."""
+    """Verify an encoded AuditMessage. A leaf stated twice, once correctly and once wrongly, counts as wrong."""
     try:
         message = open_message(raw)
         answer = open_answer(message.signed, asked.network)

@@ -1,14 +1,14 @@
-"""Derives a node's audit challenge for an epoch from public inputs, unpredictably before the epoch's beacon.
+"""Derives a node's audit challenge for an epoch from public inputs; it is unpredictable before the epoch's beacon.
 
-Decides the seed, the numbers drawn from it, and which fragment and leaf a number within an assignment stands for. Does not
-decide what the beacon is, nor what a node's inventory holds: the ledger does (ledger/facts.py puts them together).
+Defines the seed, the numbers sampled from it, and how a number within an assignment maps to a fragment and leaf. The beacon and
+the node's inventory come from the ledger (ledger/facts.py).
 
     seed        tagged("dds/challenge/v1", "audit" || beacon 32 || node id 32 || inventory root 32)
-    numbers     the first `audit_leaves` of the seed's stream of integers below total_leaves; one drawn twice is asked once
+    numbers     the first `audit_leaves` of the seed's stream of integers below total_leaves, without duplicates
     extra leaf  of a newly active assignment: the first integer below its leaves from
                 tagged("dds/challenge-new/v1", seed 32 || segment id 32 || index u16)
 
-Drawing with repetition keeps the draws independent: the chance to miss a lost share f is exactly (1 - f)^draws.
+Sampling with replacement keeps the samples independent: a lost fraction f is missed with probability exactly (1 - f)^draws.
 Source: docs/spec/proofs.md, "Challenges".
 """
 
@@ -27,7 +27,7 @@ from dds.wire.segment import FragmentRecord, leaf_count_of
 
 @dataclass(frozen=True, slots=True, order=True)
 class Target:
-    """One leaf that is asked for."""
+    """One challenged leaf."""
 
     segment_id: bytes
     index: int
@@ -37,17 +37,17 @@ class Target:
 
 @dataclass(frozen=True, slots=True)
 class SegmentFacts:
-    """What the ledger says of a segment."""
+    """The ledger's facts about a segment."""
 
     segment_root: bytes
     stripes: tuple[StripeRun, ...]
-    since_epoch: int  # when root and stripes became what they are
-    room: Room | None = None  # in the challenge's epoch: what its holders are asked for in place of leaves
+    since_epoch: int  # when root and stripes last changed
+    room: Room | None = None  # if set, the holders were asked for this instead of leaves in the challenge's epoch
 
 
 @dataclass(frozen=True, slots=True)
 class Spot:
-    """Where a fragment's record stands among all records of its segment, and what it must say but for the root."""
+    """The position of a fragment's record among its segment's records, and the record's fields except the root."""
 
     position: int
     records: int
@@ -63,20 +63,20 @@ def audit_seed(beacon: bytes, node_id: bytes, inventory_root: bytes) -> bytes:
 
 
 def drawn_leaves(seed: bytes, total_leaves: int, draws: int) -> tuple[int, ...]:
-    """Distinct leaf numbers of the inventory, ascending; none where there is nothing to ask."""
+    """Distinct leaf numbers of the inventory, ascending; none for an empty inventory."""
     if total_leaves == 0:
         return ()
     return tuple(sorted(set(islice(xof_integers(seed, total_leaves), draws))))
 
 
 def extra_leaf(seed: bytes, segment_id: bytes, index: int, leaves: int) -> int:
-    """The leaf, numbered within the assignment, that is asked of one that is new in its inventory; `leaves` > 0."""
+    """The extra leaf challenged in a new assignment, numbered within the assignment; `leaves` must be positive."""
     own = tagged_hash(b"dds/challenge-new/v1", seed, segment_id, index.to_bytes(2, "big"))
     return next(xof_integers(own, leaves))
 
 
 def target_of(stripes: Sequence[StripeRun], segment_id: bytes, index: int, leaf: int, released: int) -> Target | None:
-    """Leaf number `leaf` of the holder of `index`: stripe by stripe, released ones (bit s) left out; None: none such."""
+    """Locate the holder's leaf number `leaf`, counting stripe by stripe and skipping released ones; None if out of range."""
     for stripe, run in _shapes(stripes):
         if index >= run.k + run.m or released >> stripe & 1:
             continue
@@ -88,7 +88,7 @@ def target_of(stripes: Sequence[StripeRun], segment_id: bytes, index: int, leaf:
 
 
 def spot_of(stripes: Sequence[StripeRun], stripe: int, index: int) -> Spot | None:
-    """Where the record of fragment `index` of `stripe` stands; None: there is no such fragment."""
+    """Locate the record of fragment `index` of `stripe`; None if there is no such fragment."""
     position, records, size = -1, 0, 0
     for number, run in _shapes(stripes):
         if number == stripe and index < run.k + run.m:

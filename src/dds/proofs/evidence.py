@@ -4,12 +4,12 @@ Defines what counts as proof and names the offence; ledger/rules sets the penalt
 convicted: every kind of evidence needs signed statements that its software never signs, whatever it was asked, however often it
 restarted, and whatever the ledger has pruned since.
 
-    invalid answer          a statement that the segment's root refutes. What was asked does not matter, so neither beacon nor
-                            inventory of that epoch is needed; the segment must have been what it is since before that epoch
-    conflicting statements  two statements of one node and epoch about one leaf, under one root, with different bytes. The
-                            ledger need not know the segment any more
-    witness equivocation    two signed reports of one witness on one epoch that differ in passes or losses. The same report sent
-                            again under another nonce, or with another epoch's part of the beacon, is none
+    invalid answer          a statement that the segment's root refutes. The challenge does not matter, so neither beacon
+                            nor inventory is needed; the segment must be unchanged since before that epoch
+    conflicting statements  two statements of one node and epoch about one leaf, under one root, with different bytes.
+                            The ledger need not know the segment any more
+    witness equivocation    two signed reports of one witness on one epoch that differ in passes or losses. Resending a
+                            report under another nonce, or with another epoch's part of the beacon, is no offence
 
 Source: docs/spec/proofs.md, "Evidence".
 """
@@ -38,36 +38,36 @@ class Facts(Protocol):
 
     @property
     def network(self) -> Networks:
-        """What was said in these epochs may be signed for any of these names."""
+        """The network names under which statements of these epochs may be signed."""
         ...
 
     @property
     def epochs(self) -> tuple[int, int]:
-        """The first and the last epoch that evidence is taken about."""
+        """The first and last epoch for which evidence is accepted."""
         ...
 
     def segment(self, segment_id: bytes) -> SegmentFacts | None:
-        """None: the ledger does not know it now."""
+        """None if the ledger does not have the segment now."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """A proven offence. `segment_id` and `index` are what the offender spoke of; whether it holds them the caller must check.
+    """A proven offence. `segment_id` and `index` come from the offender's statement; the caller checks that it holds them.
 
-    `digest` names the offence, not the evidence: other bytes that prove the same have the same digest.
+    `digest` identifies the offence, not the evidence: different evidence of the same offence has the same digest.
     """
 
     kind: str
     node_id: bytes
-    segment_id: bytes  # empty: about no segment
-    index: int  # -1: about no segment
+    segment_id: bytes  # empty if no segment is involved
+    index: int  # -1 if no segment is involved
     epoch: int
     digest: bytes
 
 
 def verify_evidence(raw: bytes, facts: Facts) -> Finding | None:
-    """The offence that `raw` (an encoded Evidence) proves; None where it proves nothing. Never raises on foreign bytes."""
+    """The offence that `raw` (an encoded Evidence) proves, if any. Never raises on untrusted bytes."""
     try:
         proof = decode_evidence(raw)
         match proof:
@@ -89,7 +89,7 @@ def _invalid_answer(proof: InvalidAnswer, facts: Facts) -> Finding | None:
     answer = open_answer(proof.answer, facts.network)
     statement = statement_in(answer, proof.statement)
     segment = facts.segment(statement.segment_id)
-    # One that was registered anew in the answer's own epoch may have had another root when the node read it.
+    # A segment re-registered in the answer's own epoch may have had another root when the node read it.
     if segment is None or segment.since_epoch >= answer.epoch or statement_holds(statement, segment):
         return None
     return _false_answer(INVALID_ANSWER, answer, statement)
@@ -106,7 +106,7 @@ def _conflicting_statements(proof: ConflictingStatements, facts: Facts) -> Findi
 
 
 def _false_answer(kind: str, answer: AuditAnswer, statement: LeafStatement) -> Finding:
-    """However it is shown: speaking falsely of one assignment in one epoch is one offence."""
+    """All false statements about one assignment in one epoch are one offence, whatever the evidence."""
     about = answer.epoch.to_bytes(8, "big") + statement.index.to_bytes(2, "big")
     digest = tagged_hash(b"dds/offence/false-answer/v1", answer.node_id, statement.segment_id, about)
     return Finding(kind, answer.node_id, statement.segment_id, statement.index, answer.epoch, digest)
@@ -125,5 +125,5 @@ def _witness_equivocation(proof: WitnessEquivocation, facts: Facts) -> Finding |
 
 
 def _vote(report: WitnessReport) -> tuple[bytes, list[tuple[int, bytes, int]]]:
-    """What a report says of the nodes; zero bytes at a bitmap's end say nothing."""
+    """A report's verdicts on the nodes; trailing zero bytes of the bitmap are insignificant."""
     return report.passed.rstrip(b"\x00"), [(loss.node, loss.segment_id, loss.index) for loss in report.losses]

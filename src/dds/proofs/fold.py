@@ -1,8 +1,8 @@
-"""Folds a share into 64 bytes that depend on every byte of it, and on a seed. The one module that uses numpy.
+"""Possession proofs: folds a share into 64 bytes that depend on a seed and on every byte. The only module that uses numpy.
 
-A fold only moves whole bytes and XORs them, so it commutes with Reed-Solomon: the folds of a stripe's fragments are a codeword
-again (proofs/possession.py). Rows are XORed into a sum at drawn offsets; a row that differs gives another sum at each offset,
-so at most one offset can hide it. Different shares fold alike with a chance below 2^-62.
+A fold only moves whole bytes and XORs them, so it commutes with Reed-Solomon: the folds of a stripe's fragments are again a
+codeword (proofs/possession.py). Rows are XORed into a sum at random offsets; a changed row gives a different sum at each
+offset, so at most one offset can hide it. Different shares have the same fold with probability below 2^-62.
 Source: docs/spec/proofs.md, "Possession".
 """
 
@@ -26,7 +26,7 @@ Bytes = NDArray[np.uint8]
 
 
 class Fold:
-    """Of one share: its fragments are added one by one, in any order."""
+    """Accumulates the fold of one share; its fragments may be added in any order."""
 
     def __init__(self, seed: bytes) -> None:
         self._seed = seed

@@ -15,9 +15,9 @@ from dds.erasure.reed_solomon import decode
 
 
 def agreeing(k: int, m: int, folds: Mapping[int, bytes]) -> frozenset[int]:
-    """The indices whose folds lie on one codeword; none unless it has (r + k) / 2 of the r folds, and so is the only one.
+    """The indices whose folds lie on one codeword; empty unless that covers (r + k) / 2 of the r folds, and so is unique.
 
-    Any k fit some codeword. Of a that agree either all are true, or at least a - k + 1 are false and made to fit.
+    Any k folds fit some codeword. If a folds agree, either all are correct, or at least a - k + 1 were forged to fit.
     """
     if len(folds) <= k:
         return frozenset()

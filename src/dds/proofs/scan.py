@@ -1,7 +1,7 @@
-"""Scans: a node hashes every sealed leaf of some shares under the epoch's salt, and then opens the root where it is told.
+"""Scans: a node hashes every sealed leaf of some shares under the epoch's salt, then opens the root at the witness's choices.
 
-Who keeps the seals reads them; who does not has to make them all again. Decides the tree, the places and what an opening must
-satisfy; pure and total. Does not decide which shares (ledger/scans.py). Source: docs/spec/proofs.md, "Scans".
+A node that keeps its sealed copies only reads them; one that does not must seal them all again. Defines the tree, the opened
+positions and their verification; pure and total. ledger/scans.py selects the shares. Source: docs/spec/proofs.md, "Scans".
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class Scanned:
 
 
 def fragments_of(asked: Asked) -> list[Scanned]:
-    """In the order of the tree."""
+    """The scanned fragments, in the order of the tree."""
     return [
         Scanned(segment_id, index, stripe, run.slot_bytes)
         for segment_id, index, released in asked.scan
@@ -43,7 +43,7 @@ def fragments_of(asked: Asked) -> list[Scanned]:
 
 
 def salted_hashes(asked: Asked, sealed: bytes) -> list[bytes]:
-    """Of whole sealed leaves. The salt comes first, so that no part of a hash can be kept instead of its leaf."""
+    """Hash complete sealed leaves. The salt comes first, so that no partial hash can be stored instead of its leaf."""
     salt, view = tagged_hash(b"dds/scan-salt/v1", asked.beacon, asked.node_id), memoryview(sealed)
     return [leaf_hash(salt + view[at : at + LEAF_BYTES]) for at in range(0, len(view), LEAF_BYTES)]
 
@@ -57,7 +57,7 @@ def places_of(fragments: Sequence[Scanned], draw: bytes) -> list[tuple[int, int]
 
 
 def is_opened(asked: Asked, root: bytes, draw: bytes, openings: Sequence[Opening]) -> bool:
-    """Whether at every drawn place `root` has the asked node's seal of the leaf that the ledger's root has there."""
+    """Whether `root` commits, at every sampled position, to this node's sealed copy of the leaf in the ledger's root."""
     fragments = fragments_of(asked)
     return len(openings) == OPENED_LEAVES and all(
         verify_path(leaf_hash(opening.salted_root), number, len(fragments), opening.top_path, root)

@@ -1,8 +1,8 @@
-"""Sealing: a node's own form of a fragment, slow to make and fast to read. The one module that uses gmpy2.
+"""Sealing: a node's own encoding of a fragment, slow to compute and fast to read. The only module that uses gmpy2.
 
-Each 32 bytes are masked, and replaced by their cube root modulo a prime. What is not below the prime stays as it is, so sealing
-permutes the leaves: each has one sealed form, and any bytes are the sealed form of something. The mask follows from the
-fragment's root, so nobody can choose a fragment for what its seal will be.
+Each 32 bytes are masked and replaced by their cube root modulo a prime. Values not below the prime are unchanged, so sealing is
+a permutation: each leaf has one sealed form, and any bytes unseal to something. The mask depends on the fragment's root, so
+nobody can craft a fragment to get a chosen sealed form.
 Source: docs/spec/proofs.md, "Sealing".
 """
 
@@ -22,12 +22,12 @@ _ELEMENTS: Final = Struct(f"{ELEMENT_BYTES}s" * (LEAF_BYTES // ELEMENT_BYTES))
 
 
 def seal_key(node_id: bytes, fragment_root: bytes) -> bytes:
-    """No secret."""
+    """The key is public."""
     return tagged_hash(b"dds/seal/v1", node_id, fragment_root)
 
 
 def seal_leaves(key: bytes, data: bytes, first: int = 0) -> bytes:
-    """The leaves from number `first` on; the last is filled up with zero bytes. Other threads run meanwhile."""
+    """Seal the leaves numbered from `first`, padding the last with zero bytes. Releases the GIL."""
     from gmpy2 import mpz, powmod_base_list
 
     sealed, prime = [], mpz(PRIME)
@@ -40,7 +40,7 @@ def seal_leaves(key: bytes, data: bytes, first: int = 0) -> bytes:
 
 
 def unseal_leaves(key: bytes, sealed: bytes, first: int = 0) -> bytes:
-    """Whole leaves, from number `first` on."""
+    """Unseal complete leaves numbered from `first`."""
     from gmpy2 import mpz
 
     assert len(sealed) % LEAF_BYTES == 0

@@ -1,12 +1,12 @@
-"""Which nodes are gone according to the ledger, and how much of the network fell silent recently.
+"""Which nodes are gone according to the ledger, and how much of the network recently went offline.
 
-    late in epoch e      `hear` the record of e - 1: who had something to prove, and how many witnesses saw it
+    late in epoch e      `hear` the record of e - 1: the audited nodes, and how many witnesses passed each
     once e + 1 began     read the entries of the nodes that are `wanted`, and `learn` from them
 
-Only nodes that did not pass are wanted, so the cost of an epoch does not grow with the number of segments. After a start, and
-after `down_epochs` whose votes were not heard, all holders are wanted once.
+Only nodes that did not pass are read, so the cost of an epoch does not grow with the number of segments. All holders are read
+once after a start, and after `down_epochs` without votes.
 
-Decides whom to ask about and who counts for the outage brake. The ledger's rules decide who is gone.
+Decides which entries to read and which nodes count toward the outage brake. The ledger's rules decide which are gone.
 Source: docs/spec/repair.md, "Automatic repair" and "The outage brake".
 """
 
@@ -24,31 +24,31 @@ from dds.ledger.versions import Rules
 from dds.protocol.repair.health import Member, member_of
 from dds.protocol.repair.policy import MASS_NODES_MIN, MASS_PPM, Policy, ppm
 
-MEMBERS_MAX: Final = 1 << 17  # nodes remembered, some 300 bytes each; beyond them all are read again
+MEMBERS_MAX: Final = 1 << 17  # cached nodes, about 300 bytes each; beyond this the cache is cleared
 
 NodeEntries = Mapping[int, tuple[Node | None, Standing | None]]  # by node number
 
 
 @dataclass(slots=True)
 class Absences:
-    """One node's view, by the ledger's node numbers."""
+    """One node's view of absent nodes, by ledger node number."""
 
     policy: Policy = field(default_factory=Policy)
     params: Params = field(default_factory=Params)
     members: dict[int, Member] = field(default_factory=dict)
-    gone: dict[int, int] = field(default_factory=dict)  # others may take their places; epochs missed in a row
-    silent: dict[int, int] = field(default_factory=dict)  # the same in an endangered segment; has all that are gone
-    silent_ppm: int = 0  # what the brake goes by: recently silent nodes among the live ones; 0 if they are few
+    gone: dict[int, int] = field(default_factory=dict)  # replaceable nodes, with epochs missed in a row
+    silent: dict[int, int] = field(default_factory=dict)  # replaceable in an endangered segment; includes `gone`
+    silent_ppm: int = 0  # the brake's input: the share of live nodes recently offline; 0 if they are few
     _wants_all: bool = True
-    _deaf_epochs: int = 0  # in a row, whose votes were not heard
+    _deaf_epochs: int = 0  # consecutive epochs whose votes were missed
     _suspects: set[int] = field(default_factory=set)  # not known to have passed
-    _failed: set[int] = field(default_factory=set)  # had something to prove and did not, unless they are long gone
-    _long_gone: set[int] = field(default_factory=set)  # silent for longer than the brake counts
-    _passed: set[int] = field(default_factory=set)  # by the latest votes, which a standing shows only an epoch later
-    _live: int = 0  # how many passed when that was last known
+    _failed: set[int] = field(default_factory=set)  # audited and did not pass, except those long gone
+    _long_gone: set[int] = field(default_factory=set)  # offline for longer than the brake counts
+    _passed: set[int] = field(default_factory=set)  # in the latest votes, which standings show an epoch later
+    _live: int = 0  # the latest known number of passing nodes
 
     def hear(self, record: EpochRecord | None, params: Params) -> None:
-        """The votes on one epoch. None: the epoch was closed already, and the ledger keeps no votes of a closed one."""
+        """Take in one epoch's votes. `record` is None if the epoch was already closed, which discards its votes."""
         if len(self.members) > MEMBERS_MAX:
             self.members = {}
         if record is None or record.reported.bit_count() < (needed := quorum(params, len(record.committee))):
@@ -63,14 +63,14 @@ class Absences:
         self._failed, self._passed, self._live = audited - passed - self._long_gone, passed, len(passed)
 
     def wanted(self, holders: AbstractSet[int]) -> list[int]:
-        """Whose entries `learn` needs now. `holders`: all nodes that the rows of this node's segments name."""
+        """The nodes whose entries `learn` needs now. `holders`: all nodes in the rows of this node's segments."""
         if self._wants_all:
             return sorted(holders)
         doubtful = {each for each in holders if each in self._suspects or each in self.silent or each not in self.members}
         return sorted(doubtful | self._failed if self._silent_ppm(len(self._failed)) >= MASS_PPM else doubtful)
 
     def learn(self, entries: NodeEntries, params: Params, rules: int = Rules.V7) -> None:
-        """The ledger's entries of all nodes that were `wanted`. `rules`: the version that it follows."""
+        """Take in the ledger's entries of the `wanted` nodes. `rules` is the ledger's rules version."""
         nodes = {number: node for number, (node, _) in entries.items() if node is not None}
         standings = {number: None if number in self._passed else standing for number, (_, standing) in entries.items()}
         missed = {number: 0 if standing is None else standing.missed_in_row for number, standing in standings.items()}

@@ -1,8 +1,8 @@
-"""What the ledger has of a segment, index by index: which indices need a new node, and who is to receive which.
+"""A segment's assignments on the ledger: which indices need a new node, and which node receives each.
 
-A node that is pending already is used and not replaced. A holder that answers and has lost its share gets it back. A silent
-holder is waited for until the ledger lets others take its place, and keeps the place if it returns with its share. In an
-endangered segment it gets a successor at once.
+A node that is already pending is used, not replaced. A reachable holder that lost its share gets it back. An unreachable holder
+keeps its index until the ledger allows a replacement, or if it returns with its share; in an endangered segment it gets a
+successor at once.
 Source: docs/spec/repair.md, "Repairing a segment".
 """
 
@@ -28,23 +28,23 @@ JUDGED_AFTER_EPOCHS: Final = 3  # from a holder's first paid epoch until a misse
 
 
 class Claims(Protocol):
-    """What the holders answered."""
+    """The shares that holders claim to have."""
 
     def has(self, index: int, node: NodeID, /) -> bool: ...
 
 
 @dataclass(frozen=True, slots=True)
 class Assigned:
-    """One segment's."""
+    """One segment's assignments, by index."""
 
     segment_id: SegmentID
     entry: Segment
-    active: dict[int, NodeID]  # paid for holding it, and may not be replaced now
-    pending: dict[int, NodeID]  # the ledger awaits their receipts, whether or not another node has the index until then
+    active: dict[int, NodeID]  # paid holders that cannot be replaced now
+    pending: dict[int, NodeID]  # the ledger awaits their receipts; another node may hold the index until then
     free: frozenset[int]  # other nodes may be selected for them
-    away: dict[int, NodeID]  # of the free ones: who would lose its place
-    waits_ms: dict[int, int]  # by index, until another node may have it if this one stays offline; absent: not known
-    urgent: frozenset[int] = frozenset()  # of the active ones: anybody may request a successor
+    away: dict[int, NodeID]  # free indices that still have an offline holder
+    waits_ms: dict[int, int]  # time until the holder can be replaced if it stays offline; absent: unknown
+    urgent: frozenset[int] = frozenset()  # active indices for which anybody may request a successor
 
     def missing(self, holdings: Claims) -> list[int]:
         """Indices that no assigned node holds, or that are to be handed over."""
@@ -61,11 +61,11 @@ class Assigned:
         return set(self.urgent - there - self.pending.keys()) if is_endangered(*needed_shape(self.entry), len(there)) else set()
 
     def receiver(self, index: int) -> NodeID | None:
-        """Where a missing index goes; None until a node has been selected."""
+        """The node that receives a missing index; None until one has been selected."""
         return self.pending.get(index) or self.active.get(index)
 
     def contract(self, index: int) -> bytes:
-        """What a receipt for the index names."""
+        """The contract field of a receipt for this index."""
         draw = (awaited(self.entry).get(index) or self.entry.assignments[index]).draw
         return (
             receipt_contract(self.entry.reservation, draw) + stripes_hash(self.entry.stripes) + room_terms(room_of(self.entry))
@@ -78,7 +78,7 @@ def named_by(entry: Segment, epoch: int) -> list[int]:
 
 
 def assigned_of(segment_id: SegmentID, entry: Segment, epoch: int, params: Params, rules: int, nodes: NodeEntries) -> Assigned:
-    """`rules`: the version that the ledger follows."""
+    """`rules` is the ledger's rules version."""
     held, waits = _held(entry), _awaited(entry, epoch)
     missed = {number: 0 if standing is None else standing.missed_in_row for number, (_, standing) in nodes.items()}
     left = {index: each.expires_epoch - epoch for index, each in waits.items()}
@@ -104,6 +104,6 @@ def _awaited(entry: Segment, epoch: int) -> dict[int, Assignment]:
 
 
 def _live(assignments: Mapping[int, Assignment], nodes: NodeEntries) -> dict[int, NodeID]:
-    """Without faulted nodes: the next transaction on the segment frees their indices."""
+    """Omit faulted nodes: the next transaction on the segment frees their indices."""
     found: dict[int, Node | None] = {index: nodes[each.node][0] for index, each in assignments.items()}
     return {index: NodeID(node.node_id) for index, node in found.items() if node and node.status != NodeStatus.FAULTED}

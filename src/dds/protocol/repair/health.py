@@ -1,9 +1,9 @@
-"""The health of one paid segment, and which of its holders is to repair it now: from who holds it and who of them is gone.
+"""Computes a paid segment's health and its scheduled repairer, from its holders and their absences.
 
-Every holder computes the same from the ledger's entries, so they need not coordinate. Turns follow the ledger's epochs. The
-operators of failed holders have no turn: nobody is to gain by losing a fragment.
+Every holder gets the same result from the ledger's entries, so they need not coordinate. Turns follow the ledger's epochs. The
+operators of failed holders get no turn, so that nobody gains by losing a fragment.
 
-Does not decide who is gone (absence.py), nor whether a repair is due (policy.py).
+absence.py decides which nodes are gone, and policy.py whether a repair is due.
 Source: docs/spec/repair.md, "Automatic repair".
 """
 
@@ -24,14 +24,14 @@ from dds.protocol.repair.policy import Urgency, risk, urgency
 
 
 class Member(NamedTuple):
-    """A holder as the ledger has it."""
+    """A holder's state on the ledger."""
 
     node_id: NodeID
     operator: bytes
     region: str
     subnet: str
-    is_gone: bool = False  # others may take its place
-    is_silent: bool = False  # they may in an endangered segment
+    is_gone: bool = False  # replaceable
+    is_silent: bool = False  # replaceable in an endangered segment
 
 
 def member_of(node: Node, standing: Standing | None, params: Params, rules: int = Rules.V7) -> Member:
@@ -44,7 +44,7 @@ def member_of(node: Node, standing: Standing | None, params: Params, rules: int 
 
 @dataclass(frozen=True, slots=True)
 class Lack:
-    """How a segment is. `there`: fragments, of `width`, whose holders are not gone."""
+    """A segment's health. `there` counts the fragments, out of `width`, whose holders are not gone."""
 
     segment_id: SegmentID
     k: int
@@ -52,12 +52,12 @@ class Lack:
     there: int
     urgency: Urgency
     risk: tuple[int, int]
-    repairer: NodeID | None  # whose turn it is in this epoch; None: nobody's who may
-    until_epoch: int  # then it is the next one's
+    repairer: NodeID | None  # scheduled for this epoch; None if no holder is eligible
+    until_epoch: int  # the start of the next turn
 
 
 def judge(row: Row, members: Mapping[int, Member], epoch: int, turn_epochs: int) -> Lack:
-    """`members`: all that the row names. `turn_epochs`: the ledger's `repair_turn_epochs`."""
+    """`members` must cover every node in the row. `turn_epochs` is the ledger's `repair_turn_epochs`."""
     holders = [members[number] for number in row.holders if number != NOBODY]
     left = [each for each in holders if not each.is_gone]
     heard = [each for each in left if not each.is_silent]
@@ -67,7 +67,7 @@ def judge(row: Row, members: Mapping[int, Member], epoch: int, turn_epochs: int)
     able = [each.node_id for each in left if each.operator not in losers]
     unpaid = losers | {members[number].operator for number in row.losers}
     unpaid |= {each.operator for each in holders if is_hurried and each.is_silent}  # they are about to get successors
-    paid = [each.node_id for each in left if each.operator not in unpaid]  # as ledger/turns.py has them
+    paid = [each.node_id for each in left if each.operator not in unpaid]  # as in ledger/turns.py
     places = [place for each in left for place in ((0, each.region), (1, each.operator), (2, each.subnet))]
     return Lack(
         segment_id=row.segment_id,
