@@ -65,12 +65,12 @@ COUNTERS: Final[tuple[tuple[Table[Any], tuple[str, ...]], ...]] = (
     (MOVE_BUDGETS, ("pool", "spent", "moves")),
     (PAID, ("amount",)),
     (CHAIN, ("minted", "burned", "burned_for_subsidy", "treasury", "repair_reserve", "emission_budget", "subsidy_due")),
-)  # what may never be negative, nor beyond what an amount can be
+)  # fields that must stay within 0..AMOUNT_MAX
 
 
 @dataclass
 class _Recount:
-    """What the segments say of their nodes and contracts."""
+    """The totals for nodes and contracts, recomputed from the segments."""
 
     collateral: Counter[int] = field(default_factory=Counter)  # by node
     assigned_bytes: Counter[int] = field(default_factory=Counter)
@@ -78,12 +78,12 @@ class _Recount:
     sponsored: Counter[bytes] = field(default_factory=Counter)  # segments, by contract
     rent_bytes: Counter[bytes] = field(default_factory=Counter)
     subsidy_due: int = 0
-    rates: Counter[int] = field(default_factory=Counter)  # by node, of segments paid by rate: numerators an epoch
-    owed: int = 0  # by the sponsors of those, numerators
+    rates: Counter[int] = field(default_factory=Counter)  # by node, for segments paid by rate: numerators per epoch
+    owed: int = 0  # by the sponsors of those segments, in numerators
 
 
 def check_state(entries: Iterable[tuple[bytes, Any]]) -> list[str]:
-    """Everything that is wrong with a state, given as all its (key, record); empty when it is sound."""
+    """List the violations in a state, given as all its (key, record) pairs; empty if it is sound."""
     tables: dict[bytes, dict[bytes, Any]] = defaultdict(dict)
     for key, record in entries:
         tables[key[:1]][key[1:]] = record
@@ -133,7 +133,7 @@ def _ranges(tables: dict[bytes, dict[bytes, Any]]) -> Problems:
 
 
 def _numbering(tables: dict[bytes, dict[bytes, Any]], chain: Chain) -> Problems:
-    """Nodes are numbered without gaps, and their ids, their operators and they themselves agree."""
+    """Check that nodes are numbered without gaps, and that the id and operator tables agree with them."""
     nodes: dict[bytes, Node] = tables[NODES.prefix]
     if sorted(nodes) != [number_key(number) for number in range(chain.nodes)]:
         yield f"nodes: {len(nodes)} entries, but {chain.nodes} were registered"
@@ -147,7 +147,7 @@ def _numbering(tables: dict[bytes, dict[bytes, Any]], chain: Chain) -> Problems:
 
 
 def _segments(tables: dict[bytes, dict[bytes, Any]], chain: Chain, params: Params) -> Problems:
-    """Segments themselves, then whether nodes and contracts count them rightly."""
+    """Check each segment, then the totals that nodes and contracts keep of them."""
     recount = _Recount()
     for key, segment in tables[SEGMENTS.prefix].items():
         _count(segment, recount, tables[RENT.prefix].get(b"") or Rent())
@@ -161,7 +161,7 @@ def _segments(tables: dict[bytes, dict[bytes, Any]], chain: Chain, params: Param
 
 
 def _rates(tables: dict[bytes, dict[bytes, Any]], recount: _Recount, params: Params) -> Problems:
-    """Nodes earn what sponsors are charged, to the numerator."""
+    """Check that nodes earn exactly what sponsors are charged."""
     clock: Rent = tables[RENT.prefix].get(b"") or Rent()
     earnings: dict[bytes, Earning] = tables[EARNINGS.prefix]
     earned = 0
@@ -190,7 +190,7 @@ def _contract_sums(tables: dict[bytes, dict[bytes, Any]], recount: _Recount) -> 
             yield f"{name}: counts {contract.rent_bytes} bytes, sponsors {recount.rent_bytes[key]}"
         if contract.reserved != earmarked[key]:
             yield f"{name}: {contract.reserved} reserved, its reservations earmark {earmarked[key]}"
-        if contract.cancelled_epoch < 0 and contract.reserved > contract.escrow:  # a cancelled one's reservations hold nothing
+        if contract.cancelled_epoch < 0 and contract.reserved > contract.escrow:  # cancelling voids reservations
             yield f"{name}: {contract.reserved} reserved of an escrow of {contract.escrow}"
         if contract.endowed > contract.escrow:
             yield f"{name}: {contract.endowed} of an escrow of {contract.escrow} from its endowment"
@@ -212,7 +212,7 @@ def _count(segment: Segment, recount: _Recount, clock: Rent) -> None:
 
 
 def _stored_bytes(segment: Segment, stripes: int) -> int:
-    """Of these stripes (a bitmap), all fragments."""
+    """The total fragment bytes of these stripes (a bitmap)."""
     sizes = [(run.k + run.m) * run.slot_bytes for run in segment.stripes for _ in range(run.count)]
     return sum(size for number, size in enumerate(sizes) if stripes >> number & 1)
 
@@ -235,7 +235,7 @@ def _sponsors(segment: Segment, contracts: dict[bytes, Contract], most: int) -> 
 
 
 def _losses(segment: Segment) -> Problems:
-    """Who takes an index over does so from a holder, and of a loss nothing is left when another has it."""
+    """Check that every successor has a holder to succeed, and that no loss record outlives its repair."""
     for each in segment.successors:
         if segment.assignments[each.index].state != Holding.ACTIVE or each.taker.state != Holding.PENDING:
             yield f"index {each.index} has a successor and no holder"

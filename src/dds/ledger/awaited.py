@@ -10,11 +10,11 @@ from dds.ledger.records import Assignment, Holding, Segment
 
 
 def awaited(segment: Segment) -> dict[int, Assignment]:
-    """By index, ascending: the node whose receipt is awaited, for what, and until which epoch."""
+    """The assignments whose receipts are awaited, in ascending order of index."""
     pending = {index: each for index, each in enumerate(segment.assignments) if each.state == Holding.PENDING}
     return dict(sorted((pending | {each.index: each.taker for each in segment.successors}).items()))
 
 
 def members(segment: Segment) -> set[int]:
-    """The numbers of all nodes that have something of the segment, or are to have it: nobody twice."""
+    """The numbers of all nodes that hold or are assigned an index of the segment."""
     return {each.node for each in (*segment.assignments, *awaited(segment).values()) if each.state != Holding.FREED}

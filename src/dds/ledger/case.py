@@ -1,8 +1,8 @@
 """Verifies that a slash followed from the rules: one pure function for every kind, without a network or ledger.
 
-A case is a block between two signed heads, with the entries that it touches. The real rules apply it and must lead from one
+A case is a block between two signed heads, with the entries that it touches. The real rules replay it and must lead from one
 root to the other, so no rule is duplicated here and later rules need no change. Defines what a case must contain and what is
-reported of each slash. The state before the block is trusted to the signer.
+reported of each slash. The state before the block is taken on the signer's authority.
 Source: docs/spec/proofs.md, "Evidence files".
 """
 
@@ -36,7 +36,7 @@ from dds.wire.ledger import Loss, LossFound, ReportLoss, SubmitEvidence, Tx, Wit
 from dds.wire.ledger_api import Head, open_head
 from dds.wire.signed import Networks
 
-PURSES: Final = {"slash": "collateral", "slash-bond": "bond"}  # by the name of the event
+PURSES: Final = {"slash": "collateral", "slash-bond": "bond"}  # the slashed balance, by event name
 OWN_SIGNATURE: Final = "own-signature"
 WITNESSES: Final = "witnesses"
 RECORD: Final = "record"
@@ -44,19 +44,19 @@ RECORD: Final = "record"
 
 @dataclass(frozen=True, slots=True)
 class Slash:
-    """What was taken from one purse, and on what ground."""
+    """An amount taken from collateral or a bond, and the grounds for it."""
 
     node: int
     node_id: bytes
     purse: str
     amount: int  # base units
     reason: str
-    segment: bytes  # empty: about none
+    segment: bytes  # empty if no segment is involved
     index: int
-    tx: bytes  # empty: at an epoch's end
-    ground: str = RECORD  # what the ledger had counted before the block
-    witnesses: tuple[bytes, ...] = ()  # of the committee, whose signed votes for the loss are in the case
-    leaves: tuple[Target, ...] = ()  # stated falsely; of a loss those that the epoch asked for
+    tx: bytes  # empty for a slash at an epoch's end
+    ground: str = RECORD  # RECORD: the ledger's counters before the block
+    witnesses: tuple[bytes, ...] = ()  # committee members whose signed votes for the loss are in the case
+    leaves: tuple[Target, ...] = ()  # stated falsely, or challenged in the epoch of a loss
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,10 +67,12 @@ class Verdict:
 
 
 def verify_case(raw: bytes, hosts: Collection[bytes]) -> Verdict:
-    """The slashes that an evidence file proves to who believes the heads of `hosts`.
+    """The slashes that an evidence file proves to anyone who trusts the heads of `hosts`.
 
     Raises:
-        FormatError: it is none. IntegrityError: it proves nothing. UnsupportedVersion: it, or its rules, are newer.
+        FormatError: not an evidence file.
+        IntegrityError: it proves nothing.
+        UnsupportedVersion: the file or its rules are newer.
     """
     case = decode_case(raw)
     head, host = open_head(case.after, case.network)
@@ -98,7 +100,7 @@ def verify_case(raw: bytes, hosts: Collection[bytes]) -> Verdict:
 
 
 def cut_case(tree: BucketTree, network: str, before: bytes, txs: Sequence[bytes], after: bytes) -> Case:
-    """The case of the block that follows the state in `tree`, without votes and challenges. `before`, `after`: signed heads."""
+    """Build the case for the block after the state in `tree`, without votes and challenges. `before`, `after`: signed heads."""
     base = Noting(tree)
     state = State(base)
     _apply(state, txs, open_head(after, network)[0], (), {})
@@ -106,7 +108,7 @@ def cut_case(tree: BucketTree, network: str, before: bytes, txs: Sequence[bytes]
 
 
 def cut_challenges(tree: BucketTree, head: bytes, nodes: Iterable[int]) -> Excerpt:
-    """What shows which leaves these nodes are asked for in the epoch that the state in `tree` is of."""
+    """The excerpt that proves these nodes' challenges in the epoch of the state in `tree`."""
     base = Noting(tree)
     state = State(base)
     for number in nodes:
@@ -147,7 +149,7 @@ def _slash(state: State, event: Event, tx: bytes) -> Slash:
 
 
 def _signed(slash: Slash, event: Event, tx: Tx) -> Slash:
-    """A transaction also frees what other nodes were caught for earlier: those slashes stay as they are."""
+    """Attribute a slash to a signature. Slashes for earlier offences, which the transaction merely triggers, are unchanged."""
     if isinstance(tx.body, ReportLoss) and tx.sender == slash.node_id and Loss(slash.segment, slash.index) in tx.body.losses:
         return replace(slash, ground=OWN_SIGNATURE)
     if not (isinstance(tx.body, SubmitEvidence) and event.evidence):

@@ -26,7 +26,7 @@ from dds.wire.ledger_checkpoint import (
     CheckpointPart,
 )
 
-ENTRY_BYTES: Final = 8  # of an entry in a part, beside its key and value
+ENTRY_BYTES: Final = 8  # overhead per entry in a part
 
 Entry = tuple[bytes, bytes]  # key and value
 Buckets = Mapping[int, Sequence[Entry]]  # of a part, ascending
@@ -34,21 +34,21 @@ Buckets = Mapping[int, Sequence[Entry]]  # of a part, ascending
 
 @dataclass(frozen=True, slots=True)
 class Checkpoint:
-    """An index that fits its root."""
+    """An index that has been verified against its root."""
 
     index: CheckpointIndex
     leaves: dict[int, bytes]  # of the buckets that are not empty
 
     @property
     def parts(self) -> int:
-        """With entries."""
+        """The number of parts with entries."""
         return len(self.index.starts)
 
     def buckets(self, number: int, raw: bytes) -> Buckets:
-        """The entries of part `number`, counted from 0, by bucket.
+        """Verify part `number`, counted from 0, and return its entries by bucket.
 
         Raises:
-            FormatError, IntegrityError: not that part.
+            FormatError, IntegrityError: these bytes are not that part.
         """
         starts = self.index.starts
         wanted = range(starts[number], starts[number + 1] if number + 1 < len(starts) else BUCKET_COUNT)
@@ -65,9 +65,10 @@ class Checkpoint:
 
 
 def open_index(raw: bytes, root: bytes) -> Checkpoint:
-    """
+    """Parse and verify an index.
+
     Raises:
-        FormatError: no index. UnsupportedVersion: a newer one. IntegrityError: it does not give `root`.
+        FormatError, UnsupportedVersion; IntegrityError if it does not hash to `root`.
     """
     index = decode_versioned(raw, CheckpointIndex, CHECKPOINT_VERSION, "this checkpoint", max_bytes=PART_BYTES_MAX)
     rows = [index.leaves[at : at + LEAF_ROW_BYTES] for at in range(0, len(index.leaves), LEAF_ROW_BYTES)]
@@ -83,7 +84,7 @@ def open_index(raw: bytes, root: bytes) -> Checkpoint:
 
 
 def make_index(events: int, sizes: Iterable[tuple[int, int, int]], leaves: Iterable[tuple[int, bytes]]) -> bytes:
-    """The index of a state. `sizes`: (bucket, its entries, their bytes); `leaves`: of buckets that are not empty; ascending."""
+    """The index of a state. `sizes` has (bucket, entry count, bytes), and `leaves` the buckets' leaves; both ascending."""
     starts, size = [0], 0
     for bucket, entries, payload in sizes:
         more = payload + entries * ENTRY_BYTES
@@ -96,7 +97,7 @@ def make_index(events: int, sizes: Iterable[tuple[int, int, int]], leaves: Itera
 
 
 def make_parts(starts: Sequence[int], entries: Iterable[Entry]) -> Iterator[bytes]:
-    """The parts that an index speaks of. `entries`: the whole state, ascending by bucket and key."""
+    """Encode the parts that begin at `starts`. `entries`: the whole state, ascending by bucket and key."""
     ends = iter((*starts[1:], BUCKET_COUNT))
     held: list[Entry] = []
     end = next(ends)

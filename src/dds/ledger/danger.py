@@ -1,4 +1,4 @@
-"""When a segment is so close to its limit that silent holders are replaced without the usual wait (rules 8).
+"""When a segment is so endangered that offline holders are replaced without the usual wait (rules 8).
 
 Pure, so that the rules, the nodes' checkers and repairers agree. Source: docs/spec/repair.md, "Endangered segments".
 """
@@ -28,7 +28,7 @@ def needed_shape(segment: Segment) -> tuple[int, int]:
 def replaceable_at_once(segment: Segment, missed: Mapping[int, int]) -> set[int]:
     """The indices whose holders anybody may replace now. `missed`: by index, the audits that each holder has missed in a row.
 
-    Rooms always wait: their silent holders may be the only ones with the latest write, which no repair can rebuild.
+    Rooms always wait: their offline holders may be the only ones with the latest write, which no repair can rebuild.
     """
     silent = {index for index, epochs in missed.items() if epochs}
     return silent if segment.room is None and is_endangered(*needed_shape(segment), len(missed) - len(silent)) else set()

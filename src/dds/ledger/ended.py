@@ -1,6 +1,6 @@
-"""Rules 8: the ledger remembers who held a segment that has ended, for longer than nodes keep it.
+"""Rules 8: the ledger remembers the holders of an ended segment for longer than nodes keep its data.
 
-Those nodes were drawn, so a payment may make them its holders again (rules/recovery.py), and no others.
+The ledger selected those nodes, so a payment may reinstate them (rules/recovery.py), but no others.
 Source: docs/spec/ledger.md, "Reviving".
 """
 
@@ -16,11 +16,11 @@ from dds.ledger.state import State
 from dds.ledger.versions import Rules
 from dds.primitives.ids import ID_BYTES
 
-REMEMBERED_GRACES: Final = 4  # times `grace_ms`: a node that was off meanwhile keeps its share for longer
+REMEMBERED_GRACES: Final = 4  # times `grace_ms`: a node that was offline keeps its share longer
 
 
 def remember_ended(state: State, segment_id: bytes, segment: Segment) -> None:
-    """`segment`: as it was just before its last sponsors left."""
+    """Record `segment` as it was just before its last sponsors left."""
     if state.rules < Rules.V8:
         return
     params, clock = state.params, (state.find(RENT) or Rent()).clock
@@ -40,7 +40,7 @@ def remember_ended(state: State, segment_id: bytes, segment: Segment) -> None:
 
 
 def forget_ended(state: State, clock: int) -> None:
-    """The rent's clock has come to `clock`."""
+    """Delete the records that expire when the rent clock reaches `clock`."""
     if state.rules < Rules.V8:
         return
     for segment_id in list(queues.take(state, _queue_key(clock), ID_BYTES)):

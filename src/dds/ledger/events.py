@@ -1,7 +1,7 @@
-"""What a transaction did, for people and machines: the record that `dds explain` reads.
+"""The record of what a transaction did, which `dds explain` reads.
 
-Events are a function of the block like the state is, but no part of it: whoever replays the log gets the same ones. Every
-change of an account's balance is exactly one event with its `delta`, so the events of an account sum to its balance.
+Events are determined by the block but are not part of the state: a replay of the log gives the same ones. Every change of an
+account's balance is exactly one event with its `delta`, so the events of an account sum to its balance.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ class Event(Message, frozen=True):
     epoch: int
     account: bytes = b""  # whose balance changed by `delta`
     delta: int = 0  # base units
-    amount: int = 0  # what moved where no account's balance changed: slashed, burned, locked, withheld
+    amount: int = 0  # money that moved outside accounts: slashed, burned, locked, withheld
     node: int = NOBODY
     contract: bytes = b""
     segment: bytes = b""
     index: int = -1
     detail: str = ""  # the reason, in a few words
-    evidence: bytes = b""  # hash of what proves it
+    evidence: bytes = b""  # the hash of the evidence

@@ -1,6 +1,6 @@
 """A self-verifying excerpt of the ledger's state, which can be read and changed without the rest of the tree.
 
-Decides what an excerpt must hold to give a root. Knows no rule. Source: docs/spec/proofs.md, "Evidence files".
+Defines what an excerpt must contain to compute a root. Source: docs/spec/proofs.md, "Evidence files".
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from dds.wire.ledger_api import BUCKET_COUNT, PROOF_DEPTH, Listed
 
 
 class Noting:
-    """The base of a state that notes what is read of it."""
+    """A state backend that records which entries are read."""
 
     def __init__(self, tree: BucketTree) -> None:
         self._tree = tree
@@ -28,7 +28,7 @@ class Noting:
         return value
 
     def excerpt(self, head: bytes, written: Collection[bytes] = ()) -> Excerpt:
-        """What was read, and the buckets of the keys that are `written`."""
+        """The entries that were read, and the buckets of the `written` keys."""
         numbers = sorted({bucket_of(key) for key in (*self._read, *written)})
         buckets = tuple(Bucket(number, tuple(Listed(*each) for each in self._tree.listing(number))) for number in numbers)
         values = sorted({value for value in self._read.values() if value is not None})
@@ -36,13 +36,10 @@ class Noting:
 
 
 class Shown:
-    """The base of a state that has nothing but an excerpt. Methods raise IntegrityError for what it leaves out."""
+    """A state backend over an excerpt. Its methods raise IntegrityError for entries that the excerpt lacks."""
 
     def __init__(self, excerpt: Excerpt, root: bytes) -> None:
-        """
-        Raises:
-            IntegrityError: it is no part of the state under `root`.
-        """
+        """Raises IntegrityError unless the excerpt belongs to the state under `root`."""
         numbers = [bucket.number for bucket in excerpt.buckets]
         places = list(_siblings_of(numbers))
         if len(places) != len(excerpt.siblings) or any(first >= second for first, second in pairwise(numbers)):
@@ -60,7 +57,7 @@ class Shown:
         return None if value_hash is None else self._values[value_hash]
 
     def root_after(self, changes: Mapping[bytes, bytes | None]) -> bytes:
-        """Of the whole state, if these entries were changed; None: deleted."""
+        """The root of the whole state after these changes; None deletes an entry."""
         buckets = {number: dict(listing) for number, listing in self._buckets.items()}
         for key, value in changes.items():
             listing = buckets[self._bucket_of(key)]
@@ -86,7 +83,7 @@ def _left_out(key: bytes) -> IntegrityError:
 
 
 def _siblings_of(buckets: Collection[int]) -> Iterator[int]:
-    """Places of the nodes that give the root together with these buckets' leaves."""
+    """The tree positions of the siblings needed to compute the root from these buckets' leaves."""
     level = {BUCKET_COUNT + number for number in buckets}
     for _ in range(PROOF_DEPTH):
         yield from sorted({at ^ 1 for at in level} - level)

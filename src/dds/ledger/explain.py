@@ -125,16 +125,16 @@ NAMES: Final[dict[str, str]] = {
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """One event as told to people."""
+    """One event, worded for people."""
 
     epoch: int
     name: str
     what: str  # the name in words
     delta: int  # change of an account's balance, base units
-    amount: int  # what moved where no balance changed
+    amount: int  # money that moved outside accounts
     reason: str
     evidence: bytes
-    place: str  # of what: node, contract, segment and index, as far as the event says
+    place: str  # the node, contract, segment and index, as far as the event names them
 
     def text(self) -> str:
         """`epoch 7  +1.5 ECHO  earned by serving reads: voucher of ... [node 3] (evidence 0a1b...)`"""
@@ -163,37 +163,37 @@ class Explanation:
     balance_change: int  # the sum of the deltas
 
     def unexplained(self, before: int, after: int) -> int:
-        """What the balance moved by beyond these lines: 0 when every event was there. Meaningful for one account's lines."""
+        """The balance change that these lines do not explain; 0 if no event is missing. Meaningful only for one account."""
         return after - before - self.balance_change
 
 
 def explain_account(events: Iterable[Event], account: bytes) -> Explanation:
-    """What changed this account's balance, or moved money that is its own."""
+    """Explain the events that changed this account's balance or moved its money."""
     return _explain(events, lambda event: event.account == account)
 
 
 def explain_node(events: Iterable[Event], number: int) -> Explanation:
-    """What was paid, withheld or taken for this node, whichever account it went to."""
+    """Explain this node's payments, withheld rent and slashes, whichever account they affected."""
     return _explain(events, lambda event: event.node == number)
 
 
 def explain_contract(events: Iterable[Event], contract: bytes) -> Explanation:
-    """What went into this contract and what it paid for."""
+    """Explain this contract's deposits and payments."""
     return _explain(events, lambda event: event.contract == contract)
 
 
 def explain_tx(events: Iterable[Event]) -> Explanation:
-    """All that one transaction did."""
+    """Explain all events of one transaction."""
     return _explain(events, lambda event: True)
 
 
 def earned_by_node(events: Iterable[Event], number: int, account: bytes) -> int:
-    """What this node brought to `account` (its payout's, say): the part of the account's balance change that is its own."""
+    """The part of the balance change of `account`, such as a payout account, that is due to this node."""
     return sum(event.delta for event in events if (event.node, event.account) == (number, account))
 
 
 def line_of(event: Event) -> Line:
-    """A name that this release does not know stands for itself: events of a newer ledger are shown all the same."""
+    """An unknown event name is shown unchanged, so that a newer ledger's events still appear."""
     return Line(
         epoch=event.epoch,
         name=event.name,

@@ -1,7 +1,7 @@
 """The ledger's public inputs to proofs, read from a state or from a light client's proven entries.
 
-Decides where each input stands, and puts a node's challenge together. Does not judge: proofs/ does. A light client does not
-have every entry at hand: `Entries` says which ones it lacks, and the same function is called again when they have come.
+Locates each input and assembles a node's challenge; proofs/ verifies the answers. A light client starts without the entries:
+`Entries` reports the missing ones, and the caller fetches them and calls the same function again.
 Source: docs/spec/proofs.md, "Challenges" and "Evidence".
 """
 
@@ -44,7 +44,7 @@ class Reader(Protocol):
 
 
 class NotLoaded(Exception):
-    """These entries are needed and not at hand. A matter between `Entries` and who fills them."""
+    """Raised by `Entries` for the entries that its caller must fetch first."""
 
     def __init__(self, keys: Iterable[Key]) -> None:
         super().__init__("entries are not loaded")
@@ -52,7 +52,7 @@ class NotLoaded(Exception):
 
 
 class Entries:
-    """A reader over what was fetched so far; asking for anything else raises NotLoaded."""
+    """A reader over the entries fetched so far; any other raises NotLoaded."""
 
     def __init__(self) -> None:
         self._found: dict[bytes, Any] = {}
@@ -61,7 +61,7 @@ class Entries:
         return len(self._found)
 
     def put(self, key: Key, value: Any) -> None:
-        """`value` None: the ledger has no such entry."""
+        """A `value` of None records that the ledger has no such entry."""
         self._found[key[0].key(key[1])] = value
 
     def find(self, table: Table[V], identifier: bytes = b"") -> V | None:
@@ -72,7 +72,7 @@ class Entries:
 
 
 class LedgerFacts:
-    """What `verify_evidence` asks for, as of the reader's height."""
+    """The facts that `verify_evidence` needs, as of the reader's height."""
 
     def __init__(self, reader: Reader) -> None:
         self._reader = reader
@@ -83,7 +83,7 @@ class LedgerFacts:
 
     @property
     def epochs(self) -> tuple[int, int]:
-        """The evidence window: bond that is being taken out is slashable for as long."""
+        """The evidence window, during which withdrawn bond also stays slashable."""
         chain, params = self._reader.find(CHAIN) or Chain(), self._reader.find(PARAMS)
         assert params is not None, "genesis was applied"
         return max(0, chain.epoch - params.evidence_epochs), chain.epoch
@@ -98,19 +98,19 @@ def _segment_facts(segment: Segment | Former) -> SegmentFacts:
 
 
 def _frozen_facts(segment: Segment, epoch: int) -> SegmentFacts:
-    """What the segment was when the inventories of `epoch` were frozen: its former encoding where it got another one since."""
+    """The segment as it was when the inventories of `epoch` were frozen, before any re-encoding since."""
     changed = segment.former if segment.registered_epoch >= epoch else None
     frozen = changed or segment
     return replace(_segment_facts(frozen), room=audited_room(frozen, epoch))
 
 
 def asked_of(reader: Reader, number: int, epoch: int) -> Asked | None:
-    """What a node is asked in the present epoch; None: it is not `epoch` now, or there is nothing to ask of such a node.
+    """A node's challenge; None if `epoch` is not the present one, or the node has nothing to prove.
 
-    Inventories are frozen for the present epoch only, so a challenge can be put together while its epoch lasts and not later.
+    Inventories are frozen only for the present epoch, so a challenge cannot be assembled later.
 
     Raises:
-        NotLoaded: by `Entries` only, naming as many entries as can be named at once.
+        NotLoaded: from `Entries` only, naming as many entries at once as possible.
     """
     chain, record, params, node, total, news, _ = each(
         lambda: reader.find(CHAIN),
@@ -119,7 +119,7 @@ def asked_of(reader: Reader, number: int, epoch: int) -> Asked | None:
         lambda: reader.find(NODES, number_key(number)),
         lambda: total_leaves(reader, number),
         lambda: new_assignments(reader, number),
-        lambda: reader.find(PAGES, page_id(number)),  # every leaf is found from it: one request less
+        lambda: reader.find(PAGES, page_id(number)),  # the trie's root page: saves a request
     )
     if chain is None or chain.epoch != epoch or record is None or params is None or node is None:
         return None
@@ -136,10 +136,10 @@ def asked_of(reader: Reader, number: int, epoch: int) -> Asked | None:
 
 
 def target_at(reader: Reader, number: int, point: int) -> Found | None:
-    """A leaf of the node's frozen inventory, chosen by any large number; None: it has none, or that one lies in a room.
+    """The leaf of the node's frozen inventory that a large number selects; None if it has none, or the leaf is in a room.
 
     Raises:
-        NotLoaded: by `Entries` only.
+        NotLoaded: from `Entries` only.
     """
     chain, total = each(lambda: reader.find(CHAIN), lambda: total_leaves(reader, number))
     found = _drawn(reader, number, chain.epoch, point % total)() if chain is not None and total else None
@@ -152,10 +152,10 @@ def was_audited(record: EpochRecord, number: int) -> bool:
 
 
 def each(*looks: Callable[[], Any]) -> Sequence[Any]:
-    """The results of independent looks.
+    """Run independent lookups and return their results.
 
     Raises:
-        NotLoaded: what any of them lacks, together, so that one request can fetch it all.
+        NotLoaded: with the entries that all of them lack, so that one request can fetch them.
     """
     results: list[Any] = []
     missing: list[Key] = []

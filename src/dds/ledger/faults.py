@@ -1,4 +1,4 @@
-"""Why a transaction is refused. A refusal is an outcome, not an error of ours: it never leaves the machine as an exception."""
+"""Refusals of transactions. A refusal is an outcome, not an error: it never leaves the state machine as an exception."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from typing import Any
 
 
 class Refused(Exception):
-    """Raised by a rule before or after it changed anything: the machine takes every change back.
+    """Raised by a rule at any point; the state machine rolls back its changes.
 
-    `code` is stable, for machines: lower-case words joined by hyphens. `message` is for people and names the numbers.
+    `code` is stable, for programs: lower-case words joined by hyphens. `message` is for people and gives the numbers.
     """
 
     def __init__(self, code: str, message: str) -> None:
@@ -24,8 +24,5 @@ def require(condition: bool, code: str, message: str) -> None:
 
 
 def require_ascending(items: Sequence[Any], what: str) -> None:
-    """
-    Raises:
-        Refused: `what` is a set, and `items` are not in ascending order, each once.
-    """
+    """Raise Refused unless `items` are strictly ascending; `what` names them in the message."""
     require(all(one < two for one, two in pairwise(items)), "not-ascending", f"{what} must be strictly ascending")

@@ -34,8 +34,8 @@ from dds.wire.codec import UPGRADE_HINT, Message, check_version, decode, newer, 
 from dds.wire.ledger import ID, Amount, Bytes, Epoch, Label
 from dds.wire.ledger_api import genesis_hash
 
-GENESIS_VERSION: Final = 2  # of its bytes, parameters and all: a ledger that begins with rules 1
-RULED_GENESIS_VERSION: Final = 3  # says with which rules it begins
+GENESIS_VERSION: Final = 2  # the format for a ledger that begins with rules 1
+RULED_GENESIS_VERSION: Final = 3  # the format that names its initial rules
 GENESIS_BYTES_MAX: Final = 64 << 20
 
 
@@ -64,7 +64,7 @@ class GenesisNode(Message, frozen=True):
 
 
 class Genesis(Message, frozen=True):
-    """The hash of its canonical bytes (`genesis_bytes`) names the chain."""
+    """The hash of its canonical bytes (`genesis_bytes`) identifies the chain."""
 
     version: int
     network: Annotated[str, Meta(min_length=1, max_length=64)]
@@ -72,7 +72,7 @@ class Genesis(Message, frozen=True):
     accounts: tuple[GenesisAccount, ...] = ()
     operators: tuple[GenesisOperator, ...] = ()
     nodes: tuple[GenesisNode, ...] = ()
-    rules: int = Rules.V1.value  # that hold from epoch 0 on; version 2 has no such field
+    rules: int = Rules.V1.value  # in force from epoch 0; version 2 has no such field
 
 
 def new_genesis(
@@ -84,12 +84,12 @@ def new_genesis(
     *,
     rules: int = NEWEST,
 ) -> Genesis:
-    """Of a network that begins today."""
+    """The genesis of a new network."""
     return Genesis(RULED_GENESIS_VERSION, network, params, accounts, operators, nodes, rules)
 
 
 def genesis_bytes(genesis: Genesis) -> bytes:
-    """Its one canonical spelling."""
+    """The canonical encoding."""
     is_ruled = genesis.version >= RULED_GENESIS_VERSION
     first = genesis.version, genesis.network, params_fields(genesis.params, _spelled_as(genesis))
     rest = genesis.accounts, genesis.operators, genesis.nodes
@@ -97,20 +97,21 @@ def genesis_bytes(genesis: Genesis) -> bytes:
 
 
 def _spelled_as(genesis: Genesis) -> int:
-    """The rules whose parameters it has a place for: version 3 came with rules 2."""
+    """The rules version whose parameters the encoding includes; format 3 came with rules 2."""
     return max(Rules.V2, genesis.rules) if genesis.version >= RULED_GENESIS_VERSION else Rules.V1
 
 
 def hash_of(genesis: Genesis) -> bytes:
-    """What names the chain."""
+    """The chain's identifier."""
     return genesis_hash(genesis_bytes(genesis))
 
 
 def read_genesis(raw: bytes) -> Genesis:
-    """
+    """Parse a genesis.
+
     Raises:
-        UnsupportedVersion: this release does not know its version, or the rules that it begins with.
-        FormatError: not a genesis in its one canonical form.
+        UnsupportedVersion: this release does not know its version or its initial rules.
+        FormatError: not a genesis in canonical form.
     """
     found = version_of(raw)
     if found != GENESIS_VERSION:
@@ -127,8 +128,8 @@ def apply_genesis(state: State, genesis: Genesis) -> None:
     """Fill an empty state; the caller commits its changes as height 0.
 
     Raises:
-        ConfigError: another version's; an account twice, a node without its operator, more money than the cap allows, bond that
-            leaves before evidence is too old.
+        ConfigError: an unsupported version, a duplicate account, a node without its operator, balances above the cap, or
+            an unbonding period shorter than the evidence window.
     """
     version, rules = genesis.version, genesis.rules
     known = GENESIS_VERSION, RULED_GENESIS_VERSION

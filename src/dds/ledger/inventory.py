@@ -1,18 +1,18 @@
-"""What each node can be challenged on: a hash trie of its active assignments, with sums of leaves, frozen for an epoch.
+"""Each node's auditable inventory: a hash trie of its active assignments, with sums of leaves, frozen for an epoch.
 
-Decides which leaf a number stands for and what the inventory's root is. Rules only announce changes (`set_leaves`): they are
-queued, and an epoch's end applies them, so that all of an epoch's challenges see one inventory. The same assignments give the
-same pages in whatever order they came. Reading needs nothing but `find`, so a light client can read over proven entries.
+Maps numbers to leaves and defines the inventory's root. Rules only queue changes (`set_leaves`), and the end of the epoch
+applies them, so that all of an epoch's challenges see one inventory. The pages do not depend on the order of insertion. Reading
+needs only `find`, so a light client can read over proven entries.
 Source: docs/spec/ledger.md, "Inventories".
 
-    entries in PAGES, behind the node's number_key
+    entries in PAGES, after the node's number_key
       (nothing)      head: leaves u64 | assignments u64 | root 32
-      "t" nibbles    a page of the trie; one byte for each nibble of the way there
+      "t" nibbles    a page of the trie; one byte for each nibble of its path
                        leaf page   0x00 | by ascending digest: segment id 32 | index u16 | leaves u32 | released u64
                        inner page  0x01 | 16 x (assignments u32 | leaves u64 | page hash 32)
-      "n"            the newly active: epoch u64 | up to 64 x (segment id 32 | index u16)
+      "n"            newly active assignments: epoch u64 | up to 64 x (segment id 32 | index u16)
       "q" ...        queued changes
-      "a" ...        up to 64 x (segment id 32 | index u16), to be asked like what is new
+      "a" ...        up to 64 x (segment id 32 | index u16), to be challenged like new ones
     entries of all nodes: "d" ... nodes with queued changes, "g" ... segments that end with the epoch
 
 A page is an inner page exactly when more than 128 assignments lie below it.
@@ -33,7 +33,7 @@ PAGE_ENTRIES_MAX: Final = 128
 FANOUT: Final = 16
 NEW_MAX: Final = 64
 EMPTY_ROOT: Final = bytes(32)
-CHUNK_ITEMS: Final = 64  # of a queue, in one entry
+CHUNK_ITEMS: Final = 64  # queue items per entry
 
 _HEAD: Final = struct.Struct(">QQ32s")
 _NIBBLES: Final = bytes.maketrans(b"0123456789abcdef", bytes(range(16)))
@@ -56,19 +56,19 @@ class InventoryItem:
     segment_id: bytes
     index: int
     leaves: int
-    released: int  # stripes (bits) that it leaves out: leaf numbers count the others only
+    released: int  # a bitmap of stripes that leaf numbers skip
 
     def pack(self) -> bytes:
         return _ENTRY.pack(self.segment_id, self.index, self.leaves, self.released)
 
     @property
     def digest(self) -> bytes:
-        """Its place in the trie; hashed, because publishers choose segment ids."""
+        """Its key in the trie; hashed, because publishers choose segment ids."""
         return _digest(self.segment_id, self.index)
 
 
 class _Sum(NamedTuple):
-    """What a page says of everything below it."""
+    """The totals and hash of everything below a page."""
 
     assignments: int
     leaves: int
@@ -76,7 +76,7 @@ class _Sum(NamedTuple):
 
 
 _NOTHING: Final = _Sum(0, 0, EMPTY_ROOT)
-Changes = dict[bytes, InventoryItem]  # by digest; no leaves: it goes
+Changes = dict[bytes, InventoryItem]  # by digest; an item without leaves is removed
 
 
 def _digest(segment_id: bytes, index: int) -> bytes:
@@ -96,9 +96,9 @@ def total_assignments(reader: Reader, number: int) -> int:
 
 
 def all_leaves(state: State) -> list[int]:
-    """The same of every node, by number, right after `freeze`.
+    """`total_leaves` of every node, by number, right after `freeze`.
 
-    Offline nodes without assignments have no inventory then, and are not looked up: on an old ledger most nodes are such.
+    Offline nodes without assignments have no inventory then, and are not looked up: they are the majority on an old ledger.
     """
     offline = state.params.offline_epochs
     return [
@@ -108,14 +108,14 @@ def all_leaves(state: State) -> list[int]:
 
 
 def inventory_root(reader: Reader, number: int) -> bytes:
-    """Of the present epoch; 32 zero bytes: it has nothing."""
+    """The root for the present epoch; 32 zero bytes for an empty inventory."""
     return _head(reader, number).root
 
 
 def locate(reader: Reader, number: int, leaf: int) -> tuple[bytes, int, int]:
     """(segment id, index, leaf within that assignment) of leaf number `leaf`, 0 <= leaf < total_leaves.
 
-    `rent.leaf_place` with `find_held(...).released` tells the stripe.
+    `rent.leaf_place` with `find_held(...).released` gives the stripe.
     """
     assert 0 <= leaf < total_leaves(reader, number), "no such leaf"
     path = b""
@@ -136,7 +136,7 @@ def locate(reader: Reader, number: int, leaf: int) -> tuple[bytes, int, int]:
 
 
 def find_held(reader: Reader, number: int, segment_id: bytes, index: int) -> InventoryItem | None:
-    """What the inventory of the present epoch says of one assignment; None: it is not in it."""
+    """One assignment's item in the present epoch's inventory, if it has one."""
     path, way = b"", _nibbles(_digest(segment_id, index))
     while (page := _page(reader, number, path))[:1] == _INNER:
         path += bytes((way[len(path)],))
@@ -146,7 +146,7 @@ def find_held(reader: Reader, number: int, segment_id: bytes, index: int) -> Inv
 
 
 def new_assignments(reader: Reader, number: int) -> tuple[tuple[bytes, int], ...]:
-    """(segment id, index) of what is in the inventory for the first epoch now, at most 64: one extra leaf is asked of each."""
+    """(segment id, index) of up to 64 assignments that are new in this epoch; each is challenged on one extra leaf."""
     chain, found = reader.find(CHAIN), reader.find(PAGES, number_key(number) + b"n")
     if chain is None or found is None or int.from_bytes(found.data[:8], "big") != chain.epoch:
         return ()
@@ -154,12 +154,12 @@ def new_assignments(reader: Reader, number: int) -> tuple[tuple[bytes, int], ...
 
 
 def page_id(number: int, path: bytes = b"") -> bytes:
-    """Where the page at `path` of a node's trie stands in PAGES, for who goes through all of it with a few requests."""
+    """The identifier in PAGES of the trie page at `path`, for callers that fetch a whole trie in a few requests."""
     return number_key(number) + b"t" + path
 
 
 def read_page(found: Page | None, path: bytes) -> tuple[list[InventoryItem], list[bytes]]:
-    """What the page at `path` lists, or the paths of the pages below it that have anything."""
+    """The items of a leaf page, or the paths of an inner page's non-empty children."""
     if found is None:
         return [], []
     if found.data[:1] == _LEAF:
@@ -192,17 +192,17 @@ def _nibbles(digest: bytes) -> bytes:
     return digest.hex().encode().translate(_NIBBLES)
 
 
-# -- announcing changes -----------------------------------------------------------------------------------------------------
+# -- queuing changes --------------------------------------------------------------------------------------------------------
 
 
 def set_leaves(state: State, number: int, segment_id: bytes, index: int, leaves: int, released: int = 0) -> None:
-    """From the next epoch on the node can be asked for so many leaves of this assignment; 0: for none."""
+    """Set the assignment's auditable leaves from the next epoch on; 0 removes it."""
     if _append(state, number_key(number) + b"q", InventoryItem(segment_id, index, leaves, released).pack()) == 1:
         _append(state, b"d", number_key(number))
 
 
 def ask_as_new(state: State, number: int, segment_id: bytes, index: int, leaves: int, released: int) -> bool:
-    """`set_leaves`, and one leaf more is asked of this assignment in the next epoch. False: that epoch has no room for it."""
+    """Like `set_leaves`, and challenge one extra leaf of it in the next epoch. False if that epoch's list is full."""
     set_leaves(state, number, segment_id, index, leaves, released)
     key = number_key(number) + b"a"
     has_room = _length(state, key) < NEW_MAX
@@ -212,12 +212,12 @@ def ask_as_new(state: State, number: int, segment_id: bytes, index: int, leaves:
 
 
 def end_segment(state: State, segment_id: bytes) -> None:
-    """Forget a segment that nobody sponsors with the epoch: until then it can still be proven."""
+    """Delete an unsponsored segment at the end of the epoch; until then it can still be proven."""
     _append(state, b"g", segment_id)
 
 
 def freeze(state: State, ending: int, beginning: int) -> None:
-    """Epoch step: apply what was announced. After a pause what is new was new in the first epoch of the pause."""
+    """Epoch step: apply the queued changes. After a pause, new assignments count as new in the pause's first epoch."""
     for raw in list(_take(state, b"d", 8)):
         number = int.from_bytes(raw, "big")
         changes = {held.digest: held for held in map(_unpack, _take(state, number_key(number) + b"q", _ENTRY.size))}
@@ -242,7 +242,7 @@ def _note_new(state: State, number: int, epoch: int, changes: Changes) -> None:
         if held.leaves
         and (_NEW.pack(held.segment_id, held.index) in asked or not find_held(state, number, held.segment_id, held.index))
     ]
-    if asked:  # those first: what they say of it is waited for
+    if asked:  # these first: a decision is waiting for their proofs
         fresh.sort(key=lambda held: _NEW.pack(held.segment_id, held.index) not in asked)
     fresh = fresh[:NEW_MAX]
     if fresh:
@@ -268,7 +268,7 @@ def _change(state: State, number: int, path: bytes, changes: Changes) -> _Sum:
 
 
 def _build(state: State, number: int, path: bytes, entries: Changes) -> _Sum:
-    """Write the pages of `entries` below `path`, where at most a leaf page was."""
+    """Write the pages of `entries` below `path`, which held at most a leaf page."""
     if len(entries) > PAGE_ENTRIES_MAX:
         children = [_NOTHING] * FANOUT
         for nibble, below in _by_nibble(entries, len(path)):
@@ -286,7 +286,7 @@ def _write_inner(state: State, number: int, path: bytes, children: list[_Sum]) -
 
 
 def _collect(state: State, number: int, path: bytes) -> list[InventoryItem]:
-    """What lies below an inner page that has become too small to be one; its children's pages are gone then."""
+    """Return the items below an inner page that has become too small, and delete its children's pages."""
     found: list[InventoryItem] = []
     for nibble in range(FANOUT):
         below = path + bytes((nibble,))
@@ -307,11 +307,11 @@ def _hash(data: bytes) -> bytes:
     return tagged_hash(b"dds/inventory/v1", data)
 
 
-# -- queues: items of one length, many to an entry, so that appending does not rewrite them all ------------------------
+# -- queues: fixed-length items, many per entry, so that appending does not rewrite them all --------------------------------
 
 
 def _append(state: State, key: bytes, item: bytes) -> int:
-    """How many there are then."""
+    """Append an item and return the new length."""
     count = _length(state, key)
     at = key + (count // CHUNK_ITEMS).to_bytes(4, "big")
     found = state.find(PAGES, at)
@@ -321,7 +321,7 @@ def _append(state: State, key: bytes, item: bytes) -> int:
 
 
 def _take(state: State, key: bytes, item_bytes: int) -> Iterator[bytes]:
-    """Every item, first to last; the queue is empty then."""
+    """Yield every item in order, and empty the queue."""
     for chunk in range(-(-_length(state, key) // CHUNK_ITEMS)):
         at = key + chunk.to_bytes(4, "big")
         page: Any = state.find(PAGES, at)

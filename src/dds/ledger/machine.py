@@ -1,10 +1,9 @@
-"""Applying blocks: who is asked to judge a transaction, in which order things happen at an epoch's end.
+"""Applies blocks: dispatches each transaction to its rule, and orders the steps at an epoch's end.
 
-Decides the life of a transaction (parse, signature, nonce, rule, kept or taken back) and of an epoch. The rules themselves are
-in `rules/`. A transaction whose signature and nonce hold is used up even when its rule refuses it, so that nobody can replay it
-later; when a rule makes a mistake of ours, that is an outcome too, the same on every machine. Time is the block's; nothing
-depends on where one block ends and the next begins: an epoch in which nothing happened is the same whether blocks ticked
-through it or not.
+A transaction is parsed, its signature and nonce are checked, and its rule (in `rules/`) is applied or rolled back. A valid
+nonce is consumed even if the rule refuses, so that nobody can replay the transaction later. A bug in a rule is an outcome too,
+the same on every machine. Time comes from the block, and nothing depends on block boundaries: an idle epoch has the same result
+with or without empty blocks.
 Source: docs/spec/ledger.md, "Blocks".
 """
 
@@ -121,7 +120,7 @@ from dds.wire.ledger import (
 Rule = Callable[[State, Tx, Any], None]  # (state, transaction, its body)
 EpochStep = Callable[
     [State, int, int], None
-]  # (state, the epoch that ends, the epoch that begins; more than one later after a pause)
+]  # (state, the ending epoch, the beginning epoch; they are further apart after a pause)
 
 RULES: Final[dict[type, Rule]] = {
     Transfer: transfer.transfer,
@@ -185,7 +184,7 @@ RULES: Final[dict[type, Rule]] = {
     AcceptRules: upgrade.accept_rules,
 }
 
-BODIES_SINCE: Final[dict[type, int]] = {  # their first rules
+BODIES_SINCE: Final[dict[type, int]] = {  # the first rules version that has each body
     HandOver: Rules.V3,
     TakeUp: Rules.V3,
     SealStripes: Rules.V6,
@@ -212,17 +211,17 @@ EPOCH_STEPS: Final[tuple[EpochStep, ...]] = (
 
 OK: Final = ""
 INTERNAL: Final = "internal"
-MISTAKES: Final = (ArithmeticError, AssertionError, LookupError, TypeError, ValueError)  # of ours; deterministic ones
+MISTAKES: Final = (ArithmeticError, AssertionError, LookupError, TypeError, ValueError)  # deterministic bugs in rules
 
 
 @dataclass(frozen=True, slots=True)
 class Context:
-    """What a block knows of the world. Height and hash name it; only its time means anything to the rules."""
+    """A block's context. Height and hash identify it; only its time matters to the rules."""
 
     height: int
     time_ms: int
     block_hash: bytes = b""
-    genesis: bytes = b""  # its hash: the ledger's own name
+    genesis: bytes = b""  # the genesis hash, which identifies the ledger
 
 
 @dataclass(frozen=True, slots=True)
@@ -239,7 +238,7 @@ class TxResult:
 @dataclass(frozen=True, slots=True)
 class BlockResult:
     results: tuple[TxResult, ...]
-    events: tuple[Event, ...]  # of the epoch's change, before the first transaction
+    events: tuple[Event, ...]  # of the epoch change, before the first transaction
 
 
 def apply_block(state: State, txs: Sequence[bytes], context: Context) -> BlockResult:
@@ -249,13 +248,13 @@ def apply_block(state: State, txs: Sequence[bytes], context: Context) -> BlockRe
 
 
 def begin_block(state: State, context: Context) -> tuple[Event, ...]:
-    """Let the epochs end that the block's time has left behind.
+    """End the epochs that are over at the block's time.
 
     Raises:
-        UnsupportedVersion: rules begin to hold that this release does not know.
+        UnsupportedVersion: rules that this release does not know take effect.
     """
-    present = state.params.epoch_of(context.time_ms)  # a block's time may not run back; where it does, the epoch stays
-    # Of a pause the first boundary alone: it judges what was said before. The rest in leaps that end where the rules change.
+    present = state.params.epoch_of(context.time_ms)  # if a block's time goes backwards, the epoch stays
+    # After a pause, take the first boundary alone, since it counts earlier votes. Then skip ahead, stopping at rule changes.
     boundary = state.epoch + 1
     while boundary <= present:
         ending = state.epoch
@@ -271,7 +270,7 @@ def begin_block(state: State, context: Context) -> tuple[Event, ...]:
 
 
 def apply_raw(state: State, raw: bytes) -> TxResult:
-    """One signed transaction."""
+    """Apply one signed transaction."""
     try:
         tx = open_tx(raw, state.chain.network)
     except FormatError as error:
@@ -280,7 +279,7 @@ def apply_raw(state: State, raw: bytes) -> TxResult:
 
 
 def apply_tx(state: State, tx: Tx) -> TxResult:
-    """One transaction whose signature holds."""
+    """Apply one transaction whose signature has been verified."""
     if not _is_known(state, tx):
         since = BODIES_SINCE[type(tx.body)]
         return TxResult(
@@ -297,21 +296,21 @@ def apply_tx(state: State, tx: Tx) -> TxResult:
     except Refused as refusal:
         state.drop()
         return TxResult(refusal.code, refusal.message, tuple(paid))
-    except MISTAKES as mistake:  # the same everywhere, so it is an outcome too: a chain must not stop for a transaction
+    except MISTAKES as mistake:  # deterministic, so it is an outcome too: one transaction must not halt the chain
         state.drop()
         return TxResult(INTERNAL, f"internal error in the ledger's rules: {type(mistake).__name__}", tuple(paid))
     return TxResult(OK, "", (*paid, *state.keep()))
 
 
 def is_used(state: State, tx: Tx) -> bool:
-    """Whether the transaction uses its nonce up, as next: whatever does not belongs into no block."""
+    """Whether the transaction would consume its nonce if applied next; otherwise it belongs in no block."""
     account = state.find(ACCOUNTS, tx.sender)
     fits = account is not None and account.nonce == tx.nonce
     return fits and _is_known(state, tx) and traffic.is_covered(state, tx)
 
 
 def _is_known(state: State, tx: Tx) -> bool:
-    """A release that knows no later rules cannot read such a transaction, and what it refuses changes nothing: so here."""
+    """Whether the current rules have this body. If not, it must change nothing, as on an older release that cannot parse it."""
     return state.rules >= BODIES_SINCE.get(type(tx.body), Rules.V1)
 
 

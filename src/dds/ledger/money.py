@@ -47,7 +47,7 @@ def balance(state: State, account: bytes) -> int:
 
 
 def credit(state: State, account: bytes, amount: int, name: str, **fields: Any) -> None:
-    """Money arrives in an account; the account comes to be with it. `fields` are the event's."""
+    """Add money to an account, creating it if necessary. `fields` go into the event."""
     assert amount >= 0
     if amount:
         found = state.find(ACCOUNTS, account) or Account()
@@ -56,11 +56,7 @@ def credit(state: State, account: bytes, amount: int, name: str, **fields: Any) 
 
 
 def debit(state: State, account: bytes, amount: int, name: str, **fields: Any) -> None:
-    """Money leaves an account.
-
-    Raises:
-        Refused: it has less than that.
-    """
+    """Take money from an account; raises Refused if its balance is too low."""
     assert amount >= 0
     if amount:
         has = balance(state, account)
@@ -73,14 +69,14 @@ def debit(state: State, account: bytes, amount: int, name: str, **fields: Any) -
 
 
 def burn(state: State, amount: int, name: str, **fields: Any) -> None:
-    """Money that the caller took from a purse ceases to be."""
+    """Destroy money that the caller has taken from a balance."""
     if amount:
         state.set_chain(burned=state.chain.burned + amount)
         state.emit(name, amount=amount, **fields)
 
 
 def mint(state: State, account: bytes, amount: int, name: str, **fields: Any) -> None:
-    """New money, within the emission's budget: the caller has bounded `amount` by it."""
+    """Create money; the caller must keep `amount` within the emission budget."""
     chain = state.chain
     assert 0 <= amount <= chain.emission_budget
     if amount:
@@ -93,7 +89,7 @@ def _operator(operator: Operator) -> int:
 
 
 def _segment(segment: Segment) -> int:
-    """What is withheld for its repairs is told with it."""
+    """Includes the money withheld for the segment's repairs."""
     ahead = sum(sponsor.prepaid + sponsor.reserve + sponsor.aid for sponsor in segment.sponsors)
     return ahead + sum(lost.withheld for lost in segment.lost)
 
@@ -150,7 +146,7 @@ PURSES: Final[dict[bytes, tuple[str, Callable[[Any], int]]]] = {
 
 
 def held(entries: Iterable[tuple[bytes, Any]]) -> dict[str, int]:
-    """Money by kind of purse, over all (key, record) of a state."""
+    """Sum the money by kind of balance, over all (key, record) pairs of a state."""
     sums = {name: 0 for name, _ in PURSES.values()}
     for key, record in entries:
         purse = PURSES.get(key[:1])
@@ -160,5 +156,5 @@ def held(entries: Iterable[tuple[bytes, Any]]) -> dict[str, int]:
 
 
 def owed_to_all(chain: Chain) -> int:
-    """What all purses together must hold."""
+    """The required sum of all balances."""
     return chain.genesis_supply + chain.minted - chain.burned

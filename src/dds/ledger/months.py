@@ -20,7 +20,7 @@ def month_epochs(params: Params) -> int:
 
 
 def month_price(price: int, size: int, params: Params) -> int:
-    """What `size` bytes of fragments cost in 30 days at `price` per MiB-epoch; base units, ceiled."""
+    """The cost of `size` bytes of fragments for 30 days at `price` per MiB-epoch; base units, rounded up."""
     return mul_div_ceil(size * price, month_epochs(params), MIB)
 
 

@@ -1,4 +1,4 @@
-"""Queues in the state: items of one length, many to an entry, so that appending does not rewrite them all."""
+"""Queues in the state: fixed-length items, many per entry, so that appending does not rewrite them all."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from typing import Any, Final
 from dds.ledger.records import PAGES, Page
 from dds.ledger.state import State
 
-CHUNK_ITEMS: Final = 64  # in one entry
+CHUNK_ITEMS: Final = 64  # per entry
 
 
 def append(state: State, key: bytes, item: bytes) -> int:
-    """How many there are then."""
+    """Append an item and return the new length."""
     count = length(state, key)
     at = key + (count // CHUNK_ITEMS).to_bytes(4, "big")
     found = state.find(PAGES, at)
@@ -22,7 +22,7 @@ def append(state: State, key: bytes, item: bytes) -> int:
 
 
 def take(state: State, key: bytes, item_bytes: int) -> Iterator[bytes]:
-    """Every item, first to last; the queue is empty then."""
+    """Yield every item in order, and empty the queue."""
     for chunk in range(-(-length(state, key) // CHUNK_ITEMS)):
         at = key + chunk.to_bytes(4, "big")
         page: Any = state.find(PAGES, at)

@@ -1,8 +1,8 @@
-"""What the ledger remembers: one struct a kind of entry, and the table that each lies in.
+"""The ledger's state: one struct for each kind of entry, and the table that stores it.
 
-A key is one byte for the table and the entry's identifier; a value is the struct's msgpack array. Records are immutable: a rule
-puts a new one in its place. Nodes are numbered in the order of their registration, because segments name them often.
-The records of a segment are in segment_records.py. Source: docs/spec/ledger.md, "State".
+A key is one byte for the table, then the entry's identifier; a value is the struct's msgpack array. Records are immutable: a
+rule replaces them. Nodes are numbered in order of registration, because segments refer to them often. A segment's records are
+in segment_records.py. Source: docs/spec/ledger.md, "State".
 """
 
 from __future__ import annotations
@@ -36,20 +36,20 @@ class Unbonding(Message, frozen=True):
 
 
 class Operator(Message, frozen=True):
-    """A bonded account. Its regions are declarations: nothing proves them."""
+    """A bonded account. Its regions are unverified declarations."""
 
     bond: int = 0
     unbonding: tuple[Unbonding, ...] = ()  # slashable until it is released
     regions: tuple[str, ...] = ()
-    jailed_until: int = 0  # epoch; it is in no draw and no committee before
+    jailed_until: int = 0  # epoch; until then it is excluded from node selection and committees
     joined_epoch: int = 0
     nodes: tuple[int, ...] = ()
 
 
 class NodeStatus(IntEnum):
     ACTIVE = 0
-    RETIRING = 1  # takes nothing new
-    FAULTED = 2  # caught; its assignments are being freed
+    RETIRING = 1  # gets no new assignments
+    FAULTED = 2  # penalized; its assignments are being freed
 
 
 class Node(Message, frozen=True):
@@ -71,24 +71,24 @@ class Node(Message, frozen=True):
     status: int = NodeStatus.ACTIVE
     genesis: bool = False  # vetted from the start
     fault_epoch: int = -1  # FAULTED: since when
-    fault_ppm: int = 0  # what its assignments' collateral loses when each is freed, at the next touch of its segment
+    fault_ppm: int = 0  # the collateral that each assignment loses when freed, at the next touch of its segment
     fault_reason: str = ""
 
 
 class Standing(Message, frozen=True):
-    """A node's record of audits: small, and changed every epoch."""
+    """A node's audit history: small, and updated every epoch."""
 
     runs: tuple[Run, ...] = ()  # epochs passed, ascending; the oldest are dropped beyond RUNS_MAX
-    passed: int = 0  # epochs in all (G)
+    passed: int = 0  # total epochs passed (G)
     judged: int = 0  # epochs with a verdict
     missed_in_row: int = 0
     good: int = 0  # reputation counters; 0, 0: not judged yet
     bad: int = 0
-    windows: int = 0  # downtime: bit i says that in the i-th last window something was passed
-    window_epoch: int = 0  # the first of the window that bit 0 stands for
+    windows: int = 0  # downtime: bit i is set if an audit was passed in the i-th last window
+    window_epoch: int = 0  # the first epoch of bit 0's window
     windows_judged: int = 0  # bit i: there was a verdict in that window
     silent: int = 0  # rules 7: judged epochs since its last sign of life
-    refusing_ppm: int = 0  # rules 7: what its serving score lacks (ledger/rules/serving.py)
+    refusing_ppm: int = 0  # rules 7: the deficit of its serving score (ledger/rules/serving.py)
 
 
 class Seat(Message, frozen=True):
@@ -96,8 +96,8 @@ class Seat(Message, frozen=True):
 
     unheard: int = 0  # since its last sign of life, in 1/72 of an epoch (ledger/rules/seats.py)
     has_skipped: bool = False  # it was in a committee meanwhile
-    losses: int = 0  # how often it has lost its seat for that
-    barred_until: int = 0  # epoch; a heartbeat before it does not give the seat back
+    losses: int = 0  # how often it has lost its seat by skipping
+    barred_until: int = 0  # epoch; an earlier heartbeat does not restore the seat
 
 
 class Run(Message, frozen=True):
@@ -121,68 +121,68 @@ class Contract(Message, frozen=True):
     escrow: int = 0
     opened_epoch: int = 0
     cancelled_epoch: int = -1
-    reservations: int = 0  # ever made: the counter of their ids
+    reservations: int = 0  # ever made: the counter for their ids
     segments: int = 0  # sponsored now
-    rent_bytes: int = 0  # that it sponsors now, over all nodes: what an endowment's spending goes by
+    rent_bytes: int = 0  # sponsored now, over all nodes; determines an endowment's spending
     reserved: int = 0  # of the escrow: earmarked for its open reservations
-    swept: int = 0  # of its reservations the first so many are gone
-    endowed: int = 0  # of the escrow: came from its endowment, so it pays rent and nothing else
-    renews: bool = False  # rules 2: what it sponsors goes on by itself as long as the escrow pays for it
+    swept: int = 0  # the number of its oldest reservations that are gone
+    endowed: int = 0  # the part of the escrow from its endowment, which may only pay rent
+    renews: bool = False  # rules 2: its sponsorships renew automatically while the escrow lasts
 
     @property
     def withdrawable(self) -> int:
-        """What its publisher can take out of the escrow."""
+        """The amount that its publisher can withdraw from the escrow."""
         return self.escrow - max(self.reserved, self.endowed)
 
 
 class Reservation(Message, frozen=True):
     contract: bytes
-    price: int  # per MiB-epoch, fixed for the segment that comes of it
+    price: int  # per MiB-epoch, fixed for the resulting segment
     expires_epoch: int
     fragment_bytes_max: int
     chosen: tuple[int, ...]  # node numbers by index
-    spares: tuple[int, ...]  # in the order they are to be asked
-    bends: tuple[str, ...] = ()  # rules that the draw had to bend
+    spares: tuple[int, ...]  # in order of preference
+    bends: tuple[str, ...] = ()  # spread rules that the selection had to relax
     loss_tolerance: int = 0
-    earmarked: int = 0  # of the contract's escrow, until it is used or gone
-    asks: tuple[HolderAsk, ...] = ()  # rules 8, class wide: of the selected nodes that ask more than `price`
+    earmarked: int = 0  # in the contract's escrow, until used or expired
+    asks: tuple[HolderAsk, ...] = ()  # rules 8, class wide: the selected nodes that ask more than `price`
 
 
 class Endowment(Message, frozen=True):
     pool: int = 0
-    spent_through: int = 0  # the first epoch that was not spent for
+    spent_through: int = 0  # the first epoch not yet paid for
     given: int = 0
     spent: int = 0
-    content: bytes = b""  # rules 7: the ContentID that it is for; its contract is then its own publisher, and has no key
-    manifest_key: bytes = b""  # whose manifest of that content nodes keep
+    content: bytes = b""  # rules 7: the endowed ContentID; its contract then has no key and is its own publisher
+    manifest_key: bytes = b""  # the signer of the manifest that nodes keep
 
 
 class MoveBudget(Message, frozen=True):
-    """Rules 7: what pays for the moves that a publisher has allowed."""
+    """Rules 7: the budget for the moves that a publisher has allowed."""
 
     pool: int = 0
-    archive_rent_ppm: int = 0  # of a segment's rent: the most that it may cost in the archive
-    spent: int = 0  # ever
-    moves: int = 0  # of a segment, ever
+    archive_rent_ppm: int = 0  # the most that archive rent may be, relative to current rent
+    spent: int = 0  # in total
+    moves: int = 0  # segment moves in total
 
 
 class RenewalBudget(Message, frozen=True):
     """Rules 8: how much the ledger may take from an account in any 30 days, to renew what its contracts sponsor."""
 
     limit: int = 0  # 0: its owner has turned it off
-    paid: tuple[tuple[int, int], ...] = ()  # by day: the epoch of the last payment, and the sum of all
+    paid: tuple[tuple[int, int], ...] = ()  # by day: the epoch of the last payment, and the day's total
 
 
 class DepositEntry(Message, frozen=True):
-    """What a payer's vouchers are paid from."""
+    """The money that backs a payer's vouchers."""
 
     amount: int = 0
-    leaving: int = 0  # asked back; redeemable like the rest until it is withdrawn
-    release_epoch: int = 0  # the first that it can be withdrawn in
+    leaving: int = 0  # being withdrawn; still redeemable until then
+    release_epoch: int = 0  # the first epoch in which it can be withdrawn
 
 
 class Paid(Message, frozen=True):
-    """What was paid on a payer's cumulative vouchers to one node; on a grant's to one node, or to all of them."""
+    """The total paid on a payer's or grant's vouchers to one node, or on a grant's to all nodes."""
 
     amount: int = 0
 
@@ -190,14 +190,14 @@ class Paid(Message, frozen=True):
 class EpochRecord(Message, frozen=True):
     """One epoch's committee and its votes; dropped when it is closed and its evidence window is over."""
 
-    committee: tuple[int, ...]  # node numbers of witnesses, as drawn
+    committee: tuple[int, ...]  # node numbers of witnesses, in selection order
     node_count: int  # nodes registered when the epoch began
     reported: int = 0  # bit i: committee[i] has reported
-    passes: bytes = b""  # votes a node: one byte each, by number
+    passes: bytes = b""  # votes per node: one byte each, by number
     losses: tuple[LossVotes, ...] = ()
-    commits: tuple[bytes, ...] = ()  # by place in the committee; empty: none; the secret itself once it is revealed
+    commits: tuple[bytes, ...] = ()  # by committee position; empty: none; replaced by the secret once revealed
     revealed: int = 0  # bit i
-    beacon: bytes = b""  # what its audits are challenged with
+    beacon: bytes = b""  # the seed of the epoch's challenges
     audited: bytes = b""  # bitmap of the node numbers that had something to prove
 
 
@@ -216,7 +216,7 @@ class Refusals(Message, frozen=True):
 
 
 class Lane(Message, frozen=True):
-    """What is bought and sold among the nodes of one storing role, apart from the others."""
+    """The market of one storage role."""
 
     price: int = 0  # the last clearing price, per MiB-epoch
     reference: int = 0
@@ -224,78 +224,79 @@ class Lane(Message, frozen=True):
     demand_price_max: int = 0  # the highest limit among those who reserved
 
 
-LANES: Final = (SSN, ASN)  # by the role that sells in it, in the order of `Chain.lanes`
+LANES: Final = (SSN, ASN)  # the storage roles, in the order of `Chain.lanes`
 
 
 class Chain(Message, frozen=True):
-    """What there is one of. Money that no account, contract or node holds is here."""
+    """The ledger's global state, including the money that no account, contract or node holds."""
 
     epoch: int = 0
     nodes: int = 0  # registered ever: the next number
     genesis_supply: int = 0
     minted: int = 0
     burned: int = 0
-    burned_for_subsidy: int = 0  # the part of burned that subsidies are bounded by
+    burned_for_subsidy: int = 0  # the part of `burned` that bounds subsidies
     treasury: int = 0
     repair_reserve: int = 0
     emission_budget: int = 0  # may be minted, not minted yet
-    subsidy_due: int = 0  # by all active assignments, an epoch
-    subsidy_scale_ppm: int = 1_000_000  # of it, in the present epoch
+    subsidy_due: int = 0  # for all active assignments, per epoch
+    subsidy_scale_ppm: int = 1_000_000  # the share of it that is paid in the present epoch
     lanes: tuple[Lane, ...] = (Lane(),) * len(LANES)  # prices, in the order of LANES
     beacon_mix: bytes = bytes(32)
-    network: str = ""  # in everything that is signed: the network's name, from rules 2 on sealed (wire/seal.py)
+    network: str = ""  # the signing domain: the network's name, from rules 2 on with the genesis hash (wire/seal.py)
 
     def lane(self, role: str) -> Lane:
-        """What the nodes of this storing role sell in."""
+        """The market of this storage role."""
         return self.lanes[LANES.index(role)]
 
 
 class Rent(Message, frozen=True):
-    """Rules 2: the rent's clock, and the money between those who pay and those who earn."""
+    """Rules 2: the rent clock, and the money in transit from sponsors to nodes."""
 
-    clock: int = 0  # epochs that a quorum of witnesses judged: others count for nobody
-    between: int = 0  # charged to sponsors and not yet earned, or earned and not yet charged where it is negative
-    rounded: int = 0  # of it: what sponsors that left owed less than they were charged, in 1/(840 x 2^20) of a base unit
-    calm: tuple[int, ...] = ()  # by lane, a price that follows the market's slowly, in 10^-6: the most that endowments pay
+    clock: int = 0  # epochs judged by a quorum of witnesses; the others are neither charged nor paid
+    between: int = 0  # charged to sponsors but not yet earned; negative if earned but not yet charged
+    rounded: int = 0  # the part overcharged to departed sponsors by rounding, in 1/(840 x 2^20) of a base unit
+    calm: tuple[int, ...] = ()  # by lane, the most that endowments pay: a slow average of the market price, in 10^-6
 
 
 class Traffic(Message, frozen=True):
-    """Rules 2: what this epoch's transactions take in blocks."""
+    """Rules 2: the bytes of this epoch's transactions."""
 
     epoch: int = 0
     bytes: int = 0
 
 
 class Earning(Message, frozen=True):
-    """Rules 2: what a node earns. Parts are in 1/(840 x 2^20) of a base unit."""
+    """Rules 2: a node's earnings. Parts are in 1/(840 x 2^20) of a base unit."""
 
-    rate: int = 0  # an epoch, for all its assignments together
+    rate: int = 0  # per epoch, for all its assignments
     rate_part: int = 0
     due: int = 0  # proven, and not collected
     due_part: int = 0
-    missed_part: int = 0  # not proven; the whole units of it are in the repair reserve
-    clock: int = 0  # the rent's, when this was counted last
-    passed: int = 0  # the node's epochs passed, then
+    missed_part: int = 0  # not proven; its whole units went to the repair reserve
+    clock: int = 0  # the rent clock at the last update
+    passed: int = 0  # the node's passed epochs at that time
     missed: int = 0  # base units not earned since the last collection
-    since_clock: int = 0  # when that was
+    since_clock: int = 0  # the rent clock at that collection
     since_passed: int = 0
 
 
 class Upgrade(Message, frozen=True, forbid_unknown_fields=False):
-    """Which rules hold, and which are to come. Where there is none, rules 1 do. Every release reads these fields, whatever
-    later ones put behind them."""
+    """The current and the scheduled rules. Without this entry, rules 1 apply.
+
+    Every release reads these fields, whatever later ones append.
+    """
 
     version: int = 1
     since_epoch: int = 0
-    former_network: str = ""  # what was signed with that name
-    former_until: int = 0  # holds still, before this epoch
-    next_version: int = 0  # 0: nothing is decided
-    next_epoch: int = 0  # the first under those
+    former_network: str = ""  # signatures under this name
+    former_until: int = 0  # stay valid before this epoch
+    next_version: int = 0  # 0: nothing is scheduled
+    next_epoch: int = 0  # when they take effect
 
 
 def signed_networks(chain: Chain, upgrade: Upgrade | None) -> tuple[str, ...]:
-    """The names that a promise (a voucher, a grant, a consent) may be signed for: first the one to sign for, and for a while
-    after it changed the one before."""
+    """The names under which a voucher, grant or consent may be signed: the current one, and for a while the previous one."""
     is_former = upgrade is not None and chain.epoch < upgrade.former_until
     return (chain.network, upgrade.former_network) if upgrade is not None and is_former else (chain.network,)
 
@@ -307,11 +308,11 @@ class Page(Message, frozen=True):
 
 
 class Roster(Message, frozen=True):
-    """Who can be drawn in an epoch, each as long as its weight; or a page of it (ledger/rules/roster.py)."""
+    """An epoch's selectable nodes with their weights, or one page of them (ledger/rules/roster.py)."""
 
-    sums: tuple[int, ...]  # of the weights up to and with each entry
-    entries: tuple[int, ...] = ()  # node numbers; none: the entries are pages
-    rooms: tuple[tuple[int, ...], ...] = ()  # of the whole: how many can be drawn, by rule and limit
+    sums: tuple[int, ...]  # cumulative weights, including each entry's own
+    entries: tuple[int, ...] = ()  # node numbers; empty if the entries are pages
+    rooms: tuple[tuple[int, ...], ...] = ()  # top level only: how many can be selected, by rule and limit
     regions: tuple[tuple[str, int, bool], ...] = ()  # the heaviest: name, weight, whether it has several operators
 
 
@@ -321,7 +322,7 @@ class NumberOf(Message, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Table(Generic[V]):
-    """`key_of(id)` gives the entry's key; `hot` entries are few and read often: they stay decoded."""
+    """A table of the state. `key(id)` gives an entry's key; `hot` entries are few and often read, so they stay decoded."""
 
     prefix: bytes
     kind: type[V]
@@ -351,18 +352,18 @@ ENDOWMENTS: Final = Table(b"e", Endowment)  # contract id
 DEPOSITS: Final = Table(b"d", DepositEntry)  # account
 PAID: Final = Table(b"v", Paid)  # payer || node id (64 bytes); of a grant a tagged hash (rules/retrieval.py)
 EPOCHS: Final = Table(b"t", EpochRecord)  # number_key
-PAGES: Final = Table(b"l", Page)  # number_key of the node, then what inventory.py says
-HEADS: Final = Table(PAGES.prefix, Page, hot=True)  # number_key: those of PAGES that stand for a whole inventory
-SPENT_EVIDENCE: Final = Table(b"x", NumberOf)  # hash of what was punished already -> epoch
+PAGES: Final = Table(b"l", Page)  # number_key of the node, then a suffix (inventory.py)
+HEADS: Final = Table(PAGES.prefix, Page, hot=True)  # number_key: the inventory heads in PAGES
+SPENT_EVIDENCE: Final = Table(b"x", NumberOf)  # hash of a punished offence -> epoch
 UPGRADE: Final = Table(b"u", Upgrade, hot=True)  # identifier: empty
 RENT: Final = Table(b"m", Rent, hot=True)  # identifier: empty
 TRAFFIC: Final = Table(b"f", Traffic, hot=True)  # identifier: empty
-CONVERTED: Final = Table(b"F", Traffic)  # identifier: empty; bytes of the filler that ConvertAnchor had derived
+CONVERTED: Final = Table(b"F", Traffic)  # identifier: empty; bytes of filler that ConvertAnchor has derived
 EARNINGS: Final = Table(b"p", Earning)  # number_key
-ROSTERS: Final = Table(b"w", Roster, hot=True)  # storing role; with a page's number (u32) behind it that page
+ROSTERS: Final = Table(b"w", Roster, hot=True)  # storage role, plus a page number (u32) for a page
 SEATS: Final = Table(b"h", Seat, hot=True)  # number_key
 EXCUSED: Final = Table(b"y", NumberOf)  # operator -> the epoch by which it has earned back every excuse it used
-KNOWN_RULES: Final = Table(b"k", NumberOf)  # operator -> the newest rules that its programs know
+KNOWN_RULES: Final = Table(b"k", NumberOf)  # operator -> the newest rules that its software supports
 ROLLBACKS: Final = Table(b"z", NumberOf)  # operator -> epoch of its last report; empty -> first epoch without recovery
 MOVE_BUDGETS: Final = Table(b"B", MoveBudget)  # publisher
 RENEWAL_BUDGETS: Final = Table(b"R", RenewalBudget)  # publisher
@@ -381,18 +382,17 @@ BY_PREFIX: Final[dict[bytes, Table[Any]]] = {table.prefix: table for table in TA
 
 
 def known_params(params: Params, rules: int) -> Params:
-    """Those that these rules know; what came later is what it is where nobody says otherwise."""
+    """The parameters that these rules know, with later ones reset to their defaults."""
     return Params(*params_fields(params, rules))
 
 
 def params_fields(params: Params, rules: int) -> tuple[Any, ...]:
-    """As they are spelled under these rules."""
+    """The parameter fields that these rules encode."""
     return astuple(params)[: _PARAMS_SINCE.get(rules)]
 
 
 def encoded(record: Message) -> bytes:
-    """A record's canonical bytes. What older rules wrote has no place for the fields that came later, and keeps its bytes as
-    long as it has nothing in them."""
+    """A record's canonical bytes. Fields added by later rules are omitted while unused, so older records keep their bytes."""
     if type(record) is Segment:
         return _encoder.encode(segment_fields(record))
     if type(record) is Standing and not record.refusing_ppm:
@@ -410,8 +410,8 @@ def encoded(record: Message) -> bytes:
 
 
 _encoder: Final = msgspec.msgpack.Encoder()
-_FIRST_CONTRACT_FIELDS: Final = 15  # that rules 1 know
-_PARAMS_SINCE: Final = {1: 52, 2: 56, 3: 57, 4: 57, 5: 60, 6: 60}  # by rules, how many there were; the newest know all
+_FIRST_CONTRACT_FIELDS: Final = 15  # known to rules 1
+_PARAMS_SINCE: Final = {1: 52, 2: 56, 3: 57, 4: 57, 5: 60, 6: 60}  # fields by rules; later rules know all
 
 
 def contract_id(publisher: bytes, class_name: str) -> bytes:
@@ -419,15 +419,15 @@ def contract_id(publisher: bytes, class_name: str) -> bytes:
 
 
 def reservation_id(contract: bytes, counter: int) -> bytes:
-    """Also what receipts name as their contract, so that a receipt holds for one reservation only."""
+    """Receipts name this id as their contract, so a receipt is valid for only one reservation."""
     return tagged_hash(b"dds/reservation/v1", contract, counter.to_bytes(8, "big"))
 
 
 def recovery_id(network: str, contract: bytes, epoch: int, segment_id: bytes, encoding_hash: bytes) -> bytes:
-    """Stands for the reservation of a segment that is registered again. `network`: the sealed name, `Chain.network`."""
+    """Replaces the reservation id when a segment is registered again. `network` is `Chain.network`."""
     return tagged_hash(b"dds/recovery/v1", contract, epoch.to_bytes(8, "big"), segment_id, encoding_hash, network.encode())
 
 
 def receipt_contract(reservation: bytes, draw: int) -> bytes:
-    """What a receipt for an assignment of that draw names as its contract: an old receipt does not serve a node drawn again."""
+    """The contract field of a receipt for this draw, so that a node that is selected again cannot reuse an old receipt."""
     return reservation if draw == 0 else tagged_hash(b"dds/redraw/v1", reservation, draw.to_bytes(8, "big"))

@@ -1,7 +1,7 @@
-"""What storing costs and what it must be backed with: pure arithmetic that rules and clients share.
+"""Rent and collateral: pure arithmetic that rules and clients share.
 
-Decides sizes by index, quotes and collateral. Moves no money and reads no state. Charged: rounded up; locked and paid out:
-rounded down. Source: docs/spec/ledger.md, "Contracts" and "Storage pay, fees, emission".
+Computes sizes by index, quotes and collateral; moves no money and reads no state. Charges are rounded up; collateral and
+payouts are rounded down. Source: docs/spec/ledger.md, "Contracts" and "Storage pay, fees, emission".
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ from dds.primitives.money import MILLION, mul_div_ceil, mul_div_floor, share_ppm
 from dds.wire.ledger import StripeRun
 from dds.wire.segment import leaf_count_of
 
-SEALED_RENT_PPM: Final = 250_000  # rules 6: of the rent of a stripe that its sponsor has sealed, on top of it
+SEALED_RENT_PPM: Final = 250_000  # rules 6: the surcharge on the rent of a sealed stripe
 
 
 @dataclass(frozen=True, slots=True)
 class Quote:
-    """Base units. The whole is due when a segment is registered."""
+    """In base units. The total is due when a segment is registered."""
 
     rent: int
-    fee: int  # gone: partly burned, the rest to the treasury
-    reserve: int  # for repairs; what is not spent comes back
+    fee: int  # not refundable: partly burned, the rest to the treasury
+    reserve: int  # for repairs; the unspent part is refunded
 
     @property
     def total(self) -> int:
@@ -34,25 +34,25 @@ class Quote:
 
 
 def rent(bytes_total: int, price: int, epochs: int) -> int:
-    """Of `bytes_total` bytes (all fragments) for `epochs` epochs at `price` per MiB-epoch, rounded up."""
+    """The rent of `bytes_total` bytes (all fragments) for `epochs` epochs at `price` per MiB-epoch, rounded up."""
     return mul_div_ceil(bytes_total * price, epochs, RATE_DIVISOR)
 
 
 def quote_rent(params: Params, amount: int) -> Quote:
-    """What a payment of `amount` rent brings with it."""
+    """Add the fee and repair reserve to `amount` of rent."""
     fee = mul_div_ceil(amount, params.fee_ppm, MILLION)
     return Quote(amount, fee, mul_div_ceil(amount, params.repair_reserve_ppm, MILLION))
 
 
 def quote(params: Params, sizes_by_index: Iterable[int], price: int, epochs: int) -> Quote:
-    """What one segment costs whose index i holds sizes_by_index[i] bytes: exactly what registering it takes."""
+    """The exact cost of registering a segment whose index i holds sizes_by_index[i] bytes."""
     return quote_rent(params, rent(sum(sizes_by_index), price, epochs))
 
 
 def more_time(segment: Segment, entry: SponsorEntry, stripes: int, end: int, today: int) -> tuple[int, int]:
-    """Under rules 2: the rent that pays a sponsorship for `stripes` until `end`, and its price per MiB-epoch from then on.
+    """Under rules 2: the rent that extends a sponsorship of `stripes` to `end`, and its new price per MiB-epoch.
 
-    What was paid already keeps its price, what is new has today's; nodes earn the mean of both over all the time that is left.
+    Prepaid time keeps its price and added time has today's; nodes earn the weighted mean over all the remaining time.
     """
     since = max(entry.start_epoch, segment.charged)
     left = end - since
@@ -64,32 +64,32 @@ def more_time(segment: Segment, entry: SponsorEntry, stripes: int, end: int, tod
 
 
 def price_of(segment: Segment, entry: SponsorEntry, today: int) -> int:
-    """What a sponsorship pays per MiB-epoch of all its stripes where the market's price is `today`: more for sealed ones."""
+    """A sponsorship's price per MiB-epoch over all its stripes: the market price `today`, plus the sealing surcharge."""
     more = _for_seals(segment, entry, today)
     return today + -(-more // sponsored_bytes(segment.stripes, entry.stripes)) if more else today
 
 
 def _for_seals(segment: Segment, entry: SponsorEntry, today: int) -> int:
-    """Bytes times price."""
+    """The sealing surcharge, as bytes times price."""
     return mul_div_ceil(sponsored_bytes(segment.stripes, entry.sealed) * today, SEALED_RENT_PPM, MILLION) if entry.sealed else 0
 
 
 def fee_burned(params: Params, fee: int, rules: int = Rules.V1) -> int:
-    """The part of a fee that ceases to be; the rest is the treasury's."""
+    """The burned part of a fee; the rest goes to the treasury."""
     return share_ppm(fee, params.burned_ppm(rules))
 
 
 def subsidy(params: Params, pay: int, rules: int) -> int:
-    """The most that emission adds to so much rent: a part of what was burned of its fee."""
+    """The most that emission adds to this much rent: a part of its burned fee."""
     return pay * params.fee_ppm * params.burned_ppm(rules) * params.subsidy_ppm // MILLION**3
 
 
 def collateral(params: Params, fragment_bytes: int, price: int) -> int:
-    """What a node locks for one assignment of `fragment_bytes` bytes."""
+    """The collateral for one assignment of `fragment_bytes` bytes."""
     return mul_div_floor(fragment_bytes * price, params.collateral_epochs, RATE_DIVISOR)
 
 
-# -- what the stripes of a segment imply ------------------------------------------------------------------------------------
+# -- sizes derived from a segment's stripes ---------------------------------------------------------------------------------
 
 
 def shapes(stripes: Sequence[StripeRun]) -> Iterator[tuple[int, StripeRun]]:
@@ -113,7 +113,7 @@ def width(stripes: Sequence[StripeRun]) -> int:
 def stripes_bytes(stripes: Sequence[StripeRun], index: int, released: int = 0) -> int:
     """Bytes that the holder of `index` keeps: its fragment of every stripe that has one, `released` ones (bit s) left out."""
     total = 0
-    for run in stripes:  # by run, not by stripe: every change of a segment asks this for each index, several times
+    for run in stripes:  # by run, not by stripe: every change of a segment calls this several times per index
         if index < run.k + run.m:
             total += run.slot_bytes * (~released & (1 << run.count) - 1).bit_count()
         released >>= run.count
@@ -126,12 +126,12 @@ def sponsored_bytes(stripes: Sequence[StripeRun], sponsored: int) -> int:
 
 
 def leaf_count(stripes: Sequence[StripeRun], index: int, released: int = 0) -> int:
-    """Leaves that the holder of `index` can be asked for; they are numbered stripe by stripe."""
+    """The auditable leaves of the holder of `index`; they are numbered stripe by stripe."""
     return sum(leaf_count_of(run.slot_bytes) for _, run in _held(stripes, index, released))
 
 
 def leaf_place(stripes: Sequence[StripeRun], index: int, leaf: int, released: int = 0) -> tuple[int, int] | None:
-    """(stripe, leaf of its fragment) that leaf number `leaf` of the holder of `index` is; None: there is none such."""
+    """(stripe, leaf of its fragment) for leaf number `leaf` of the holder of `index`; None if out of range."""
     for number, run in _held(stripes, index, released):
         count = leaf_count_of(run.slot_bytes)
         if leaf < count:

@@ -1,7 +1,7 @@
 """A network's minimum requirements for nodes: capacity, bandwidth and uptime.
 
-Decides which requirement stands for what and whether a measured value meets it. The ledger refuses too little capacity and
-draws no node whose uptime is too low; bandwidth is measured by operators alone (`dds doctor`), for no rule can see it.
+The ledger refuses too little capacity, and does not select a node whose uptime is too low. No rule can observe bandwidth, so
+only operators measure it (`dds doctor`).
 Source: docs/spec/ledger.md, "Minimum requirements".
 """
 
@@ -16,20 +16,20 @@ from dds.placement.roles import STORAGE_ROLES
 
 @dataclass(frozen=True, slots=True)
 class Requirement:
-    """`least` in `unit`; who is below is told so, and by the ledger where it is `enforced`."""
+    """A minimum of `least`, in `unit`. The ledger checks it if it is `enforced`; otherwise it is advice."""
 
     name: str
     least: int
     unit: str
     enforced: bool
-    otherwise: str  # what becomes of a node that does not meet it
+    otherwise: str  # the consequence of not meeting it
 
     def is_met(self, actual: int) -> bool:
         return actual >= self.least
 
 
 def requirements(params: Params) -> tuple[Requirement, ...]:
-    """Of a node that stores, in the order that an operator should see to them."""
+    """The requirements for a storage node, in the order in which an operator should check them."""
     window = (
         f"of downtime windows of {params.downtime_window_epochs} epochs with a proof, in the last {params.downtime_windows}"
     )
@@ -43,5 +43,5 @@ def requirements(params: Params) -> tuple[Requirement, ...]:
 
 
 def capacity_least(params: Params, roles: Sequence[str]) -> int:
-    """Bytes that a node of these roles must offer: none where it does not store."""
+    """The bytes that a node with these roles must offer; 0 without a storage role."""
     return 0 if STORAGE_ROLES.isdisjoint(roles) else params.capacity_bytes_min

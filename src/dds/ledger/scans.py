@@ -1,7 +1,7 @@
-"""Rules 5: which of its shares a node has to scan in an epoch, beside the leaves that it is asked for.
+"""Rules 5: the shares that a node must scan in an epoch, in addition to its challenged leaves.
 
-Decides that from what is frozen while the epoch lasts, so that a node and its witnesses agree whenever they look. A seal
-follows from node and fragment, and a verdict is one bit as ever: the ledger keeps nothing for either.
+They are derived from the epoch's frozen state, so a node and its witnesses agree at any time within it. A sealed copy follows
+from node and fragment, and a verdict is still one bit, so the ledger stores nothing extra.
 Source: docs/spec/proofs.md, "Scans".
 """
 
@@ -26,16 +26,16 @@ from dds.wire.scan import SCAN_SHARES_MAX
 
 SEALED: Final = Rules.V5  # released name
 BY_BYTES: Final = Rules.V7  # released name
-TARGETS_MAX: Final = 127  # beside a scan: a witness notes 128 bits of a node
-SHARE_BYTES: Final = STRIPES_PER_SEGMENT_MAX * MIB  # a full one. From rules 7 on, `scan_shares_max` of them are a scan's bytes
-DRAWS_PER_SHARE_MAX: Final = 16  # small shares that are drawn in the place of a full one: witnesses look each of them up
+TARGETS_MAX: Final = 127  # besides a scan: a witness records 128 bits per node
+SHARE_BYTES: Final = STRIPES_PER_SEGMENT_MAX * MIB  # a full share; from rules 7 on, a scan covers `scan_shares_max` times this
+DRAWS_PER_SHARE_MAX: Final = 16  # small shares sampled instead of a full one; witnesses look up each
 
 
 def challenge_of(reader: Reader, number: int, epoch: int) -> Asked | None:
-    """`asked_of`, with the scan where one is due.
+    """Like `asked_of`, with the scan if one is due.
 
     Raises:
-        NotLoaded: by `Entries` only.
+        NotLoaded: from `Entries` only.
     """
     asked: Asked | None
     asked, upgrade, params = each(
@@ -45,7 +45,7 @@ def challenge_of(reader: Reader, number: int, epoch: int) -> Asked | None:
         return asked
     wanted = -(-total_assignments(reader, number) // params.scan_epochs)
     draws = min(params.scan_shares_max, wanted)
-    seed = audit_seed(asked.beacon, asked.node_id, inventory_root(reader, number))  # the audit's own: its entries are at hand
+    seed = audit_seed(asked.beacon, asked.node_id, inventory_root(reader, number))  # the audit's seed, whose entries are loaded
     leaves = drawn_leaves(seed, total_leaves(reader, number), draws)
     due = dict(filter(None, each(*(partial(_sealed, reader, number, epoch, params.seal_epochs, leaf) for leaf in leaves))))
     if not due:
@@ -74,7 +74,7 @@ def _scanned_bytes(share: tuple[tuple[bytes, int, int], SegmentFacts]) -> int:
 def _sealed(
     reader: Reader, number: int, epoch: int, seal_epochs: int, leaf: int
 ) -> tuple[tuple[bytes, int, int], SegmentFacts] | None:
-    """The share that a leaf is of, with the stripes that its scan leaves out; None: all of them."""
+    """The share that contains a leaf, with the stripes that its scan omits; None if it omits all."""
     segment_id, index, _ = locate(reader, number, leaf)
     held, segment = find_held(reader, number, segment_id, index), reader.find(SEGMENTS, segment_id)
     frozen = segment.former if segment is not None and segment.registered_epoch >= epoch else segment

@@ -1,7 +1,7 @@
-"""Rules 6: which stripes of a segment are sealed because a sponsor asks, since when, and what asking costs.
+"""Rules 6: which stripes of a segment are sealed at a sponsor's request, since when, and at what cost.
 
-Pure arithmetic that rules, nodes and clients share. What is due in an epoch does not change while that lasts: a seal counts
-from a later epoch on, and to the end of the one in which its last sponsor left. Source: docs/spec/ledger.md, "Sealed stripes".
+Pure arithmetic that rules, nodes and clients share. The seals due in an epoch do not change during it: a seal counts from a
+later epoch on, and until the end of the one in which its last sponsor left. Source: docs/spec/ledger.md, "Sealed stripes".
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ from dds.primitives.money import MILLION, mul_div_ceil
 from dds.wire.ledger import EPOCH_MAX
 
 ON_REQUEST: Final = Rules.V6  # released name
-SEALING_EPOCHS: Final = 1_440  # of a stripe's rent, once: what its holders get for sealing it
+SEALING_EPOCHS: Final = 1_440  # of a stripe's rent, paid once to its holders for sealing it
 
 
 @dataclass(frozen=True, slots=True)
 class SealCost:
     price: int  # of the sponsorship from now on, per MiB-epoch
-    rent: int  # base units: more for the time that is paid already
-    work: tuple[int, ...]  # base units by index, for the stripes that nobody had sealed
+    rent: int  # base units: the surcharge for the prepaid time
+    work: tuple[int, ...]  # base units by index, for stripes that were not sealed before
 
     @property
     def total(self) -> int:
@@ -37,7 +37,7 @@ class SealCost:
 
 
 def seal_cost(segment: Segment, entry: SponsorEntry, stripes: int, today: int) -> SealCost:
-    """For `entry` to have `stripes` (bits) sealed too, where the market's price is `today`."""
+    """The cost for `entry` to have `stripes` (bits) sealed too, at the market price `today`."""
     price = entry.price + rent.price_of(segment, replace(entry, sealed=stripes & ~entry.sealed), today) - today
     left = entry.end_epoch - max(entry.start_epoch, segment.charged)
     due = rent.rent(rent.sponsored_bytes(segment.stripes, entry.stripes), price, left) + (1 if entry.part else 0)
@@ -46,12 +46,12 @@ def seal_cost(segment: Segment, entry: SponsorEntry, stripes: int, today: int) -
 
 
 def first_term_price(price: int, epochs: int) -> int:
-    """What something new and sealed comes to per MiB-epoch over its first `epochs`, where the market's is `price`."""
+    """The effective price per MiB-epoch of new sealed content over its first `epochs`, at the market price `price`."""
     return price + mul_div_ceil(price, rent.SEALED_RENT_PPM, MILLION) + mul_div_ceil(price, SEALING_EPOCHS, epochs)
 
 
 def following_sponsors(segment: Segment, epoch: int) -> Segment:
-    """With the seals that its sponsors ask for in `epoch`, and those that are due until that ends."""
+    """Update a segment's seals to its sponsors' requests in `epoch`, keeping those that are due until it ends."""
     asked, seals = _asked(segment), []
     standing = [seal for seal in segment.seals if seal.last_epoch == EPOCH_MAX]
     for seal in standing:
@@ -64,19 +64,19 @@ def following_sponsors(segment: Segment, epoch: int) -> Segment:
 
 
 def seals_of(encoding: Segment | Former) -> tuple[Seal, ...]:
-    """In the archive lane all is sealed unasked."""
+    """In the archive lane, every stripe is sealed without a request."""
     if encoding.role == ASN:
         return (Seal((1 << rent.stripe_count(encoding.stripes)) - 1, encoding.registered_epoch),)
     return encoding.seals
 
 
 def sealed_stripes(segment: Segment) -> int:
-    """Those (bits) that holders are to keep sealed."""
+    """The stripes (bits) that holders must keep sealed."""
     return _union(seal.stripes for seal in seals_of(segment) if seal.last_epoch == EPOCH_MAX)
 
 
 def due_stripes(encoding: Segment | Former, epoch: int, seal_epochs: int) -> int:
-    """The stripes (bits) whose seals can be asked for in `epoch`."""
+    """The stripes (bits) whose sealed copies can be challenged in `epoch`."""
     wait = max(1, seal_epochs)
     return _union(seal.stripes for seal in seals_of(encoding) if seal.since_epoch + wait <= epoch <= seal.last_epoch)
 

@@ -1,6 +1,6 @@
-"""What the ledger remembers of a segment: who holds it, who pays for it, and how older rules encode that.
+"""The ledger's record of a segment: its holders, its sponsors, and how older rules encode them.
 
-records.py has the table that segments lie in, and exports every name here. Source: docs/spec/ledger.md, "State".
+records.py defines the table of segments, and exports every name here. Source: docs/spec/ledger.md, "State".
 """
 
 from __future__ import annotations
@@ -15,63 +15,63 @@ from dds.wire.codec import Message
 from dds.wire.ledger import EPOCH_MAX, Encoding, StripeRun
 from dds.wire.rooms import Room
 
-NOBODY: Final = -1  # a node number that is none
+NOBODY: Final = -1  # the node number for "no node"
 
 
 class Holding(IntEnum):
-    """An assignment's life."""
+    """An assignment's state."""
 
-    PENDING = 0  # drawn; no receipt yet
-    ACTIVE = 1  # receipted: counts for inventory, audits and pay
-    DRAINING = 2  # leaving, still provable; no rule enters it yet, its number is kept for the one that will
-    FREED = 3  # ended; nobody holds this index now
+    PENDING = 0  # selected; no receipt yet
+    ACTIVE = 1  # has a receipt: counts for inventory, audits and pay
+    DRAINING = 2  # reserved for a leaving holder; no rule uses it yet
+    FREED = 3  # ended; the index has no holder
 
 
 class Assignment(Message, frozen=True):
-    """Who holds one index of a segment."""
+    """The holder of one index of a segment."""
 
     node: int = NOBODY
     state: int = Holding.FREED
     bytes: int = 0
     leaf_count: int = 0
-    first_epoch: int = 0  # the first that it can be paid for
-    settled_epoch: int = 0  # the first that it has not been settled for
+    first_epoch: int = 0  # the first epoch that can be paid
+    settled_epoch: int = 0  # the first unsettled epoch
     collateral: int = 0
     draw: int = 0  # 0: the reservation's; r: the segment's r-th redraw. Its receipt names receipt_contract(reservation, draw)
     expires_epoch: int = 0  # while it is pending
 
 
 class Course(IntEnum):
-    """What becomes of a sponsorship when its paid time ends."""
+    """What happens to a sponsorship when its paid time ends."""
 
-    PAID = 0  # it is renewed, or its grace begins
+    PAID = 0  # it is renewed, or its grace period begins
     GRACE = 1  # it is renewed, or it ends
-    LEAVING = 2  # it ends: its publisher wants it so
+    LEAVING = 2  # it ends, at its publisher's request
 
 
 class SponsorEntry(Message, frozen=True):
-    """One contract's part in paying for a segment. Rules 2 count its epochs by the rent's clock (`Rent`)."""
+    """One contract's sponsorship of a segment. From rules 2 on, its epochs are values of the rent clock (`Rent`)."""
 
     contract: bytes
     stripes: int  # bit s: stripe s
-    price: int  # per MiB-epoch, that it pays by
-    start_epoch: int  # the first that it pays for
-    end_epoch: int  # the first that it does not pay for
+    price: int  # per MiB-epoch
+    start_epoch: int  # the first paid epoch
+    end_epoch: int  # the first unpaid epoch
     prepaid: int  # rent not yet paid out
-    reserve: int  # for repairs; comes back at the end
-    subsidy: int = 0  # of the fee burned for it: what its assignments may still earn from emission
-    subsidy_rate: int = 0  # of it, an epoch, when every assignment passes
-    carries: tuple[int, ...] = ()  # by index, owed and not paid: less than one base unit, in 1/(840 x 2^20) of it; or none
-    part: int = 0  # rules 2: the same, of all indices together
+    reserve: int  # for repairs; refunded at the end
+    subsidy: int = 0  # from its burned fee: what its assignments may still earn from emission
+    subsidy_rate: int = 0  # the subsidy per epoch if every assignment passes
+    carries: tuple[int, ...] = ()  # by index: unpaid fractions of a base unit, in 1/(840 x 2^20); may be empty
+    part: int = 0  # rules 2: the same, for all indices together
     course: int = Course.PAID  # rules 2
-    sealed: int = 0  # rules 6: of its stripes, those that it has sealed
-    ceiling: int = 0  # rules 7: the highest price that it pays a holder who asks more than `price`; 0: it pays no more
-    aid: int = 0  # rules 7: from the common repair reserve, for that; what is not needed goes back there
-    from_pool: int = 0  # rules 7: up to so much of prepaid and reserve is the endowment's money, not the publisher's
+    sealed: int = 0  # rules 6: the stripes for which it requested sealing
+    ceiling: int = 0  # rules 7: the most that it pays a holder that asks more than `price`; 0: no more than `price`
+    aid: int = 0  # rules 7: money for that from the common repair reserve, to which the rest returns
+    from_pool: int = 0  # rules 7: up to this much of prepaid and reserve is the endowment's, not the publisher's
 
     @property
     def own_money(self) -> int:
-        """Of prepaid and reserve, the publisher's; that is spent first."""
+        """The publisher's part of prepaid and reserve, which is spent first."""
         return max(0, self.prepaid + self.reserve - self.from_pool)
 
     @property
@@ -87,43 +87,43 @@ class HolderAsk(Message, frozen=True):
 
 
 class Seal(Message, frozen=True):
-    """Rules 6: stripes of which each holder keeps a copy of its own."""
+    """Rules 6: stripes of which each holder keeps a sealed copy."""
 
     stripes: int  # bit s: stripe s
-    since_epoch: int  # in which it was asked for
-    last_epoch: int = EPOCH_MAX  # in which the last sponsor that asked for it left
+    since_epoch: int  # when it was requested
+    last_epoch: int = EPOCH_MAX  # when the last sponsor that requested it left
 
 
 class Successor(Message, frozen=True):
-    """Rules 3: who is to take an index over from its holder, which has it until then."""
+    """Rules 3: the node that is to take over an index; the holder keeps it until then."""
 
     index: int
     taker: Assignment  # pending
-    is_forced: bool = False  # a sponsor wants it, for the holder had missed its audit: one that passes again stays
+    is_forced: bool = False  # requested by another after a missed audit; cancelled if the holder passes again
 
 
 class Lost(Message, frozen=True):
-    """Rules 3: an index whose holder was let go for a fault, until another one has it, or it again."""
+    """Rules 3: an index whose holder was released for a fault, until it is repaired or taken back."""
 
     index: int
-    node: int  # that held it last
-    draw: int  # that it held it by
+    node: int  # the failed holder
+    draw: int  # of its assignment
     withheld: int  # of its collateral
-    repair: int  # of that: for who repairs it
-    is_barred: bool = False  # it had answered falsely, or dropped a head or log, and does not come back
-    asked_epoch: int = -1  # it is back, and is asked for a leaf of it in that epoch; -1: nobody had room to ask
-    due_clock: int = -1  # of the rent's clock: when it is seen what it answered
+    repair: int  # the repairer's part of that
+    is_barred: bool = False  # it answered falsely, or dropped a head or log, and cannot take the index back
+    asked_epoch: int = -1  # after it took the index back: the epoch of its challenge; -1: the list was full
+    due_clock: int = -1  # the rent clock at which its answer is checked
 
 
 class RoomEntry(Message, frozen=True):
     """Rules 8: the holders keep a head or a log, and no fragments."""
 
     room: Room
-    since_epoch: int  # audits of later epochs ask for that, and for no leaves
+    since_epoch: int  # audits of later epochs check the room instead of leaves
 
 
 class Former(Message, frozen=True):
-    """What a segment was before it was re-encoded: challenges that were frozen before are about that."""
+    """A segment's previous encoding, to which challenges frozen before the re-encoding refer."""
 
     segment_root: bytes
     stripes: tuple[StripeRun, ...]
@@ -134,7 +134,7 @@ class Former(Message, frozen=True):
 
 
 class MoveVote(Message, frozen=True):
-    """Rules 7: a holder's read count called for the segment's other encoding."""
+    """Rules 7: a holder's vote for the segment's other encoding."""
 
     node: int
     epoch: int
@@ -143,26 +143,26 @@ class MoveVote(Message, frozen=True):
 class Lease(Message, frozen=True):
     """Rules 7: one holder's right to move a segment, and the nodes that were selected for it."""
 
-    identifier: bytes  # stands for a reservation: receipts name it
+    identifier: bytes  # replaces a reservation id in receipts
     segment_id: bytes
     mover: bytes  # node id
     price: int  # per MiB-epoch, of the new encoding
     expires_epoch: int
     chosen: tuple[int, ...]  # node numbers by index
     spares: tuple[int, ...]
-    asks: tuple[HolderAsk, ...] = ()  # rules 8, widening: of the selected nodes that ask more than `price`
+    asks: tuple[HolderAsk, ...] = ()  # rules 8, widening: the selected nodes that ask more than `price`
 
 
 class Tiering(Message, frozen=True):
     """Rules 7: a publisher's consent that the holders move a segment to the archive and back. Rules 8: or widen it."""
 
     contract: bytes
-    after_epochs: int  # without reads, until it goes to the archive; 0: the consent is to widen
+    after_epochs: int  # without reads, before it is archived; 0: the consent is to widen
     present: Encoding
     other: Encoding
     returns: int = 0  # from the archive, so far
     votes: tuple[MoveVote, ...] = ()
-    lease: Lease | None = None  # the last one of this encoding; it may have expired
+    lease: Lease | None = None  # the latest for this encoding; it may have expired
     later: tuple[Encoding, ...] = ()  # rules 8: the wider ones after `other`
 
     @property
@@ -174,20 +174,20 @@ class Segment(Message, frozen=True):
     segment_root: bytes
     encoding_hash: bytes
     reservation: bytes
-    price: int  # per MiB-epoch: collateral goes by it, and who joins pays by it
+    price: int  # per MiB-epoch; determines collateral and what a new sponsor pays
     loss_tolerance: int
     stripes: tuple[StripeRun, ...]
-    released: int  # bit s: nobody sponsors stripe s any more
+    released: int  # bit s: stripe s has no sponsor any more
     assignments: tuple[Assignment, ...]  # by index
     sponsors: tuple[SponsorEntry, ...]
-    registered_epoch: int  # since when root and stripes are what they are
+    registered_epoch: int  # when root and stripes last changed
     redraws: int = 0  # ever made
-    role: str = SSN  # of the nodes that it is drawn among
-    former: Former | None = None  # its last encoding before this one
-    charged: int = -1  # rules 2: the rent's clock when its sponsors were charged last; -1: as rules 1 keep it
+    role: str = SSN  # of the nodes that may hold it
+    former: Former | None = None  # its previous encoding
+    charged: int = -1  # rules 2: the rent clock at the last charge; -1: still in the rules 1 format
     successors: tuple[Successor, ...] = ()  # rules 3, by index
     lost: tuple[Lost, ...] = ()  # rules 3, by index
-    drawn: tuple[int, ...] = ()  # rules 4: nodes of its redraws that have not come, the latest last
+    drawn: tuple[int, ...] = ()  # rules 4: selected replacements that have sent no receipt, the latest last
     seals: tuple[Seal, ...] = ()  # rules 6
     asks: tuple[HolderAsk, ...] = ()  # rules 7
     tiering: Tiering | None = None  # rules 7
@@ -195,10 +195,10 @@ class Segment(Message, frozen=True):
 
 
 class Ended(Message, frozen=True):
-    """Rules 8: what is left of a segment that nobody pays for any more."""
+    """Rules 8: the remains of a segment that is no longer paid for."""
 
     segment: Segment  # its encoding, and the node and draw of each last holder
-    until_clock: int  # of the rent's clock: then this is deleted too
+    until_clock: int  # the rent clock at which this record is deleted
     is_removed: bool  # its last sponsors ended it on purpose
 
 
@@ -207,7 +207,7 @@ def room_of(segment: Segment | None) -> Room | None:
 
 
 def audited_room(segment: Segment | Former, epoch: int) -> Room | None:
-    """What the audits of `epoch` ask for in place of leaves. A conversion does not change the epoch's own challenges."""
+    """The room that the audits of `epoch` check instead of leaves. A conversion does not change its own epoch's challenges."""
     return segment.room.room if segment.room is not None and segment.room.since_epoch < epoch else None
 
 
@@ -240,8 +240,8 @@ def _sponsor_fields(entry: SponsorEntry) -> tuple[Any, ...]:
     return fields[: len(fields) - unused]
 
 
-_FIRST_FIELDS: Final[dict[type[Message], int]] = {Segment: 13, SponsorEntry: 10}  # that rules 1 know
-_RATED_FIELDS: Final = 14  # of a segment, that rules 2 write
+_FIRST_FIELDS: Final[dict[type[Message], int]] = {Segment: 13, SponsorEntry: 10}  # known to rules 1
+_RATED_FIELDS: Final = 14  # of a segment under rules 2
 _FORMER: Final = Segment.__struct_fields__.index("former")
 _TIERING: Final = Segment.__struct_fields__.index("tiering")
 _LEASE: Final = Tiering.__struct_fields__.index("lease")

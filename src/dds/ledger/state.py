@@ -1,7 +1,7 @@
 """The ledger's state as rules see it: typed tables over a key-value base, with a transaction's changes on top.
 
-Decides when changes become visible: at once to the rule itself, to the block when the transaction is kept, to the base when the
-engine takes `changes()` and makes them durable. Knows no rule. Nothing here does I/O: the base is handed in.
+A change is visible to its own rule at once, to the block when the transaction is kept, and to the base when the engine persists
+`changes()`. No I/O: the base is passed in.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _decoders: dict[bytes, msgspec.msgpack.Decoder[Any]] = {
     prefix: msgspec.msgpack.Decoder(table.kind) for prefix, table in BY_PREFIX.items()
 }
 
-Member = tuple[Node, Operator | None, Standing]  # a node, its operator, its record of audits
+Member = tuple[Node, Operator | None, Standing]  # a node, its operator and its audit history
 MEMBERS: Final = frozenset({NODES.prefix, OPERATORS.prefix, STANDINGS.prefix})
 UNJUDGED: Final = Standing()
 
@@ -53,7 +53,7 @@ class Base(Protocol):
 
 
 class State:
-    """One ledger. Not safe for threads: one block is applied at a time."""
+    """One ledger. Not thread-safe: one block is applied at a time."""
 
     def __init__(self, base: Base) -> None:
         self._base = base
@@ -61,9 +61,9 @@ class State:
         self._block: dict[bytes, Any] = {}  # changed in this block; None: deleted
         self._tx: dict[bytes, Any] = {}  # changed in this transaction
         self._events: list[Event] = []
-        self._nodes: list[Node] | None = None  # every one, by number, kept up to date; None: to be gathered
-        self._operators: list[Operator | None] | None = None  # of each of them
-        self._standings: list[Standing] = []  # gathered with the nodes
+        self._nodes: list[Node] | None = None  # a cache of all nodes, by number; None: not loaded
+        self._operators: list[Operator | None] | None = None  # their operators
+        self._standings: list[Standing] = []  # loaded with the nodes
 
     # -- entries ------------------------------------------------------------------------------------------------------------
 
@@ -80,7 +80,7 @@ class State:
         return value
 
     def find_all(self, table: Table[V], identifiers: Iterable[bytes]) -> list[V | None]:
-        """As `find` for each, in one go: an epoch's end asks for every node."""
+        """`find` for many identifiers at once: an epoch's end reads every node."""
         prefix, tx, block, hot, find = table.prefix, self._tx, self._block, self._hot, self.find
         return [
             tx[key]
@@ -94,10 +94,7 @@ class State:
         ]
 
     def get(self, table: Table[V], identifier: bytes, code: str, what: str) -> V:
-        """
-        Raises:
-            Refused: there is no such entry; `code` and `what` say so.
-        """
+        """Like `find`, but raises Refused with `code` if the entry is missing; `what` names it in the message."""
         value = self.find(table, identifier)
         if value is None:
             raise Refused(code, f"there is no {what} {identifier.hex()[:16]}")
@@ -113,7 +110,7 @@ class State:
         if table.prefix in MEMBERS:
             self._nodes = None
 
-    # -- what every rule asks for -------------------------------------------------------------------------------------------
+    # -- common lookups -----------------------------------------------------------------------------------------------------
 
     @property
     def params(self) -> Params:
@@ -138,20 +135,17 @@ class State:
 
     @property
     def rules(self) -> int:
-        """The version of the rules that hold in the present epoch."""
+        """The rules version in the present epoch."""
         upgrade = self.find(UPGRADE)
         return upgrade.version if upgrade else Rules.V1
 
     @property
     def signed_networks(self) -> tuple[str, ...]:
-        """What promises may be signed for in the present epoch."""
+        """The network names under which vouchers, grants and consents may be signed in the present epoch."""
         return signed_networks(self.chain, self.find(UPGRADE))
 
     def node(self, number: int) -> Node:
-        """
-        Raises:
-            Refused: no node has this number.
-        """
+        """Raises Refused if no node has this number."""
         return self.get(NODES, number_key(number), "no-such-node", "node")
 
     def put_node(self, node: Node) -> None:
@@ -171,21 +165,21 @@ class State:
         return self._nodes
 
     def members(self) -> Iterator[Member]:
-        """The same with what a draw, an ask and a seat in a committee go by."""
+        """Every node with its operator and standing, as needed for selection, asks and committees."""
         nodes = self.nodes()
         if self._operators is None:
             self._operators = self.find_all(OPERATORS, [node.operator for node in nodes])
         return zip(nodes, self._operators, self._standings, strict=True)
 
     def members_of(self, numbers: Iterable[int]) -> Iterator[Member]:
-        """The same of these nodes, which are registered."""
+        """`members` for these registered nodes."""
         keys = [number_key(number) for number in numbers]
         nodes = cast("list[Node]", self.find_all(NODES, keys))
         operators = self.find_all(OPERATORS, [node.operator for node in nodes])
         return zip(nodes, operators, [each or UNJUDGED for each in self.find_all(STANDINGS, keys)], strict=True)
 
     def _follow(self, nodes: list[Node], identifier: bytes, value: Message) -> None:
-        """Something was put that `members` tells."""
+        """Update the caches of `members` after a put."""
         if isinstance(value, Operator):
             self._operators = None
         elif (number := int.from_bytes(identifier, "big")) >= len(nodes):
@@ -197,7 +191,7 @@ class State:
                 self._operators = None
             nodes[number] = value
 
-    # -- what happened ------------------------------------------------------------------------------------------------------
+    # -- events -------------------------------------------------------------------------------------------------------------
 
     def emit(self, name: str, **fields: Any) -> None:
         self._events.append(Event(name, self.epoch, **fields))
@@ -205,7 +199,7 @@ class State:
     # -- transactions and blocks --------------------------------------------------------------------------------------------
 
     def keep(self) -> list[Event]:
-        """Make the transaction's changes part of the block; its events."""
+        """Make the transaction's changes part of the block, and return its events."""
         self._block.update(self._tx)
         for key, value in self._tx.items():
             if key in self._hot:
@@ -218,23 +212,23 @@ class State:
         return events
 
     def drop(self) -> None:
-        """Take the transaction's changes back."""
+        """Roll back the transaction's changes."""
         if any(key[:1] in MEMBERS for key in self._tx):
             self._nodes = None
         self._tx.clear()
         self._events.clear()
 
     def changes(self) -> dict[bytes, bytes | None]:
-        """What the block changed, encoded, in key order; the engine hands it to the tree and its disk."""
+        """The block's changes, encoded and in key order, for the engine's tree and disk."""
         assert not self._tx, "a transaction is open"
         return {key: None if value is None else encoded(value) for key, value in sorted(self._block.items())}
 
     def committed(self) -> None:
-        """The base has the changes now."""
+        """Call this once the base has the changes."""
         self._block.clear()
 
     def abandon(self) -> None:
-        """Forget the block: what was only proposed, or could not be made durable."""
+        """Discard a block that was only proposed, or could not be made durable."""
         self.drop()
         for key in self._block:
             self._hot.pop(key, None)

@@ -18,9 +18,9 @@ from dds.primitives.money import MILLION, format_tokens, mul_div_ceil
 from dds.primitives.units import KIB
 from dds.wire.ledger import StripeRun
 
-VOTE_EPOCHS: Final = 48  # that a vote counts: a large node needs hours for one pass over its segments
-DOUBLINGS_MAX: Final = 20  # of the stay: a century, where it began as one hour
-WIDENING_PART: Final = 2  # widening uses only the first half of a renewal budget; the rest is for renewals alone
+VOTE_EPOCHS: Final = 48  # for which a vote counts: a large node needs hours for one pass over its segments
+DOUBLINGS_MAX: Final = 20  # of the minimum stay: a century, if it began as one hour
+WIDENING_PART: Final = 2  # widening uses only the first half of a renewal budget; the rest is for renewals
 
 
 class Obstacle(NamedTuple):
@@ -31,20 +31,20 @@ class Obstacle(NamedTuple):
 
 
 class Means(NamedTuple):
-    """What a contract's publisher has for widening."""
+    """The funds that a contract's publisher has for widening."""
 
     budget: RenewalBudget | None
     balance: int
-    is_endowed: bool  # the contract
+    is_endowed: bool  # whether the contract has an endowment
 
 
 def total_bytes(stripes: Sequence[StripeRun]) -> int:
-    """Of all fragments."""
+    """The size of all fragments."""
     return sum(run.count * (run.k + run.m) * run.slot_bytes for run in stripes)
 
 
 def data_bytes(stripes: Sequence[StripeRun]) -> int:
-    """Of the data fragments."""
+    """The size of the data fragments."""
     return sum(run.count * run.k * run.slot_bytes for run in stripes)
 
 
@@ -53,7 +53,7 @@ def loss_tolerance(stripes: Sequence[StripeRun]) -> int:
 
 
 def move_pay(params: Params, stripes: Sequence[StripeRun]) -> int:
-    """What the mover earns: the price of reading the segment once."""
+    """The mover's reward: the price of reading the segment once."""
     return mul_div_ceil(data_bytes(stripes), params.retrieval_price, KIB)
 
 
@@ -76,7 +76,7 @@ def voters(segment: Segment) -> set[int]:
 
 
 def votes_needed(segment: Segment) -> int:
-    """A majority of the data fragments. Copies share the reads, so there it takes all."""
+    """A majority of the data fragments' holders; all holders for copies, since they share the reads."""
     k = max(run.k for run in segment.stripes)
     return k // 2 + 1 if k > 1 else len(segment.assignments)
 
@@ -87,7 +87,7 @@ def voted(segment: Segment, tiering: Tiering, epoch: int) -> set[int]:
 
 
 def sponsorship_obstacle(segment: Segment, contract: bytes) -> Obstacle | None:
-    """Whether `contract` alone pays for all of the segment, and goes on doing so."""
+    """An obstacle unless `contract` alone pays for the whole unsealed segment, and keeps doing so."""
     if [entry.contract for entry in segment.sponsors] != [contract]:
         return Obstacle("foreign-sponsor", "another contract also pays for the segment")
     if segment.released:
@@ -102,7 +102,7 @@ def sponsorship_obstacle(segment: Segment, contract: bytes) -> Obstacle | None:
 def obstacle(
     segment: Segment, tiering: Tiering, contract: Contract, budget: MoveBudget | Means | None, chain: Chain, params: Params
 ) -> Obstacle | None:
-    """Everything but the votes, and the rent that the new encoding may lack. `budget`: Means if the consent is to widen."""
+    """Check everything except the votes and any missing rent. `budget` is a Means if the consent is to widen."""
     if contract.cancelled_epoch >= 0:
         return Obstacle("contract-cancelled", "the contract is cancelled")
     if budget is None or (isinstance(budget, MoveBudget) and not budget.pool):
@@ -132,7 +132,7 @@ def budget_obstacle(budget: MoveBudget, cost: int) -> Obstacle | None:
 def widening_obstacle(
     segment: Segment, tiering: Tiering, contract: Contract, means: Means, cost: int, chain: Chain, params: Params
 ) -> Obstacle | None:
-    """Whether the renewal budget pays `cost` for it. Renewals come first: a wider segment that ends is no safer."""
+    """An obstacle unless the renewal budget can pay `cost`. Renewals come first: a wider segment that expires is no safer."""
     if means.budget is None or not means.budget.limit or not contract.renews:
         return Obstacle("no-budget", "no renewal budget renews the segment")
     more_bytes = total_bytes(tiering.other.stripes) - total_bytes(segment.stripes)
@@ -146,7 +146,7 @@ def widening_obstacle(
 
 
 def lacking_rent(segment: Segment, stripes: Sequence[StripeRun], price: int) -> int:
-    """What the one sponsor's prepaid rent lacks to pay for `stripes` at `price` from the next epoch to the end of its term."""
+    """The extra rent that the only sponsor needs to pay for `stripes` at `price` from the next epoch to the end of its term."""
     (entry,) = segment.sponsors
     due = rent.rent(total_bytes(stripes), price, entry.end_epoch - segment.charged - 1) + (1 if entry.part else 0)
     return max(0, due - entry.prepaid)

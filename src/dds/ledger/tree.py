@@ -3,14 +3,13 @@
     bucket   the first two bytes of SHA-256(key), big endian
     leaf     SHA-256(0x00 || for each entry, ascending by key: u16 length of key || key || SHA-256(value))
     node     SHA-256(0x01 || left || right), 16 levels
-    a bucket of more than SPLIT_MAX entries deepens: its leaf is SHA-256(0x02 || 16 leaves), one for each last half byte of its
-    keys; one of these that is still too large goes by the half byte before that, and so on
+    a bucket of more than SPLIT_MAX entries is split: its leaf is SHA-256(0x02 || 16 leaves), one for each last nibble of
+    its keys; a part that is still too large is split by the nibble before that, and so on
 
-Decides hashes and proofs, and keeps the committed entries of the buckets that were asked for lately. Does not know what an
-entry means, nor how it lies on disk: buckets come from a `Loader`. Changes are first `staged`, which touches nothing, and then
-`kept`.
+Computes hashes and proofs, and caches the committed entries of recently used buckets, which come from a `Loader`. Changes are
+first staged, which modifies nothing, and then kept.
 
-Safe for one thread that stages and keeps while others `get`; `prove` and `root` must not run beside `keep`.
+One thread may stage and keep while others `get`; `prove` and `root` must not run concurrently with `keep`.
 Source: docs/spec/ledger.md, "App hash and proofs".
 """
 
@@ -25,9 +24,9 @@ from typing import Final
 from dds.wire.ledger_api import BUCKET_COUNT, DEEPER_MAX, KEY_BYTES_MAX, PROOF_DEPTH, Listed, Proof
 
 HASH_BYTES: Final = 32
-SPLIT_MAX: Final = 256  # entries whose list is hashed, and proven, as one
+SPLIT_MAX: Final = 256  # the most entries that are hashed and proven as one list
 FANOUT: Final = 16
-CACHED_ENTRIES_MAX: Final = 400_000  # some 200 MB; where a Loader has them too
+CACHED_ENTRIES_MAX: Final = 400_000  # about 200 MB; applies only with a Loader
 Loader = Callable[[int], Iterable[tuple[bytes, bytes]]]  # a bucket's (key, value), ascending by key
 Bucket = dict[bytes, bytes]  # key -> SHA-256(value) || value, ascending by key
 
@@ -61,13 +60,13 @@ def _children(listing: Sequence[tuple[bytes, bytes]], depth: int) -> list[bytes]
 
 
 def _turn(key: bytes, depth: int) -> int:
-    """Which way a key goes below its bucket: ids are hashes, and numbers differ at their end."""
+    """A key's branch below its bucket, taken from its end: ids are hashes, and numbers differ in their last bytes."""
     at = depth // 2
     return (key[-1 - at] >> (4 * (depth % 2)) & 15) if at < len(key) else 0
 
 
 def verify_proof(proof: Proof, key: bytes, value: bytes | None, root: bytes) -> bool:
-    """Whether the state under `root` has `value` at `key`; None: whether it has nothing there."""
+    """Whether the state under `root` has `value` at `key`, or for None has no entry there."""
     keys = [entry.key for entry in proof.entries]
     bucket = bucket_of(key)
     if any(first >= second for first, second in pairwise(keys)):
@@ -104,11 +103,11 @@ def nothing(_bucket: int) -> tuple[()]:
 
 @dataclass(frozen=True, slots=True)
 class Staged:
-    """Changes and what they would make of the tree."""
+    """Changes, and the tree that would result from them."""
 
     changes: Mapping[bytes, bytes | None]
-    buckets: Mapping[int, Bucket]  # those changed, whole
-    nodes: Mapping[int, bytes]  # their leaves and all nodes above, by place
+    buckets: Mapping[int, Bucket]  # the changed buckets, complete
+    nodes: Mapping[int, bytes]  # their leaves and all nodes above, by position
     root: bytes
 
     def leaves(self) -> Iterator[tuple[int, bytes]]:
@@ -120,9 +119,9 @@ class BucketTree:
     """Nodes are numbered as in a heap: 1 is the root, i has the children 2i and 2i+1, bucket b's leaf is 2^16 + b."""
 
     def __init__(self, load: Loader = nothing, leaves: Iterable[tuple[int, bytes]] = ()) -> None:
-        """`leaves`: of all buckets that are not empty."""
+        """`leaves`: those of all non-empty buckets."""
         self._load = load
-        self._buckets: dict[int, Bucket] = {}  # the latest last
+        self._buckets: dict[int, Bucket] = {}  # the most recently cached last
         self._cached = 0  # entries in them
         nodes = self._nodes = _empty_nodes()
         level = set()
@@ -143,9 +142,9 @@ class BucketTree:
         return None if entry is None else entry[HASH_BYTES:]
 
     def stage(self, changes: Mapping[bytes, bytes | None]) -> Staged:
-        """What `changes` (None: deleted) would make of the tree."""
+        """Compute the tree after `changes` (None: deleted), without applying them."""
         buckets: dict[int, Bucket] = {}
-        grown: dict[int, None] = {}  # buckets with new keys, which may not be in their places
+        grown: dict[int, None] = {}  # buckets with new keys, which must be sorted again
         for key, value in changes.items():
             assert 0 < len(key) <= KEY_BYTES_MAX
             number = bucket_of(key)
@@ -162,7 +161,7 @@ class BucketTree:
         return Staged(changes, buckets, nodes, nodes.get(1, self.root))
 
     def keep(self, staged: Staged) -> None:
-        """The changes hold from now on."""
+        """Apply staged changes."""
         for number, bucket in staged.buckets.items():
             self._forget(number)
             self._cache(number, bucket)
@@ -174,7 +173,7 @@ class BucketTree:
         self.keep(self.stage(changes))
 
     def prove(self, key: bytes) -> Proof:
-        """A proof of what `get` says of the key."""
+        """A proof of the key's value or absence."""
         number = bucket_of(key)
         at = BUCKET_COUNT + number
         siblings = [self._nodes[at >> level ^ 1] for level in range(PROOF_DEPTH)]
@@ -186,7 +185,7 @@ class BucketTree:
         return Proof(tuple(Listed(*entry) for entry in listing), tuple(siblings))
 
     def listing(self, number: int) -> list[tuple[bytes, bytes]]:
-        """(key, SHA-256 of its value) of all that a bucket has, ascending."""
+        """(key, SHA-256 of its value) for every entry of a bucket, ascending."""
         return [(key, entry[:HASH_BYTES]) for key, entry in self._bucket(number).items()]
 
     def node(self, at: int) -> bytes:
@@ -196,13 +195,13 @@ class BucketTree:
         bucket = self._buckets.get(number)
         if bucket is None:
             loaded = {key: _sha256(value).digest() + value for key, value in self._load(number)}
-            bucket = self._buckets.get(number)  # what was kept meanwhile is newer than what was read
+            bucket = self._buckets.get(number)  # a bucket kept meanwhile is newer than the loaded one
             if bucket is None:
                 bucket = self._cache(number, loaded)
         return bucket
 
     def _cache(self, number: int, bucket: Bucket) -> Bucket:
-        """Keep it as the latest, and let go of the oldest where a Loader has them."""
+        """Cache a bucket, and evict the oldest if a Loader can restore them."""
         self._buckets[number] = bucket
         self._cached += len(bucket)
         while self._load is not nothing and self._cached > CACHED_ENTRIES_MAX and len(self._buckets) > 1:
@@ -225,7 +224,7 @@ class BucketTree:
 
 
 def _empty_nodes() -> list[bytes]:
-    """All nodes of one level are alike in an empty tree."""
+    """In an empty tree, all nodes of one level are equal."""
     hashes = [EMPTY_LEAF]
     for _ in range(PROOF_DEPTH):
         hashes.append(_sha256(b"\x01" + 2 * hashes[-1]).digest())
@@ -236,7 +235,7 @@ def _empty_nodes() -> list[bytes]:
 
 
 def _leaf(bucket: Bucket) -> bytes:
-    """`leaf_of` what is in the bucket."""
+    """`leaf_of` for a cached bucket."""
     if len(bucket) > SPLIT_MAX:
         return leaf_of((key, entry[:HASH_BYTES]) for key, entry in bucket.items())
     listing = [len(key).to_bytes(2, "big") + key + entry[:HASH_BYTES] for key, entry in bucket.items()]

@@ -1,8 +1,8 @@
-"""Rules 7: an endowment for one content.
+"""Rules 7: an endowment for one object.
 
-It is the endowment of a contract that has no key. That contract sponsors the listed stripes, and nobody can make it sponsor
-others, change it or cancel it; renewal.py renews it from the pool. Its id commits to the list, so a giver who derives the list
-from the content's manifest knows what the gift pays for, whoever gave first.
+It is the endowment of a contract without a key. That contract sponsors the listed stripes, and nobody can add others, change it
+or cancel it; renewal.py renews it from the pool. Its id commits to the list, so a donor who derives the list from the object's
+manifest knows what the gift pays for, whoever gave first.
 Source: docs/spec/ledger.md, "Endowments".
 """
 
@@ -40,14 +40,14 @@ def endow_content(state: State, tx: Tx, body: EndowContent) -> None:
         _open(state, name, body)
     debit(state, tx.sender, body.amount, "endowed", contract=name, detail=f"for {cid_text(CID(body.content))}")
     pool = _pool(state, name)
-    key = body.manifest_key if body.amount >= pool.given else pool.manifest_key  # dust can neither claim it first nor change it
+    key = body.manifest_key if body.amount >= pool.given else pool.manifest_key  # so that a tiny gift cannot fix or change it
     state.put(ENDOWMENTS, name, replace(pool, pool=pool.pool + body.amount, given=pool.given + body.amount, manifest_key=key))
     for part in body.parts:
         _join(state, name, part)
 
 
 def _open(state: State, name: bytes, body: EndowContent) -> None:
-    """Its price limit of 0 keeps ExtendSegments, which anybody may send for an endowed contract, from buying at a peak."""
+    """The price limit is 0, so that ExtendSegments, which anybody may send for an endowed contract, cannot buy at a peak."""
     model = find_contract(state, touch_living(state, body.parts[0].segment_id).sponsors[0].contract)
     term = state.params.endowed_term_epochs
     state.put(CONTRACTS, name, Contract(name, model.class_name, model.k, model.m, term, price_max=0, opened_epoch=state.epoch))

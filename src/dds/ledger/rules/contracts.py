@@ -1,7 +1,7 @@
-"""Standing contracts: opened, topped up, changed, cancelled by their publishers.
+"""Opening, funding, changing and cancelling contracts.
 
-Decides what an escrow takes in and gives back. What it pays for is decided in segments.py and sponsors.py: a cancelled
-contract's sponsorships end at the next touch of each segment. Source: docs/spec/ledger.md, "Contracts".
+Handles deposits into and refunds from an escrow; segments.py and sponsors.py spend it. A cancelled contract's sponsorships end
+at the next touch of each segment. Source: docs/spec/ledger.md, "Contracts".
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from dds.wire.ledger import CancelContract, OpenContract, SetContract, SetRenewi
 
 
 def open_contract(state: State, tx: Tx, body: OpenContract) -> None:
-    """One a publisher and class. A cancelled one opens anew when no segment and no reservation of it is left."""
+    """A publisher has one contract per class. A cancelled one can be reopened once it has no segments or reservations left."""
     identifier = contract_id(tx.sender, body.class_name)
     require(body.k + body.m <= N_MAX, "too-wide", f"k + m is {body.k + body.m}; the limit is {N_MAX}")
     old = state.find(CONTRACTS, identifier)
     if old is not None:
         require(old.cancelled_epoch >= 0, "contract-exists", f"a contract for class {body.class_name} already exists")
         endowment = state.find(ENDOWMENTS, identifier)
-        is_endowed = state.rules >= Rules.V2 and endowment is not None and endowment.pool > 0  # what it keeps goes on beside
+        is_endowed = state.rules >= Rules.V2 and endowment is not None and endowment.pool > 0  # endowed segments continue
         require(
             (old.segments == 0 or is_endowed) and old.reserved == 0,
             "contract-in-use",
@@ -44,7 +44,7 @@ def open_contract(state: State, tx: Tx, body: OpenContract) -> None:
         price_max=body.price_max,
         escrow=body.deposit,
         opened_epoch=state.epoch,
-        reservations=old.reservations if old else 0,  # goes on, so that no reservation id comes twice
+        reservations=old.reservations if old else 0,  # keeps counting, so that no reservation id repeats
         segments=old.segments if old else 0,
         rent_bytes=old.rent_bytes if old else 0,
         swept=old.swept if old else 0,
@@ -55,7 +55,7 @@ def open_contract(state: State, tx: Tx, body: OpenContract) -> None:
 
 
 def set_contract(state: State, tx: Tx, body: SetContract) -> None:
-    """For what is reserved and extended from now on; what is paid for stays as it is."""
+    """The new terms apply to future reservations and extensions, not to time that is already paid."""
     contract = own_contract(state, body.contract, tx.sender)
     state.put(CONTRACTS, body.contract, replace(contract, term_epochs=body.term_epochs, price_max=body.price_max))
     detail = f"term {body.term_epochs} epochs, price at most {body.price_max} a MiB-epoch"
@@ -63,7 +63,7 @@ def set_contract(state: State, tx: Tx, body: SetContract) -> None:
 
 
 def set_renewing(state: State, tx: Tx, body: SetRenewing) -> None:
-    """Whether what the contract sponsors is renewed when its paid time is over."""
+    """Turn automatic renewal of the contract's sponsorships on or off."""
     contract = own_contract(state, body.contract, tx.sender)
     require(
         state.rules >= Rules.V2,
@@ -83,7 +83,7 @@ def top_up(state: State, tx: Tx, body: TopUp) -> None:
 
 
 def withdraw_escrow(state: State, tx: Tx, body: WithdrawEscrow) -> None:
-    """Neither what is earmarked for open reservations nor what an endowment gave."""
+    """Money that is earmarked for reservations or came from an endowment cannot be withdrawn."""
     require(body.amount > 0, "nothing-to-move", "a withdrawal must be at least one base unit")
     contract = own_contract(state, body.contract, tx.sender)
     require_escrow(contract, body.amount)
@@ -98,9 +98,9 @@ def withdraw_escrow(state: State, tx: Tx, body: WithdrawEscrow) -> None:
 
 
 def cancel_contract(state: State, tx: Tx, body: CancelContract) -> None:
-    """The escrow returns at once, an endowment's part of it to its pool.
+    """Refund the escrow at once; an endowment's part returns to its pool.
 
-    What was paid in advance for later epochs comes back when each segment is touched after this one.
+    Rent prepaid for later epochs is refunded when each segment is next touched after this epoch.
     """
     own_contract(state, body.contract, tx.sender)
     give_back(state, body.contract)

@@ -30,14 +30,16 @@ from dds.primitives.ids import NodeID
 SEED_TAG: Final = b"dds/placement/v2"
 DEAL_TAG: Final = b"dds/placement-deal/v1"
 TIE_TAG: Final = b"dds/placement-tie/v1"
-WORDS_A_SEAT: Final = 6  # dealt for each node that is wanted, spares too
-MORE_WORDS: Final = 10  # times as many, where the first did not do
+WORDS_A_SEAT: Final = 6  # samples per wanted node, including spares
+MORE_WORDS: Final = 10  # the sample grows by this factor if it was insufficient
 
 
 class Draws:
-    """One after another, for fragments alike. `holders` have one already. `barred` are not to have one.
-    `ask_max`: nodes that ask more than the price, up to this, fill in where the others do not suffice.
-    `explained`: each node that is not drawn is named."""
+    """Successive selections for fragments of one size.
+
+    `holders` already have a fragment, and `barred` nodes must not get one. Nodes that ask more than the price, up to `ask_max`,
+    fill in if the others do not suffice. With `explained`, the result names every node that was not selected.
+    """
 
     def __init__(
         self,
@@ -55,13 +57,10 @@ class Draws:
         self._held = tuple(candidate_of(state.node(number), 1) for number in holders)
         self._drawn: Counter[int] = Counter()
         self._full: frozenset[NodeID] = frozenset()
-        self._screened: Screened | None = None  # everybody, once that was needed
+        self._screened: Screened | None = None  # all nodes, screened on first use
 
     def draw(self, count: int, loss_tolerance: int, identifier: bytes) -> Drawing:
-        """
-        Raises:
-            Refused: there are too few who can take it.
-        """
+        """Select `count` nodes; raises Refused if too few are eligible."""
         state = self._state
         seed = tagged_hash(SEED_TAG, beacon_of(state, state.epoch), identifier)
         if state.rules >= Rules.V2 and state.chain.nodes > EVERYBODY_MAX:
@@ -71,12 +70,12 @@ class Draws:
         return self._among_all(count, loss_tolerance, seed)
 
     def count(self, numbers: Collection[int]) -> None:
-        """These were drawn, and their room is promised: whoever can take no more is in no later draw."""
+        """Record selected nodes whose space is now promised; those that are full are excluded from later selections."""
         self._drawn.update(numbers)
         self._full = frozenset(self._now_full())
 
     def _now_full(self) -> Iterator[NodeID]:
-        """No room is left, or no collateral."""
+        """The selected nodes that have no space or collateral left."""
         size, need = self._wanted.fragment_bytes, self._wanted.collateral(self._state.params)
         for number, times in self._drawn.items():
             node = self._state.node(number)
@@ -86,7 +85,7 @@ class Draws:
     def _spares(self, count: int) -> int:
         return spares_for(count) if self._state.rules >= Rules.V8 else SPARES
 
-    # -- among everybody ------------------------------------------------------------------------------------------------------
+    # -- among all nodes ------------------------------------------------------------------------------------------------------
 
     def _among_all(self, count: int, loss_tolerance: int, seed: bytes) -> Drawing:
         screened = self._everybody()
@@ -104,7 +103,7 @@ class Draws:
         return Drawing(pool, screened.left_out, count, loss_tolerance, seed, found, role, self._held, screened.unvetted)
 
     def _everybody(self) -> Screened:
-        """Weighed when they were needed first: what is drawn in between makes nobody lighter."""
+        """Weights are computed on first use; selections within the transaction do not reduce them."""
         screened = self._screened or screen(self._state, self._wanted, self._holders, ask_max=self._ask_max)
         self._screened = _without(screened, self._full)
         return self._screened
@@ -120,10 +119,10 @@ class Draws:
         unneeded = set(dearer[max(0, count - len(pool) + len(dearer)) :])
         return tuple(replace_fields(each, weight=1) if each.node_id in unneeded else each for each in pool)
 
-    # -- among those dealt ----------------------------------------------------------------------------------------------------
+    # -- among a sample -------------------------------------------------------------------------------------------------------
 
     def _among_dealt(self, count: int, loss_tolerance: int, seed: bytes) -> Drawing | None:
-        """None: they do not do."""
+        """Select from a sample of the roster; None if the samples are insufficient."""
         spares, role = self._spares(count), self._wanted.role
         words = WORDS_A_SEAT * (count + spares)
         regions, rules = regions_listed(self._state, role), SpreadLimits.for_loss_tolerance(loss_tolerance)
@@ -137,7 +136,7 @@ class Draws:
         return None
 
     def _fitting(self, dealt: Counter[int]) -> tuple[tuple[Candidate, ...], frozenset[NodeID]]:
-        """Those who can take the fragment now, as heavy as they were pointed at often; and who of them is not vetted."""
+        """The sampled nodes that can take the fragment now, weighted by how often they were sampled; and the unvetted ones."""
         params, epoch = self._state.params, self._state.epoch
         collateral, fitting, unvetted = self._wanted.collateral(params), [], []
         for member, times in zip(self._state.members_of(dealt), dealt.values(), strict=True):
@@ -150,12 +149,12 @@ class Draws:
         return tuple(fitting), frozenset(unvetted)
 
     def _bends_more_than_all(self, found: Draw, count: int) -> bool:
-        """Whether a rule is broken further than the whole roster makes it break by itself."""
+        """Whether a spread rule was relaxed further than the whole roster requires."""
         together = count + len(self._held)
         return any(bend.worst > least_limit(self._state, self._wanted.role, bend.rule, together) for bend in found.bends)
 
     def _with_reasons(self, drawing: Drawing) -> Drawing:
-        """With what the draw did without: everybody else, and how likely each one was to be dealt."""
+        """Add what the selection did not need: all other nodes, and each one's chance of being sampled."""
         screened = _without(screen(self._state, self._wanted, self._holders), self._full)
         dealt = {each.node_id for each in drawing.pool}
         missed = tuple(LeftOut(each.node_id, Reason.NOT_DEALT) for each in screened.candidates if each.node_id not in dealt)

@@ -1,8 +1,8 @@
 """Emission: the limit on new money, and the scaling of each epoch's subsidies.
 
-Decides the budget that `money.mint` draws from, as a function of the epoch alone: after e epochs the share 1 - (1 - r)^e of
-what genesis left below the cap may have been minted, so pauses change nothing and a budget that was not used is not lost. What
-earns it is settlement.py's. Source: docs/spec/ledger.md, "Storage pay, fees, emission".
+The budget for `money.mint` depends only on the epoch: after e epochs, the share 1 - (1 - r)^e of what genesis left below the
+cap may have been minted. So pauses change nothing, and unused budget carries over. settlement.py decides who earns it. Source:
+docs/spec/ledger.md, "Storage pay, fees, emission".
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ FRACTION_BITS: Final = 128  # of the fixed-point power: its error stays below a 
 
 
 def grow(state: State, ending: int, beginning: int) -> None:
-    """Epoch step: the budget of the epoch that begins, and the share of the subsidies due that it covers."""
+    """Epoch step: set the new epoch's budget, and the share of the due subsidies that it covers."""
     chain = state.chain
     budget = max(0, released(state.params, chain.genesis_supply, beginning) - chain.minted)
     due = chain.subsidy_due
@@ -26,7 +26,7 @@ def grow(state: State, ending: int, beginning: int) -> None:
 
 
 def released(params: Params, genesis_supply: int, epoch: int) -> int:
-    """What may have been minted in all when `epoch` begins: at most cap - genesis supply, never less than the epoch before."""
+    """The total that may have been minted when `epoch` begins: at most cap - genesis supply, and never decreasing."""
     room = params.supply_cap - genesis_supply
     one = 1 << FRACTION_BITS
     kept = _power((SHARES - min(params.emission_rate, SHARES)) * one // SHARES, epoch)

@@ -1,8 +1,8 @@
 """Endowments: a pool of money that pays a contract's rent for as long as it lasts.
 
-Decides how fast a pool may be spent. Storage gets cheaper by d a year, so a pool of one year's rent / d lasts for ever; at most
-a multiple of d is spent in a year, so that a wrong price or a shock drains no pool at once. It guesses no future: d is a
-parameter, and where d is wrong the pool ends.
+Limits how fast a pool is spent. If storage gets cheaper by d per year, a pool of one year's rent / d lasts forever. At most a
+multiple of d is spent per year, so that a wrong price or a shock cannot drain a pool at once. d is a parameter, not a forecast:
+if it is too optimistic, the pool runs out.
 Source: docs/spec/ledger.md, "Endowments".
 """
 
@@ -28,14 +28,14 @@ YEAR_PPM: Final = EPOCHS_PER_YEAR * MILLION
 FRACTION_BITS: Final = 192  # of fixed-point numbers: errors stay far below a base unit for any pool and pause
 
 
-# -- what clients ask -------------------------------------------------------------------------------------------------------
+# -- quotes for clients -----------------------------------------------------------------------------------------------------
 
 
 def endowment_quote(bytes_all_fragments: int, reference: int, decline_ppm: int) -> int:
-    """The pool that pays this rent for ever if storage gets cheaper by `decline_ppm` a year: n b ref 8766 / d, ceiled.
+    """The pool that pays this rent forever if storage gets cheaper by `decline_ppm` per year: n b ref 8766 / d, rounded up.
 
     Raises:
-        InputError: prices that never fall need an endless pool.
+        InputError: without a decline, no finite pool suffices.
     """
     if decline_ppm <= 0:
         raise InputError("no endowment lasts forever unless storage gets cheaper")
@@ -43,13 +43,13 @@ def endowment_quote(bytes_all_fragments: int, reference: int, decline_ppm: int) 
 
 
 def coverage_ppm(pool: int, bytes_all_fragments: int, reference: int, decline_ppm: int) -> int:
-    """The pool as a share of its quote, floored; a million where there is nothing to pay for."""
+    """The pool as a share of its quote, rounded down; a million if there is nothing to pay for."""
     quote = endowment_quote(bytes_all_fragments, reference, decline_ppm)
     return pool * MILLION // quote if quote else MILLION
 
 
 def epoch_cost(params: Params, contract: Contract, reference: int) -> int:
-    """What extending everything that the contract sponsors by one epoch is charged: rent, fee and repair reserve, ceiled."""
+    """The cost of extending all of a contract's sponsorships by one epoch: rent, fee and repair reserve, rounded up."""
     rent = mul_div_ceil(contract.rent_bytes, min(reference, contract.price_max), RATE_DIVISOR)
     return mul_div_ceil(rent, MILLION + params.fee_ppm + params.repair_reserve_ppm, MILLION)
 
@@ -58,10 +58,10 @@ def epoch_cost(params: Params, contract: Contract, reference: int) -> int:
 
 
 def spendable(pool: int, cost: int, epochs: int, year_share_ppm: int) -> int:
-    """What `epochs` epochs take from a pool, each min(cost, the year's share of what is left / 8766), floored.
+    """The amount that `epochs` epochs take from a pool, each min(cost, the yearly share of the remainder / 8766), rounded down.
 
-    While the cost is the smaller one it is exact. After that the pool shrinks geometrically: that part is rounded down by at
-    most one base unit an epoch and two, and is never more than epoch by epoch would have been.
+    Exact while the cost is the smaller term. After that the pool shrinks geometrically; that part is rounded down by at most
+    one base unit per epoch plus two, and never exceeds an epoch-by-epoch computation.
     """
     share = min(year_share_ppm, YEAR_PPM)
     at_cost = min(epochs, _epochs_at_cost(pool, cost, share))
@@ -73,7 +73,7 @@ def spendable(pool: int, cost: int, epochs: int, year_share_ppm: int) -> int:
 
 
 def _epochs_at_cost(pool: int, cost: int, share: int) -> int:
-    """In how many epochs the cost is at most the share of what is left then: t with cost <= share (pool - t cost) / year."""
+    """The number of epochs in which the pool pays the full cost: those t with cost <= share (pool - t cost) / year."""
     if cost == 0:
         return 1 << 62
     room = share * pool - cost * YEAR_PPM
@@ -81,7 +81,7 @@ def _epochs_at_cost(pool: int, cost: int, share: int) -> int:
 
 
 def _left_at_share(pool: int, epochs: int, share: int) -> int:
-    """At least what is left after so many epochs that each take their floored share: each floor leaves less than one unit."""
+    """An upper bound on the remainder after `epochs` that each take their share; each rounding leaves under one unit more."""
     one = 1 << FRACTION_BITS
     keep = _power_up(mul_div_ceil(YEAR_PPM - share, one, YEAR_PPM), epochs)
     return mul_div_ceil(pool, keep, one) + epochs
@@ -103,7 +103,7 @@ def _power_up(base: int, exponent: int) -> int:
 
 
 def endow(state: State, tx: Tx, body: Endow) -> None:
-    """Add to a contract's pool. What the past allows is spent first: new money pays for no epoch that is over."""
+    """Add to a contract's pool. Past epochs are paid first, so that new money pays only for future ones."""
     require(body.amount > 0, "nothing-to-move", "an endowment must be at least one base unit")
     _living_contract(state, body.contract)
     if state.find(ENDOWMENTS, body.contract):
@@ -114,7 +114,7 @@ def endow(state: State, tx: Tx, body: Endow) -> None:
 
 
 def spend_endowment(state: State, tx: Tx, body: SpendEndowment) -> None:
-    """An epoch that allows nothing is over all the same: what was not needed then is not caught up later."""
+    """An epoch in which nothing was spent is still used up: its allowance does not carry over."""
     _living_contract(state, body.contract)
     require(
         state.rules < Rules.V2,
@@ -131,11 +131,10 @@ def spend_endowment(state: State, tx: Tx, body: SpendEndowment) -> None:
 
 
 def spend_due(state: State, contract_id: bytes) -> None:
-    """Move what the epochs since the last time allow from a contract's pool into its escrow; nothing where there is no pool.
+    """Move the allowance of the elapsed epochs from a contract's pool, if it has one, into its escrow.
 
-    A cancelled contract gets nothing: its escrow is its publisher's.
-
-    To be called before a contract's `rent_bytes` change, so that each epoch is spent for at its own cost.
+    A cancelled contract gets nothing, since its escrow belongs to its publisher. Call this before a contract's `rent_bytes`
+    change, so that each epoch is paid at its own cost.
     """
     endowment = state.find(ENDOWMENTS, contract_id)
     if endowment is None or endowment.spent_through >= state.epoch or state.rules >= Rules.V2:
@@ -155,11 +154,11 @@ def spend_due(state: State, contract_id: bytes) -> None:
 
 
 def return_gift(state: State, contract_id: bytes, left: int) -> int:
-    """Of what a sponsorship has left at its end, what an endowment paid goes back into its pool; how much. Under rules 2."""
+    """Under rules 2, return the endowment's part of an ended sponsorship's remainder to its pool; returns that amount."""
     pool, contract = state.find(ENDOWMENTS, contract_id), state.find(CONTRACTS, contract_id)
     if pool is None or contract is None:
         return 0
-    amount = min(left, pool.spent - contract.endowed)  # what is in the escrow still was not the segment's
+    amount = min(left, pool.spent - contract.endowed)  # money still in the escrow never reached the segment
     if amount:
         state.put(ENDOWMENTS, contract_id, replace(pool, pool=pool.pool + amount, spent=pool.spent - amount))
         state.emit("endowment-returned", contract=contract_id, amount=amount, detail="not used by the segment that it was for")
@@ -167,7 +166,7 @@ def return_gift(state: State, contract_id: bytes, left: int) -> int:
 
 
 def give_back(state: State, contract_id: bytes) -> None:
-    """What a contract that ends has not used of its endowment's money goes back into the pool: it is not its publisher's."""
+    """Return an ending contract's unused endowment money to the pool, since it does not belong to the publisher."""
     contract, pool = state.find(CONTRACTS, contract_id), state.find(ENDOWMENTS, contract_id)
     if contract is None or pool is None or not contract.endowed:
         return

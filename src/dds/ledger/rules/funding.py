@@ -1,7 +1,7 @@
-"""A contract's escrow: what of it is free, and how rent is taken from it.
+"""Paying rent from a contract's escrow.
 
-Decides what a payment of rent costs on top (fee, repair reserve), where the fee goes, and how much subsidy the fee's burned
-part entitles to. Which rent is due is the callers' business (segments.py, sponsors.py).
+Adds the fee and the repair reserve, distributes the fee, and computes the subsidy that its burned part allows. The callers
+(segments.py, sponsors.py) decide which rent is due.
 Source: docs/spec/ledger.md, "Contracts" and "Storage pay, fees, emission".
 """
 
@@ -23,26 +23,20 @@ from dds.primitives.money import format_tokens, share_ppm
 
 @dataclass(frozen=True, slots=True)
 class Paid:
-    """What a sponsor has then, in base units."""
+    """A sponsor's balances from one payment, in base units."""
 
     prepaid: int
     reserve: int
-    subsidy: int  # what its assignments may earn from emission at most
+    subsidy: int  # the most that its assignments may earn from emission
 
 
 def find_contract(state: State, contract_id: bytes) -> Contract:
-    """
-    Raises:
-        Refused: there is no such contract.
-    """
+    """Raises Refused if there is no such contract."""
     return state.get(CONTRACTS, contract_id, "no-such-contract", "contract")
 
 
 def living_contract(state: State, contract_id: bytes) -> Contract:
-    """
-    Raises:
-        Refused: there is no such contract, or it is cancelled.
-    """
+    """Raises Refused if the contract does not exist or is cancelled."""
     contract = find_contract(state, contract_id)
     cancelled = contract.cancelled_epoch
     require(cancelled < 0, "contract-cancelled", f"the contract was cancelled in epoch {cancelled}")
@@ -50,10 +44,7 @@ def living_contract(state: State, contract_id: bytes) -> Contract:
 
 
 def own_contract(state: State, contract_id: bytes, sender: bytes) -> Contract:
-    """
-    Raises:
-        Refused: there is no such contract, it is cancelled, or another's.
-    """
+    """Raises Refused if the contract does not exist, is cancelled, or belongs to another publisher."""
     contract = living_contract(state, contract_id)
     require(
         contract.publisher == sender, "not-the-publisher", f"contract {contract_id.hex()[:16]} belongs to another publisher"
@@ -62,10 +53,7 @@ def own_contract(state: State, contract_id: bytes, sender: bytes) -> Contract:
 
 
 def require_escrow(contract: Contract, amount: int) -> None:
-    """
-    Raises:
-        Refused: what is not earmarked for reservations is less than `amount`.
-    """
+    """Raise Refused unless the escrow has `amount` that is not earmarked for reservations."""
     free = contract.escrow - contract.reserved
     missing = format_tokens(max(0, amount - free))
     text = f"the escrow has {format_tokens(free)} free, {format_tokens(amount)} are needed: {missing} are missing"
@@ -73,10 +61,7 @@ def require_escrow(contract: Contract, amount: int) -> None:
 
 
 def require_price(contract: Contract, price: int) -> None:
-    """
-    Raises:
-        Refused: the contract does not pay so much.
-    """
+    """Raise Refused if `price` is above the contract's limit."""
     text = f"the price is {price} per MiB-epoch, above the contract's limit of {contract.price_max}"
     require(price <= contract.price_max, "price-above-limit", text)
 
@@ -84,26 +69,26 @@ def require_price(contract: Contract, price: int) -> None:
 def pay_rent(
     state: State, contract_id: bytes, amount: int, segment_id: bytes, *, reserve: int = 0, is_told: bool = True
 ) -> Paid:
-    """Take rent, fee and repair reserve from a contract's escrow; of the last what is more than the `reserve` that is there.
+    """Take rent, fee and repair reserve from a contract's escrow; the existing `reserve` counts toward the last.
 
     Raises:
         Refused: the escrow does not cover it.
     """
     contract, cost = find_contract(state, contract_id), cost_of(state, amount, reserve)
     require_escrow(contract, cost.total)
-    endowed = max(0, contract.endowed - cost.total)  # an endowment's money first: rent is what it is for
+    endowed = max(0, contract.endowed - cost.total)  # spend endowed money first, since it is only for rent
     state.put(CONTRACTS, contract_id, replace(contract, escrow=contract.escrow - cost.total, endowed=endowed))
     return book_rent(state, contract_id, cost, segment_id, is_told=is_told)
 
 
 def cost_of(state: State, amount: int, reserve: int = 0) -> Quote:
-    """So much rent with its fee, and what the repair reserve needs beside the `reserve` that is there."""
+    """The quote for `amount` of rent, with the existing `reserve` deducted from its repair reserve."""
     cost = quote_rent(state.params, amount)
     return replace_fields(cost, reserve=max(0, cost.reserve - reserve))
 
 
 def book_rent(state: State, contract_id: bytes, cost: Quote, segment_id: bytes, *, is_told: bool = True) -> Paid:
-    """What becomes of money that the caller took from a purse. Where it is not told here, the caller tells the sum of it."""
+    """Distribute a payment that the caller has taken from a balance. Without `is_told`, the caller emits one summary event."""
     params = state.params
     burned = fee_burned(params, cost.fee, state.rules)
     about = {"contract": contract_id, "segment": segment_id}
@@ -122,7 +107,7 @@ def book_rent(state: State, contract_id: bytes, cost: Quote, segment_id: bytes, 
 
 
 def count_sponsored(state: State, contract_id: bytes, segments: int, rent_bytes: int) -> None:
-    """A contract sponsors so many segments and bytes more; both may be negative. What its endowment owes is spent before."""
+    """Add to a contract's counts of segments and bytes, after spending what its endowment owes. Both may be negative."""
     if find_contract(state, contract_id).cancelled_epoch < 0:
         spend_due(state, contract_id)
     contract = find_contract(state, contract_id)

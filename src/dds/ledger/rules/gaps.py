@@ -1,14 +1,14 @@
-"""The gap between what a replacement holder asks and what the segment's sponsors pay (rules 7), and who covers it.
+"""The gap between a replacement holder's ask and the price that the segment's sponsors pay (rules 7), and who covers it.
 
-A segment is repaired at today's asks, whatever it was bought for. The new holder's ask is noted with the segment, and each
-sponsor pays the difference by rate, like rent, as far as these last until its paid time ends:
+A segment is repaired at today's asks, whatever its original price. The new holder's ask is stored with the segment, and each
+sponsor pays the difference by rate, like rent, from these funds, spread over its remaining paid time:
 
     its own reserve      paid with the rent
-    aid                  from the common repair reserve: at most half of what the failed holder's fault burned, so that a loss
-                         on purpose always costs more than it brings. What is not needed goes back; no publisher gets it
+    aid                  from the common repair reserve: at most half of what the failed holder's fault burned, so that a
+                         deliberate loss never pays. Unused aid goes back; no publisher gets it
 
-From rules 8 on the same pays the first holders of a wide segment that ask more than the market's price.
-Where they do not last, the sponsor's `ceiling` limits the price that it pays, and the segment is repaired all the same.
+From rules 8 on, the same funds pay a wide segment's first holders that ask more than the market price. If the funds are too
+small, the sponsor's `ceiling` limits the price that it pays, and the segment is still repaired.
 Source: docs/spec/ledger.md, "Repairs above the price".
 """
 
@@ -30,13 +30,13 @@ from dds.primitives.money import share_ppm
 from dds.wire.ledger import StripeRun
 
 AID_PPM: Final = 500_000  # of what a loss burned
-SPLITS_CACHED_MAX: Final = 16  # a transaction asks for the same few, once per index
+SPLITS_CACHED_MAX: Final = 16  # a transaction needs the same few, once per index
 
 Claims = Sequence[tuple[int, int]]  # of one sponsor: (its part of an index in 1/840 byte, that holder's ask)
 
 
 def parts(segment: Segment, index: int) -> list[int]:
-    """By sponsor, the bytes of `index` that it pays for, in 840ths. One that begins with the next epoch pays for none yet."""
+    """By sponsor, the bytes of `index` that it pays for, in 840ths. A sponsor that starts next epoch pays for none yet."""
     sponsors = segment.sponsors
     if len(sponsors) == 1:
         if sponsors[0].start_epoch > segment.charged:
@@ -49,9 +49,9 @@ def parts(segment: Segment, index: int) -> list[int]:
 
 @lru_cache(maxsize=SPLITS_CACHED_MAX)
 def _split(stripes: tuple[StripeRun, ...], paying: tuple[int, ...]) -> tuple[tuple[int, tuple[int, ...]], ...]:
-    """For the stripes of each width: that width and, by sponsor, its part of one fragment of each, in 840ths of a byte.
+    """For each stripe width: that width, and each sponsor's part of one fragment per stripe, in 840ths of a byte.
 
-    Where a stripe's payers do not divide 840, the first ones pay one 840th more.
+    If the number of a stripe's payers does not divide 840, the first ones pay one 840th more.
     """
     by_width: dict[int, list[int]] = {}
     for number, run in rent.shapes(stripes):
@@ -64,7 +64,7 @@ def _split(stripes: tuple[StripeRun, ...], paying: tuple[int, ...]) -> tuple[tup
 
 
 def price_for(segment: Segment, entry: SponsorEntry, node: int) -> int:
-    """What this sponsor pays this holder, per MiB-epoch."""
+    """The price that this sponsor pays this holder, per MiB-epoch."""
     if not entry.ceiling:
         return entry.price
     ask = next((each.price for each in segment.asks if each.node == node), 0)
@@ -72,18 +72,18 @@ def price_for(segment: Segment, entry: SponsorEntry, node: int) -> int:
 
 
 def with_asks(state: State, segment: Segment, numbers: Collection[int]) -> Segment:
-    """These nodes were just selected, at what they ask now. Later they can lower that, but not raise it."""
+    """Record the asks of newly selected nodes. They can lower them later, but not raise them."""
     others = [each for each in segment.asks if each.node not in numbers]
     return replace(segment, asks=(*others, *(HolderAsk(number, state.node(number).ask_price) for number in numbers)))
 
 
 def asks_above(state: State, price: int, numbers: Collection[int]) -> tuple[HolderAsk, ...]:
-    """Rules 8: of the nodes just selected for a wide segment, those that ask more than its price."""
+    """Rules 8: the nodes just selected for a wide segment that ask more than its price."""
     return tuple(HolderAsk(number, ask) for number in numbers if (ask := state.node(number).ask_price) > price)
 
 
 def covered(state: State, segment: Segment) -> Segment:
-    """A charged segment with the ceilings that its sponsors can afford from now on; aid that is not needed goes back."""
+    """Set a charged segment's ceilings to what its sponsors can afford from now on, and return unneeded aid."""
     if not segment.asks and not any(entry.ceiling or entry.aid for entry in segment.sponsors):
         return segment
     segment = replace(segment, asks=_open_asks(state, segment))
@@ -96,7 +96,7 @@ def covered(state: State, segment: Segment) -> Segment:
 
 
 def funded(segment: Segment, epochs: int) -> Segment:
-    """The segment with what its gaps cost in so many epochs moved into the prepaid rent, from which holders are paid."""
+    """Move the cost of the gaps for `epochs` into the prepaid rent, from which holders are paid."""
     if not segment.asks:
         return segment
     sponsors = []
@@ -109,7 +109,7 @@ def funded(segment: Segment, epochs: int) -> Segment:
 
 
 def aided(state: State, segment_id: bytes, segment: Segment, burned: int) -> Segment:
-    """A lost index has a new holder, and `burned` of the old one's collateral are gone: help where the reserves are short."""
+    """Grant aid to sponsors whose reserves are short, after a repair for which `burned` of collateral was burned."""
     if not segment.asks:
         return segment
     allowed = left = min(state.chain.repair_reserve, share_ppm(burned, AID_PPM))
@@ -130,14 +130,14 @@ def return_aid(state: State, amount: int) -> None:
 
 
 def _open_asks(state: State, segment: Segment) -> tuple[HolderAsk, ...]:
-    """Of nodes that still belong to the segment and still ask more than some sponsor pays."""
+    """The asks of nodes that still belong to the segment and still ask more than some sponsor pays."""
     present, least = members(segment), min((entry.price for entry in segment.sponsors), default=0)
     asks = (HolderAsk(each.node, min(each.price, state.node(each.node).ask_price)) for each in segment.asks)
     return tuple(each for each in asks if each.node in present and each.price > least)
 
 
 def _claims(segment: Segment) -> list[Claims]:
-    """By sponsor."""
+    """Each sponsor's claims from holders that ask more than it pays."""
     asks = {each.node: each.price for each in segment.asks}
     held = [
         (parts(segment, index), asks[each.node])
@@ -148,18 +148,18 @@ def _claims(segment: Segment) -> list[Claims]:
 
 
 def _cost(entry: SponsorEntry, claims: Claims, ceiling: int, epochs: int) -> int:
-    """Base units, rounded up."""
+    """In base units, rounded up."""
     return -(-sum(size * max(0, min(ask, ceiling) - entry.price) for size, ask in claims) * epochs // UNIT)
 
 
 def _shortfall(segment: Segment, entry: SponsorEntry, claims: Claims) -> int:
-    """What the sponsor's reserve lacks to pay every ask in full until its paid time ends."""
+    """The amount that the sponsor's reserve lacks to pay every ask in full until its paid time ends."""
     highest = max((ask for _, ask in claims), default=0)
     return max(0, _cost(entry, claims, highest, max(0, entry.end_epoch - segment.charged)) - entry.reserve)
 
 
 def _ceiling(segment: Segment, entry: SponsorEntry, claims: Claims, funds: int) -> int:
-    """The highest price that `funds` pay until the paid time ends; 0 where that is no more than the sponsor's own."""
+    """The highest price that `funds` pay until the paid time ends; 0 if that is not above the sponsor's own price."""
     epochs = entry.end_epoch - segment.charged
     if epochs <= 0 or not claims:
         return 0

@@ -46,7 +46,7 @@ AWAY: Final = "replaced while it was away"
 
 
 def touch(state: State, segment_id: bytes) -> Segment:
-    """Bring a segment up to date; the same again in the same epoch changes nothing. One without sponsors goes with the epoch.
+    """Bring a segment up to date; idempotent within an epoch. A segment without sponsors is deleted when the epoch ends.
 
     Raises:
         Refused: there is no such segment.
@@ -65,13 +65,13 @@ def touch(state: State, segment_id: bytes) -> Segment:
 
 
 def _paid_up(state: State, segment_id: bytes, segment: Segment, indices: Sequence[int] | None = None) -> Segment:
-    """What is due to its holders (all, or those at `indices`) is theirs; cancelled contracts pay no longer."""
+    """End cancelled sponsorships, and pay the holders (all, or those at `indices`) what is due."""
     segment = _end_cancelled(state, segment)
     return charge(state, segment) if is_rated(segment) else settle(state, segment_id, segment, indices)
 
 
 def end_due(state: State, clock: int) -> None:
-    """The rent's clock has come to `clock`: whatever is paid until then goes on or ends."""
+    """Renew or end the sponsorships that are paid until `clock`, which the rent clock has reached."""
     for segment_id in list(queues.take(state, due_key(clock), 32)):
         if state.find(SEGMENTS, segment_id) is not None:
             touch(state, segment_id)
@@ -79,11 +79,7 @@ def end_due(state: State, clock: int) -> None:
 
 
 def touch_living(state: State, segment_id: bytes) -> Segment:
-    """The same, for whoever wants to go on with it.
-
-    Raises:
-        Refused: there is no such segment, or nobody sponsors it any more.
-    """
+    """Like `touch`, but also raises Refused if the segment has no sponsors left."""
     segment = touch(state, segment_id)
     require(bool(segment.sponsors), "segment-ended", f"segment {segment_id.hex()[:16]} has no sponsors left")
     return segment
@@ -99,9 +95,9 @@ def release(
     reporters: Sequence[bytes] = (),
     evidence: bytes = b"",
 ) -> None:
-    """Settle one assignment, take `slash_ppm` of its collateral and free it. What is freed already stays as it is.
+    """Settle one assignment, slash `slash_ppm` of its collateral and free it, unless it is already freed.
 
-    The epochs that are not closed yet are not paid any more.
+    Epochs that are not closed yet are not paid.
 
     Raises:
         Refused: there is no such segment.
@@ -114,17 +110,17 @@ def release(
 
 
 def end_encoding(state: State, segment_id: bytes, segment: Segment, reason: str) -> None:
-    """`release_holders`, and give every sponsor back what is left."""
+    """Like `release_holders`, and refund every sponsor's remainder."""
     segment = release_holders(state, segment_id, segment, reason)
     for entry in segment.sponsors:
         _return(state, segment_id, segment, entry)
 
 
 def release_holders(state: State, segment_id: bytes, segment: Segment, reason: str) -> Segment:
-    """Let everybody go who holds this (touched) segment, none slashed; the caller keeps what takes its place.
+    """Release all holders of a touched segment without slashing; the caller stores its replacement.
 
-    Its rent is due to the end of the present epoch, as where a sponsorship is ended: the epochs without a verdict are paid in
-    full, or whoever re-encodes often enough would never pay.
+    Rent is due to the end of the present epoch, as when a sponsorship ends. Epochs without a verdict are paid in full, or a
+    publisher that re-encoded often enough would never pay.
     """
     rated = is_rated(segment)
     segment = charge_open_epochs(state, segment) if rated else settle_unjudged(state, segment_id, segment)
@@ -138,10 +134,10 @@ def release_holders(state: State, segment_id: bytes, segment: Segment, reason: s
 
 
 def hold(state: State, segment_id: bytes, segment: Segment, index: int, assignment: Assignment) -> Segment:
-    """A receipt has come: lock the collateral of `assignment`'s node; active from now on, paid from the next epoch on.
+    """Activate an assignment whose receipt has arrived, and lock its collateral. It is paid from the next epoch on.
 
     Raises:
-        Refused: the node's pool does not cover it.
+        Refused: the node's pool does not cover the collateral.
     """
     node = state.node(assignment.node)
     need = rent.collateral(state.params, assignment.bytes, segment.price)
@@ -168,9 +164,9 @@ def lock(state: State, segment_id: bytes, index: int, number: int, need: int) ->
 
 
 def take_over(state: State, segment_id: bytes, segment: Segment, index: int) -> Segment:
-    """The successor of an index has it: its holder is let go, and the successor is pending in its place.
+    """Release an index's holder now that its successor has the share; the successor becomes the pending assignment.
 
-    Nothing is taken from who handed it over, but from one that has been away for long as if it had been replaced for that.
+    The holder is not slashed, unless it has been offline long enough to be replaced for that.
     """
     is_gone = is_absent(state, segment.assignments[index])
     slash, reason = (state.params.down_slash_ppm, AWAY) if is_gone else (0, "handed over")
@@ -178,22 +174,22 @@ def take_over(state: State, segment_id: bytes, segment: Segment, index: int) -> 
 
 
 def end_pending(state: State, segment_id: bytes, segment: Segment, index: int, reason: str) -> Segment:
-    """Nobody waits for the node any more that is pending there."""
+    """Free a pending assignment."""
     return _free(state, segment_id, segment, index, reason)
 
 
 def is_absent(state: State, holder: Assignment) -> bool:
-    """Whether a holder has been away for so long that others may replace it."""
+    """Whether a holder has been offline long enough to be replaced."""
     return holder.state == Holding.ACTIVE and is_away(state, holder.node) and could_have_passed(state, holder)
 
 
 def could_have_passed(state: State, holder: Assignment) -> bool:
-    """Whether epochs are closed in which it could be asked for what it holds: what it missed before says nothing of that."""
+    """Whether an epoch has closed in which this share could be audited; earlier misses say nothing about it."""
     return state.rules < Rules.V3 or holder.first_epoch + 1 < closed_before(state)
 
 
 def promise(state: State, number: int, count: int, size: int) -> None:
-    """A node holds `count` assignments more and has promised `size` bytes more; both may be negative."""
+    """Add to a node's counts of assignments and promised bytes; both may be negative."""
     node = state.node(number)
     state.put_node(replace(node, assignments=node.assignments + count, promised_bytes=node.promised_bytes + size))
 
@@ -202,7 +198,7 @@ def promise(state: State, number: int, count: int, size: int) -> None:
 
 
 def _end_late_successors(state: State, segment_id: bytes, segment: Segment) -> Segment:
-    """Those who did not come in time, or were caught; and those of a holder that a sponsor gave up too early."""
+    """End successors that timed out or were penalized, and forced ones whose holder passes its audits again."""
     for successor in segment.successors:
         taker, holder = successor.taker, segment.assignments[successor.index]
         if taker.expires_epoch <= state.epoch:
@@ -235,7 +231,7 @@ def _shrink_successors(state: State, segment_id: bytes, segment: Segment) -> Seg
     return segment
 
 
-# -- letting go -------------------------------------------------------------------------------------------------------------
+# -- releasing holders ------------------------------------------------------------------------------------------------------
 
 
 def _free_if_due(state: State, segment_id: bytes, segment: Segment, index: int) -> Segment:
@@ -260,7 +256,7 @@ def _free(
     reporters: Sequence[bytes] = (),
     evidence: bytes = b"",
 ) -> Segment:
-    """Whatever was to be paid was paid. Where a successor is on its way, the index is its now, and pending."""
+    """Free an assignment that has been settled. A successor, if there is one, becomes the index's pending assignment."""
     assignment = segment.assignments[index]
     number, slashed = assignment.node, share_ppm(assignment.collateral, slash_ppm)
     is_lost, withheld = is_remembered(state, segment, assignment, slash_ppm), 0
@@ -283,7 +279,7 @@ def _free(
     if assignment.state == Holding.ACTIVE:
         inventory.set_leaves(state, number, segment_id, index, 0)
     state.emit("freed", amount=kept, node=number, segment=segment_id, index=index, detail=reason, evidence=evidence)
-    sponsors = tuple(with_carry(entry, index, 0) for entry in segment.sponsors)  # whoever comes next has earned nothing yet
+    sponsors = tuple(with_carry(entry, index, 0) for entry in segment.sponsors)  # the next holder has earned nothing yet
     if is_lost:
         segment = remember(state, segment_id, segment, index, assignment, slash_ppm, withheld)
     taker = next((each.taker for each in segment.successors if each.index == index), FREED)
@@ -299,7 +295,7 @@ def _free(
 
 
 def _end_cancelled(state: State, segment: Segment) -> Segment:
-    """A cancelled contract pays to the end of the epoch that it was cancelled in, and for one epoch at least."""
+    """A cancelled contract pays to the end of the epoch in which it was cancelled, and for at least one epoch."""
     sponsors = []
     for entry in segment.sponsors:
         cancelled = _contract(state, entry).cancelled_epoch
@@ -310,7 +306,7 @@ def _end_cancelled(state: State, segment: Segment) -> Segment:
 
 
 def _end_sponsors(state: State, segment_id: bytes, segment: Segment) -> Segment:
-    """Those whose last epoch is settled leave, in the order of their ends, and what nobody sponsors then is released."""
+    """Remove the sponsors whose last epoch is settled, in order of their ends, and release the unsponsored stripes."""
     until = closed_before(state)
     if is_rated(segment):
         until, segment = segment.charged, _renew(state, segment_id, segment)
@@ -335,7 +331,7 @@ def _end_sponsors(state: State, segment_id: bytes, segment: Segment) -> Segment:
 
 
 def _renew(state: State, segment_id: bytes, segment: Segment) -> Segment:
-    """Those whose paid time is over go on where they can. From rules 7 on collateral follows the price of that day."""
+    """Renew expired sponsorships where possible. From rules 7 on, collateral follows the price at renewal."""
     sponsors = tuple(
         (go_on(state, segment_id, segment, entry) or entry) if entry.end_epoch <= segment.charged else entry
         for entry in segment.sponsors
@@ -346,9 +342,9 @@ def _renew(state: State, segment_id: bytes, segment: Segment) -> Segment:
 
 
 def _return(state: State, segment_id: bytes, segment: Segment, entry: SponsorEntry) -> None:
-    """What is left goes to the contract's escrow; to its publisher where the contract is cancelled."""
+    """Refund a sponsor's remainder to the contract's escrow, or to its publisher if the contract is cancelled."""
     count_sponsored(state, entry.contract, -1, -rent.sponsored_bytes(segment.stripes, entry.stripes))
-    if entry.part:  # of a base unit: nobody else can be given the rest of it
+    if entry.part:  # a fraction of a base unit, which cannot be refunded
         entry = pay_part(state, entry)
     return_aid(state, entry.aid)
     contract, left = _contract(state, entry), entry.prepaid + entry.reserve
@@ -364,7 +360,7 @@ def _return(state: State, segment_id: bytes, segment: Segment, entry: SponsorEnt
 
 
 def resize(state: State, segment_id: bytes, segment: Segment) -> Segment:
-    """Every assignment has the stripes that are not released; the collateral stays as long as anything does."""
+    """Resize every assignment to the unreleased stripes. Its collateral stays locked while it has any."""
     segment = end_unneeded(state, segment_id, _shrink_successors(state, segment_id, segment))
     for index, assignment in enumerate(segment.assignments):
         size = rent.stripes_bytes(segment.stripes, index, segment.released)

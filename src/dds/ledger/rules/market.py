@@ -1,9 +1,9 @@
-"""The market: what nodes ask, what was bought, and from both the next epoch's one price in each lane.
+"""The market: from the nodes' asks and one epoch's demand, the next epoch's uniform price in each lane.
 
-Decides the clearing price and the reference price at each epoch's end, in one lane for storage nodes and one for archive
-nodes: each has its asks, its demand and its prices, and a node of both roles sells in both. A buy happens at once, at the price
-that stands, among the asks at or below it (`weights.screen`); what an epoch bought only moves the price of the next. The
-creator's own limit is checked where it buys: no rule here can make anybody pay more than that.
+Sets the clearing price and the reference price at each epoch's end. Storage nodes and archive nodes have separate lanes with
+their own asks, demand and prices; a node with both roles sells in both. A purchase takes effect at once, at the current price,
+among the asks at or below it (`weights.screen`); an epoch's demand only moves the next epoch's price. The publisher's limit is
+checked at purchase, so no rule here can make anybody pay more.
 Source: docs/spec/ledger.md, "Market".
 """
 
@@ -30,35 +30,35 @@ from dds.placement.roles import ASN, SSN, STORAGE_ROLES
 from dds.primitives.money import AMOUNT_MAX, MILLION, mul_div_ceil, share_ppm
 from dds.primitives.units import MIB
 
-WIDTHS: Final = {SSN: STANDARD.n, ASN: ARCHIVE.n}  # nodes that must be had at the price: those of one segment
-LANE_NAMES: Final = {SSN: "standard", ASN: "archive"}  # for people
-OFFER_BYTES_MIN: Final = MIB  # who has room or collateral for less offers nothing
+WIDTHS: Final = {SSN: STANDARD.n, ASN: ARCHIVE.n}  # the price must admit enough nodes for one segment
+LANE_NAMES: Final = {SSN: "standard", ASN: "archive"}  # for messages
+OFFER_BYTES_MIN: Final = MIB  # a node with space or collateral for less offers nothing
 WIDE_ASK_MULTIPLE: Final = 2  # of the price; by default a full node asks twice as much as an empty one
-PRICE_MIN: Final = 1  # a price of 0 could never rise by a share of itself
+PRICE_MIN: Final = 1  # a price of 0 could never rise by a percentage
 
 
 class Ask(msgspec.Struct, frozen=True, gc=False):
-    """What a node offers now."""
+    """A node's current offer."""
 
     price: int  # per MiB-epoch
     number: int
     operator: bytes
     bond: int  # its operator's
-    free_bytes: int  # room that its collateral pool can back as well
+    free_bytes: int  # free space that its collateral pool can back
     term_epochs_max: int
-    roles: tuple[str, ...]  # the storing ones, ascending: in which lanes it stands
+    roles: tuple[str, ...]  # its storage roles, ascending: the lanes in which it sells
 
 
 # -- asks -------------------------------------------------------------------------------------------------------------------
 
 
 def asks(state: State) -> list[Ask]:
-    """The standing asks, the cheapest first."""
+    """The current asks, cheapest first."""
     return asks_at(state, state.epoch)
 
 
 def asks_at(state: State, epoch: int) -> list[Ask]:
-    """The asks that stand in `epoch` if nobody does anything until then."""
+    """The asks in `epoch`, if no transaction changes them before then."""
     params = state.params
     found = [
         ask
@@ -66,11 +66,11 @@ def asks_at(state: State, epoch: int) -> list[Ask]:
         if not is_offline(standing, params)
         if (ask := ask_of(node, operator, params, epoch)) is not None and not is_suspended(standing, params, epoch)
     ]
-    return sorted(found, key=attrgetter("price"))  # which leaves those of one price in the order of their numbers
+    return sorted(found, key=attrgetter("price"))  # stable: equal prices stay in node order
 
 
 def ask_of(node: Node, operator: Operator | None, params: Params, epoch: int) -> Ask | None:
-    """What this node offers; None where it could not be drawn in `epoch`, whatever the price. Suspension is not looked at."""
+    """This node's offer; None if it could not be selected in `epoch` at any price. Ignores suspension."""
     roles = _storing(node.roles)
     if node.status != NodeStatus.ACTIVE or not roles:
         return None
@@ -93,7 +93,7 @@ def _storing(roles: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def clear(state: State, ending: int, beginning: int) -> None:
-    """The prices of the epoch that begins, from what the one that ends has bought; any epochs between bought nothing."""
+    """Epoch step: set the new epoch's prices from the ending epoch's demand. Any epochs in between had none."""
     lanes = dict(zip(LANES, state.chain.lanes, strict=True))
     demands = {role: Demand(lane.demand_bytes, lane.demand_price_max) for role, lane in lanes.items()}
     for first, end in _spans(state, ending + 1, beginning + 1):
@@ -111,7 +111,7 @@ def clear(state: State, ending: int, beginning: int) -> None:
 
 
 def _cleared(params: Params, lane: Lane, offers: Sequence[Ask], demand: Demand, width: int, epochs: int) -> Lane:
-    """So many epochs in which these asks stand, the first of them with `demand`."""
+    """The lane after `epochs` epochs with these asks, of which only the first has `demand`."""
     price, reference = lane.price, lane.reference
     weights = _bonds_behind(offers)
     target = _percentile_price(offers, weights, params.reference_percentile_ppm)
@@ -122,14 +122,14 @@ def _cleared(params: Params, lane: Lane, offers: Sequence[Ask], demand: Demand, 
         price = next_price(offers, demand, price, least, ceiling(reference, params), width)
         demand = NO_DEMAND
         if (price, reference) == before:
-            break  # nothing moves any more before the asks do
+            break  # a fixed point, until the asks change
     return Lane(price=price, reference=reference)
 
 
 def _spans(state: State, first: int, end: int) -> Iterator[tuple[int, int]]:
-    """[first, end) cut into ranges of epochs in which the same asks stand.
+    """Cut [first, end) into ranges of epochs with constant asks.
 
-    In a pause an operator may leave jail, and with each downtime window an old one is forgotten, until all are.
+    During a pause, an operator may leave jail, and old downtime windows expire one by one.
     """
     window = state.params.downtime_window_epochs
     turns = range((first // window + 1) * window, end, window)
@@ -143,7 +143,7 @@ def _spans(state: State, first: int, end: int) -> Iterator[tuple[int, int]]:
 
 @dataclass(frozen=True, slots=True)
 class Demand:
-    """What was reserved in an epoch, and the highest limit among those who did."""
+    """The bytes reserved in an epoch, and the highest price limit among the buyers."""
 
     bytes: int
     price_max: int
@@ -153,22 +153,24 @@ NO_DEMAND: Final = Demand(0, 0)
 
 
 def ceiling(reference: int, params: Params) -> int:
-    """No clearing price is above."""
+    """The highest possible clearing price."""
     return min(AMOUNT_MAX, max(PRICE_MIN, reference * params.price_ceiling_multiple))
 
 
 def wide_ask_max(lane: Lane, params: Params, rules: int) -> int:
-    """The highest ask that is selected for a wide segment. The price itself makes sure of only `WIDTHS` nodes: if it included
-    50 of 70, the dearest third of the nodes could set it."""
+    """The highest ask that is selected for a wide segment.
+
+    The price itself guarantees only `WIDTHS` nodes: if it had to admit 50 of 70, the most expensive third could set it.
+    """
     if rules < Rules.V8:
         return lane.price
     return max(lane.price, min(lane.price * WIDE_ASK_MULTIPLE, ceiling(lane.reference, params)))
 
 
 def percentile_price(offers: Sequence[Ask], share: int) -> int | None:
-    """The least price at which `share` (ppm) of the bonds behind all asks ask no more. None where nobody asks.
+    """The bond-weighted percentile `share` (ppm) of the asks; None if there are none.
 
-    An operator's bond is split evenly over its asks: many nodes behind one bond weigh as much as one.
+    An operator's bond is split evenly over its asks, so many nodes behind one bond weigh as much as one.
     """
     return _percentile_price(offers, _bonds_behind(offers), share)
 
@@ -188,7 +190,7 @@ def _percentile_price(offers: Sequence[Ask], weights: Sequence[int], share: int)
 
 
 def next_reference(reference: int, target: int | None, step_ppm: int) -> int:
-    """Towards the target by at most a share of itself; one unit always, or a small one could never move."""
+    """Move toward the target by at most `step_ppm`, but allow one unit, or a small reference could never move."""
     if target is None:
         return reference
     step = max(1, share_ppm(reference, step_ppm))
@@ -196,11 +198,10 @@ def next_reference(reference: int, target: int | None, step_ppm: int) -> int:
 
 
 def next_price(offers: Sequence[Ask], demand: Demand, price: int, least: int, most: int, width: int) -> int:
-    """The uniform price: the highest ask among the cheapest that cover the demand. Without demand it stays where it is.
+    """The uniform price: the highest ask among the cheapest that cover the demand. Without demand it does not change.
 
-    Never above `most`. Never below `least`, nor below what it takes to have `width` nodes to draw from (or as many as `most`
-    can buy): a price below the asks sells nothing, so no demand would ever show that it is too low. Where nobody asks at all
-    there is nothing to rise to.
+    It is never above `most`, nor below `least` or the price that admits `width` nodes (or as many as `most` admits). A price
+    below the asks sells nothing, so no demand would ever show that it is too low. Without asks it does not rise.
     """
     wanted = _covering_price(offers, demand.bytes, min(demand.price_max, most)) if demand.bytes else price
     affordable = bisect_right([ask.price for ask in offers], most)
@@ -209,7 +210,7 @@ def next_price(offers: Sequence[Ask], demand: Demand, price: int, least: int, mo
 
 
 def _covering_price(offers: Sequence[Ask], needed: int, most: int) -> int:
-    """The highest ask that is accepted when the cheapest are, until there are enough bytes; `most` where they are too few."""
+    """The highest ask among the cheapest that together offer `needed` bytes; `most` if all offer too little."""
     for ask in offers:
         needed -= ask.free_bytes
         if needed <= 0:

@@ -54,7 +54,7 @@ def register_node(state: State, tx: Tx, body: RegisterNode) -> None:
 
 
 def set_ask(state: State, tx: Tx, body: SetAsk) -> None:
-    """Also how a node that was caught comes back, once it has lost all that it held."""
+    """Also reactivates a faulted node, once all its assignments are freed."""
     node = _by_operator_or_itself(state, tx.sender, body.node)
     require(node.status != NodeStatus.RETIRING, "node-retiring", f"node {node.number} is leaving")
     require(
@@ -79,7 +79,7 @@ def set_ask(state: State, tx: Tx, body: SetAsk) -> None:
 
 
 def set_roles(state: State, tx: Tx, body: SetRoles) -> None:
-    """Who holds something for others goes on storing: its daemon would not serve it any more, and be punished."""
+    """A node with assignments must keep a storage role, or its daemon would stop serving them and be penalized."""
     node = _by_operator_or_itself(state, tx.sender, body.node)
     _require_roles(body.roles)
     require(

@@ -18,11 +18,11 @@ from dds.ledger.state import State
 from dds.primitives.money import format_tokens
 from dds.wire.ledger import Bond, DrainPool, FundPool, ReleaseBond, Tx, Unbond
 
-UNBONDING_MAX: Final = 16  # parts of one operator's bond that leave at a time
+UNBONDING_MAX: Final = 16  # concurrent withdrawals of one operator's bond
 
 
 def bond(state: State, tx: Tx, body: Bond) -> None:
-    """Whoever has no bond needs the whole minimum; after that any amount, none too, and regions declared anew."""
+    """The first bond must reach the minimum. Later ones may add any amount, even 0, and replace the declared regions."""
     require_ascending(body.regions, "regions")
     found = state.find(OPERATORS, tx.sender)
     least = state.params.bond_min
@@ -38,7 +38,7 @@ def bond(state: State, tx: Tx, body: Bond) -> None:
 
 
 def unbond(state: State, tx: Tx, body: Unbond) -> None:
-    """All of it only when nothing depends on it; part of it as long as the minimum stays."""
+    """The minimum bond must remain, unless the operator withdraws all of it and nothing depends on it."""
     operator = _operator(state, tx.sender)
     require(body.amount > 0, "nothing-to-move", "the amount to unbond must be at least one base unit")
     require(
@@ -87,7 +87,7 @@ def fund_pool(state: State, tx: Tx, body: FundPool) -> None:
 
 
 def drain_pool(state: State, tx: Tx, body: DrainPool) -> None:
-    """What assignments have locked stays."""
+    """Collateral that assignments have locked cannot be withdrawn."""
     require(body.amount > 0, "nothing-to-move", "the amount withdrawn from a pool must be at least one base unit")
     node = own_node(state, tx.sender, body.node)
     require(
@@ -99,14 +99,11 @@ def drain_pool(state: State, tx: Tx, body: DrainPool) -> None:
     credit(state, tx.sender, body.amount, "pool-drained", node=node.number, detail="collateral pool")
 
 
-# -- what other rules ask ---------------------------------------------------------------------------------------------------
+# -- checks for other rules -------------------------------------------------------------------------------------------------
 
 
 def own_node(state: State, sender: bytes, number: int) -> Node:
-    """
-    Raises:
-        Refused: there is no such node, or the sender is not its operator.
-    """
+    """Raises Refused if the node does not exist, or the sender is not its operator."""
     node = state.node(number)
     if node.operator != sender:
         raise Refused("not-the-operator", f"node {number} belongs to operator {node.operator.hex()[:16]}")
@@ -114,10 +111,7 @@ def own_node(state: State, sender: bytes, number: int) -> Node:
 
 
 def working_operator(state: State, account: bytes) -> Operator:
-    """
-    Raises:
-        Refused: it is none, its bond is below the minimum, or it is jailed.
-    """
+    """Raises Refused if the account is not an operator, its bond is below the minimum, or it is jailed."""
     operator = _operator(state, account)
     least = state.params.bond_min
     require(

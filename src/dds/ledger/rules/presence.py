@@ -1,12 +1,12 @@
-"""Which nodes are still there (rules 7): signs of life, and what follows when they stop.
+"""Liveness (rules 7): signs of life, and what follows when they stop.
 
-A node that holds something shows itself by passing audits, a witness by reporting, every other node by a heartbeat. Silence is
-counted only in epochs that a quorum judged, so an outage of the ledger counts against nobody. It costs no money and no score:
+A holder shows that it is alive by passing audits, a witness by reporting, and any other node by a heartbeat. Only epochs that a
+quorum judged count as silence, so an outage of the ledger counts against nobody. Silence costs no money and no score:
 
     `offline_epochs`   the node is not selected and its ask does not count, until its next sign of life
     `gone_epochs`      its operator's bond no longer counts for new rules or a recovery
 
-Seats in the committee are seats.py's. Source: docs/spec/ledger.md, "Signs of life".
+seats.py handles seats in the committee. Source: docs/spec/ledger.md, "Signs of life".
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from dds.wire.ledger import Heartbeat, Tx
 
 
 def is_heartbeat_due(standing: Standing | None, seat: Seat | None, *, is_audited: bool) -> bool:
-    """Whether a running node should send one. An audited node that fails its audits is right to be taken for offline."""
+    """Whether a running node should send a heartbeat. A node that fails its audits rightly counts as offline."""
     return (standing is not None and standing.silent > 0 and not is_audited) or (seat is not None and seat.unheard > 0)
 
 
@@ -38,9 +38,9 @@ def heartbeat(state: State, tx: Tx, _body: Heartbeat) -> None:
 
 
 def count_silence(state: State, heard: Collection[int], node_count: int) -> None:
-    """An epoch was judged. Of the `node_count` nodes that it began with, those in `heard` passed or reported."""
+    """Count a judged epoch for the `node_count` nodes that it began with; those in `heard` passed or reported."""
     params = state.params
-    most = max(params.offline_epochs, params.gone_epochs)  # from then on a dead node causes no more writes
+    most = max(params.offline_epochs, params.gone_epochs)  # beyond this, a dead node causes no more writes
     counted = [(node.number, standing) for node, _, standing in state.members() if standing.silent < most]
     is_any_gone = False
     for number, standing in counted:

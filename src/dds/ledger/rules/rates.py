@@ -1,15 +1,14 @@
-"""Rent by rate (rules 2): a node earns what its assignments pay together, for each epoch that it passes.
+"""Rent by rate (rules 2): a node earns the sum of its assignments' rates for each epoch that it passes.
 
-Decides what a node has earned and what a segment's sponsors are charged, each when somebody looks: between two changes of a
-segment both are a rate times epochs, so nothing is done for a segment in an epoch in which nothing happens to it. Time is the
-rent's clock, which an epoch without a quorum of witnesses does not move: it counts for nobody.
+A node's earnings and a segment's charges are computed lazily. Between two changes of a segment both are a rate times epochs, so
+an idle segment needs no work. Time is the rent clock, which stands still in an epoch without a quorum of witnesses.
 
     rate of an assignment    the sum of its sponsors' parts of its stripes, each at its sponsor's price
-    earned                   rate x epochs passed; the other epochs' goes into the repair reserve
-    charged                  rate x epochs, for the indices that somebody holds
+    earned                   rate x epochs passed; the rent of the other epochs goes to the repair reserve
+    charged                  rate x epochs, for the indices that have a holder
 
-What is charged and not earned yet (or earned and not charged) is `Rent.between`. Numerators are in 1/(840 x 2^20) of a base
-unit, so that nothing is lost by rounding. Source: docs/spec/ledger.md, "Storage pay, fees, emission".
+`Rent.between` holds what is charged but not yet earned, or the reverse. Numerators are in 1/(840 x 2^20) of a base unit, so
+that nothing is lost by rounding. Source: docs/spec/ledger.md, "Storage pay, fees, emission".
 """
 
 from __future__ import annotations
@@ -55,7 +54,7 @@ def rent_of(state: State) -> Rent:
 
 
 def tick(state: State) -> int:
-    """One more epoch counts; the rent's clock then."""
+    """Advance the rent clock by one epoch and return it."""
     found = rent_of(state)
     lanes, step = zip(_calm(state), state.chain.lanes, strict=True), state.params.calm_step_ppm
     calm = tuple(_follow(now, lane.price * MILLION, step) for now, lane in lanes)
@@ -73,18 +72,18 @@ def _follow(now: int, target: int, step_ppm: int) -> int:
 
 
 def calm_price(state: State, role: str) -> int:
-    """What an endowment pays at most: the market's price, without its peaks."""
+    """The most that an endowment pays: the market price, smoothed over its peaks."""
     return -(-_calm(state)[LANES.index(role)] // MILLION)
 
 
 def _move(state: State, amount: int) -> None:
-    """Base units, into what lies between sponsors and nodes, or out of it."""
+    """Add base units to `Rent.between`; `amount` may be negative."""
     found = rent_of(state)
     state.put(RENT, b"", replace(found, between=found.between + amount))
 
 
 def told_in_epochs(segment: Segment, epoch: int, clock: int) -> Segment:
-    """The same with the ends that it will have if every epoch from now on counts: what `epoch` and dates are compared with."""
+    """Convert a segment's rent clock values to epochs, for comparison with dates; assumes that future epochs are judged."""
     if not is_rated(segment):
         return segment
     ahead = epoch - clock
@@ -98,20 +97,20 @@ def told_in_epochs(segment: Segment, epoch: int, clock: int) -> Segment:
 
 
 def shares(segment: Segment, index: int) -> list[int]:
-    """By sponsor, what it pays the holder of `index` an epoch: numerators. One that begins with the next pays nothing yet."""
+    """Each sponsor's payment per epoch to the holder of `index`, in numerators. One that starts next epoch pays nothing yet."""
     holder = segment.assignments[index].node
     sizes = zip(parts(segment, index), segment.sponsors, strict=True)
     return [size * price_for(segment, entry, holder) for size, entry in sizes]
 
 
 def _held(segment: Segment) -> list[tuple[int, list[int]]]:
-    """(node, what each sponsor pays it an epoch) of every active assignment."""
+    """(node, each sponsor's payment per epoch) for every active assignment."""
     active = ((index, each) for index, each in enumerate(segment.assignments) if each.state == Holding.ACTIVE)
     return [(each.node, shares(segment, index)) for index, each in active]
 
 
 def rates(segment: Segment | None) -> Counter[int]:
-    """By node, what the segment pays an epoch: numerators."""
+    """The segment's payment per epoch to each node, in numerators."""
     found: Counter[int] = Counter()
     if segment is not None and is_rated(segment):
         for node, paid in _held(segment):
@@ -120,7 +119,7 @@ def rates(segment: Segment | None) -> Counter[int]:
 
 
 def charge(state: State, segment: Segment, more: int = 0) -> Segment:
-    """The segment with its sponsors charged up to the present clock, and for `more` epochs."""
+    """Charge the segment's sponsors up to the present clock, and for `more` epochs."""
     now = rent_of(state).clock
     epochs = now - segment.charged + more
     if not epochs:
@@ -137,8 +136,10 @@ def charge(state: State, segment: Segment, more: int = 0) -> Segment:
 
 
 def charge_open_epochs(state: State, segment: Segment) -> Segment:
-    """For a segment whose publisher ends its assignments before their time: the two epochs that have no verdict yet are paid in
-    full, as far as its sponsors have paid for them, or who re-encodes often enough would never pay."""
+    """Charge the two unjudged epochs in full, as far as they are prepaid, when a publisher ends assignments early.
+
+    Otherwise a publisher that re-encoded often enough would never pay.
+    """
     left = min((entry.end_epoch - segment.charged for entry in segment.sponsors), default=0)
     epochs = max(0, min(2, left))
     charged = charge(state, segment, epochs)
@@ -148,7 +149,7 @@ def charge_open_epochs(state: State, segment: Segment) -> Segment:
 
 
 def pay_part(state: State, entry: SponsorEntry) -> SponsorEntry:
-    """Charge a sponsor that leaves the whole of a unit that it owes a part of."""
+    """Round a leaving sponsor's fractional debt up to one base unit, and charge it."""
     _move(state, 1)
     found = rent_of(state)
     state.put(RENT, b"", replace(found, rounded=found.rounded + UNIT - entry.part))
@@ -156,7 +157,7 @@ def pay_part(state: State, entry: SponsorEntry) -> SponsorEntry:
 
 
 def begin_rate(state: State, segment: Segment) -> Segment:
-    """A segment that rules 1 have settled, as these rules keep it: for the epochs that are left, at the price that was paid."""
+    """Convert a segment that rules 1 have settled to rent by rate, for its remaining epochs and at the price that was paid."""
     clock, closed = rent_of(state).clock, closed_before(state)
     sponsors = []
     for entry in segment.sponsors:
@@ -183,12 +184,12 @@ def begin_rate(state: State, segment: Segment) -> Segment:
 
 
 def due_key(clock: int) -> bytes:
-    """Of the queue of segments that are paid until then."""
+    """The key of the queue of segments that are paid until `clock`."""
     return b"u" + number_key(clock)
 
 
 def _dates(segment: Segment | None) -> set[int]:
-    """When it is to be looked at again."""
+    """The clock values at which the segment must be touched again."""
     if segment is None or not is_rated(segment):
         return set()
     begins = {entry.start_epoch for entry in segment.sponsors if entry.start_epoch > segment.charged}
@@ -197,7 +198,7 @@ def _dates(segment: Segment | None) -> set[int]:
 
 
 def keep(state: State, segment_id: bytes, segment: Segment) -> Segment:
-    """Put a segment whose sponsors are charged, and let its nodes earn what it pays from now on; the segment as it was put."""
+    """Store a segment whose sponsors are charged, and update its nodes' rates. Returns the segment as stored."""
     if is_rated(segment):
         segment = covered(state, segment)
         old = state.find(SEGMENTS, segment_id)
@@ -215,20 +216,20 @@ def keep(state: State, segment_id: bytes, segment: Segment) -> Segment:
 
 
 def _owe(state: State, number: int, numerators: int) -> None:
-    """A node has earned this beside its rate."""
+    """Add a one-off amount to a node's earnings."""
     found = _counted(state, number)
     due, part = divmod(found.due_part + numerators, UNIT)
     state.put(EARNINGS, number_key(number), replace(found, due=found.due + due, due_part=part))
 
 
 def grant(state: State, number: int, amount: int) -> None:
-    """Base units that a sponsor has just paid are a node's, to be collected with its rent."""
+    """Add base units that a sponsor has just paid to a node's earnings, to be collected with its rent."""
     _move(state, amount)
     _owe(state, number, amount * UNIT)
 
 
 def _counted(state: State, number: int) -> Earning:
-    """What a node earns, counted up to now; the caller keeps it. What it missed is in the repair reserve then."""
+    """A node's earnings brought up to date, for the caller to store. Missed rent moves to the repair reserve."""
     clock, passed = rent_of(state).clock, (state.find(STANDINGS, number_key(number)) or Standing()).passed
     found = state.find(EARNINGS, number_key(number))
     if found is None:
@@ -254,7 +255,7 @@ def _counted(state: State, number: int) -> Earning:
 
 
 def earned(state: State, number: int) -> int:
-    """What a node could collect now, in base units; without subsidy."""
+    """The amount that a node could collect now, in base units and without subsidy."""
     due = _counted(state, number).due
     state.drop()
     return due
@@ -270,7 +271,7 @@ def _change_rate(state: State, number: int, change: int) -> None:
 
 
 def collect_pay(state: State, tx: Tx, body: CollectPay) -> None:
-    """Pay a node what it has proven, to its payout account; by its operator or itself."""
+    """Pay a node's proven earnings to its payout account. Sent by its operator or the node."""
     node = state.node(body.node)
     require(tx.sender in (node.operator, node.node_id), "not-the-operator", f"node {node.number} belongs to another operator")
     found = _counted(state, node.number)

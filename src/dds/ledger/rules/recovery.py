@@ -1,8 +1,9 @@
 """Registers segments that nodes still hold: after their payment has ended, or the ledger was restored or replaced.
 
-Whoever picks holders could have an endowment pay its own nodes. So an ended segment gets only its last holders back. A lost one
-can be registered only for `recovery_epochs` after operators with more than a third of the storage bond have reported a
-rollback, and only within the spread rules. Source: docs/spec/ledger.md, "Recovery after a rollback" and "Reviving".
+Anyone who could pick the holders could make an endowment pay its own nodes. So an ended segment gets only its last holders
+back. A lost one can be registered only for `recovery_epochs` after operators with more than a third of the storage bond have
+reported a rollback, and only within the spread rules.
+Source: docs/spec/ledger.md, "Recovery after a rollback" and "Reviving".
 """
 
 from __future__ import annotations
@@ -48,12 +49,12 @@ from dds.primitives.units import N_MAX
 from dds.wire.ledger import RegisterHeld, ReportRollback, ReviveSegment, SegmentEntry, Sponsor, Tx
 from dds.wire.receipts import Receipt
 
-REPORTING_PART: Final = 3  # more than one part in so many of the bond must report
+REPORTING_PART: Final = 3  # more than 1/3 of the bond must report
 CLOSED: Final = "no-rollback"
 
 
 def report_rollback(state: State, tx: Tx, _body: ReportRollback) -> None:
-    """By an operator, or one of its nodes. Opens recovery, or prolongs it, if enough bond has reported lately."""
+    """Sent by an operator or one of its nodes. Opens or prolongs recovery if enough bond has reported recently."""
     operator, span = operator_of(state, tx.sender), state.params.recovery_epochs
     require(state.find(ROLLBACKS, operator) != NumberOf(state.epoch), "known-already", "the operator has just reported it")
     state.put(ROLLBACKS, operator, NumberOf(state.epoch))
@@ -88,7 +89,7 @@ def register_held(state: State, tx: Tx, body: RegisterHeld) -> None:
 
 
 def _terms(state: State, tx: Tx, body: RegisterHeld | ReviveSegment) -> tuple[Contract, Reservation]:
-    """The contract with the term that is paid now, and what stands for a reservation."""
+    """The contract with the term that is paid now, and a stand-in for the reservation."""
     entry, now, contract = body.segment, state.epoch, own_contract(state, body.contract, tx.sender)
     require(body.epoch <= now, "too-early", f"the receipts are of epoch {body.epoch}; it is epoch {now}")
     due = recovery_id(state.chain.network, body.contract, body.epoch, entry.segment_id, entry.encoding_hash)
@@ -104,7 +105,7 @@ def _terms(state: State, tx: Tx, body: RegisterHeld | ReviveSegment) -> tuple[Co
 
 
 def _signers(state: State, entry: SegmentEntry, segment: Segment, receipts: Sequence[Receipt]) -> dict[int, int]:
-    """Node numbers by index. A node that this ledger does not know is left out."""
+    """The signers' node numbers, by index. Nodes that this ledger does not know are omitted."""
     require_ascending([receipt.index for receipt in receipts], "receipts' indices")
     require(len({each.node_id for each in receipts}) == len(receipts), "node-twice", "a node has signed for two indices")
     for receipt in receipts:
@@ -143,7 +144,7 @@ def _require_readable(segment: Segment) -> None:
 
 
 def _limits(state: State, segment: Segment, signers: int) -> tuple[dict[str, int], list[str]]:
-    """The spread rules, relaxed as far as a draw has to relax them today, and in words where that is so."""
+    """The spread limits, relaxed as far as a selection would have to relax them now, and a description of each relaxation."""
     m, width = segment.loss_tolerance, len(segment.assignments)
     rules = SpreadLimits.for_loss_tolerance(m)
     limits = {"subnet": rules.per_subnet, "operator": rules.per_operator, "region": rules.per_region}
@@ -158,7 +159,7 @@ def _limits(state: State, segment: Segment, signers: int) -> tuple[dict[str, int
 
 
 def _unfit(state: State, segment: Segment, index: int, number: int) -> str:
-    """Why a draw would not take this node, or nothing. Its ask does not count: it has signed at the lane's price."""
+    """Why a selection would reject this node; empty if it would not. Its ask is ignored: it signed at the lane's price."""
     (member,) = state.members_of([number])
     size = rent.stripes_bytes(segment.stripes, index, segment.released)
     wanted = Wanted(segment.role, size, member[0].ask_price, 1)
@@ -170,7 +171,7 @@ def _unfit(state: State, segment: Segment, index: int, number: int) -> str:
 
 
 def revive_segment(state: State, tx: Tx, body: ReviveSegment) -> None:
-    """Pay again for stripes of an ended segment, or for released stripes of a living one."""
+    """Pay again for stripes of an ended segment, or for released stripes of a live one."""
     entry, stripes = body.segment, int.from_bytes(body.stripes, "little")
     contract, terms = _terms(state, tx, body)
     is_living = state.find(SEGMENTS, entry.segment_id) is not None
@@ -202,7 +203,7 @@ def revive_segment(state: State, tx: Tx, body: ReviveSegment) -> None:
 
 
 def _with_holders(state: State, segment_id: bytes, paid: Segment, last: Segment, willing: Sequence[int]) -> Segment:
-    """Draws stay as they were, and so does a room's registration: its holders know their votes by them."""
+    """Keep the draw numbers and a room's registration epoch, since its holders' votes are tied to them."""
     segment = replace(
         last,
         encoding_hash=paid.encoding_hash,
@@ -224,7 +225,7 @@ def _with_holders(state: State, segment_id: bytes, paid: Segment, last: Segment,
 
 
 def _with_stripes(state: State, segment_id: bytes, segment: Segment, stripes: int) -> Segment:
-    """Its holders answer for these stripes again, with room and collateral."""
+    """Make the holders responsible for these stripes again, with space and collateral."""
     segment = resize(state, segment_id, replace(segment, released=segment.released & ~stripes))
     for index, each in enumerate(segment.assignments):
         if each.state == Holding.ACTIVE:

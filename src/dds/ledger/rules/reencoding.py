@@ -26,7 +26,7 @@ from dds.wire.ledger import Reencode, SegmentEntry, Tx
 
 
 def reencode(state: State, tx: Tx, body: Reencode) -> None:
-    """The reservation of the target contract becomes the segment's; what was before ends."""
+    """Replace the segment's encoding and holders by those of the target contract's reservation."""
     entry = body.segment
     reservation = find_reservation(state, entry.reservation)
     contract = own_contract(state, reservation.contract, tx.sender)
@@ -43,7 +43,7 @@ def reencode(state: State, tx: Tx, body: Reencode) -> None:
 
 
 def former_of(state: State, old: Segment) -> Former:
-    """What the present epoch's challenges need of an encoding that ends."""
+    """The parts of an ending encoding that the present epoch's challenges still need."""
     role = old.role if state.rules >= Rules.V5 else ""
     return Former(old.segment_root, old.stripes, old.registered_epoch, role, old.seals, old.room)
 
@@ -85,13 +85,13 @@ def _check_complete(entry: SegmentEntry, reservation: Reservation) -> None:
 
 
 def _check_others_hold(old: Segment, new: Segment) -> None:
-    """A node that keeps both would be asked to store the segment twice, and lost both shares at once."""
+    """A node in both encodings would have to store the segment twice, and could lose both shares at once."""
     twice = sorted(members(old) & {each.node for each in new.assignments})
     require(not twice, "node-twice", f"nodes {twice} hold the segment in its old encoding: use spares")
 
 
 def _tell(state: State, segment_id: bytes, old: Segment, target: bytes) -> None:
-    """To each contract's history."""
+    """Emit an event for each contract's history."""
     sources = [entry.contract for entry in old.sponsors]
     detail = f"from {_named(state, sources)} to {_named(state, [target])}"
     for contract in (*sources, target):

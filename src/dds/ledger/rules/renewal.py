@@ -21,11 +21,11 @@ from dds.ledger.rules.rates import calm_price, pay_part
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
 
-SPREAD: Final = 8  # what was put on one day is renewed over the eighth part of a term
+SPREAD: Final = 8  # renewals of one day's puts are spread over an eighth of a term
 
 
 def go_on(state: State, segment_id: bytes, segment: Segment, entry: SponsorEntry) -> SponsorEntry | None:
-    """The sponsorship with more time than it had, or None: it ends. Its sponsors are charged."""
+    """Extend a sponsorship if possible; None means that it ends. The segment's sponsors must already be charged."""
     contract = state.find(CONTRACTS, entry.contract)
     if contract is None or entry.course == Course.LEAVING:
         return None
@@ -52,7 +52,7 @@ def _renewed(state: State, segment_id: bytes, segment: Segment, entry: SponsorEn
 
 
 def _endowed(state: State, segment_id: bytes, segment: Segment, entry: SponsorEntry, contract: Contract) -> SponsorEntry | None:
-    """Out of the contract's endowment, also when its publisher has cancelled it: then he gets back what he had paid."""
+    """Renew from the contract's endowment. If the publisher has cancelled the contract, its own money is refunded first."""
     endowment = state.find(ENDOWMENTS, entry.contract)
     if endowment is None or not endowment.pool:
         return None
@@ -84,7 +84,7 @@ def _endowed(state: State, segment_id: bytes, segment: Segment, entry: SponsorEn
 def _budgeted(
     state: State, segment_id: bytes, segment: Segment, entry: SponsorEntry, contract: Contract
 ) -> SponsorEntry | None:
-    """Out of the publisher's account. The budget's limit takes the place of the contract's price limit."""
+    """Renew from the publisher's account. The budget's limit replaces the contract's price limit."""
     if not contract.renews:
         return None
     price = rent.price_of(segment, entry, state.chain.lane(segment.role).price)
@@ -98,7 +98,7 @@ def _budgeted(
 
 
 def is_pools_alone(entry: SponsorEntry) -> bool:
-    """Whether an endowment paid all that the sponsorship has left: a cancellation then has nothing to end or to refund."""
+    """Whether all of the sponsorship's remaining money is an endowment's, so that a cancellation ends and refunds nothing."""
     return entry.from_pool > 0 and not entry.own_money
 
 
@@ -107,7 +107,7 @@ def renewal_epochs(segment_id: bytes, term_epochs: int) -> int:
 
 
 def _term(segment_id: bytes, segment: Segment, entry: SponsorEntry, term_epochs: int, price: int) -> tuple[int, int]:
-    """For how many epochs it is renewed, and the rent that this takes."""
+    """The number of epochs of a renewal, and its rent."""
     epochs = renewal_epochs(segment_id, term_epochs)
     due = rent.rent(rent.sponsored_bytes(segment.stripes, entry.stripes), price, epochs) + (1 if entry.part else 0)
     return epochs, max(0, due - entry.prepaid)
@@ -130,7 +130,7 @@ def _longer(
 
 
 def _in_grace(state: State, segment_id: bytes, segment: Segment, entry: SponsorEntry) -> SponsorEntry | None:
-    """Once after each paid time: as long as the reserve pays the holders."""
+    """Start a grace period, once per paid term, for as long as the reserve pays the holders."""
     each = rent.sponsored_bytes(segment.stripes, entry.stripes) * entry.price
     epochs = (entry.reserve + entry.prepaid - (1 if entry.part else 0)) * RATE_DIVISOR // each if each else 0
     if entry.course != Course.PAID or epochs <= 0:

@@ -22,13 +22,13 @@ from dds.primitives.units import GIB, MIB
 from dds.wire.ledger import SetRenewalBudget, Tx
 
 DAYS: Final = 30  # of the window; payments of one day are recorded together
-SMALL_BYTES_MAX: Final = 16 * MIB  # of fragments: such a segment may be a part of a catalog or of an index
-MARGIN_BYTES: Final = GIB  # a month's rent of so much is left for rooms, and as much again for small segments
-MARGIN_PART: Final = 16  # but each margin is at most this part of the limit
+SMALL_BYTES_MAX: Final = 16 * MIB  # of fragments: a segment this small may be part of a catalog or an index
+MARGIN_BYTES: Final = GIB  # a month's rent for this much is kept for rooms, and as much again for small segments
+MARGIN_PART: Final = 16  # but each margin is at most 1/16 of the limit
 
 
 def set_renewal_budget(state: State, tx: Tx, body: SetRenewalBudget) -> None:
-    """What was paid in the last 30 days counts against the new limit too."""
+    """Payments of the last 30 days count against the new limit too."""
     before = state.find(RENEWAL_BUDGETS, tx.sender) or RenewalBudget()
     state.put(RENEWAL_BUDGETS, tx.sender, replace(before, limit=body.limit))
     detail = f"at most {format_tokens(body.limit)} in 30 days" if body.limit else "off"
@@ -36,7 +36,7 @@ def set_renewal_budget(state: State, tx: Tx, body: SetRenewalBudget) -> None:
 
 
 def term_epochs(params: Params, contract: Contract) -> int:
-    """What the budget buys at a time. A longer term would not fit into a monthly limit."""
+    """The term that the budget buys per renewal. A longer one would not fit a monthly limit."""
     return min(contract.term_epochs, window_epochs(params))
 
 
@@ -50,7 +50,7 @@ def margin(params: Params, limit: int, price: int) -> int:
 
 
 def draw(state: State, account: bytes, amount: int, segment: Segment, stripes: int, /, **about: bytes) -> bool:
-    """Take `amount` from the account, if its budget allows that for these stripes. The caller books it."""
+    """Take `amount` from the account if its budget allows that for these stripes. The caller distributes the money."""
     budget, params, now = state.find(RENEWAL_BUDGETS, account), state.params, state.epoch
     if budget is None or not budget.limit:
         return False

@@ -46,21 +46,21 @@ from dds.primitives.hashing import tagged_hash
 from dds.primitives.units import SLOT_BYTES_MAX, STRIPES_PER_SEGMENT_MAX
 from dds.wire.ledger import BATCH_MAX, CancelReservations, Redraw, Reserve, Tx
 
-SWEPT_MAX: Final = 2 * BATCH_MAX  # more than one transaction makes, so that what is left behind gets less
-INDEX_BYTES_MAX: Final = STRIPES_PER_SEGMENT_MAX * SLOT_BYTES_MAX  # more room than a segment can use is not held
-DEMAND_BYTES_MAX: Final = 1 << 62  # declared capacities are words: their sum must still fit into an entry
+SWEPT_MAX: Final = 2 * BATCH_MAX  # more than one transaction can create, so that the backlog shrinks
+INDEX_BYTES_MAX: Final = STRIPES_PER_SEGMENT_MAX * SLOT_BYTES_MAX  # no more space is reserved than a segment can use
+DEMAND_BYTES_MAX: Final = 1 << 62  # capacities are unverified, and their sum must still fit an entry
 
 
 # -- reservations -----------------------------------------------------------------------------------------------------------
 
 
 def reserve(state: State, tx: Tx, body: Reserve) -> None:
-    """Draw for `count` segments at the last clearing price, which is theirs until the reservation expires."""
+    """Select nodes for `count` segments at the last clearing price, which is fixed until the reservation expires."""
     reservations_drawn(state, tx, body)
 
 
 def reservations_drawn(state: State, tx: Tx, body: Reserve, *, explained: bool = False) -> dict[bytes, Drawing]:
-    """What `reserve` does; by reservation how it was drawn, for whoever explains it: then with every node that was not."""
+    """Like `reserve`, but returns each reservation's selection; with `explained`, including every node that was left out."""
     own_contract(state, body.contract, tx.sender)
     contract = _sweep(state, body.contract)
     role = storage_role(contract.class_name)
@@ -89,9 +89,9 @@ def reservations_drawn(state: State, tx: Tx, body: Reserve, *, explained: bool =
 
 
 def _sweep(state: State, contract_id: bytes) -> Contract:
-    """Close the contract's oldest reservations as far as they have expired: nobody else may come to do it.
+    """Close the contract's expired reservations, since nobody else may.
 
-    They expire in the order of their numbers, and each number is passed once, so this costs no more than making them did.
+    They expire in order and each is visited once, so this costs no more than creating them did.
     """
     contract = find_contract(state, contract_id)
     swept, end = contract.swept, min(contract.reservations, contract.swept + SWEPT_MAX)
@@ -125,14 +125,14 @@ def _reservation(state: State, body: Reserve, price: int, found: Draw, earmarked
 
 
 def _unvetted(state: State, chosen: Sequence[int]) -> tuple[str, ...]:
-    """In words, that newcomers were drawn: they are meant to be few, and are many where vetted nodes do not suffice."""
+    """A note if unvetted nodes were selected. They should be few, but are many if vetted nodes do not suffice."""
     params, now = state.params, state.epoch
     new = sum(not is_vetted(state.node(number), standing_of(state, number), params, now) for number in chosen)
     return (f"{new} of {len(chosen)} nodes are not vetted yet",) if new else ()
 
 
 def _note(state: State, body: Reserve, earmarked: int) -> None:
-    """In the contract, and as the epoch's demand for nodes of its role."""
+    """Record the reservations in the contract, and as this epoch's demand in its lane."""
     contract = find_contract(state, body.contract)
     role = storage_role(contract.class_name)
     lane = state.chain.lane(role)
@@ -146,7 +146,7 @@ def _note(state: State, body: Reserve, earmarked: int) -> None:
 
 
 def cancel_reservations(state: State, tx: Tx, body: CancelReservations) -> None:
-    """By the contract's publisher; by anyone where they have expired or the contract is cancelled."""
+    """Sent by the contract's publisher, or by anyone if they have expired or the contract is cancelled."""
     require_ascending(body.reservations, "reservations")
     for identifier in body.reservations:
         found = find_reservation(state, identifier)
@@ -171,7 +171,7 @@ def _end_unused(state: State, identifier: bytes, found: Reservation) -> None:
 
 
 def close_reservation(state: State, identifier: bytes, found: Reservation) -> None:
-    """Give back the room and the earmark that it held."""
+    """Release the reservation's space and earmarked funds."""
     for number in found.chosen:
         promise(state, number, 0, -found.fragment_bytes_max)
     contract = find_contract(state, found.contract)
@@ -179,16 +179,16 @@ def close_reservation(state: State, identifier: bytes, found: Reservation) -> No
     state.delete(RESERVATIONS, identifier)
 
 
-# -- new nodes for a segment that is there ----------------------------------------------------------------------------------
+# -- new nodes for an existing segment --------------------------------------------------------------------------------------
 
 
 def redraw(state: State, tx: Tx, body: Redraw) -> None:
-    """New pending nodes for indices that nobody holds; by anyone. Their receipts name the draw (records.receipt_contract)."""
+    """Select pending nodes for indices without a holder; anyone may. Receipts name the draw (records.receipt_contract)."""
     redrawn(state, tx, body)
 
 
 def redrawn(state: State, _tx: Tx, body: Redraw, *, explained: bool = False) -> Drawing:
-    """What `redraw` does; how it was drawn, for whoever explains it: then with every node that was not."""
+    """Like `redraw`, but returns the selection; with `explained`, including every node that was left out."""
     require_ascending(body.indices, "indices")
     segment = _without_the_away(state, body.segment_id, touch_living(state, body.segment_id), body.indices)
     for index in body.indices:
@@ -214,10 +214,10 @@ def draw_anew(
     barred: Collection[int] = (),
     explained: bool = False,
 ) -> tuple[Segment, Drawing, dict[int, Assignment]]:
-    """The segment with one more draw, how it was made, and by index who is to take it: the caller says in whose place.
+    """Select new nodes for `indices`. Returns the segment, the selection, and pending assignments for the caller to place.
 
-    `leaving`: indices whose holders count in no limit. `barred`: nodes that are not drawn. Who lost an index can have that
-    again by itself, and is drawn only where the others are too few or did not come, and when it passes its audits.
+    The holders of the `leaving` indices count toward no limit, and `barred` nodes are excluded. A failed holder can take its
+    index back itself, so it is selected only if it passes its audits and the others are too few or sent no receipts.
     """
     number = segment.redraws + 1
     *first, last = _prices(state, segment)
@@ -241,9 +241,9 @@ def draw_anew(
 
 
 def _prices(state: State, segment: Segment) -> list[int]:
-    """The highest asks that are selected, one after the other until enough nodes are found.
+    """The price limits to try, in order, until enough nodes are found.
 
-    Rules 7: the market's price only makes sure of as many nodes as one segment has, and those may all hold this one already.
+    Rules 7: the market price only guarantees enough nodes for one segment, and those may all hold this one already.
     """
     if state.rules < Rules.V7:
         return [segment.price]
@@ -261,7 +261,7 @@ def _draw_at(
     *,
     explained: bool,
 ) -> Drawing:
-    """The segment's next draw, among the nodes that ask at most `price`."""
+    """The segment's next selection, among the nodes that ask at most `price`."""
     number, losers = segment.redraws + 1, {lost.node for lost in segment.lost}
     seed_of = tagged_hash(b"dds/redraw/v1", segment.reservation, number.to_bytes(8, "big"))
 
@@ -286,7 +286,7 @@ def _draw_at(
 
 
 def _without_the_away(state: State, segment_id: bytes, segment: Segment, indices: Sequence[int]) -> Segment:
-    """Whoever is away for long loses the indices that are wanted anew, and pays for the repair with them."""
+    """Free the requested indices whose holders have long been offline; their slashed collateral pays for the repair."""
     for index in indices:
         holder = segment.assignments[index] if index < len(segment.assignments) else Assignment()
         if is_absent(state, holder):
@@ -305,10 +305,10 @@ def _newcomers(
     *,
     explained: bool,
 ) -> Draws:
-    """Beside the present holders and those awaited, who count in every limit."""
+    """Prepare a selection in which the present and pending holders count toward every limit."""
     staying = [each.node for at, each in enumerate(segment.assignments) if each.state != Holding.FREED and at not in leaving]
     holders = [*staying, *(each.taker.node for each in segment.successors)]
-    # Rules 4: any node will do but one that leaves, which offers 0: a segment may be paid for longer than any node offers.
+    # Rules 4: any term will do except a leaving node's 0, since a segment may be paid for longer than any node offers.
     paid_epochs = max(0, max(entry.end_epoch for entry in segment.sponsors) - state.epoch)
     wanted = Wanted(
         role=segment.role,
@@ -333,7 +333,7 @@ def _pending(state: State, segment: Segment, index: int, number: int) -> Assignm
 
 
 def numbers_of(state: State, node_ids: Sequence[bytes]) -> tuple[int, ...]:
-    """Of nodes that were selected."""
+    """The numbers of selected nodes."""
     numbers = tuple(state.node_number(node_id) for node_id in node_ids)
     assert None not in numbers, "candidates are registered"
     return tuple(number for number in numbers if number is not None)

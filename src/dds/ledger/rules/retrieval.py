@@ -1,8 +1,8 @@
 """Paying for reads: deposits, and the vouchers that nodes redeem from them.
 
-Decides what a batch of vouchers pays and when a deposit can be taken out again. Prices are no rule: nodes and readers agree on
-them between themselves (`retrieval_price` is what clients offer by default, an edge node may ask more), and the sum of it is in
-the voucher. Nothing holds a deposit for one node: what it is promised to several, the first to redeem gets.
+Decides what a batch of vouchers pays and when a deposit can be withdrawn. The ledger sets no price: nodes and readers agree on
+it (`retrieval_price` is the clients' default, and an edge may ask more), and the voucher states the total. A deposit is not
+reserved for any node: if it is promised to several, the first to redeem gets it.
 Source: docs/spec/ledger.md, "Retrieval".
 """
 
@@ -27,17 +27,17 @@ from dds.wire.vouchers import Grant, Voucher, grant_name, open_grant, open_vouch
 
 
 def retrieval_cost(params: Params, byte_count: int) -> int:
-    """Base units for reading so many bytes at the default price, ceiled."""
+    """The cost of reading `byte_count` bytes at the default price, in base units, rounded up."""
     return mul_div_ceil(byte_count, params.retrieval_price, KIB)
 
 
 def direct_key(payer: bytes, node_id: bytes) -> bytes:
-    """The id in PAID of what a payer's own vouchers paid this node."""
+    """The identifier in PAID for a payer's own vouchers to this node."""
     return payer + node_id
 
 
 def grant_key(name: bytes, node_id: bytes = b"") -> bytes:
-    """The id in PAID of what a grant's vouchers paid this node; without one, all nodes together."""
+    """The identifier in PAID for a grant's vouchers to this node, or without a node to all of them."""
     return tagged_hash(b"dds/grant-paid/v1", name, node_id)
 
 
@@ -52,7 +52,7 @@ def deposit(state: State, tx: Tx, body: Deposit) -> None:
 
 
 def request_withdrawal(state: State, tx: Tx, body: RequestWithdrawal) -> None:
-    """Move part of a deposit to what is leaving. There is one clock: asking again starts it anew for all of it."""
+    """Start withdrawing part of a deposit. There is one timer: a new request restarts it for the whole amount."""
     entry = _deposit_of(state, tx.sender)
     require(body.amount > 0, "nothing-to-move", "a withdrawal must be at least one base unit")
     require(
@@ -82,7 +82,7 @@ def withdraw(state: State, tx: Tx, body: Withdraw) -> None:
 
 
 def redeem_vouchers(state: State, tx: Tx, body: RedeemVouchers) -> None:
-    """Pay each voucher as far as it is new and covered; a batch that pays nothing at all is refused."""
+    """Pay each voucher's unpaid part, as far as the deposit covers it. A batch that pays nothing is refused."""
     _require_ascending(body.vouchers, "vouchers")
     _require_ascending(body.grants, "grants")
     networks = state.signed_networks
@@ -98,7 +98,7 @@ def redeem_vouchers(state: State, tx: Tx, body: RedeemVouchers) -> None:
 
 
 def _redeem(state: State, voucher: Voucher, grant: Grant | None, evidence: bytes) -> int:
-    """What the voucher paid."""
+    """Redeem one voucher and return the amount paid."""
     number = state.node_number(voucher.node_id)
     if number is None:
         raise Refused("no-such-node", f"no node {voucher.node_id.hex()[:16]} is registered")
@@ -120,20 +120,20 @@ def _redeem(state: State, voucher: Voucher, grant: Grant | None, evidence: bytes
 
 
 def _owed(state: State, voucher: Voucher, grant: Grant | None) -> int:
-    """What it promises beyond what was paid on it already."""
+    """The part of the voucher that has not been paid yet."""
     owed = max(0, voucher.cumulative - _paid(state, _paid_keys(voucher)[0]))
     return min(owed, grant.amount - _paid(state, grant_key(voucher.grant))) if grant else owed
 
 
 def _paid_keys(voucher: Voucher) -> tuple[bytes, ...]:
-    """Where its payments are counted: this node's first, then a grant's total."""
+    """The keys that count the voucher's payments: this node's first, then a grant's total."""
     if voucher.grant:
         return grant_key(voucher.grant, voucher.node_id), grant_key(voucher.grant)
     return (direct_key(voucher.payer, voucher.node_id),)
 
 
 def _take(state: State, voucher: Voucher, amount: int, number: int, evidence: bytes) -> None:
-    """Out of the deposit: what stays first, then what is leaving, so that a withdrawal fails last."""
+    """Take from the remaining deposit first, so that a pending withdrawal is reduced last."""
     entry = _deposit_of(state, voucher.payer)
     staying = min(entry.amount, amount)
     left = replace(entry, amount=entry.amount - staying, leaving=entry.leaving - (amount - staying))

@@ -1,8 +1,8 @@
-"""Rules 8: which segments are rooms, whose holders keep a head or a log in place of fragments.
+"""Rules 8: which segments are rooms, whose holders keep a head or a log instead of fragments.
 
-Nobody is audited for a room's fragments, so no segment with data may become one. The ledger takes nobody's word for that: a
-new room has a blank root, and of any other segment it derives the filler itself. Rent, renewal, repair and handover do not
-tell rooms from other segments. Source: docs/spec/rooms.md.
+A room's fragments are never audited, so no segment with data may become one. The ledger verifies that itself: a new room has a
+blank root, and for any other segment it derives the filler. Rent, renewal, repair and handover treat rooms like other segments.
+Source: docs/spec/rooms.md.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from dds.wire.receipts import Receipt
 from dds.wire.rooms import Room, is_blank, room_named
 from dds.wire.segment import StripeShape
 
-CONVERTED_BYTES_PER_MS: Final = 2500  # of an epoch: deriving that much filler takes a hundredth of its time
+CONVERTED_BYTES_PER_MS: Final = 2500  # of an epoch: deriving that much filler takes 1% of its time
 
 
 def with_room(state: State, segment_id: bytes, segment: Segment, receipt: Receipt, *, is_held: bool = False) -> Segment:
-    """A segment that begins, as a room if its first receipt says so. `is_held`: after a rollback it may be a converted one."""
+    """Mark a new segment as a room if its first receipt says so. `is_held`: after a rollback it may be a converted anchor."""
     room = room_named(receipt.contract)
     if room is None:
         return segment
@@ -37,7 +37,7 @@ def with_room(state: State, segment_id: bytes, segment: Segment, receipt: Receip
 
 
 def convert_anchor(state: State, tx: Tx, body: ConvertAnchor) -> None:
-    """By a holder. A false claim is not refused, because refusals cost nothing: the holder loses its index."""
+    """Sent by a holder. A false claim costs the holder its index; merely refusing it would cost nothing."""
     segment, number = touch_living(state, body.segment_id), state.node_number(tx.sender)
     require(segment.room is None, "known-already", "the segment is a room already")
     held = (at for at, each in enumerate(segment.assignments) if each.node == number and each.state == Holding.ACTIVE)

@@ -1,11 +1,10 @@
 """The nodes eligible for selection, listed once per epoch so that a selection need not examine every node.
 
-Decides the list (the roster) and whom a draw is dealt from it. Each storing role has one: the nodes that could be drawn for the
-least fragment and the shortest term at the epoch's price, each as long as its weight, in pages. A word below the sum of all
-weights points at one of them by two searches. So the same nodes are dealt as often as by looking at everybody, however many
-there are. Nothing else is decided: whether a node can take the fragment now is asked when it is dealt (`draws.py`).
+Each storage role has a roster: the nodes that could be selected for the smallest fragment and the shortest term at the epoch's
+price, with cumulative weights, in pages. A random number below the total weight finds one node in two binary searches, with the
+same probabilities as a scan of all nodes. `draws.py` checks whether a sampled node can take the fragment now.
 
-It is state: a host that begins in the middle of an epoch deals the same. Since rules 2.
+The roster is part of the state, so a host that starts in mid-epoch gets the same samples. Since rules 2.
 Source: docs/spec/placement.md, "Dealt from the roster".
 """
 
@@ -30,19 +29,19 @@ from dds.primitives.money import MILLION
 from dds.primitives.units import N_MAX
 
 SINCE_RULES: Final = Rules.V2  # released name
-EVERYBODY_MAX: Final = 256  # nodes: in a smaller network a draw looks at all of them, for that is as cheap
+EVERYBODY_MAX: Final = 256  # up to this many nodes, examining all is as cheap as sampling
 PAGE_NODES: Final = 512
-REGIONS_MAX: Final = 256  # that a roster knows; in so many others a segment is spread without an aim
+REGIONS_MAX: Final = 256  # per roster; the even spread ignores any others
 
 
 def prepare(state: State, _ending: int, beginning: int) -> None:
-    """Epoch step: the rosters of the epoch that begins. Prices are those of that epoch already."""
+    """Epoch step: build the new epoch's rosters. Its prices are already set."""
     if state.rules < Rules.V2 or state.chain.nodes <= EVERYBODY_MAX:
         return
     params, needs = state.params, bond_needs(state)
     for role in LANES:
         price = state.chain.lane(role).price
-        # Whoever can be drawn at all at this price. What else a fragment asks of a node is looked at when it is dealt.
+        # Every node that is eligible at this price. A fragment's other requirements are checked when a node is sampled.
         listed = [
             (node, operator, standing)
             for node, operator, standing in state.members()
@@ -81,11 +80,11 @@ def _page_key(role: bytes, page: int) -> bytes:
 
 
 def _rooms(sizes: Counter[str] | Counter[bytes]) -> tuple[int, ...]:
-    """How many can be drawn where a label may be had once, twice, ...; as far as a segment is wide."""
+    """How many nodes can be selected if each label may be used once, twice, ...; up to the widest segment."""
     with_so_many = Counter(sizes.values())
     labels, room, rooms = len(sizes), 0, []
     for limit in range(1, N_MAX + 1):
-        room += labels  # that have at least `limit` nodes
+        room += labels  # those with at least `limit` nodes
         labels -= with_so_many[limit]
         rooms.append(room)
         if not labels or room >= N_MAX:
@@ -94,7 +93,7 @@ def _rooms(sizes: Counter[str] | Counter[bytes]) -> tuple[int, ...]:
 
 
 def deal(state: State, role: str, seed: bytes, words: int) -> Counter[int]:
-    """How often each node is pointed at by the first `words` of `seed`; nobody is where there is no roster."""
+    """Take `words` weighted samples and count them by node; empty if there is no roster."""
     dealt: Counter[int] = Counter()
     top = state.find(ROSTERS, role.encode())
     if top is None or not top.sums:
@@ -111,7 +110,7 @@ def deal(state: State, role: str, seed: bytes, words: int) -> Counter[int]:
 
 
 def regions_listed(state: State, role: str) -> Regions:
-    """What the even spread goes by: of the whole roster, not of the few that are dealt."""
+    """The inputs for an even spread, from the whole roster and not only the sample."""
     top = state.find(ROSTERS, role.encode())
     found = top.regions if top else ()
     total = top.sums[-1] if top and top.sums else 0
@@ -119,14 +118,14 @@ def regions_listed(state: State, role: str) -> Regions:
 
 
 def least_limit(state: State, role: str, rule: str, count: int) -> int:
-    """The least bound on this rule alone under which `count` of the roster can be drawn; as many where there is none."""
+    """The lowest limit of this rule alone under which `count` nodes of the roster can be selected; `count` if there is none."""
     top = state.find(ROSTERS, role.encode())
     rooms = top.rooms[RULES.index(rule)] if top else ()
     return next((limit for limit, room in enumerate(rooms, start=1) if room >= count), count)
 
 
 def shares_ppm(state: State, role: str) -> dict[NodeID, int]:
-    """How likely each node of the roster is to be pointed at."""
+    """Each roster node's probability of being sampled."""
     top, shares = state.find(ROSTERS, role.encode()), {}
     for page in range(len(top.sums) if top else 0):
         found = state.find(ROSTERS, _page_key(role.encode(), page))

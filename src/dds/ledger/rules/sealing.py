@@ -20,7 +20,7 @@ from dds.wire.ledger import SealStripes, Tx
 
 
 def seal_stripes(state: State, tx: Tx, body: SealStripes) -> None:
-    """What sealing takes does not come back: else asking and leaving would make nodes work for nothing."""
+    """The payment for sealing is not refundable, or a sponsor could request it, leave, and make nodes work for nothing."""
     contract = own_contract(state, body.contract, tx.sender)
     segment, at = sponsored(state, body.contract, body.segment_id)
     entry, stripes = segment.sponsors[at], int.from_bytes(body.stripes, "little")
@@ -47,7 +47,7 @@ def seal_stripes(state: State, tx: Tx, body: SealStripes) -> None:
 
 
 def _pay_work(state: State, holder: Assignment, amount: int) -> None:
-    """An index that nobody holds costs the same, or a sponsor would ask before it brings the receipts."""
+    """An index without a holder costs the same, or a sponsor would request sealing before it sends the receipts."""
     if holder.state == Holding.ACTIVE:
         grant(state, holder.node, amount)
     else:

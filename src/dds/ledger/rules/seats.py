@@ -1,13 +1,13 @@
-"""Witnesses' seats (rules 7): who has lost one by silence, how it comes back, and what a report earns.
+"""Witnesses' seats (rules 7): how a witness loses its seat by not reporting, how it regains it, and what a report earns.
 
-No rule can tell dead witnesses from witnesses that are cut off, except by waiting. So the fewer of a committee still report,
-the more slowly the silence of the others counts; with the default `unseat_epochs` they lose their seats after
+Only waiting can tell dead witnesses from partitioned ones. So the fewer of a committee still report, the more slowly the
+others' absence counts. With the default `unseat_epochs`, they lose their seats after
 
     20 epochs    while at least half of the committee reports
     160 epochs   while more than a third does
     720 epochs   while anybody does
 
-Losing a seat costs nothing else. Source: docs/spec/ledger.md, "Seats".
+Losing a seat carries no other penalty. Source: docs/spec/ledger.md, "Seats".
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ from dds.ledger.state import State
 from dds.primitives.money import share_ppm
 
 WITNESS_ROLE: Final = "witness"
-EPOCH_STEPS: Final = 72  # `Seat.unheard` counts in such parts of an epoch
+EPOCH_STEPS: Final = 72  # `Seat.unheard` counts in 1/72 of an epoch
 MINORITY_STEPS: Final = 9  # for an epoch in which more than a third of the committee reported, and less than half
 REMNANT_STEPS: Final = 2  # for one in which even fewer did
-LOSSES_MAX: Final = 6  # that are counted: each doubles the wait for the next seat
+LOSSES_MAX: Final = 6  # counted losses; each doubles the wait for the next seat
 
 
 def reporters_of(record: EpochRecord) -> list[int]:
-    """Node numbers, in the committee's order."""
+    """The node numbers of the witnesses that reported, in the committee's order."""
     return [number for place, number in enumerate(record.committee) if record.reported >> place & 1]
 
 
@@ -40,12 +40,12 @@ def is_unseated(seat: Seat | None, params: Params) -> bool:
 
 
 def steps_of(reports: int, seats: int) -> int:
-    """How much an epoch with so many reports adds to the silence of the other witnesses."""
+    """How much an epoch with this many reports adds to the other witnesses' absence."""
     return EPOCH_STEPS if 2 * reports >= seats else MINORITY_STEPS if 3 * reports > seats else REMNANT_STEPS
 
 
 def count_absence(state: State, record: EpochRecord) -> None:
-    """An epoch with at least one report is closed. Witnesses outside its committee count too: they send heartbeats."""
+    """Count a closed epoch with at least one report. Witnesses outside its committee count too, since they send heartbeats."""
     params, reporters, active = state.params, reporters_of(record), int(NodeStatus.ACTIVE)
     steps, nodes = steps_of(len(reporters), len(record.committee)), state.nodes()[: record.node_count]
     numbers = [node.number for node in nodes if node.status == active and WITNESS_ROLE in node.roles]
@@ -60,14 +60,14 @@ def count_absence(state: State, record: EpochRecord) -> None:
 
 
 def _unseat(state: State, number: int, seat: Seat) -> Seat:
-    """A node that keeps sending heartbeats and never reports must not block every other quorum: it waits longer each time."""
+    """The wait doubles each time, so that a node that sends heartbeats but never reports cannot keep blocking quorums."""
     wait = state.params.unseat_epochs * ((1 << seat.losses) - 1)
     state.emit("unseated", node=number, detail=f"a heartbeat from epoch {state.epoch + wait} on gives it back")
     return replace(seat, losses=min(LOSSES_MAX, seat.losses + seat.has_skipped), barred_until=state.epoch + wait)
 
 
 def hear(state: State, number: int) -> None:
-    """A heartbeat. It does not make up for a report that was due."""
+    """Record a heartbeat. It does not make up for a missed report."""
     seat = state.find(SEATS, number_key(number))
     if seat is None:
         return
@@ -80,7 +80,7 @@ def hear(state: State, number: int) -> None:
 
 
 def pay(state: State, epoch: int, reporters: Sequence[int], seats: int) -> None:
-    """For a judged epoch, from the treasury. The share of an empty seat stays there, so nobody gains by another's silence."""
+    """Pay a judged epoch's reporters from the treasury. Absent witnesses' shares stay there, so nobody gains by them."""
     treasury = state.chain.treasury
     each = share_ppm(treasury, state.params.witness_pay_ppm) // seats
     state.set_chain(treasury=treasury - each * len(reporters))

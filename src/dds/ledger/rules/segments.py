@@ -50,7 +50,7 @@ def register_segments(state: State, tx: Tx, body: RegisterSegments) -> None:
 
 
 def _register(state: State, tx: Tx, entry: SegmentEntry) -> None:
-    """Pay for one segment, and make active whom a receipt is there for; the others stay pending as drawn."""
+    """Pay for one segment and activate the assignments that have receipts; the others stay pending."""
     reservation = find_reservation(state, entry.reservation)
     contract = own_contract(state, reservation.contract, tx.sender)
     check_entry(state, entry, reservation)
@@ -69,10 +69,7 @@ def require_new(state: State, segment_id: bytes) -> None:
 
 
 def check_entry(state: State, entry: SegmentEntry, reservation: Reservation) -> None:
-    """
-    Raises:
-        Refused: the reservation has expired, or was not made for such stripes.
-    """
+    """Raise Refused if the reservation has expired or does not fit these stripes."""
     now = state.epoch
     require(now < reservation.expires_epoch, "reservation-expired", f"in epoch {reservation.expires_epoch}; it is epoch {now}")
     count, width = rent.stripe_count(entry.stripes), rent.width(entry.stripes)
@@ -88,7 +85,7 @@ def check_entry(state: State, entry: SegmentEntry, reservation: Reservation) -> 
 
 
 def begin_segment(state: State, entry: SegmentEntry, reservation: Reservation, contract: Contract) -> Segment:
-    """Use the reservation up and pay for the contract's term; nobody holds the segment yet, and it is not stored.
+    """Consume the reservation and pay for the contract's term. The result has no holders yet, and is not stored.
 
     Raises:
         Refused: the escrow does not cover it.
@@ -134,7 +131,7 @@ def paid_segment(state: State, entry: SegmentEntry, reservation: Reservation, co
 
 
 def assign(state: State, entry: SegmentEntry, segment: Segment, reservation: Reservation) -> Segment:
-    """Receipted indices to their signers; the rest pending with the node drawn, unless that one stands in elsewhere."""
+    """Give indices with receipts to their signers. The rest stay pending, unless their node has taken another index."""
     allowed, segment = {*reservation.chosen, *reservation.spares}, replace(segment, asks=reservation.asks)
     receipts = [receipt_of(state, raw) for raw in entry.receipts]
     require_ascending([receipt.index for receipt in receipts], "receipts' indices")
@@ -149,7 +146,7 @@ def assign(state: State, entry: SegmentEntry, segment: Segment, reservation: Res
     for index, drawn in enumerate(reservation.chosen):
         signed = signers.get(index)
         if signed is None and drawn in signers.values():
-            continue  # freed: to be redrawn
+            continue  # left free for a new selection
         pending = pending_at(state, segment, index, drawn if signed is None else signed, reservation.expires_epoch)
         if signed is None:
             segment = replace(segment, assignments=put_at(segment.assignments, index, pending))
@@ -176,7 +173,7 @@ def pending_at(state: State, segment: Segment, index: int, number: int, expires_
 
 
 def add_receipts(state: State, tx: Tx, body: AddReceipts) -> None:
-    """Make pending assignments active; each receipt must be of the very node that is pending, for the draw that it came by."""
+    """Activate pending assignments; each receipt must come from the pending node and name its draw."""
     segment = touch_living(state, body.segment_id)
     receipts = [receipt_of(state, raw) for raw in body.receipts]
     require_ascending([receipt.index for receipt in receipts], "receipts' indices")
@@ -220,14 +217,14 @@ def _signer(state: State, receipt: Receipt) -> int:
 
 
 def check_receipt(segment: Segment, segment_id: bytes, receipt: Receipt, contract: bytes) -> None:
-    """Every field is what the segment implies."""
+    """Check that every field of a receipt matches the segment."""
     due = contract + stripes_hash(segment.stripes) + room_terms(room_of(segment))
     require(receipt.contract == due, "bad-receipt", f"receipt {receipt.index} is for another reservation, draw or stripes")
     same = (receipt.segment_id, receipt.segment_root) == (segment_id, segment.segment_root)
     require(same, "bad-receipt", f"receipt {receipt.index} is for another segment or root")
     require(receipt.index < len(segment.assignments), "bad-receipt", f"there is no index {receipt.index}")
     said = receipt.fragment_bytes, receipt.leaf_count
-    # What is released since is still in a receipt that names all that was sent, so either is right.
+    # A receipt may still include stripes that have since been released, so accept both sizes.
     implied = [
         (rent.stripes_bytes(segment.stripes, receipt.index, out), rent.leaf_count(segment.stripes, receipt.index, out))
         for out in (0, segment.released)
@@ -243,7 +240,7 @@ def check_receipt(segment: Segment, segment_id: bytes, receipt: Receipt, contrac
 
 
 def report_loss(state: State, tx: Tx, body: ReportLoss) -> None:
-    """A node's own word: cheaper than being found out."""
+    """A node reports its own losses, which costs less than being caught."""
     require_ascending([(loss.segment_id, loss.index) for loss in body.losses], "losses")
     number = state.node_number(tx.sender)
     if number is None:

@@ -1,7 +1,7 @@
-"""Whether a node serves readers (rules 7): the witnesses' reports of refusals, and what they do to its weight.
+"""Whether a node serves readers (rules 7): the witnesses' reports of refusals, and their effect on its weight.
 
-Witnesses read as ordinary readers do (node/audit/probing.py). A refusal counts only in an epoch in which a majority of the
-committee reports it, and the node has no say. It lowers the node's weight in selections, and never costs money.
+Witnesses read as ordinary readers do (node/audit/probing.py). A refusal counts only if a majority of the committee reports it
+in one epoch, and the node cannot contest it. It lowers the node's weight in selections, and never costs money.
 Source: docs/spec/ledger.md, "Serving readers".
 """
 
@@ -18,17 +18,17 @@ from dds.primitives.money import MILLION, mul_div_ceil
 from dds.wire.ledger import ReportRefusals, Tx
 
 FALL_PART: Final = 8  # a refusal takes an eighth of the serving score: half of it in 5 epochs
-RISE_PART: Final = 64  # any other judged epoch gives back so much of what is missing: half of it in 44 epochs
-WITNESSES_MIN: Final = 2  # however small the committee, one witness's word counts for nothing
+RISE_PART: Final = 64  # any other judged epoch restores 1/64 of the deficit: half of it in 44 epochs
+WITNESSES_MIN: Final = 2  # however small the committee, one witness is never enough
 
 
 def serving_ppm(standing: Standing) -> int:
-    """The serving score: 10^6 for a node that no majority has seen refuse lately."""
+    """The serving score: 10^6 for a node that no majority has recently seen refuse."""
     return MILLION - standing.refusing_ppm
 
 
 def report_refusals(state: State, tx: Tx, body: ReportRefusals) -> None:
-    """By a member of the epoch's committee, once, in that epoch or the next."""
+    """Sent once by a member of the epoch's committee, in that epoch or the next."""
     require_ascending(body.nodes, "nodes")
     now, key = state.epoch, number_key(body.epoch)
     require(body.epoch <= now, "report-too-early", f"it is epoch {now}, the report is about {body.epoch}")
@@ -45,7 +45,7 @@ def report_refusals(state: State, tx: Tx, body: ReportRefusals) -> None:
 
 
 def close_refusals(state: State, epoch: int, record: EpochRecord, *, is_judged: bool) -> None:
-    """`epoch` is closed. One without a quorum of audit reports changes no score."""
+    """Update the serving scores for a closed epoch, unless it lacked a quorum of audit reports."""
     said = state.find(REFUSALS, number_key(epoch))
     if said is not None:
         state.delete(REFUSALS, number_key(epoch))

@@ -1,12 +1,11 @@
-"""Paying nodes for the epochs they proved: who owes how much, and what is withheld.
+"""Settlement under rules 1: pays nodes for the epochs that they proved, and withholds the rest.
 
-Decides amounts only; who holds and who sponsors is others' business (holding.py, sponsors.py). An epoch is closed when no
-report on it can come any more: at epoch `now` that is every epoch before now - 1. Settling twice pays once: what was settled is
-remembered by assignment. Source: docs/spec/ledger.md, "Storage pay, fees, emission".
+Computes only amounts; holding.py and sponsors.py manage holders and sponsors. An epoch is closed when it accepts no more
+reports: at epoch `now`, that is every epoch before now - 1. Settling is idempotent, since each assignment records how far it is
+settled. Source: docs/spec/ledger.md, "Storage pay, fees, emission".
 
-Each sponsor pays for its stripes at its own price; a stripe's rent is split evenly among those who sponsor it in that epoch.
-Amounts are floored, and what is lost by that is carried to the next time: however often somebody has a segment settled, its
-nodes earn the same.
+Each sponsor pays for its stripes at its own price; a stripe's rent is split evenly among its sponsors in that epoch. Amounts
+are rounded down and the remainder is carried over, so nodes earn the same however often a segment is settled.
 """
 
 from __future__ import annotations
@@ -33,13 +32,13 @@ UNIT: Final = SPLIT * RATE_DIVISOR  # numerators in one base unit
 
 @dataclass(slots=True)
 class _Account:
-    """What one sponsor owes for one assignment: numerators, floored when they are paid."""
+    """One sponsor's debt for one assignment, in numerators, which are rounded down on payment."""
 
-    due: int = 0  # 1/(840 * 2^20) base units, had every epoch been passed
-    earned: int = 0  # for the epochs that were
+    due: int = 0  # 1/(840 * 2^20) base units, if every epoch had been passed
+    earned: int = 0  # for the epochs that were passed
     epochs: int = 0
     passed: int = 0
-    scaled: int = 0  # sum over the epochs passed of the subsidy's scale, in ppm
+    scaled: int = 0  # the sum of the passed epochs' subsidy scales, in ppm
     judged: bool = True
 
     @property
@@ -55,7 +54,7 @@ def closed_before(state: State) -> int:
 
 
 def settle(state: State, segment_id: bytes, segment: Segment, indices: Sequence[int] | None = None) -> Segment:
-    """Pay the active assignments (all, or those at `indices`) for every closed epoch; the caller keeps the segment."""
+    """Pay the active assignments (all, or those at `indices`) for every closed epoch; the caller stores the segment."""
     until = closed_before(state)
     for index in range(len(segment.assignments)) if indices is None else indices:
         assignment = segment.assignments[index]
@@ -67,10 +66,10 @@ def settle(state: State, segment_id: bytes, segment: Segment, indices: Sequence[
 
 
 def settle_unjudged(state: State, segment_id: bytes, segment: Segment) -> Segment:
-    """After `settle`: pay the active assignments in full for the epochs that have no verdict yet, the present one too.
+    """After `settle`: pay the active assignments in full for the unjudged epochs, including the present one.
 
-    For a segment whose publisher ends its assignments before their time: who holds it loses no rent by that. New money is for
-    proven epochs only, so these bring no subsidy.
+    Used when a publisher ends assignments early, so that the holders lose no rent. These epochs earn no subsidy, which is only
+    for proven ones.
     """
     until = state.epoch + 1
     for index, assignment in enumerate(segment.assignments):
@@ -85,21 +84,21 @@ def put_at(assignments: tuple[Assignment, ...], index: int, new: Assignment) -> 
 
 
 def with_carry(entry: SponsorEntry, index: int, amount: int) -> SponsorEntry:
-    """The sponsor owing `amount` numerators to the holder of `index`, which are less than a base unit."""
+    """Set the sponsor's carried debt to the holder of `index`: `amount` numerators, less than a base unit."""
     known = entry.carries + (0,) * (index + 1 - len(entry.carries))
     carries = (*known[:index], amount, *known[index + 1 :])
     return replace(entry, carries=carries if any(carries) else ())
 
 
 def carried(entry: SponsorEntry) -> int:
-    """Base units, rounded up, that a sponsor owes from earlier to all holders together."""
+    """A sponsor's total carried debt to all holders, in base units, rounded up."""
     return -(-sum(entry.carries) // UNIT)
 
 
 def _pay(
     state: State, segment_id: bytes, segment: Segment, index: int, until: int, *, judged: bool = True
 ) -> tuple[SponsorEntry, ...]:
-    """The sponsors with what is left of their money."""
+    """Pay the holder of `index`; return the sponsors with their remaining money."""
     number = segment.assignments[index].node
     accounts = _accounts(state, segment, index, until, judged)
     sponsors = []
@@ -113,7 +112,7 @@ def _pay(
 
 
 def _accounts(state: State, segment: Segment, index: int, until: int, judged: bool) -> list[_Account]:
-    """By sponsor; what is not judged counts as passed, and for no subsidy."""
+    """Each sponsor's debt. Unjudged epochs count as passed, but earn no subsidy."""
     assignment = segment.assignments[index]
     standing = state.find(STANDINGS, number_key(assignment.node)) or Standing()
     accounts = [_Account(judged=judged) for _ in segment.sponsors]
@@ -131,7 +130,7 @@ def _accounts(state: State, segment: Segment, index: int, until: int, judged: bo
 
 
 def _spans(sponsors: Sequence[SponsorEntry], first: int, until: int) -> Iterator[tuple[int, int]]:
-    """[first, until) cut where a sponsor begins or ends: within a span the same ones pay."""
+    """Cut [first, until) wherever a sponsor begins or ends, so that each span has constant payers."""
     edges = {edge for entry in sponsors for edge in (entry.start_epoch, entry.end_epoch) if first < edge < until}
     return pairwise(sorted({first, until} | edges))
 
@@ -152,7 +151,7 @@ def _shares(segment: Segment, index: int, epoch: int) -> list[int]:
 def _pay_by(
     state: State, segment_id: bytes, segment: Segment, index: int, number: int, entry: SponsorEntry, account: _Account
 ) -> SponsorEntry:
-    """Pay one node what one sponsor owes it, and the subsidy on it; the sponsor with what is left."""
+    """Pay one sponsor's debt to one node, with its subsidy; return the updated sponsor."""
     payout = state.node(number).payout
     amount = min(account.earned // UNIT, entry.prepaid)
     withheld = max(0, account.due // UNIT - amount)
@@ -166,7 +165,7 @@ def _pay_by(
 
 
 def _subsidy(segment: Segment, index: int, entry: SponsorEntry, scaled: int) -> int:
-    """Its rate, split by bytes among all assignments that the payment was for: those who miss leave theirs unminted."""
+    """The sponsor's subsidy rate, split by bytes among all its assignments; the shares of missed epochs are not minted."""
     everything = rent.sponsored_bytes(segment.stripes, entry.stripes)
     own = rent.stripes_bytes(segment.stripes, index, ~entry.stripes)
     return entry.subsidy_rate * own * scaled // (everything * MILLION)

@@ -21,7 +21,7 @@ from dds.primitives.money import MILLION, mul_div_ceil, share_ppm
 
 @dataclass(frozen=True, slots=True)
 class Cause:
-    """Why something is taken: what every event of it says."""
+    """The reason for a slash, as all its events state it."""
 
     reason: str
     evidence: bytes = b""
@@ -53,10 +53,10 @@ def take_collateral(
     index: int = -1,
     is_withheld: bool = False,
 ) -> int:
-    """Take `amount` of what a node's assignments have locked. `reporters` are accounts that share the reporters' part.
+    """Slash `amount` of a node's locked collateral. `reporters` are the accounts that share the reward.
 
-    The caller lowers the assignment's own collateral by as much. Where it `is_withheld`, what the reporters do not get is the
-    caller's to keep somewhere; how much.
+    The caller lowers the assignment's own collateral by as much. With `is_withheld`, the amount left after the reward is
+    returned for the caller to hold.
     """
     node = state.node(number)
     assert 0 <= amount <= node.pool_locked
@@ -79,7 +79,7 @@ def take_bond(
     evidence: bytes,
     node: int = NOBODY,
 ) -> None:
-    """Take `ppm` of an operator's bond and of what it is unbonding, ceiled. `node`: whose doing it was."""
+    """Slash `ppm` of an operator's bond, including what is unbonding, rounded up. `node` is the offender."""
     found = state.find(OPERATORS, operator)
     if found is not None:
         stake = found.bond + sum(part.amount for part in found.unbonding)
@@ -88,10 +88,10 @@ def take_bond(
 
 
 def take_for_miss(state: State, number: int, *, reason: str) -> None:
-    """One more missed epoch: a share of what the node's assignments have locked, but out of what no assignment holds.
+    """Slash for one more missed epoch: a share of the node's locked collateral, but paid from unlocked funds.
 
-    The free pool pays first, then the operator's bond, so that each assignment's collateral stays what it was. Nobody is a
-    reporter: silence must not pay those who could have caused it.
+    The free pool pays first, then the operator's bond, so that each assignment's collateral is unchanged. There is no
+    reporter's reward, since that would pay those who could have caused the miss.
     """
     node = state.node(number)
     due = mul_div_ceil(node.pool_locked, state.params.missed_slash_ppm, MILLION)
@@ -106,9 +106,9 @@ def take_for_miss(state: State, number: int, *, reason: str) -> None:
 
 
 def fault_node(state: State, number: int, ppm: int, reason: str, evidence: bytes = b"", *, since: int | None = None) -> None:
-    """A node is caught: it takes nothing new, is no longer audited, and each of its assignments loses `ppm` when it is freed.
+    """Mark a node as faulted: it gets no new data or audits, and each of its assignments loses `ppm` when it is freed.
 
-    Of two faults the heavier counts. `since`: the epoch that it is known in, the present one where nothing is said.
+    Of two faults, the heavier counts. `since` is the epoch in which the fault became known; by default the present one.
     """
     node = state.node(number)
     if node.status == NodeStatus.FAULTED and node.fault_ppm >= ppm:
@@ -120,7 +120,7 @@ def fault_node(state: State, number: int, ppm: int, reason: str, evidence: bytes
 
 
 def jail(state: State, operator: bytes) -> None:
-    """Into no draw and no committee for a while; a longer sentence stays."""
+    """Exclude an operator from node selection and committees for a while; a longer existing sentence stands."""
     found = state.find(OPERATORS, operator)
     if found is not None:
         until = max(found.jailed_until, state.epoch + state.params.jail_epochs)
@@ -128,11 +128,11 @@ def jail(state: State, operator: bytes) -> None:
         state.emit("jailed", detail=f"operator {operator.hex()[:16]} until epoch {until}")
 
 
-# -- who gets it ------------------------------------------------------------------------------------------------------------
+# -- distribution -----------------------------------------------------------------------------------------------------------
 
 
 def _share_collateral(state: State, operator: bytes, amount: int, reporters: Sequence[bytes], cause: Cause) -> None:
-    """Reporters, repair reserve, and the rest burned."""
+    """Pay the reporters and the repair reserve, and burn the rest."""
     if not amount:
         return
     cause.emit(state, "slash", amount)
@@ -149,7 +149,7 @@ def _reporters_part(state: State, amount: int) -> int:
 
 
 def _take_stake(state: State, operator: bytes, found: Operator, amount: int, reporters: Sequence[bytes], cause: Cause) -> None:
-    """Of the bond first, then of what leaves last; reporters get their part, the rest is burned."""
+    """Slash the bond first, then the latest unbonding parts; pay the reporters and burn the rest."""
     if not amount:
         return
     bond = max(0, found.bond - amount)
@@ -161,7 +161,7 @@ def _take_stake(state: State, operator: bytes, found: Operator, amount: int, rep
 
 
 def _shortened(parts: tuple[Unbonding, ...], amount: int) -> tuple[Unbonding, ...]:
-    """`parts` (in the order they leave) without `amount`, the last first; what is empty goes."""
+    """Take `amount` from `parts` (in release order), the last first, and drop emptied ones."""
     left: list[Unbonding] = []
     for part in reversed(parts):
         taken = min(amount, part.amount)
@@ -173,7 +173,7 @@ def _shortened(parts: tuple[Unbonding, ...], amount: int) -> tuple[Unbonding, ..
 
 
 def _pay_reporters(state: State, operator: bytes, share: int, reporters: Sequence[bytes], cause: Cause) -> int:
-    """Split `share` evenly; what was paid. The part of one who belongs to the punished operator is not paid to anybody."""
+    """Split `share` evenly and return the amount paid. The parts of the offender's own accounts are not paid."""
     each_once = list(dict.fromkeys(reporters))
     if not each_once:
         return 0
@@ -198,7 +198,7 @@ def _pay_reporters(state: State, operator: bytes, share: int, reporters: Sequenc
 
 
 def _accounts_of(state: State, operator: bytes) -> set[bytes]:
-    """The operator, its nodes and where their pay goes. Another account of the same person is not known for one."""
+    """The operator, its nodes and their payout accounts. Other accounts of the same person cannot be recognized."""
     found = state.find(OPERATORS, operator)
     nodes: list[Node] = [state.node(number) for number in found.nodes] if found else []
     return {operator} | {node.node_id for node in nodes} | {node.payout for node in nodes}

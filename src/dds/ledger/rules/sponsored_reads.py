@@ -1,8 +1,8 @@
-"""Rules 7: a sponsor pays for everybody's reads of one content.
+"""Rules 7: a sponsor pays for everybody's reads of one object.
 
-No rule can tell a real read from an invented one, because a reader's key costs nothing. So the rules do not ask for readers'
-signatures. They bound what a node's word is worth: only holders of the content and edges that the sponsor names can claim, each
-from a slot of its own, whose budget is released evenly over time. No node can take what another one has earned.
+No rule can tell a real read from an invented one, because a reader's key is free. So the rules ask for no readers' signatures,
+and bound the claims instead: only the object's holders and the edges that the sponsor names can claim, each from its own slot,
+whose budget is released evenly over time. No node can take another's earnings.
 Source: docs/spec/ledger.md, "Sponsored reading".
 """
 
@@ -24,12 +24,12 @@ from dds.primitives.money import format_tokens, share_ppm
 from dds.wire.ledger import CONTENT_SEGMENTS_MAX, ClaimReads, ReadClaim, RefundReads, SponsorReads, StopReads, Tx
 
 EDGE_ROLE: Final = "ecn"
-OFFERS_MAX: Final = 16  # of one subject
-SUBJECTS_MAX: Final = 2 * CONTENT_SEGMENTS_MAX  # of one fund, whose content may move to other segments
+OFFERS_MAX: Final = 16  # per subject
+SUBJECTS_MAX: Final = 2 * CONTENT_SEGMENTS_MAX  # per fund, whose object may move to other segments
 
 
 def sponsor_reads(state: State, tx: Tx, body: SponsorReads) -> None:
-    """What cannot be divided evenly among the slots stays in the account."""
+    """Any remainder that does not divide evenly among the slots stays in the account."""
     name = read_fund_id(tx.sender, body.content)
     fund = state.find(READ_FUNDS, name) or ReadFund(tx.sender, body.content)
     require(fund.refund_epoch == RUNNING, "stopped", "this sponsorship was stopped: take the rest back first")
@@ -45,7 +45,7 @@ def sponsor_reads(state: State, tx: Tx, body: SponsorReads) -> None:
 
 
 def _offers(state: State, body: SponsorReads, blank: ReadOffer) -> dict[bytes, ReadOffer]:
-    """By subject. Segments share the holders' part in proportion to their bytes."""
+    """The new offers, by subject. Segments share the holders' part in proportion to their bytes."""
     require_ascending([part.segment_id for part in body.parts], "segments")
     require_ascending(body.edges, "edges")
     for number in body.edges:
@@ -69,7 +69,7 @@ def _offers(state: State, body: SponsorReads, blank: ReadOffer) -> dict[bytes, R
 
 
 def _file(state: State, subject: bytes, offer: ReadOffer) -> None:
-    """In a full list a new offer displaces the one with the least money, so that dust cannot keep sponsors out."""
+    """In a full list a new offer displaces the one with the least money, so that tiny offers cannot keep sponsors out."""
     offers = list(_offers_of(state, subject))
     if len(offers) >= OFFERS_MAX:
         least = min(offers, key=lambda each: each.left)
@@ -82,7 +82,7 @@ def _file(state: State, subject: bytes, offer: ReadOffer) -> None:
 
 
 def claim_reads(state: State, tx: Tx, body: ClaimReads) -> None:
-    """Claims that pay nothing are skipped: their offer or share may have gone since the node looked."""
+    """Claims that pay nothing are skipped: their offer or share may have gone since the node read the ledger."""
     number = state.node_number(tx.sender)
     if number is None:
         raise Refused("not-a-node", "only a registered node can claim sponsored reads")
@@ -122,7 +122,7 @@ def _has_slot(state: State, number: int, claim: ReadClaim, offer: ReadOffer) -> 
 
 
 def stop_reads(state: State, tx: Tx, body: StopReads) -> None:
-    """Nothing more is released. Nodes can still claim what they served, as they can redeem vouchers from a leaving deposit."""
+    """Stop releasing money. Nodes can still claim what they served, as they can redeem vouchers during a withdrawal."""
     name = read_fund_id(tx.sender, body.content)
     fund = _fund(state, name)
     require(fund.refund_epoch == RUNNING, "stopped", "this sponsorship is already stopped")

@@ -1,8 +1,8 @@
-"""Who pays for a segment: joining, leaving, extending, settling.
+"""A segment's sponsors: joining, leaving, extending and settling.
 
 Decides what a sponsor pays and for which epochs. A stripe's rent is split among its sponsors epoch by epoch (settlement.py),
-but each pays in advance as if it were alone: what others carry comes back at its end, so no assignment goes unpaid because
-somebody else left. Source: docs/spec/ledger.md, "Segments, assignments, sponsors".
+but each prepays as if it were alone and is refunded the others' share at its end. So no assignment goes unpaid because another
+sponsor left. Source: docs/spec/ledger.md, "Segments, assignments, sponsors".
 """
 
 from __future__ import annotations
@@ -24,21 +24,21 @@ from dds.wire.ledger import EPOCH_MAX, ExtendSegments, Settle, Sponsor, Tx, Unsp
 
 
 def sponsor(state: State, tx: Tx, body: Sponsor) -> None:
-    """Join for the contract's term from the next epoch on; who sponsors it already adds stripes and begins its term anew.
+    """Join for the contract's term from the next epoch on. An existing sponsor adds stripes and restarts its term.
 
-    Where a stripe's last sponsor ended with the epoch before, from the present one on: nodes have it, and would not be paid.
+    If a stripe's last sponsor ended with the previous epoch, the term starts now, so that its holders are not left unpaid.
     """
     join(state, own_contract(state, body.contract, tx.sender), body)
 
 
 def join(state: State, contract: Contract, body: Sponsor) -> None:
-    """`sponsor`, for the term and within the price limit of `contract`."""
+    """Like `sponsor`, with the term and price limit of `contract`."""
     segment = touch_living(state, body.segment_id)
     stripes, begins = int.from_bytes(body.stripes, "little"), state.epoch + 1
     check_stripes(segment, stripes)
     today, rated = state.chain.lane(segment.role).price, is_rated(segment)
     begins = segment.charged + 1 if rated else begins
-    # Under rules 1 it is never less than the segment's: joining anew would keep an old price for ever.
+    # Under rules 1 the price never falls below the segment's; otherwise rejoining would keep an old price forever.
     segment = replace(segment, price=today if rated else max(segment.price, today))
     require_price(contract, segment.price)
     at = _find(segment, body.contract)
@@ -63,9 +63,9 @@ def join(state: State, contract: Contract, body: Sponsor) -> None:
 
 
 def unsponsor(state: State, tx: Tx, body: Unsponsor) -> None:
-    """The present epoch is the last that is paid, or the first one where that is to come: nobody joins and pays for nothing.
+    """End a sponsorship with the present epoch, or with its first one if that is still to come: every sponsor pays something.
 
-    What is left comes back when that epoch is closed and somebody settles.
+    The remainder is refunded at the first settlement after that epoch is closed.
     """
     require_ascending(body.segments, "segments")
     own_contract(state, body.contract, tx.sender)
@@ -79,7 +79,7 @@ def unsponsor(state: State, tx: Tx, body: Unsponsor) -> None:
 
 
 def extend_segments(state: State, tx: Tx, body: ExtendSegments) -> None:
-    """At the higher of its own price and the last clearing price: nobody keeps an old price for ever."""
+    """Extend at the last clearing price, so that no old price lasts forever; under rules 1, at least at the sponsor's own."""
     require_ascending(body.segments, "segments")
     contract = living_contract(state, body.contract)
     endowed = state.find(ENDOWMENTS, body.contract) is not None
@@ -116,7 +116,7 @@ def extend_segments(state: State, tx: Tx, body: ExtendSegments) -> None:
 
 
 def _require_endowed(contract: Contract, spent: int) -> None:
-    """Others extend with the endowment's money alone: one base unit given must not open the publisher's own escrow."""
+    """Others may extend only with the endowment's money: a gift of one base unit must not open the publisher's own escrow."""
     require(
         spent <= contract.endowed,
         "not-endowed",
@@ -125,7 +125,7 @@ def _require_endowed(contract: Contract, spent: int) -> None:
 
 
 def settle_segments(state: State, tx: Tx, body: Settle) -> None:
-    """By anyone, as often as they like; what has gone meanwhile is passed over."""
+    """Anyone may send this at any time; segments that no longer exist are skipped."""
     require_ascending(body.segments, "segments")
     for segment_id in body.segments:
         if state.find(SEGMENTS, segment_id) is not None:
@@ -136,7 +136,7 @@ def settle_segments(state: State, tx: Tx, body: Settle) -> None:
 
 
 def _more_time(state: State, segment_id: bytes, segment: Segment, entry: SponsorEntry, stripes: int, end: int) -> SponsorEntry:
-    """`entry` paid for `stripes` until `end`: what is new at the price of today, what was paid as it was paid."""
+    """Extend `entry` to pay for `stripes` until `end`: the addition at today's price, the rest at its old one."""
     amount, price = rent.more_time(segment, entry, stripes, end, state.chain.lane(segment.role).price)
     paid = pay_rent(state, entry.contract, amount, segment_id)
     return replace(
@@ -152,9 +152,9 @@ def _more_time(state: State, segment_id: bytes, segment: Segment, entry: Sponsor
 
 
 def _paid_until(state: State, segment_id: bytes, segment: Segment, entry: SponsorEntry, end: int) -> SponsorEntry:
-    """`entry` (with its stripes and price) paid in full until `end`: what its unsettled epochs cost, less what it has left.
+    """Prepay `entry`, with its stripes and price, until `end`: the cost of its unsettled epochs, minus its balance.
 
-    Its old subsidy goes on for the epochs that it was for; what was not earned of it is not earned later.
+    Its old subsidy continues for its original epochs; any unearned part of it lapses.
     """
     since = max(entry.start_epoch, closed_before(state))
     cost = rent.rent(rent.sponsored_bytes(segment.stripes, entry.stripes), entry.price, end - since) + carried(entry)
@@ -185,7 +185,7 @@ def check_stripes(segment: Segment, stripes: int) -> None:
 
 
 def _paid_after(segment: Segment, epoch: int) -> int:
-    """The stripes (bits) whose sponsors have not all ended when `epoch` begins."""
+    """The stripes (bits) that still have a sponsor when `epoch` begins."""
     paid = 0
     for entry in segment.sponsors:
         paid |= entry.stripes if entry.end_epoch > epoch else 0
@@ -193,7 +193,7 @@ def _paid_after(segment: Segment, epoch: int) -> int:
 
 
 def sponsored(state: State, contract_id: bytes, segment_id: bytes) -> tuple[Segment, int]:
-    """The segment, touched, and the place of the contract among its sponsors."""
+    """Touch the segment; return it with the contract's position among its sponsors."""
     segment = touch_living(state, segment_id)
     at = _find(segment, contract_id)
     if at is None:

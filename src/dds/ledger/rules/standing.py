@@ -1,7 +1,7 @@
-"""What a node's record of audits says: its score, which epochs it is paid for, whether it is suspended, whether it is vetted.
+"""A node's standing, derived from its audits: its score, its paid epochs, and whether it is suspended or vetted.
 
-Decides what a verdict on one node and epoch does to the node; who passed is decided by the witnesses' quorum (`witnesses.py`).
-Epochs are recorded in ascending order, each once.
+Applies each verdict to the node; the witnesses' quorum (`witnesses.py`) reaches the verdicts. Epochs are recorded once each, in
+ascending order.
 Source: docs/spec/ledger.md, "Reputation, weights, the draw".
 """
 
@@ -20,7 +20,7 @@ from dds.ledger.state import State
 from dds.ledger.versions import Rules
 from dds.primitives.money import MILLION
 
-VERDICT: Final = 10**6  # what one verdict adds to a counter
+VERDICT: Final = 10**6  # added to a counter per verdict
 
 # -- reading ----------------------------------------------------------------------------------------------------------------
 
@@ -30,7 +30,7 @@ def standing_of(state: State, number: int) -> Standing:
 
 
 def score_ppm(standing: Standing, params: Params) -> int:
-    """Good verdicts among all, the recent ones weighing most; 10^6 for a node that was never judged."""
+    """The share of passed verdicts, weighted toward recent ones; 10^6 for a node that was never judged."""
     good, bad = _counters(standing, params)
     return good * MILLION // (good + bad) if good + bad else MILLION
 
@@ -49,14 +49,13 @@ def passes_in(standing: Standing, first: int, end: int) -> tuple[int, int]:
 
 
 def is_suspended(standing: Standing, params: Params, epoch: int) -> bool:
-    """Whether too many of the last windows went by without a pass, as seen from `epoch`.
+    """Whether too many of the recent windows had no pass, as of `epoch`.
 
-    Only windows with a verdict count, so a newcomer is not suspended for the time before it came, nor a node for the time in
-    which it had nothing to prove; the window that `epoch` lies in is not over and does not count. Windows are forgotten with
-    age: a suspended node that lost everything is free again when they are.
+    Only finished windows with a verdict count, so a node is not suspended for the time before it joined or while it had nothing
+    to prove. Windows expire, so a suspended node that lost all its shares is eventually eligible again.
     """
     if standing.windows == standing.windows_judged:
-        return False  # most nodes: no window went by without a pass
+        return False  # the common case: every window had a pass
     passed, judged = windows_seen(standing, params, epoch)
     return passed * MILLION < judged * params.downtime_suspend_ppm
 
@@ -67,18 +66,18 @@ def is_offline(standing: Standing, params: Params) -> bool:
 
 
 def is_gone(standing: Standing, params: Params) -> bool:
-    """Rules 7: whether it has been silent for so long that its operator's bond has no say any more."""
+    """Rules 7: whether it has been offline so long that its operator's bond no longer votes."""
     return standing.silent >= max(1, params.gone_epochs)
 
 
 def windows_seen(standing: Standing, params: Params, epoch: int) -> tuple[int, int]:
-    """How many of the finished windows that are remembered had a pass, and how many a verdict, as seen from `epoch`."""
+    """How many of the remembered, finished windows had a pass, and how many a verdict, as of `epoch`."""
     _, passed, judged = _turned(standing, params, epoch)
     return (passed >> 1).bit_count(), (judged >> 1).bit_count()
 
 
 def is_vetted(node: Node, standing: Standing, params: Params, epoch: int) -> bool:
-    """Whether it has passed often enough and been there long enough to be drawn like anybody else."""
+    """Whether it has passed enough audits and is old enough to be selected at its full weight."""
     proven = standing.passed >= params.vetted_audits and epoch - node.registered_epoch >= params.vetted_epochs
     return node.genesis or proven
 
@@ -87,12 +86,12 @@ def is_vetted(node: Node, standing: Standing, params: Params, epoch: int) -> boo
 
 
 def record_pass(state: State, number: int, epoch: int, scale_ppm: int) -> None:
-    """A quorum saw every challenged leaf of `epoch`: the node is paid for it, its subsidy scaled."""
+    """Record that a quorum saw every challenged leaf of `epoch`. The node is paid for it, with its subsidy scaled."""
     record_passes(state, (number,), epoch, scale_ppm)
 
 
 def record_passes(state: State, numbers: Sequence[int], epoch: int, scale_ppm: int) -> None:
-    """The same for many nodes."""
+    """`record_pass` for many nodes."""
     params, keys = state.params, [number_key(number) for number in numbers]
     for key, found in zip(keys, state.find_all(STANDINGS, keys), strict=True):
         before = found or Standing()
@@ -101,14 +100,14 @@ def record_passes(state: State, numbers: Sequence[int], epoch: int, scale_ppm: i
 
 
 def record_miss(state: State, number: int, epoch: int) -> None:
-    """`epoch` is not paid; from the third in a row on it costs, and in the end the node is taken to be gone."""
+    """Record a missed epoch, which is not paid. A long run of misses faults the node; rules 1 also slash from the third on."""
     params = state.params
     before = standing_of(state, number)
     missed = before.missed_in_row + 1
     state.put(STANDINGS, number_key(number), _judged(before, params, epoch, before.runs, missed_in_row=missed))
     reason = f"audit of epoch {epoch} missed, {missed} in a row"
     state.emit("withheld", node=number, detail=reason)
-    if state.rules >= Rules.V2:  # being away costs the pay of that time, and what it takes to replace it (reservations.py)
+    if state.rules >= Rules.V2:  # downtime costs only the lost pay and the replacement (reservations.py)
         if missed >= params.gone_epochs and state.node(number).status != NodeStatus.FAULTED:
             fault_node(state, number, params.loss_slash_ppm, f"gone for {missed} epochs", since=epoch + 1)
     elif missed >= params.down_epochs and state.node(number).status != NodeStatus.FAULTED:
@@ -118,22 +117,22 @@ def record_miss(state: State, number: int, epoch: int) -> None:
 
 
 def is_away(state: State, number: int) -> bool:
-    """Whether others may take its place, though it may come back (rules 2)."""
+    """Whether the node has missed enough audits to be replaced, though it may return (rules 2)."""
     return state.rules >= Rules.V2 and standing_of(state, number).missed_in_row >= state.params.down_epochs
 
 
 def forgive_misses(state: State, number: int) -> None:
-    """Count anew: the node comes back after it lost its assignments. What it did before stays in its score."""
+    """Reset the run of misses when a node returns after losing its assignments. Its score is unchanged."""
     standing = standing_of(state, number)
     state.put(STANDINGS, number_key(number), replace(standing, missed_in_row=0))
 
 
 def _judged(standing: Standing, params: Params, epoch: int, runs: tuple[Run, ...], *, missed_in_row: int) -> Standing:
-    """One verdict more; a pass is what leaves nothing missed in a row."""
+    """Add one verdict; it is a pass if `missed_in_row` is 0."""
     passed, keep_ppm = int(not missed_in_row), params.reputation_keep_ppm
     good, bad = _counters(standing, params)
     first_epoch, windows, windows_judged = _turned(standing, params, epoch)
-    return Standing(  # by place: half of what a verdict takes is making this
+    return Standing(  # positional: building this takes half of a verdict's time
         runs,
         standing.passed + passed,
         standing.judged + 1,
@@ -161,7 +160,7 @@ def _with_pass(runs: tuple[Run, ...], epoch: int, scale_ppm: int) -> tuple[Run, 
 
 
 def _one_less(runs: tuple[Run, ...]) -> tuple[Run, ...]:
-    """Join the oldest two that touch, at the lower scale, so that no rent is lost; where none touch, forget the oldest."""
+    """Merge the oldest two adjacent runs at the lower scale, so that no rent is lost; if none are adjacent, drop the oldest."""
     for at, (one, two) in enumerate(pairwise(runs)):
         if one.first + one.count == two.first:
             joined = Run(one.first, one.count + two.count, min(one.scale_ppm, two.scale_ppm))
@@ -170,7 +169,7 @@ def _one_less(runs: tuple[Run, ...]) -> tuple[Run, ...]:
 
 
 def _turned(standing: Standing, params: Params, epoch: int) -> tuple[int, int, int]:
-    """Downtime windows as seen from `epoch`: the last one's first epoch; with a pass, with a verdict (bit i: the i-th last)."""
+    """The downtime windows as of `epoch`: the latest's first epoch, and bitmaps of passes and verdicts (bit i: i-th last)."""
     length = params.downtime_window_epochs
     first = epoch // length * length
     steps = min((first - standing.window_epoch) // length, params.downtime_windows + 1)

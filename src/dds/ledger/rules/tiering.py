@@ -2,11 +2,11 @@
 
     AllowMoves     the publisher names the segment's other encoding by its hashes, so no mover can substitute anything
     AllowWidening  rules 8: the same for wider encodings, one way and in order, paid by the renewal budget
-    VoteMoves      holders say that their own read counts, or the network's size, call for the other encoding
-    BeginMove      with a majority of them, the holder whose turn it is has new nodes selected
-    FinishMove     it brings a receipt for every index; the encodings change places, and the budget pays
+    VoteMoves      holders vote for the other encoding, based on their read counts or the network's size
+    BeginMove      with a majority of votes, the scheduled holder has new nodes selected
+    FinishMove     it sends a receipt for every index; the encodings are swapped, and the budget pays
 
-The segment keeps its contract, its sponsorship and the end of its term, so renewals and endowments go on as before.
+The segment keeps its contract, its sponsorship and the end of its term, so renewals and endowments continue as before.
 ledger/tiering.py has the conditions. Source: docs/spec/ledger.md, "Tiering".
 """
 
@@ -84,7 +84,7 @@ from dds.wire.ledger import (
 
 
 def set_move_budget(state: State, tx: Tx, body: SetMoveBudget) -> None:
-    """The difference comes from the account, or goes back to it."""
+    """The difference from the old budget is taken from the account, or refunded to it."""
     before = state.find(MOVE_BUDGETS, tx.sender) or MoveBudget()
     money.debit(state, tx.sender, max(0, body.amount - before.pool), "move-budget")
     money.credit(state, tx.sender, max(0, before.pool - body.amount), "move-budget-returned")
@@ -134,7 +134,7 @@ def _check_size(encoding: Encoding) -> None:
 
 
 def forbid_moves(state: State, tx: Tx, body: ForbidMoves) -> None:
-    """The segments stay as they are; a move under way cannot finish. Those without a consent are passed over."""
+    """The segments keep their encoding, and a move in progress cannot finish. Segments without a consent are skipped."""
     require_ascending(body.segments, "segments")
     for segment_id in body.segments:
         segment = state.find(SEGMENTS, segment_id)
@@ -150,7 +150,7 @@ def forbid_moves(state: State, tx: Tx, body: ForbidMoves) -> None:
 
 
 def vote_moves(state: State, tx: Tx, body: VoteMoves) -> None:
-    """Segments that have moved or ended since the node looked are passed over."""
+    """Segments that have moved or ended since the node read the ledger are skipped."""
     require_ascending(body.segments, "segments")
     number, counted = _node_number(state, tx), 0
     for segment_id in body.segments:
@@ -169,7 +169,7 @@ def begin_move(state: State, tx: Tx, body: BeginMove) -> None:
 
 
 def move_begun(state: State, tx: Tx, body: BeginMove, *, explained: bool = False) -> tuple[bytes, Drawing]:
-    """What `begin_move` does; the lease's id and how it was drawn, for whoever explains it."""
+    """Like `begin_move`, but returns the lease's id and the selection, for explanations."""
     segment, tiering, budget = _movable(state, body.segment_id)
     now, other = state.epoch, tiering.other
     require(open_lease(segment, now) is None, "move-leased", "another move of the segment is under way")
@@ -279,7 +279,7 @@ def _spend(state: State, segment_id: bytes, segment: Segment, tiering: Tiering, 
 
 
 def _sponsorship(state: State, emptied: Segment, other: Encoding, price: int, more: rent.Quote) -> SponsorEntry:
-    """The same one, for the new stripes from the next epoch on. Rent that they do not need stays prepaid."""
+    """Carry the sponsorship over to the new stripes from the next epoch on. Any surplus rent stays prepaid."""
     (entry,) = emptied.sponsors
     return_aid(state, entry.aid)
     return replace(

@@ -25,7 +25,7 @@ FREE: Final = (AcceptRules, CollectPay, Heartbeat, ReportLoss, SubmitEvidence, W
 
 
 def price_of(state: State, tx: Tx) -> int:
-    """In base units."""
+    """The transaction's fee, in base units."""
     params, used = state.params, _used(state)
     crowded = used - params.traffic_free_bytes
     if state.rules < Rules.V2 or crowded <= 0 or isinstance(tx.body, FREE):
@@ -35,15 +35,12 @@ def price_of(state: State, tx: Tx) -> int:
 
 
 def is_covered(state: State, tx: Tx) -> bool:
-    """Whether the sender can pay for it: else it belongs in no block."""
+    """Whether the sender can pay the fee; otherwise the transaction belongs in no block."""
     return money.balance(state, tx.sender) >= price_of(state, tx)
 
 
 def pay_for(state: State, tx: Tx) -> None:
-    """
-    Raises:
-        Refused: the account has too little.
-    """
+    """Charge the fee; raises Refused if the account has too little."""
     if state.rules < Rules.V2:
         return
     price = price_of(state, tx)

@@ -1,4 +1,4 @@
-"""Moving money from account to account."""
+"""Transfers between accounts."""
 
 from __future__ import annotations
 

@@ -3,9 +3,9 @@
 Decides when enough operators support the next rules, when these take effect, and how the state changes at that moment. A rule
 that differs between versions checks `state.rules`; blocks of earlier epochs are applied under the rules of their time.
 
-    an operator's programs know rules v    AcceptRules
-    2/3 of all bond knows them             they hold from `unbonding_epochs` later on: who does not want them can leave before
-    that epoch begins                      `activate`, after every other epoch step
+    an operator's software supports rules v    AcceptRules
+    2/3 of all bond supports them              they take effect after `unbonding_epochs`, so dissenters can leave first
+    that epoch begins                          `activate`, after every other epoch step
 
 Source: docs/spec/ledger.md, "Rules and their versions".
 """
@@ -34,17 +34,14 @@ UNATTENDED: Final = Rules.V7  # released name
 
 
 def require_known(version: int) -> None:
-    """
-    Raises:
-        UnsupportedVersion: the ledger follows rules that this release does not know.
-    """
+    """Raise UnsupportedVersion if this release does not know these rules."""
     if version > NEWEST:
         message = f"the ledger now uses rules {version}, but this dds supports only rules up to {NEWEST}"
         raise UnsupportedVersion(message, hint="upgrade dds", found=version, known=NEWEST)
 
 
 def accept_rules(state: State, tx: Tx, body: AcceptRules) -> None:
-    """By an operator with bond, or by one of its nodes for it."""
+    """Sent by a bonded operator, or by one of its nodes on its behalf."""
     operator = operator_of(state, tx.sender)
     known = state.find(KNOWN_RULES, operator)
     is_new = known is None or known.number != body.version
@@ -64,7 +61,7 @@ def operator_of(state: State, sender: bytes) -> bytes:
 
 
 def decide(state: State) -> None:
-    """Fix the epoch of the newest rules that enough bond knows, where nothing is fixed yet."""
+    """Schedule the newest rules that enough bond supports, unless a change is already scheduled."""
     present = state.find(UPGRADE) or Upgrade()
     version = _accepted(state, present.version)
     if present.next_version or version <= present.version:
@@ -77,7 +74,7 @@ def decide(state: State) -> None:
 def _accepted(state: State, present: int) -> int:
     """The newest rules that at least `quorum_ppm` of the bond of all operators with nodes accepts.
 
-    From rules 7 on nodes that are gone do not count: over the years their bonds would outweigh those of the living.
+    From rules 7 on, nodes that are gone do not count: over the years their bonds would outweigh those of active ones.
     """
     bonds: dict[bytes, int] = {}
     for node, operator, standing in state.members():
@@ -96,16 +93,16 @@ def _accepted(state: State, present: int) -> int:
 
 
 def next_change(state: State) -> int | None:
-    """The first epoch under the rules that are to come; None: nothing is decided."""
+    """The first epoch under the scheduled rules; None if none are scheduled."""
     upgrade = state.find(UPGRADE)
     return upgrade.next_epoch if upgrade is not None and upgrade.next_version else None
 
 
 def activate(state: State, beginning: int, genesis: bytes) -> None:
-    """The epoch `beginning` has begun: where new rules hold from it on, bring the state into their form.
+    """Migrate the state if new rules take effect in the epoch `beginning`, which has just begun.
 
     Raises:
-        UnsupportedVersion: this release does not know them; whoever applies blocks has to stop.
+        UnsupportedVersion: this release does not know them, and must stop applying blocks.
     """
     upgrade = state.find(UPGRADE)
     if upgrade is None or not upgrade.next_version or upgrade.next_epoch > beginning:
@@ -120,7 +117,7 @@ def activate(state: State, beginning: int, genesis: bytes) -> None:
 
 
 def _seal(state: State, genesis: bytes) -> None:
-    """Rules 2: what is signed names this very ledger. What was signed before holds as long as evidence does."""
+    """Rules 2: signatures name this particular ledger. Earlier ones stay valid for the evidence window."""
     upgrade, network = state.find(UPGRADE) or Upgrade(), state.chain.network
     until = state.epoch + state.params.evidence_epochs
     state.put(UPGRADE, b"", replace(upgrade, former_network=network, former_until=until))
@@ -128,11 +125,11 @@ def _seal(state: State, genesis: bytes) -> None:
 
 
 def _nothing(_state: State, _genesis: bytes) -> None:
-    """Rules 3 to 6, and 8: entries get their new fields when there is something to put in them."""
+    """Rules 3 to 6, and 8: entries get their new fields when those are first used."""
 
 
 def _resize_subsidies(state: State, _genesis: bytes) -> None:
-    """Rules 7: another part of the fee backs subsidies, so the sum that is due each epoch changes."""
+    """Rules 7: a different part of the fee backs subsidies, so the total due per epoch changes."""
     earnings = state.find_all(EARNINGS, map(number_key, range(state.chain.nodes)))
     rates, params = [each.rate for each in earnings if each is not None], state.params
     more = sum(subsidy(params, rate, Rules.V7) - subsidy(params, rate, Rules.V6) for rate in rates)
@@ -148,7 +145,7 @@ _CHANGES: Final[dict[int, Callable[[State, bytes], None]]] = {
 
 
 def begin_with(state: State, version: int, genesis: bytes) -> None:
-    """A new ledger that follows rules `version` from its first epoch on."""
+    """Set up a new ledger that follows rules `version` from its first epoch on."""
     for newer in range(Rules.V1 + 1, version + 1):
         _CHANGES[newer](state, genesis)
     if version > Rules.V1:

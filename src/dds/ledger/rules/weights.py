@@ -29,7 +29,7 @@ TIB: Final = 1 << 40
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """What a draw asks of a node."""
+    """A selection's requirements for a node."""
 
     role: str
     fragment_bytes: int
@@ -37,13 +37,13 @@ class Wanted:
     term_epochs: int
 
     def collateral(self, params: Params) -> int:
-        """What a node must have free to take one fragment."""
+        """The free collateral that a node needs for one fragment."""
         return rent.collateral(params, self.fragment_bytes, self.price)
 
 
 @dataclass(frozen=True, slots=True)
 class Screened:
-    """Every node: those that may be drawn in the order of their numbers, those that may not with the reason."""
+    """All nodes: the candidates in order of their numbers, and the others with the reason for their exclusion."""
 
     candidates: tuple[Candidate, ...]
     left_out: tuple[LeftOut, ...]
@@ -51,11 +51,10 @@ class Screened:
 
 
 def screen(state: State, wanted: Wanted, exclude: Collection[int] = (), *, ask_max: int = 0) -> Screened:
-    """Who can take a fragment as wanted; `exclude` are node numbers that hold one already. `ask_max`: asks up to this
-    pass too. Collateral goes by the price.
+    """Find the nodes that can take a fragment as wanted, except the node numbers in `exclude`, which already hold one.
 
-    Unvetted nodes together weigh at most `unvetted_share_ppm` of all; where vetted ones cannot fill a draw, it takes unvetted
-    ones however little they weigh, for nobody else is left to be drawn.
+    Asks up to `ask_max` pass too; collateral still follows the price. Unvetted nodes together weigh at most
+    `unvetted_share_ppm` of the total, but still fill a selection if the vetted ones cannot.
     """
     params, epoch, collateral = state.params, state.epoch, wanted.collateral(state.params)
     wanted = replace(wanted, price=max(wanted.price, ask_max))
@@ -79,7 +78,7 @@ def candidate_of(node: Node, weight: int) -> Candidate:
 def refusal(
     member: Member, wanted: Wanted, collateral: int, params: Params, epoch: int, exclude: Collection[int] = ()
 ) -> Reason | None:
-    """Why this node is no candidate in `epoch`; None: it is one."""
+    """Why this node is not a candidate in `epoch`; None if it is one."""
     node, operator, standing = member
     return (
         Reason.NOT_ACTIVE
@@ -109,9 +108,9 @@ def refusal(
 
 
 def weigh(able: Sequence[Member], params: Params, epoch: int, needs: Mapping[bytes, int]) -> tuple[list[int], list[int]]:
-    """How likely each of these active storage nodes is to be drawn among them in `epoch`; the places of those not vetted.
+    """The selection weights of these active storage nodes in `epoch`, and the positions of the unvetted ones.
 
-    `needs`: what `bond_needs` says.
+    `needs` is the result of `bond_needs`.
     """
     weights = [
         _weight(node, operator.bond if operator else 0, needs[node.operator], reputation_ppm(standing, params), params)
@@ -122,12 +121,12 @@ def weigh(able: Sequence[Member], params: Params, epoch: int, needs: Mapping[byt
 
 
 def reputation_ppm(standing: Standing, params: Params) -> int:
-    """What selection goes by: the audit score times the serving score."""
+    """The reputation used in selection: the audit score times the serving score."""
     return score_ppm(standing, params) * serving_ppm(standing) // MILLION
 
 
 def bond_needs(state: State) -> dict[bytes, int]:
-    """By operator the bond that its active storage nodes ask for, of whatever role: one bond stands for all they declare."""
+    """The bond that each operator needs for the total capacity of its active nodes, in both storage roles."""
     offered: defaultdict[bytes, int] = defaultdict(int)
     active, stores_nothing = int(NodeStatus.ACTIVE), STORAGE_ROLES.isdisjoint
     for node in state.nodes():
@@ -138,13 +137,13 @@ def bond_needs(state: State) -> dict[bytes, int]:
 
 
 def _weight(node: Node, bond: int, need: int, score: int, params: Params) -> int:
-    """Not scaled yet: comparable among the candidates of one draw."""
+    """A node's unscaled weight, comparable only within one selection."""
     room = min(node.capacity_bytes - node.promised_bytes, params.weight_cap_bytes)
     return room * score * score * bond // need if bond < need else room * score * score
 
 
 def _scaled(weights: list[int], unvetted: Sequence[int], unvetted_ppm: int) -> list[int]:
-    """The unvetted ones' weights cut to their share, then all of them to what a draw takes."""
+    """Reduce the unvetted nodes' weights to their share, then scale all weights to fit WEIGHT_MAX."""
     new = sum([weights[at] for at in unvetted])
     vetted = sum(weights) - new
     up, down = unvetted_ppm * vetted, (MILLION - unvetted_ppm) * new

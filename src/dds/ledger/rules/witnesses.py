@@ -1,14 +1,14 @@
-"""Witnesses: who watches an epoch's audits, how their votes become verdicts, and the beacon that they make together.
+"""Witnesses: each epoch's committee, how its votes become verdicts, and the beacon that it generates.
 
-Decides an epoch's committee, which reports count, when a vote is a quorum, and what the next beacon is. What a verdict does to
-a node is `standing.py`'s; whether a leaf held is the witnesses' own finding (`proofs/audit.py`).
+Selects the committee, validates reports, counts quorums and derives the next beacon. `standing.py` applies a verdict to a node;
+the witnesses themselves verify the leaves (`proofs/audit.py`).
 Source: docs/spec/ledger.md, "Witnesses, audits, the beacon".
 
-    epoch e        its audits are challenged with its beacon, answered, and may be reported already
-    epoch e + 1    reported; a report may carry the commitment of round e
-    end of e + 1   closed: passes, misses
+    epoch e        challenges are derived from its beacon and answered; reports may already be sent
+    epoch e + 1    reports are sent; each may carry a commitment for round e
+    end of e + 1   the epoch is closed, with its passes and misses
     epoch e + 2    the secrets of round e are revealed
-    end of e + 2   the reveals change the mix that beacons come from
+    end of e + 2   the reveals change the mix from which beacons are derived
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ from dds.wire.ledger import LossFound, Tx, WitnessReport
 
 SECRET_BYTES: Final = 32
 REVEAL_DELAY: Final = 2  # epochs from the audited one to the one in which its round is revealed
-EXCUSES_SAVED_MAX: Final = 16  # unrevealed secrets; an outage takes one or two
+EXCUSES_SAVED_MAX: Final = 16  # unrevealed secrets; an outage costs one or two
 _BEACON_TAG: Final = b"dds/beacon/v1"
 _MIX_TAG: Final = b"dds/beacon-mix/v1"
 _COMMIT_TAG: Final = b"dds/beacon-commit/v1"
@@ -62,16 +62,16 @@ _ONE_BYTE_A_BIT: Final = tuple(bytes(byte >> bit & 1 for bit in range(8)) for by
 
 
 def committee_of(state: State, epoch: int) -> tuple[int, ...]:
-    """Node numbers of the witnesses of `epoch`, as drawn; none where the epoch is not recorded."""
+    """The node numbers of the witnesses of `epoch`, in selection order; empty if the epoch is not recorded."""
     record = _record(state, epoch)
     return record.committee if record else ()
 
 
 def beacon_of(state: State, epoch: int) -> bytes:
-    """32 bytes that nobody knew before the reveals of the epoch before.
+    """32 bytes that nobody knew before the previous epoch's reveals.
 
     Raises:
-        Refused: the epoch is past and not recorded any more, or nothing was ever reported about it.
+        Refused: the epoch is past, and has been pruned or had no reports.
     """
     record = _record(state, epoch)
     if record is not None:
@@ -86,7 +86,7 @@ def quorum(params: Params, members: int) -> int:
 
 
 def beacon_commitment(witness: bytes, secret: bytes) -> bytes:
-    """What a witness (node id) says of its secret before it tells it."""
+    """The commitment of a witness (node id) to its secret."""
     return tagged_hash(_COMMIT_TAG, witness, secret)
 
 
@@ -98,10 +98,10 @@ def _record(state: State, epoch: int) -> EpochRecord | None:
 
 
 def witness_report(state: State, tx: Tx, body: WitnessReport) -> None:
-    """Votes and a commitment of one who is in the committee of `body.epoch`, once; and a reveal of one who committed.
+    """Count the votes and commitment of a member of the committee of `body.epoch`, once, and any reveal of a commitment.
 
-    A report that holds a reveal and nothing else is no vote: so a witness that is not drawn again can reveal too. Who means
-    that nobody passed says so with a zero byte, or with a commitment.
+    A report with only a reveal is not a vote, so a witness that is not selected again can still reveal. To vote that no node
+    passed, a witness sends a zero byte or a commitment.
     """
     number = state.node_number(tx.sender)
     if number is None:
@@ -154,7 +154,7 @@ def _count(state: State, body: WitnessReport, number: int) -> None:
 
 
 def _with_votes(passes: bytes, bitmap: bytes, nodes: int) -> bytes:
-    """One vote more for each bit: all of a node's votes fit in its byte, for a committee has at most 255."""
+    """Add one vote for each set bit. A node's votes fit in one byte, since a committee has at most 255 members."""
     votes = b"".join(_ONE_BYTE_A_BIT[byte] for byte in bitmap)
     total = int.from_bytes(passes, "little") + int.from_bytes(votes, "little")
     return total.to_bytes(nodes, "little")
@@ -163,9 +163,9 @@ def _with_votes(passes: bytes, bitmap: bytes, nodes: int) -> bytes:
 def _with_losses(
     state: State, epoch: int, record: EpochRecord, said: list[LossFound], place: int
 ) -> tuple[tuple[LossVotes, ...], list[LossVotes]]:
-    """The votes with those of `place` added, and the ones that are a quorum by it.
+    """Add the loss votes of committee position `place`; return all votes, and those that have just reached a quorum.
 
-    What names no assignment that is active and its node's since that epoch is passed over: it may have been freed meanwhile.
+    A vote is ignored unless its node has held that assignment since `epoch`: it may have been freed meanwhile.
     """
     votes = {(entry.node, entry.segment_id, entry.index): entry for entry in record.losses}
     needed = quorum(state.params, len(record.committee))
@@ -181,7 +181,7 @@ def _with_losses(
 
 
 def _was_held(state: State, loss: LossFound, epoch: int) -> bool:
-    """A node that was let go and drawn again for the same index answers for what it holds now, from its first epoch on."""
+    """A node that was released and selected again for the same index is liable only from its new first epoch on."""
     segment = state.find(SEGMENTS, loss.segment_id)
     if segment is None or loss.index >= len(segment.assignments):
         return False
@@ -191,7 +191,7 @@ def _was_held(state: State, loss: LossFound, epoch: int) -> bool:
 
 
 def _release_lost(state: State, epoch: int, record: EpochRecord, votes: LossVotes) -> None:
-    """Those whose votes made the quorum share the reward."""
+    """Release and slash the holder; the witnesses whose votes made the quorum share the reward."""
     reporters = [state.node(witness).payout for at, witness in enumerate(record.committee) if votes.votes >> at & 1]
     release(
         state,
@@ -207,7 +207,7 @@ def _release_lost(state: State, epoch: int, record: EpochRecord, votes: LossVote
 
 
 def _reveal(state: State, number: int, witness: bytes, secret: bytes) -> None:
-    """Put the secret in the place of its commitment."""
+    """Replace the witness's commitment by its secret."""
     epoch = state.epoch - REVEAL_DELAY
     record = _record(state, epoch)
     place = record.committee.index(number) if record and number in record.committee else None
@@ -224,10 +224,10 @@ def _reveal(state: State, number: int, witness: bytes, secret: bytes) -> None:
 
 
 def _mix(state: State, epoch: int) -> None:
-    """The round of `epoch` is over: its reveals, in the committee's order, change the mix.
+    """End the round of `epoch`: hash its reveals, in the committee's order, into the mix.
 
-    Who kept its secret is fined when at least half of those who committed told theirs; where fewer did, the ledger itself may
-    have stood still.
+    A witness that withheld its secret is fined if at least half of those that committed revealed theirs. If fewer did, the
+    ledger itself may have been down.
     """
     record = _record(state, epoch)
     if record is None or not record.revealed:
@@ -251,9 +251,9 @@ def _mix(state: State, epoch: int) -> None:
 
 
 def _excuse(state: State, number: int, epoch: int) -> bool:
-    """Rules 7: whether this secret is forgiven as part of an outage. A witness that reported while it was due was not down.
+    """Rules 7: whether an unrevealed secret is forgiven as an outage; never if the witness reported while it was due.
 
-    An operator earns one excuse in `excused_epochs` and can save `EXCUSES_SAVED_MAX`, because honest outages come in clusters.
+    An operator earns one excuse per `excused_epochs` and can save `EXCUSES_SAVED_MAX`, because honest outages come in clusters.
     """
     if state.rules < Rules.V7:
         return False
@@ -268,13 +268,13 @@ def _excuse(state: State, number: int, epoch: int) -> bool:
     return True
 
 
-# -- the epoch's change -----------------------------------------------------------------------------------------------------
+# -- epoch steps ------------------------------------------------------------------------------------------------------------
 
 
 def close_epoch(state: State, ending: int, beginning: int) -> None:
-    """Epoch step: judge what can be reported no longer, mix what was revealed, forget what is out of the evidence window.
+    """Epoch step: judge the epochs that are closed to reports, mix the reveals, and prune beyond the evidence window.
 
-    After a pause nothing is revealed and nothing reported for what lies between, so that nothing is left to do for it.
+    The epochs skipped by a pause have no reports or reveals, and need no work.
     """
     for epoch in range(ending - 1, min(ending, beginning - REVEAL_DELAY) + 1):
         _close(state, epoch)
@@ -293,7 +293,7 @@ def _close(state: State, epoch: int) -> None:
     reports = record.reported.bit_count()
     if state.rules >= Rules.V7:
         close_refusals(state, epoch, record, is_judged=reports >= max(1, needed))
-    if not record.reported:  # nothing was said of it: nothing to keep
+    if not record.reported:  # no reports: nothing to keep
         state.delete(EPOCHS, number_key(epoch))
         return
     if reports < needed:
@@ -309,7 +309,7 @@ def _close(state: State, epoch: int) -> None:
 
 
 def _judge(state: State, epoch: int, record: EpochRecord, needed: int) -> None:
-    """Pass or miss for every node that had something to prove; one that was caught meanwhile is judged already."""
+    """Record a pass or miss for every audited node, except those that have been faulted meanwhile."""
     scale_ppm = state.chain.subsidy_scale_ppm
     lost = {votes.node for votes in record.losses if votes.votes.bit_count() >= needed}
     passes: list[int] = []
@@ -333,9 +333,9 @@ def _judge(state: State, epoch: int, record: EpochRecord, needed: int) -> None:
 
 
 def _disputed(state: State, record: EpochRecord, numbers: list[int], needed: int) -> set[int]:
-    """Rules 7: those of these nodes that no majority of the committee has failed. They are neither paid nor punished.
+    """Rules 7: those of these nodes that no majority of the committee has failed. They are neither paid nor penalized.
 
-    Otherwise a third of the witnesses, cut off from the nodes, would have every node replaced and slashed.
+    Otherwise a third of the witnesses, cut off from the nodes, could have every node replaced and slashed.
     """
     if state.rules < Rules.V7:
         return set()
@@ -344,9 +344,9 @@ def _disputed(state: State, record: EpochRecord, numbers: list[int], needed: int
 
 
 def open_epoch(state: State, ending: int, beginning: int) -> None:
-    """Epoch step: draw the committee of the epoch that begins, and of the one before it after a pause: both can be reported.
+    """Epoch step: select the new epoch's committee, and after a pause the previous one's, since both accept reports.
 
-    It runs after the inventories are frozen, so that it knows who has something to prove.
+    Runs after the inventories are frozen, so that it knows which nodes have something to prove.
     """
     for epoch in range(max(ending + 1, beginning - 1), beginning + 1):
         beacon = tagged_hash(_BEACON_TAG, state.chain.beacon_mix, number_key(epoch))
@@ -360,8 +360,8 @@ def open_epoch(state: State, ending: int, beginning: int) -> None:
 
 
 def _draw_committee(state: State, epoch: int, beacon: bytes) -> tuple[int, ...]:
-    """One witness an operator, weighed by bond and squared score, drawn without replacement."""
-    has_seats = state.rules >= Rules.V7  # older rules must not read them: their evidence files have no such entries
+    """Sample one witness per operator, weighted by bond and squared score, without replacement."""
+    has_seats = state.rules >= Rules.V7  # older rules must not read seats: their evidence files lack those entries
     weights = _fit_witnesses(state, epoch, with_unseated=not has_seats) or _fit_witnesses(state, epoch, with_unseated=True)
     surplus = max(0, max((weight for _, weight in weights.values()), default=0).bit_length() - (WEIGHT_MAX.bit_length() - 1))
     pool = [
@@ -375,7 +375,7 @@ def _draw_committee(state: State, epoch: int, beacon: bytes) -> tuple[int, ...]:
 
 
 def _fit_witnesses(state: State, epoch: int, *, with_unseated: bool) -> dict[bytes, tuple[int, int]]:
-    """By operator: the number of its first fit witness, and its weight."""
+    """By operator: the number of its first eligible witness, and its weight."""
     weights: dict[bytes, tuple[int, int]] = {}
     params = state.params
     for node, operator, standing in state.members():
