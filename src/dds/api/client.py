@@ -22,7 +22,6 @@ from typing import Any, Final, Self, TypedDict, Unpack
 
 from dds.api import patrons
 from dds.api.costs import accepting
-from dds.api.ending import abandon
 from dds.api.file import File
 from dds.api.incoming import Source, as_path, local_path
 from dds.api.results import (
@@ -48,6 +47,7 @@ from dds.api.results import (
     stat_of,
     stored_of,
 )
+from dds.api.shutdown import abandon
 from dds.client import session as core
 from dds.client.links import link_text, parse_path
 from dds.client.named_links import find_address, find_name

@@ -26,8 +26,8 @@ from fsspec.callbacks import DEFAULT_CALLBACK
 from fsspec.spec import AbstractBufferedFile
 
 from dds.api.client import Client
-from dds.api.ending import at_end
 from dds.api.file import File
+from dds.api.shutdown import at_end
 from dds.client.links import link_text, parse_path
 from dds.client.named_links import find_name
 from dds.primitives.errors import NoEntryError

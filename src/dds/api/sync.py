@@ -22,7 +22,6 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, Unpack
 import uvloop
 
 from dds.api.client import Client, Options
-from dds.api.ending import abandon, at_end
 from dds.api.results import (
     Audited,
     Endowed,
@@ -37,6 +36,7 @@ from dds.api.results import (
     Stat,
     Stored,
 )
+from dds.api.shutdown import abandon, at_end
 from dds.primitives.errors import InputError
 from dds.primitives.units import KIB
 from dds.storage.homes.home import home_path

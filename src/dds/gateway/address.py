@@ -18,7 +18,7 @@ from typing import Final
 from urllib.parse import parse_qs, quote, unquote, unquote_to_bytes
 
 from dds.client.links import PUNCTUATION, parse_link
-from dds.gateway.refusal import Refusal
+from dds.gateway.errors import Refusal
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError
 from dds.primitives.foreign_cid import cid_in_text, read_spelled_cid
@@ -73,7 +73,7 @@ class Named:
 
 
 @dataclass(frozen=True, slots=True)
-class Elsewhere:
+class Redirect:
     """A redirect."""
 
     location: str
@@ -82,7 +82,7 @@ class Elsewhere:
 
 
 @dataclass(frozen=True, slots=True)
-class Front:
+class FrontPage:
     """The gateway's own page."""
 
 
@@ -113,7 +113,9 @@ def at_own_origin(name: str, target: str, parent: str) -> Named:
     return Named(name, names, path.endswith("/") or not names, parent=parent)
 
 
-def read_address(target: str, host: str, domains: Collection[str], scheme: str = "http") -> Place | Named | Elsewhere | Front:
+def read_address(
+    target: str, host: str, domains: Collection[str], scheme: str = "http"
+) -> Place | Named | Redirect | FrontPage:
     """Parse a request. `target`: the raw path and query. `host` includes the port. Objects get subdomains of `domains`.
 
     Raises:
@@ -125,7 +127,7 @@ def read_address(target: str, host: str, domains: Collection[str], scheme: str =
         label, kind, domain = below
         return _of_subdomain(label, kind, path, query, domain + port, scheme)
     if path in ("", "/"):
-        return Front()
+        return FrontPage()
     kind, _, rest = path.lstrip("/").partition("/")
     if kind not in ("ipfs", "ipns"):
         raise Refusal(404, f"no such page: {path[:200]}", "content is served at /ipfs/CONTENTID")
@@ -133,7 +135,7 @@ def read_address(target: str, host: str, domains: Collection[str], scheme: str =
         return _of_uri(uri)
     text, _, behind = rest.partition("/")
     if (bare := unquote(rest).rstrip(PUNCTUATION)) != unquote(rest) and bare.isascii() and bare.isalnum():
-        return Elsewhere(f"/{kind}/{bare}" + (f"?{query}" if query else ""), 302)  # a link at the end of a sentence
+        return Redirect(f"/{kind}/{bare}" + (f"?{query}" if query else ""), 302)  # a link at the end of a sentence
     is_apart = name in domains
     names, has_slash = names_of(behind), path.endswith("/")
     if kind == "ipns":
@@ -141,7 +143,7 @@ def read_address(target: str, host: str, domains: Collection[str], scheme: str =
         if is_apart:
             return _moved(f"{scheme}://{_label(called)}.ipns.{name}{port}", names, path, query)
         if called != text:
-            return Elsewhere(f"/ipns/{called}{path_text(names, has_slash=has_slash)}" + (f"?{query}" if query else ""), 302)
+            return Redirect(f"/ipns/{called}{path_text(names, has_slash=has_slash)}" + (f"?{query}" if query else ""), 302)
         return Named(called, names, has_slash, f"/ipns/{called}")
     cid, spelled = _content(text, path, is_label=is_apart)
     if is_apart:
@@ -149,7 +151,7 @@ def read_address(target: str, host: str, domains: Collection[str], scheme: str =
     return Place(cid, spelled, names, has_slash, f"/ipfs/{text}")
 
 
-def _of_subdomain(label: str, kind: str, path: str, query: str, parent: str, scheme: str) -> Place | Named | Elsewhere:
+def _of_subdomain(label: str, kind: str, path: str, query: str, parent: str, scheme: str) -> Place | Named | Redirect:
     names = names_of(path)
     if kind == "ipns":
         called = _name(label)
@@ -162,8 +164,8 @@ def _of_subdomain(label: str, kind: str, path: str, query: str, parent: str, sch
     return Place(cid, spelled, names, path.endswith("/") or not names, parent=parent)
 
 
-def _moved(origin: str, names: Sequence[bytes], path: str, query: str) -> Elsewhere:
-    return Elsewhere(origin + path_text(names, has_slash=path.endswith("/") or not names) + (f"?{query}" if query else ""))
+def _moved(origin: str, names: Sequence[bytes], path: str, query: str) -> Redirect:
+    return Redirect(origin + path_text(names, has_slash=path.endswith("/") or not names) + (f"?{query}" if query else ""))
 
 
 def _name(text: str) -> str:
@@ -181,10 +183,10 @@ def _label(name: str) -> str:
     return label
 
 
-def _of_uri(uri: str) -> Elsewhere:
+def _of_uri(uri: str) -> Redirect:
     """Redirect a URI that a browser's ipfs:// handler passed on, or that a user typed."""
     if named := re.match(r"(?:ipns://|/ipns/)([^/?#]*)([^?#]*)", uri):
-        return Elsewhere(f"/ipns/{_name(named[1])}{path_text(names_of(named[2]))}")
+        return Redirect(f"/ipns/{_name(named[1])}{path_text(names_of(named[2]))}")
     try:
         link = parse_link(uri)
     except InputError as error:
@@ -192,7 +194,7 @@ def _of_uri(uri: str) -> Elsewhere:
     path = link.path.encode("utf-8", "surrogateescape")
     spelled = re.match(r"(?:ipfs://)?(Qm\w{44})(?=[/?#]|$)", uri)  # keep the requester's spelling
     name = spelled[1] if spelled else cid_text(link.cid)
-    return Elsewhere(f"/ipfs/{name}{path_text(path.split(b'/') if path else ())}")
+    return Redirect(f"/ipfs/{name}{path_text(path.split(b'/') if path else ())}")
 
 
 def _content(text: str, path: str, *, is_label: bool) -> tuple[CID, bytes]:
@@ -237,3 +239,9 @@ def fields_of(query: str) -> dict[str, str]:
     """The first value of each parameter. The limit on the request line bounds their number."""
     found = parse_qs(query, keep_blank_values=True, errors="replace")
     return {name: values[0] for name, values in found.items()}
+
+
+Elsewhere = Redirect  # released name
+
+
+Front = FrontPage  # released name

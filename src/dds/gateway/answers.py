@@ -6,18 +6,18 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 
 from dds.gateway import headers
-from dds.gateway.address import Elsewhere
+from dds.gateway.address import Redirect
 from dds.gateway.archives import car, raw_block, tar
 from dds.gateway.data import data_block
+from dds.gateway.errors import Refusal
 from dds.gateway.formats import Form
-from dds.gateway.port import Contents, Refused
-from dds.gateway.refusal import Refusal
-from dds.gateway.reply import Answer, Asked, not_in
+from dds.gateway.interfaces import Contents, Refused
+from dds.gateway.reply import Answer, GatewayRequest, not_in
 from dds.gateway.sites import site_answer, to_reader
 from dds.gateway.walk import Reading, Step, is_data
 
 
-async def answer(asked: Asked, contents: Contents, refused: Refused, stack: AsyncExitStack) -> Answer | Elsewhere:
+async def answer(asked: GatewayRequest, contents: Contents, refused: Refused, stack: AsyncExitStack) -> Answer | Redirect:
     """`stack` must stay open until the first byte of the body has been read.
 
     Raises:
@@ -36,14 +36,14 @@ async def answer(asked: Asked, contents: Contents, refused: Refused, stack: Asyn
         top = (await reading.find(place.base)).end
         reading, asked = reading.at(top), replace(asked, place=replace(place, root=top.ref.cid, spelled=top.spelled, base=()))
     found = await _answer(asked, reading)
-    if isinstance(found, Elsewhere):  # browsers keep a 301 forever, but a name can change
+    if isinstance(found, Redirect):  # browsers keep a 301 forever, but a name can change
         return replace(found, cache_control=headers.for_seconds(place.ttl_s)) if place.name else found
     if place.name:
         found.headers["Cache-Control"] = headers.for_seconds(place.ttl_s)
     return found
 
 
-async def _answer(asked: Asked, reading: Reading) -> Answer | Elsewhere:
+async def _answer(asked: GatewayRequest, reading: Reading) -> Answer | Redirect:
     form = asked.wanted.form
     if form is Form.PLAIN and (reader := await to_reader(asked, reading)) is not None:
         return reader

@@ -13,7 +13,7 @@ from dds.content.car import car_header, car_section
 from dds.content.reader import Window, read_tree
 from dds.gateway import headers
 from dds.gateway.formats import TYPES, Form, read_car
-from dds.gateway.reply import Answer, Asked, Pieces, about, not_in, part_of_block
+from dds.gateway.reply import Answer, GatewayRequest, Pieces, about, not_in, part_of_block
 from dds.gateway.scopes import car_blocks
 from dds.gateway.tar import tar_pieces
 from dds.gateway.walk import Found, Reading, is_data
@@ -24,14 +24,14 @@ TAR_WINDOW: Final = Window(bytes_max=8 * MIB, requests_max=64)
 CROWD_WINDOW: Final = Window(bytes_max=MIB, requests_max=64)  # smaller, because a slow reader holds all read-ahead in memory
 
 
-async def raw_block(asked: Asked, reading: Reading, found: Found) -> Answer:
+async def raw_block(asked: GatewayRequest, reading: Reading, found: Found) -> Answer:
     made = _saved(asked, found, f'"{found.end.text}.raw"', TYPES[Form.RAW], "bin")
     if asked.is_unmodified(made["ETag"]):
         return Answer(304, made)
     return part_of_block(asked, made, await reading.block(found.end.ref))
 
 
-def car(asked: Asked, reading: Reading, found: Found) -> Answer:
+def car(asked: GatewayRequest, reading: Reading, found: Found) -> Answer:
     """Respond with a CAR. Raises Refusal if the CAR parameters are invalid."""
     wanted = read_car(asked.fields, asked.wanted.parameters)
     etag = f'W/"{found.steps[0].text}.{found.end.text}.{wanted.tag}"'
@@ -54,7 +54,7 @@ def car(asked: Asked, reading: Reading, found: Found) -> Answer:
     return Answer(200, made, _joined(pieces()))
 
 
-def tar(asked: Asked, reading: Reading, found: Found) -> Answer:
+def tar(asked: GatewayRequest, reading: Reading, found: Found) -> Answer:
     if is_data(found.end):
         raise not_in(Form.TAR)
     made = _saved(asked, found, f'W/"{found.end.text}.x-tar"', TYPES[Form.TAR], "tar") | {"Accept-Ranges": "none"}
@@ -87,7 +87,7 @@ async def _joined(pieces: Pieces) -> Pieces:
         yield b"".join(held)
 
 
-def _saved(asked: Asked, found: Found, etag: str, type_: str, ending: str) -> dict[str, str]:
+def _saved(asked: GatewayRequest, found: Found, etag: str, type_: str, ending: str) -> dict[str, str]:
     """Headers of a download."""
     name = asked.filename or f"{found.end.text}.{ending}"
     return about(asked, found, etag) | {

@@ -12,7 +12,7 @@ from dds.content.dag_links import block_links, is_json
 from dds.gateway import headers
 from dds.gateway.formats import TYPES, Form
 from dds.gateway.pages import VERSION, data_page
-from dds.gateway.reply import Answer, Asked, about, not_in, part_of_block
+from dds.gateway.reply import Answer, GatewayRequest, about, not_in, part_of_block
 from dds.gateway.walk import Found, Reading
 from dds.primitives.cid import DAG_CBOR
 from dds.primitives.foreign_cid import DAG_JSON, cid_in_text
@@ -26,7 +26,7 @@ _FORMS: Final = {
 }
 
 
-async def data_block(asked: Asked, reading: Reading, found: Found) -> Answer:
+async def data_block(asked: GatewayRequest, reading: Reading, found: Found) -> Answer:
     """Respond with a data block. Raises Refusal if another codec was requested."""
     asked.wanted.require_known()
     block = await reading.block(found.end.ref)
@@ -50,7 +50,7 @@ async def data_block(asked: Asked, reading: Reading, found: Found) -> Answer:
     return part_of_block(asked, made, block)
 
 
-def _page(asked: Asked, found: Found, block: bytes, form: Form) -> Answer:
+def _page(asked: GatewayRequest, found: Found, block: bytes, form: Form) -> Answer:
     made = about(asked, found, f'"DagIndex-{VERSION}_CID-{found.end.text}"', headers.FOR_A_WEEK)
     if asked.is_unmodified(made["ETag"]):
         return Answer(304, made)

@@ -15,8 +15,8 @@ import dns.asyncresolver
 import dns.exception
 import dns.resolver
 
+from dds.gateway.errors import Refusal
 from dds.gateway.names import Pointer
-from dds.gateway.refusal import Refusal
 from dds.primitives.errors import ConfigError, InputError
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.home import parse_host_port

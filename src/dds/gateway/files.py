@@ -11,12 +11,12 @@ from typing import Final
 
 from dds.client.read.opened import OpenedContent
 from dds.gateway import headers
-from dds.gateway.address import Elsewhere
+from dds.gateway.address import Redirect
+from dds.gateway.errors import Refusal
 from dds.gateway.formats import TYPES, Form
 from dds.gateway.listing import PAGES_MAX, read_page
 from dds.gateway.pages import VERSION, listing_page
-from dds.gateway.refusal import Refusal
-from dds.gateway.reply import Answer, Asked, about, not_in, part_of
+from dds.gateway.reply import Answer, GatewayRequest, about, not_in, part_of
 from dds.gateway.types import CHARSET_BYTES_MAX, SNIFFED_BYTES, can_act, is_json, type_by_name, type_by_start, with_charset
 from dds.gateway.walk import Found, Reading, is_data
 from dds.primitives.errors import NoEntryError
@@ -26,7 +26,7 @@ INDEX: Final = b"index.html"
 JSON_LOOKED_MAX: Final = MIB  # a larger file without an extension is served as text
 
 
-async def file_or_directory(asked: Asked, reading: Reading, found: Found) -> Answer | Elsewhere:
+async def file_or_directory(asked: GatewayRequest, reading: Reading, found: Found) -> Answer | Redirect:
     """
     Raises:
         Refusal: it is not available in the requested format. DDSError: reading failed.
@@ -36,7 +36,7 @@ async def file_or_directory(asked: Asked, reading: Reading, found: Found) -> Ans
     if opened.kind != "directory":
         return await _file(asked, opened, found, place.names[-1] if place.names else b"")
     if not place.has_slash:
-        return Elsewhere(place.address(place.names, has_slash=True) + (f"?{asked.query}" if asked.query else ""))
+        return Redirect(place.address(place.names, has_slash=True) + (f"?{asked.query}" if asked.query else ""))
     try:
         index = await reading.follow([INDEX], start=found)
     except NoEntryError:
@@ -47,7 +47,7 @@ async def file_or_directory(asked: Asked, reading: Reading, found: Found) -> Ans
     return await _file(asked, opened, found if is_inside else index, INDEX)
 
 
-async def _file(asked: Asked, opened: OpenedContent, found: Found, name: bytes) -> Answer:
+async def _file(asked: GatewayRequest, opened: OpenedContent, found: Found, name: bytes) -> Answer:
     made = about(asked, found, f'"{found.end.text}"')
     made.pop("Content-Location", None)  # a file has one representation
     if asked.is_unmodified(made["ETag"]):
@@ -92,7 +92,7 @@ async def _start_of(opened: OpenedContent) -> bytes:
     return start
 
 
-async def _listing(asked: Asked, reading: Reading, found: Found) -> Answer:
+async def _listing(asked: GatewayRequest, reading: Reading, found: Found) -> Answer:
     asked.wanted.require_known()
     if not asked.wanted.takes_any:
         raise not_in(asked.wanted.form)

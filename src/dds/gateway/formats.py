@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final
 
-from dds.gateway.refusal import Refusal
+from dds.gateway.errors import Refusal
 
 
 class Form(Enum):

@@ -11,7 +11,7 @@ import re
 from typing import Final
 from urllib.parse import quote
 
-FOR_GOOD: Final = "public, max-age=29030400, immutable"
+IMMUTABLE: Final = "public, max-age=29030400, immutable"
 FOR_A_WEEK: Final = "public, max-age=604800, stale-while-revalidate=2678400"
 SANDBOX: Final = (
     "sandbox allow-downloads allow-forms allow-modals allow-pointer-lock allow-popups allow-popups-to-escape-sandbox "
@@ -58,3 +58,6 @@ def disposition(kind: str, name: str) -> str:
     if plain == name:
         return f'{kind}; filename="{name}"'
     return f"{kind}; filename=\"{plain}\"; filename*=UTF-8''{quote(name.encode('utf-8', 'replace'), safe='')}"
+
+
+FOR_GOOD = IMMUTABLE  # released name

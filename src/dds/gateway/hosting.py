@@ -10,10 +10,10 @@ from typing import Final
 
 from dds.client.discovery.pointers import is_indexed
 from dds.client.session import ClientSession
+from dds.gateway.interfaces import RouteHandler, refused_by
 from dds.gateway.kubo_rpc import KuboRpc
 from dds.gateway.names import Names
-from dds.gateway.page.routes import page_doors
-from dds.gateway.port import Door, refused_by
+from dds.gateway.page.routes import page_routes
 from dds.gateway.routing import Routing
 from dds.gateway.served import ServedContents
 from dds.gateway.server import DOMAINS, REQUESTS_MAX, STREAMS_MAX, Gateway, serving
@@ -52,11 +52,11 @@ async def hosting(client: ClientSession, home: Home, settings: Settings) -> Asyn
     denylist, proxies = RefusedList.of_home(home), Proxies(settings.trusted_proxies)
     refused, served = refused_by(denylist), ServedContents(client, denylist, partial(is_indexed, client.network))
     names = _names(client, home, settings.dns)
-    routes: dict[str, Door] = {
+    routes: dict[str, RouteHandler] = {
         "routing": Routing(served, refused, names, _peer(client.network.key)),
         "api": KuboRpc(client, home),
     }
-    async with page_doors(client, home, served, refused) as pages:
+    async with page_routes(client, home, served, refused) as pages:
         gateway = Gateway(
             served,
             domains=domains,

@@ -21,10 +21,10 @@ from aiohttp.http_exceptions import HttpProcessingError
 
 from dds import __version__
 from dds.client.session import ClientSession
+from dds.gateway.errors import Refusal
 from dds.gateway.page.routes import PATIENCE_S
 from dds.gateway.page.token import check_token
 from dds.gateway.page.uploads import FREE_BYTES_MIN
-from dds.gateway.refusal import Refusal
 from dds.primitives.errors import DDSError
 from dds.primitives.units import MIB
 from dds.runtime.proxies import Origin

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from dds.gateway.address import Named, Place, names_of
-from dds.gateway.refusal import Refusal
+from dds.gateway.errors import Refusal
 from dds.primitives.edited import decode_lenient
 from dds.primitives.errors import FormatError, InputError, UnavailableError
 from dds.primitives.foreign_cid import read_spelled_cid

@@ -14,7 +14,7 @@ from urllib.parse import quote
 
 from dds.gateway.address import Place, path_text
 from dds.gateway.listing import Page, Row
-from dds.gateway.look import FRAME, STYLE
+from dds.gateway.style import FRAME, STYLE
 from dds.primitives.cid import cid_text
 from dds.primitives.text import printable, printable_lines
 from dds.primitives.units import KIB, human_bytes

@@ -8,12 +8,12 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from dds.gateway.refusal import Refusal
+from dds.gateway.errors import Refusal
 
 _RANGE: Final = re.compile(r"([0-9]{0,100})-([0-9]{0,100})")
 
 
-class NotInFile(Refusal):
+class RangeNotSatisfiable(Refusal):
     """Every requested range starts past the end of the file."""
 
     def __init__(self, size: int) -> None:
@@ -26,7 +26,7 @@ def read_range(text: str, if_range: str, etag: str, size: int) -> tuple[int, int
     empty (no Content-Range can describe it, and players open every file with `bytes=0-`).
 
     Raises:
-        NotInFile
+        RangeNotSatisfiable
     """
     unit, _, ranges = text.strip().partition("=")
     if unit.lower() != "bytes" or not size or (if_range and if_range.strip() != etag):
@@ -45,5 +45,8 @@ def read_range(text: str, if_range: str, etag: str, size: int) -> tuple[int, int
             return None
     found = next(((start, stop) for start, stop in spans if start < stop), None)
     if spans and found is None:
-        raise NotInFile(size)
+        raise RangeNotSatisfiable(size)
     return found
+
+
+NotInFile = RangeNotSatisfiable  # released name

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from dds.gateway import headers
+from dds.gateway.errors import Refusal
 from dds.gateway.formats import TYPES, Form
 from dds.gateway.names import RECORD_ENDING, Names
-from dds.gateway.refusal import Refusal
 from dds.gateway.reply import Answer
 from dds.primitives.hashing import sha256
 from dds.primitives.ipns_names import read_key

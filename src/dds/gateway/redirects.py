@@ -19,19 +19,21 @@ _SAFE: Final = "!$&'()*+,;=:@/?#%-._~[]"
 
 
 @dataclass(frozen=True, slots=True)
-class Turn:
+class RedirectTarget:
     """A redirect target. `to` is a percent-encoded URL or path."""
 
     to: str
     status: int
 
 
-def find_turn(rules: Sequence[Rule], names: Sequence[bytes], query: str, *, has_slash: bool = False) -> Turn | None:
+def find_redirect(
+    rules: Sequence[Rule], names: Sequence[bytes], query: str, *, has_slash: bool = False
+) -> RedirectTarget | None:
     """The target of the first rule that matches."""
     for rule in rules:
         values = _match(rule.parts, names, has_slash=has_slash)
         if values is not None:
-            return Turn(_filled(rule.to, values, query), rule.status)
+            return RedirectTarget(_filled(rule.to, values, query), rule.status)
     return None
 
 
@@ -68,3 +70,9 @@ def _filled(to: str, values: dict[str, bytes], query: str) -> str:
     names = {field.partition("=")[0] for field in asked}
     merged = "&".join([*(field for field in own.split("&") if field and field.partition("=")[0] not in names), *asked])
     return quote(path + (f"?{merged}" if merged else "") + hash_ + fragment, safe=_SAFE)
+
+
+Turn = RedirectTarget  # released name
+
+
+find_turn = find_redirect  # released name

@@ -10,9 +10,9 @@ from urllib.parse import unquote
 
 from dds.gateway import headers
 from dds.gateway.address import Place, fields_of
+from dds.gateway.errors import Refusal
 from dds.gateway.formats import TYPES, Form, Wanted, read_form
 from dds.gateway.ranges import read_range
-from dds.gateway.refusal import Refusal
 from dds.gateway.walk import Found
 from dds.runtime.file_streams import Pieces as Pieces
 from dds.runtime.file_streams import Span as Span
@@ -33,7 +33,7 @@ class Answer:
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class GatewayRequest:
     """A request for content. Names in `headers` are lowercase."""
 
     place: Place
@@ -72,7 +72,7 @@ class Asked:
         return bool(cached := self.header("if-none-match")) and headers.matches_etag(cached, etag)
 
 
-def about(asked: Asked, found: Found, etag: str, keep: str = headers.FOR_GOOD) -> dict[str, str]:
+def about(asked: GatewayRequest, found: Found, etag: str, keep: str = headers.IMMUTABLE) -> dict[str, str]:
     """The headers of every response with content."""
     made = {"ETag": etag, "Cache-Control": keep, "X-Ipfs-Path": asked.place.shown, "X-Ipfs-Roots": found.roots}
     if not asked.wanted.is_named:  # the URL of the negotiated format
@@ -82,11 +82,11 @@ def about(asked: Asked, found: Found, etag: str, keep: str = headers.FOR_GOOD) -
     return made
 
 
-def part_of(asked: Asked, made: dict[str, str], size: int, read: Callable[[int, int], Pieces]) -> Answer:
+def part_of(asked: GatewayRequest, made: dict[str, str], size: int, read: Callable[[int, int], Pieces]) -> Answer:
     """The whole body or the requested range. HEAD honours Range too, as in common servers: clients probe for support that way.
 
     Raises:
-        NotInFile
+        RangeNotSatisfiable
     """
     made["Accept-Ranges"] = "bytes"
     text = asked.header("range")
@@ -98,7 +98,7 @@ def part_of(asked: Asked, made: dict[str, str], size: int, read: Callable[[int, 
     return Answer(206, made, read(start, stop), stop - start, span=Span(read, start, stop))
 
 
-def part_of_block(asked: Asked, made: dict[str, str], block: bytes) -> Answer:
+def part_of_block(asked: GatewayRequest, made: dict[str, str], block: bytes) -> Answer:
     async def read(start: int, stop: int) -> Pieces:
         yield block[start:stop]
 
@@ -107,3 +107,6 @@ def part_of_block(asked: Asked, made: dict[str, str], block: bytes) -> Answer:
 
 def not_in(form: Form) -> Refusal:
     return Refusal(406, f"this content is not available as {TYPES[form]}", "request it without a format, or with format=raw")
+
+
+Asked = GatewayRequest  # released name

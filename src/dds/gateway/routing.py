@@ -20,11 +20,11 @@ from libipld import decode_multibase
 
 from dds.gateway import headers
 from dds.gateway.address import fields_of, split_host
+from dds.gateway.errors import Refusal
 from dds.gateway.formats import TYPES, Form
+from dds.gateway.interfaces import Contents, Refused
 from dds.gateway.names import Names
-from dds.gateway.port import Contents, Refused
 from dds.gateway.record_answer import record_answer
-from dds.gateway.refusal import Refusal
 from dds.gateway.walk import Reading, Step
 from dds.primitives.errors import DDSError, FormatError, InputError
 from dds.primitives.foreign_cid import CID_TEXT_CHARS_MAX, linked_cid, read_spelled_cid
@@ -41,7 +41,7 @@ _HOST: Final = re.compile(r"[a-z0-9._-]{1,253}")
 
 
 class Routing:
-    """A `Door`. `peer`: the gateway's peer ID as a multihash. It signs nothing, because clients verify each block."""
+    """A route handler. `peer`: the gateway's peer ID as a multihash. It signs nothing: clients verify each block."""
 
     def __init__(self, contents: Contents, refused: Refused, names: Names, peer: bytes) -> None:
         self._contents, self._refused, self._names, self._peer = contents, refused, names, peer

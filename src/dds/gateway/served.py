@@ -17,7 +17,7 @@ from dds.client.read.dag_export import Wanted, all_links, walk_dag
 from dds.client.read.handles import ContentHandle
 from dds.client.read.own_parts import OwnParts
 from dds.content.block import Ref
-from dds.gateway.port import Contents
+from dds.gateway.interfaces import Contents
 from dds.primitives.cid import CID, RAW, cid_text, codec_of
 from dds.primitives.errors import ContentRefused, DDSError, UnavailableError
 from dds.runtime.tasks import gather_all

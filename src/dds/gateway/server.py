@@ -19,10 +19,10 @@ from aiohttp import web
 
 from dds.gateway import headers
 from dds.gateway.address import (
-    Elsewhere,
-    Front,
+    FrontPage,
     Named,
     Place,
+    Redirect,
     at_own_origin,
     fields_of,
     is_of_content,
@@ -30,16 +30,16 @@ from dds.gateway.address import (
     split_host,
 )
 from dds.gateway.answers import answer
+from dds.gateway.errors import RETRY_AFTER_S, Refusal, refusal_of
 from dds.gateway.formats import Form, read_form
-from dds.gateway.kept import SMALL_BYTES_MAX, KeptAnswers, Request
+from dds.gateway.interfaces import Contents, Refused, RouteHandler, nothing_refused
 from dds.gateway.names import Names
 from dds.gateway.page import assets
 from dds.gateway.pages import error_page
-from dds.gateway.port import Contents, Door, Refused, nothing_refused
-from dds.gateway.ranges import NotInFile
+from dds.gateway.ranges import RangeNotSatisfiable
 from dds.gateway.record_answer import record_answer
-from dds.gateway.refusal import RETRY_AFTER_S, Refusal, refusal_of
-from dds.gateway.reply import Answer, Asked, Pieces
+from dds.gateway.reply import Answer, GatewayRequest, Pieces
+from dds.gateway.response_cache import SMALL_BYTES_MAX, Request, ResponseCache
 from dds.primitives.errors import DDSError
 from dds.primitives.ipns_names import is_dns_name
 from dds.primitives.units import KIB
@@ -83,14 +83,14 @@ class Gateway:
         domains: Collection[str] = DOMAINS,
         refused: Refused = nothing_refused,
         revision: Callable[[], int] = lambda: 0,
-        doors: Mapping[str, Door] | None = None,
+        doors: Mapping[str, RouteHandler] | None = None,
         names: Names | None = None,
         proxies: Proxies | None = None,
         times: Times | None = None,
         requests_max: int = REQUESTS_MAX,
         streams_max: int = STREAMS_MAX,
     ) -> None:
-        self._contents, self._refused, self._revision, self._kept = contents, refused, revision, KeptAnswers()
+        self._contents, self._refused, self._revision, self._kept = contents, refused, revision, ResponseCache()
         self._domains, self._times, self._requests_max = tuple(domains), times or Times(), requests_max
         self._streams_max, self._routes = streams_max, doors or {}
         self._names, self._files, self._proxies = names or Names(), FileStreams(), proxies or Proxies()
@@ -119,7 +119,7 @@ class Gateway:
             known = request.headers
             same = Request(request.raw_path, origin.host, _header(request, "Accept"), self._revision())
             is_plain = request.method == "GET" and not site and not any(map(known.__contains__, SPECIAL))
-            found: Answer | Elsewhere | None = self._kept.get(same) if is_plain else None
+            found: Answer | Redirect | None = self._kept.get(same) if is_plain else None
             if found is None:
                 async with asyncio.timeout(self._times.answer_s):
                     found = await self._find(request, origin, site)
@@ -131,7 +131,7 @@ class Gateway:
             return _refused(request, refusal_of(error))
         except TimeoutError:
             return _refused(request, Refusal(504, "timed out while fetching this content", "try again"))
-        if isinstance(found, Elsewhere):
+        if isinstance(found, Redirect):
             caching = {"Cache-Control": found.cache_control} if found.cache_control else {}
             return web.Response(status=found.status, headers={**headers.COMMON, **caching, "Location": found.location})
         return await self._send(request, found)
@@ -152,14 +152,14 @@ class Gateway:
         async with asyncio.timeout(self._times.answer_s):
             return name if await self._names.link(name) else ""
 
-    def _address(self, target: str, origin: Origin, site: str, form: Form) -> Place | Named | Elsewhere | Front:
+    def _address(self, target: str, origin: Origin, site: str, form: Form) -> Place | Named | Redirect | FrontPage:
         name, port = split_host(origin.host)
         if site:
             return at_own_origin(site, target, (self._domains or DOMAINS)[0] + port)
         stays = form in CHECKED and name in self._domains  # these need no origin, and not all clients follow a redirect
         return read_address(target, origin.host, () if stays else self._domains, origin.scheme)
 
-    async def _find(self, request: web.BaseRequest, origin: Origin, site: str) -> Answer | Elsewhere:
+    async def _find(self, request: web.BaseRequest, origin: Origin, site: str) -> Answer | Redirect:
         """The response with its first bytes already fetched, so that early failures get a proper status."""
         target = request.raw_path if request.raw_path.startswith("/") else request.rel_url.raw_path_qs  # as sent to a proxy
         known, query = request.headers, target.partition("?")[2]
@@ -170,15 +170,15 @@ class Gateway:
             if form is Form.IPNS_RECORD and not place.names:
                 return await record_answer(self._names, place.name, known.get("If-None-Match", ""), fields.get("filename", ""))
             place = await self._names.place(place)
-        if isinstance(place, Front):
+        if isinstance(place, FrontPage):
             page = assets.page_text("home").encode()
             return Answer(200, dict(assets.PAGE_HEADERS), page, len(page))
-        if isinstance(place, Elsewhere):
+        if isinstance(place, Redirect):
             return place
         if known.get("Service-Worker") == "script" and not place.is_isolated:
             raise Refusal(400, "service workers are not allowed on the shared origin", "open the site at its subdomain")
         wanted = {name.lower(): _header(request, name) for name in known}
-        asked = Asked(place, query, wanted, is_head=request.method == "HEAD", is_in_crowd=self._under_way > CROWD)
+        asked = GatewayRequest(place, query, wanted, is_head=request.method == "HEAD", is_in_crowd=self._under_way > CROWD)
         async with contextlib.AsyncExitStack() as stack:
             found = await answer(asked, self._contents, self._refused, stack)
             if isinstance(found, Answer) and not isinstance(found.body, bytes) and not asked.is_head:
@@ -311,7 +311,7 @@ def _refused(request: web.BaseRequest, refusal: Refusal) -> web.Response:
         made["Retry-After"] = str(RETRY_AFTER_S)
     if refusal.status == 405:
         made["Allow"] = "GET, HEAD, OPTIONS"
-    if isinstance(refusal, NotInFile):
+    if isinstance(refusal, RangeNotSatisfiable):
         made["Content-Range"] = f"bytes */{refusal.size}"
     if "text/html" in request.headers.get("Accept", ""):
         made |= {"Content-Type": "text/html; charset=utf-8", "Content-Security-Policy": headers.OWN_PAGE}

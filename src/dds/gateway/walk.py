@@ -18,8 +18,8 @@ from dds.content.dag_path import follow
 from dds.content.names import name_text
 from dds.content.nodes import SymlinkNode, parse_node
 from dds.content.reader import EMPTY_BLOCK, resolve
-from dds.gateway.port import Refused
-from dds.gateway.refusal import Refusal
+from dds.gateway.errors import Refusal
+from dds.gateway.interfaces import Refused
 from dds.primitives.cid import CID, DAG_CBOR, DAG_PB, RAW, codec_of, digest_of
 from dds.primitives.errors import ContentRefused, InputError, NoEntryError
 from dds.primitives.foreign_cid import DAG_JSON, cid_in_text, inline_block, kept_cid, split_cid, why_unkept

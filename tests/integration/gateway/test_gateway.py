@@ -20,7 +20,7 @@ from dds.content.dagpb import PBLink, PBNode, encode_node
 from dds.content.reader import read_tree, run
 from dds.content.unixfs import DataType, UnixFSData, encode_unixfs
 from dds.gateway import listing, server
-from dds.gateway.port import refused_by
+from dds.gateway.interfaces import refused_by
 from dds.gateway.server import Times
 from dds.primitives.cid import CID, DAG_CBOR, DAG_PB, RAW, cid_of, cid_text, codec_of
 from dds.primitives.errors import DDSError, FormatError, IntegrityError, NotEnoughFragments, PeerTimeout

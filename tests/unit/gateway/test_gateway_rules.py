@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from dds.content.redirect_rules import RULES_BYTES_MAX, Rule, parse_rules
-from dds.gateway.address import Elsewhere, Front, Place, read_address
+from dds.gateway.address import FrontPage, Place, Redirect, read_address
+from dds.gateway.errors import Refusal
 from dds.gateway.formats import CarWanted, Form, read_car, read_form, span_of
 from dds.gateway.headers import disposition, matches_etag
-from dds.gateway.ranges import NotInFile, read_range
-from dds.gateway.redirects import Turn, find_turn
-from dds.gateway.refusal import Refusal
+from dds.gateway.ranges import RangeNotSatisfiable, read_range
+from dds.gateway.redirects import RedirectTarget, find_redirect
 from dds.gateway.types import type_by_name, type_by_start, with_charset
 from dds.primitives.cid import parse_cid
 
@@ -20,12 +20,12 @@ CID = parse_cid(V1)
 HOST = "127.0.0.1:8080"
 
 
-def at(target: str, host: str = HOST) -> Place | Elsewhere | Front:
+def at(target: str, host: str = HOST) -> Place | Redirect | FrontPage:
     return read_address(target, host, {"localhost", "example.net"})
 
 
 def test_an_address_leads_to_a_content_and_a_path() -> None:
-    assert at("/") == Front()
+    assert at("/") == FrontPage()
     assert at(f"/ipfs/{V1}") == Place(CID, CID, (), has_slash=False, prefix=f"/ipfs/{V1}")
     assert at(f"/ipfs/{V0}/a%20b//%C4%85%2Fc/?x=1") == Place(CID, CID[2:], (b"a b", "ą".encode(), b"c"), True, f"/ipfs/{V0}")
     sub = at("/100%25+1?x", f"{V1.upper()}.IPFS.LocalHost.:81")
@@ -48,7 +48,7 @@ def test_an_address_leads_to_a_content_and_a_path() -> None:
     ],
 )
 def test_an_address_is_sent_on_to_where_its_content_has_an_origin(target: str, host: str, location: str) -> None:
-    assert at(target, host) == Elsewhere(location)
+    assert at(target, host) == Redirect(location)
 
 
 @pytest.mark.parametrize(
@@ -108,7 +108,7 @@ def test_a_range_is_what_the_header_says_or_the_whole() -> None:
     assert read("bytes=0-", size=0) is read("bytes=-1", size=0) is read("bytes=") is None
     assert read("BYTES=,99-, 6-16") == (6, 17) and read("bytes=30-" + "9" * 30) == (30, 31)
     for beyond in ("bytes=31-", "bytes=-0", "bytes=31-32,40-"):
-        with pytest.raises(NotInFile):
+        with pytest.raises(RangeNotSatisfiable):
             read(beyond)
 
 
@@ -180,21 +180,21 @@ RULES = """# moved
 @pytest.mark.parametrize(
     ("path", "query", "turn"),
     [
-        ("one", "", Turn("/two", 301)),
-        ("one", "a=%20b", Turn("/two?a=%20b", 301)),
-        ("wiki/example.org", "", Turn("/example.org#top", 301)),
-        ("wikis/a", "flag", Turn("/s/a?flag#top", 301)),
-        ("café", "", Turn("/cafe", 302)),
-        ("posts/2022/a&b ü", "page=7", Turn("/articles/a%26b%20%C3%BC?year=2022&page=7", 302)),
-        ("help/a/b", "", Turn("https://example.org/a/b", 308)),
-        ("help", "", Turn("https://example.org/", 308)),
-        ("gone/x/y", "", Turn("/410.html", 410)),
-        ("one/more", "", Turn("/index.html", 200)),
+        ("one", "", RedirectTarget("/two", 301)),
+        ("one", "a=%20b", RedirectTarget("/two?a=%20b", 301)),
+        ("wiki/example.org", "", RedirectTarget("/example.org#top", 301)),
+        ("wikis/a", "flag", RedirectTarget("/s/a?flag#top", 301)),
+        ("café", "", RedirectTarget("/cafe", 302)),
+        ("posts/2022/a&b ü", "page=7", RedirectTarget("/articles/a%26b%20%C3%BC?year=2022&page=7", 302)),
+        ("help/a/b", "", RedirectTarget("https://example.org/a/b", 308)),
+        ("help", "", RedirectTarget("https://example.org/", 308)),
+        ("gone/x/y", "", RedirectTarget("/410.html", 410)),
+        ("one/more", "", RedirectTarget("/index.html", 200)),
     ],
 )
-def test_the_first_rule_of_a_site_that_fits_holds(path: str, query: str, turn: Turn) -> None:
+def test_the_first_rule_of_a_site_that_fits_holds(path: str, query: str, turn: RedirectTarget) -> None:
     for encoding in ("utf-8", "utf-8-sig", "utf-16"):
-        assert find_turn(parse_rules(RULES.encode(encoding)).rules, path.encode().split(b"/"), query) == turn
+        assert find_redirect(parse_rules(RULES.encode(encoding)).rules, path.encode().split(b"/"), query) == turn
 
 
 @pytest.mark.parametrize(
@@ -218,4 +218,4 @@ def test_an_oversized_rules_file_is_reported() -> None:
 @pytest.mark.parametrize("ending", [".", ").", "%E2%80%9D,", "%3E"])
 def test_punctuation_after_a_link_is_dropped(ending: str) -> None:
     link = f"/ipfs/{V1}"
-    assert read_address(link + ending, "localhost:8080", ["localhost"]) == Elsewhere(link, 302)
+    assert read_address(link + ending, "localhost:8080", ["localhost"]) == Redirect(link, 302)

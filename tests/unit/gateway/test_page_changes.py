@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from dds.client.sites.sites import Site
+from dds.gateway.errors import Refusal
 from dds.gateway.page.changes import CHANGES_MAX, Changes, Proposal
 from dds.gateway.page.sites import OwnSite, removal_effects, retention_effects
-from dds.gateway.refusal import Refusal
 from dds.primitives.errors import NotFoundError, UnavailableError
 from dds.wire.site_history import Version
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from dds.client.discovery.dht_publish import say
+from dds.client.discovery.dht_publish import publish_record
 from dds.primitives.cid import CID
 from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
@@ -45,7 +45,7 @@ async def put_holders_record(
         expires_ms=now_ms + PROVIDER_LIFETIME_MS,
     )
     place = content_place(network, content)
-    await say(dht, key, place, CONTENT_ANNOUNCE, record, ValueType.PROVIDER, timeout_s=ANNOUNCE_TIMEOUT_S)
+    await publish_record(dht, key, place, CONTENT_ANNOUNCE, record, ValueType.PROVIDER, timeout_s=ANNOUNCE_TIMEOUT_S)
 
 
 async def put_origin_record(
@@ -59,4 +59,4 @@ async def put_origin_record(
     record = ContentProvider(RECORD_VERSION, network, content, key.public, "origin", addresses, now, until)
     timeout_s = WITHDRAW_TIMEOUT_S if is_over else ANNOUNCE_TIMEOUT_S
     place = content_place(network, content)
-    await say(dht, key, place, CONTENT_PROVIDER, record, ValueType.ORIGIN, timeout_s=timeout_s)
+    await publish_record(dht, key, place, CONTENT_PROVIDER, record, ValueType.ORIGIN, timeout_s=timeout_s)

@@ -16,7 +16,7 @@ from dds.wire.discovery import DhtPlace, Kind, R, seal, sign_record
 log = logging.getLogger(__name__)
 
 
-async def say(
+async def publish_record(
     dht: DHTNode,
     key: SigningKey,
     place: DhtPlace,

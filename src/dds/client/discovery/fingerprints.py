@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dds.client.discovery.annotations import annotate
-from dds.client.discovery.dht_publish import say
+from dds.client.discovery.dht_publish import publish_record
 from dds.client.discovery.network import Network
 from dds.primitives.cid import CID
 from dds.primitives.ids import NodeID, SegmentID
@@ -162,4 +162,6 @@ class Hooks:
             expires_ms=now_ms + HOOK_LIFETIME_MS,
         )
         place = hook_place(network.name, hook.block)
-        await say(dht, network.key, place, SEGMENT_HOOK, record, ValueType.HOOK, timeout_s=HOOK_TIMEOUT_S, level=logging.INFO)
+        await publish_record(
+            dht, network.key, place, SEGMENT_HOOK, record, ValueType.HOOK, timeout_s=HOOK_TIMEOUT_S, level=logging.INFO
+        )

@@ -49,7 +49,7 @@ SETTLE_TIMEOUT_S: Final = 5.0  # for all nodes together
 HUNG_TIMEOUT_S: Final = 1.0  # extra wait for nodes that left a read unanswered
 UNSETTLED_S: Final = 10.0  # a node that timed out is skipped for this long: both a read and its session settle
 NOTED_BYTES: Final = 8 * MIB  # usage is saved after this much from one node, so a crash forgets no more
-POOR_S: Final = 10.0  # pause after the ledger refused a deposit
+TOP_UP_PAUSE_S: Final = 10.0  # pause after the ledger refused a deposit
 LIMITED_DEPOSIT: Final = TOKEN // 100  # one top-up under a read limit without reading_deposit: about 5 GiB of reads
 ROUNDS_MAX: Final = 3  # voucher attempts: a voucher that the deposit did not cover is sent again after a top-up
 
@@ -348,7 +348,7 @@ class Purse:
                 message = f"a deposit for reads was not made: {error.message}"
                 raise PaymentRequired(message, hint="make it first: dds wallet deposit AMOUNT") from None
             except LedgerRefused as refusal:
-                self._top_up_paused_until = loop.time() + POOR_S
+                self._top_up_paused_until = loop.time() + TOP_UP_PAUSE_S
                 raise PaymentRequired(
                     f"the deposit could not be topped up: {refusal.message}", hint="see: dds wallet show"
                 ) from None

@@ -15,11 +15,11 @@ from dds.content.block import Ref
 from dds.primitives.cid import CID
 from dds.primitives.units import MIB
 
-SHELF_BYTES_MAX: Final = 64 * MIB
+MEMORY_CACHE_BYTES_MAX: Final = 64 * MIB
 
 
 class MemoryCache:
-    def __init__(self, bytes_max: int = SHELF_BYTES_MAX) -> None:
+    def __init__(self, bytes_max: int = MEMORY_CACHE_BYTES_MAX) -> None:
         self.streams = 0  # streams that are reading ahead now
         self._bytes_max, self._bytes = bytes_max, 0
         self._blocks: dict[CID, bytes] = {}  # most recently used last

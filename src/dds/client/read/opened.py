@@ -33,7 +33,7 @@ log = logging.getLogger(__name__)
 
 AHEAD_BYTES_MAX: Final = 20 * MIB  # two full stripes of whole chunks
 AHEAD_BYTES_FIRST: Final = 2 * MIB
-MODEST_BLOCKS: Final = 16  # blocks without read-ahead after a prefetched one was evicted, since the cache is contended
+AHEAD_PAUSE_BLOCKS: Final = 16  # blocks without read-ahead after a prefetched one was evicted, since the cache is contended
 BLOCK_BY_BLOCK: Final = Window(bytes_max=1, requests_max=1)
 LIST_WINDOW: Final = Window(bytes_max=4 * MIB, requests_max=64)
 
@@ -138,7 +138,7 @@ class _Ahead:
                 self._until, self._room, self._paused_blocks = (
                     self._at,
                     AHEAD_BYTES_FIRST,
-                    MODEST_BLOCKS,
+                    AHEAD_PAUSE_BLOCKS,
                 )  # read-ahead was evicted
             self._paused_blocks -= 1
             self._is_needed = self._is_needed or not all(self._held.shelf.has(ref.cid) for ref in refs)
@@ -221,3 +221,6 @@ async def open_ref(held: ReadableContent, ref: Ref, path: str) -> OpenedContent:
 
 
 Held = ReadableContent  # released name
+
+
+MODEST_BLOCKS = AHEAD_PAUSE_BLOCKS  # released name

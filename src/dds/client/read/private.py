@@ -29,9 +29,9 @@ from dds.runtime.tasks import gather_all
 
 GAP_BYTES_MAX: Final = 64 * KIB  # pieces closer than this are read as one range
 RANGES_AT_ONCE: Final = 8
-GET_SHELF_BYTES: Final = 32 * MIB  # neighbouring pieces share chunks of the file
+GET_CACHE_BYTES: Final = 32 * MIB  # neighbouring pieces share chunks of the file
 OPEN_MAX: Final = 8  # private objects whose tables and plaintext blocks a client caches
-PLAIN_SHELF_BYTES: Final = 16 * MIB  # per object
+PLAIN_CACHE_BYTES: Final = 16 * MIB  # per object
 
 # The key from a link, or a function that finds it from the object's salt; empty if there is none.
 Key = bytes | Callable[[bytes], bytes]
@@ -122,7 +122,7 @@ async def plain_source(source: BlockSource, key: Key) -> BlockSource:
     envelope = envelope_of(source.root.cid, block)
     if envelope is None:
         return _WithRoot(source, block)
-    cache = MemoryCache(GET_SHELF_BYTES)
+    cache = MemoryCache(GET_CACHE_BYTES)
 
     async def fetch(refs: Sequence[Ref]) -> list[bytes]:
         return await cache.fetch(refs, source.fetch)
@@ -156,7 +156,7 @@ class PlainContents:
         if envelope is None:
             return held
         name = held.root.cid, _key_for(envelope, key)
-        known = self._open.pop(name, None) or (await _read_table(envelope, held.fetch, name[1]), MemoryCache(PLAIN_SHELF_BYTES))
+        known = self._open.pop(name, None) or (await _read_table(envelope, held.fetch, name[1]), MemoryCache(PLAIN_CACHE_BYTES))
         table, cache = self._open[name] = known
         while len(self._open) > OPEN_MAX:
             del self._open[next(iter(self._open))]
@@ -167,3 +167,9 @@ class PlainContents:
             return ""
         name = self._open[held.root.cid, key][0].name.decode("utf-8", "surrogateescape")
         return name if is_plain_name(name) else ""
+
+
+GET_SHELF_BYTES = GET_CACHE_BYTES  # released name
+
+
+PLAIN_SHELF_BYTES = PLAIN_CACHE_BYTES  # released name

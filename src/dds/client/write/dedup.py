@@ -59,7 +59,7 @@ READ_BACK_TIMEOUT_S: Final = 15.0  # without progress
 FIND_PATIENCE_S: Final = 0.06  # total time that unanswered lookups may delay a put,
 FIND_PATIENCE_SHARE: Final = 0.02  # plus this share of its duration
 VET_PATIENCE_S: Final = 2.0  # total time that useless answers may delay it
-SEGMENTS_IN_VAIN_MAX: Final = 16  # segments tried but not used; after that the put stops looking
+UNUSED_SEGMENTS_MAX: Final = 16  # segments tried but not used; after that the put stops looking
 SEGMENTS_OPEN_MAX: Final = 16  # learned segments whose indexes are in memory
 SEGMENTS_AHEAD_MAX: Final = 48  # checked before the put reaches them
 SEGMENTS_LEARNED_AT_ONCE: Final = 4  # of the previous version
@@ -322,7 +322,7 @@ class Reuse:
     # -- following hooks --------------------------------------------------------------------------------------------------
 
     def _asks(self) -> bool:
-        return self.mode == NETWORK and self._unused < SEGMENTS_IN_VAIN_MAX
+        return self.mode == NETWORK and self._unused < UNUSED_SEGMENTS_MAX
 
     def _look_up(self, block: CID) -> None:
         if block in self._asked:
@@ -499,3 +499,6 @@ def _holders(segment: Segment) -> tuple[NodeID, ...]:
     known = [segment.holders_of(index)[:1] for index in range(segment.record.width)]
     anybody = segment.nodes()[0]
     return tuple(nodes[0] if nodes else anybody for nodes in known)
+
+
+SEGMENTS_IN_VAIN_MAX = UNUSED_SEGMENTS_MAX  # released name

@@ -14,9 +14,9 @@ from dds.client.session import ClientSession
 from dds.client.sites import sites
 from dds.client.sites.site_head import LABEL_ENDING
 from dds.client.sites.site_parts import harm_to_buckets
+from dds.gateway.errors import Refusal
 from dds.gateway.page.changes import Consent, Proposal
 from dds.gateway.page.sites import OwnSite, address_cost, own_sites, removal_effects, retention_effects
-from dds.gateway.refusal import Refusal
 from dds.primitives.amounts import duration_text
 from dds.primitives.cid import CID
 from dds.primitives.errors import InputError, UnavailableError

@@ -13,7 +13,7 @@ from typing import Final
 
 from aiohttp import web
 
-from dds.gateway.look import STYLE
+from dds.gateway.style import STYLE
 
 _SCRIPTS: Final = {"home": ("common", "storing", "changes", "sites", "home"), "reader": ("common", "content", "reader")}
 _ALLOWED: Final = {

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dds.client.results import Progress
-from dds.gateway.refusal import Refusal
+from dds.gateway.errors import Refusal
 from dds.primitives.errors import DDSError
 from dds.runtime.tasks import cancel_all
 

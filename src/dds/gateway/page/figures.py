@@ -15,7 +15,7 @@ from dds.client.overview import NodeRow, Observer
 from dds.client.results import SegmentStat
 from dds.client.session import ClientSession
 from dds.client.write.local_puts import held_here, notes_of
-from dds.gateway.refusal import Refusal
+from dds.gateway.errors import Refusal
 from dds.ledger.events import Event
 from dds.ledger.explain import explain_node
 from dds.ledger.records import NUMBERS

@@ -25,14 +25,14 @@ from dds.client.session import ClientSession
 from dds.content.block import Ref
 from dds.gateway import headers
 from dds.gateway.address import names_of
+from dds.gateway.errors import Refusal
+from dds.gateway.interfaces import Contents, Refused, RouteHandler
 from dds.gateway.page import actions, assets
 from dds.gateway.page.changes import Action, Changes
 from dds.gateway.page.figures import Figures, Json
 from dds.gateway.page.sites import SITES_SHOWN_MAX, own_sites, site_json
 from dds.gateway.page.token import check_token
 from dds.gateway.page.uploads import Uploads
-from dds.gateway.port import Contents, Door, Refused
-from dds.gateway.refusal import Refusal
 from dds.primitives.cid import CID
 from dds.primitives.foreign_cid import read_spelled_cid
 from dds.primitives.ids import parse_id
@@ -46,11 +46,13 @@ FIGURES_AT_ONCE: Final = 4  # concurrent network queries for anonymous visitors
 BLOCKS_AT_ONCE: Final = 128  # in memory on their way to browsers
 TITLE_CHARS_MAX: Final = 300
 _JSON_HEADERS: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
-_BLOCK_HEADERS: Final = {**_JSON_HEADERS, **headers.COMMON, "Cache-Control": headers.FOR_GOOD}
+_BLOCK_HEADERS: Final = {**_JSON_HEADERS, **headers.COMMON, "Cache-Control": headers.IMMUTABLE}
 
 
 @asynccontextmanager
-async def page_doors(client: ClientSession, home: Home, contents: Contents, refused: Refused) -> AsyncIterator[dict[str, Door]]:
+async def page_routes(
+    client: ClientSession, home: Home, contents: Contents, refused: Refused
+) -> AsyncIterator[dict[str, RouteHandler]]:
     """Yield the routes, keyed by the first component of their paths."""
     uploads, changes = Uploads(client, home.spool_dir), Changes()
     tidying = asyncio.create_task(uploads.run())

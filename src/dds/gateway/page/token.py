@@ -8,7 +8,7 @@ from __future__ import annotations
 import hmac
 from typing import Final
 
-from dds.gateway.refusal import Refusal
+from dds.gateway.errors import Refusal
 from dds.primitives.ids import id_text
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.homes.home import Home

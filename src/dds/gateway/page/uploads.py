@@ -25,9 +25,9 @@ from dds.client.sites.address_quote import with_address
 from dds.client.sites.site_head import find_site
 from dds.client.sites.sites import publish
 from dds.content.names import name_text
+from dds.gateway.errors import Refusal
 from dds.gateway.page.actions import publication_lines
 from dds.gateway.page.sites import publication_effects
-from dds.gateway.refusal import Refusal
 from dds.primitives.amounts import duration_text
 from dds.primitives.errors import DDSError, InputError
 from dds.primitives.money import about_tokens, short_tokens

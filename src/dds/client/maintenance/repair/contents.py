@@ -44,7 +44,7 @@ from dds.wire.manifest import open_manifest
 from dds.wire.segment import decode_index
 
 LOOKS_AT_ONCE: Final = 8  # segments
-MENDED_AT_ONCE: Final = 4  # segments; they share one memory limit for stripes
+SEGMENTS_REPAIRED_AT_ONCE: Final = 4  # segments; they share one memory limit for stripes
 MANIFESTS_KEPT_MAX: Final = 256  # cached in memory during the repair: at most 16 MiB
 RETURN_HINT: Final = f"the repair will be retried when holders return; {PUT_AGAIN}"
 
@@ -238,7 +238,7 @@ class Repair:
             sent += more
             self.progress(Progress("repairing", sent, max(sent, total)))
 
-        room, stripes = asyncio.Semaphore(MENDED_AT_ONCE), stripe_room()
+        room, stripes = asyncio.Semaphore(SEGMENTS_REPAIRED_AT_ONCE), stripe_room()
 
         async def one(segment: SegmentID) -> None:
             async with room:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from dds.gateway.headers import FOR_GOOD
+from dds.gateway.headers import IMMUTABLE
 from dds.gateway.reply import Answer
 from dds.primitives.units import KIB, MIB
 
@@ -22,7 +22,7 @@ class Request(NamedTuple):
     revision: int  # of the denylist
 
 
-class KeptAnswers:
+class ResponseCache:
     def __init__(self, bytes_max: int = KEPT_BYTES_MAX) -> None:
         self._bytes_max, self._bytes = bytes_max, 0
         self._answers: dict[Request, Answer] = {}  # most recently used last
@@ -36,7 +36,7 @@ class KeptAnswers:
     def keep(self, request: Request, answer: Answer) -> None:
         """Cache it if it qualifies."""
         is_whole = answer.status == 200 and isinstance(answer.body, bytes) and len(answer.body) <= SMALL_BYTES_MAX
-        if not is_whole or answer.headers.get("Cache-Control") != FOR_GOOD or request in self._answers:
+        if not is_whole or answer.headers.get("Cache-Control") != IMMUTABLE or request in self._answers:
             return
         self._answers[request] = answer
         self._bytes += _bytes_of(answer)
@@ -47,3 +47,6 @@ class KeptAnswers:
 def _bytes_of(answer: Answer) -> int:
     assert isinstance(answer.body, bytes)
     return len(answer.body) + ANSWER_BYTES
+
+
+KeptAnswers = ResponseCache  # released name

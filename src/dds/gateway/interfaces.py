@@ -28,7 +28,7 @@ class Contents(Protocol):
 
 
 # A route for requests of any method that are not for content. It may raise Refusal or DDSError.
-Door = Callable[[web.BaseRequest, Origin], Awaitable[web.StreamResponse]]
+RouteHandler = Callable[[web.BaseRequest, Origin], Awaitable[web.StreamResponse]]
 
 # For a CID on the denylist, the status (410 or 451) and message; otherwise None.
 Refused = Callable[[CID], tuple[int, str] | None]
@@ -56,3 +56,6 @@ def refused_by(denylist: RefusedList) -> Refused:
 
 def nothing_refused(content: CID) -> tuple[int, str] | None:
     return None
+
+
+Door = RouteHandler  # released name
