@@ -153,5 +153,5 @@ async def search_holders(network: Network, segment: Segment) -> bool:
         confirmed += await _holders_among(network, segment_id, [node for node in others if node not in known])
     if not is_enough():
         confirmed += await registered_holders(network, segment_id)
-    new = [found for found in confirmed + referred + announced if segment.learn_holder(*found)]  # an index has few places
+    new = [found for found in confirmed + referred + announced if segment.learn_holder(*found)]  # slots are limited
     return bool(new)

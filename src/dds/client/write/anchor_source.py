@@ -32,10 +32,7 @@ def anchor_tree(room: Room) -> BuiltTree:
 
 
 async def has_rooms(ledger: LedgerClient | None) -> bool:
-    """
-    Raises:
-        RemoteError: the ledger does not answer.
-    """
+    """Whether the ledger's rules support rooms. Raises RemoteError if it is unreachable."""
     if ledger is None:
         return False
     if ledger.upgrade.version >= Rules.V8:

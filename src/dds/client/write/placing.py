@@ -33,25 +33,25 @@ from dds.wire.signed import sign
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """What a segment asks of the nodes that will keep it."""
+    """A segment's requirements for its nodes."""
 
     class_name: str
     width: int  # fragments
-    m: int  # of them, how many may be lost
+    m: int  # fragments that may be lost
     fragment_bytes_max: int
 
 
 @dataclass(frozen=True, slots=True)
 class Placing:
-    """One home's. `notes` takes what people should know of the choice; `count` hears how many bytes went out."""
+    """Places a home's segments. `notes` collects messages about node selection; `count` is called with the bytes sent."""
 
     network: Network
     catalog: Catalog
     spool_dir: Path
-    desk: PutPayment | None  # None where nobody pays
+    desk: PutPayment | None  # None on an unpaid network
     notes: list[str]
     count: Callable[[int], None]
-    is_fast: bool = False  # enough receipts are worth a word before all are there
+    is_fast: bool = False  # report when enough receipts have arrived, before all have
 
     async def open(
         self,
@@ -61,8 +61,8 @@ class Placing:
         taken: Collection[NodeID] = (),
         ended: EndedSegment | None = None,
     ) -> tuple[SegmentSender, Reserved | None]:
-        """A sender to nodes of which none is `taken`. `source_key` and `start` name the segment for the catalog, so that the
-        same run after a crash finds what nodes have of it. `ended`: what it may have been before its term was over.
+        """Select nodes outside `taken` and create a sender. `source_key` and `start` identify the segment in the catalog, so
+        that a rerun after a crash finds its staged fragments. `ended`: an expired segment that may be identical.
 
         Raises:
             NotEnoughNodes, LedgerRefused, UnavailableError
@@ -92,7 +92,7 @@ class Placing:
         return sender, reserved
 
     def _draw(self, wanted: Wanted, note: UploadNote | None, taken: Collection[NodeID]) -> tuple[Draw, UploadNote | None]:
-        """Where nobody pays; with the note of a broken run whose nodes are all still there."""
+        """Select nodes on an unpaid network. Also returns an interrupted run's record if all its nodes can be reused."""
         free = [each for each in self.network.candidates(wanted.class_name) if each.node_id not in taken]
         rules = SpreadLimits.for_loss_tolerance(wanted.m)
         seed = tagged_hash(b"dds/candidates/v1", self.network.key.public, os.urandom(32))
@@ -106,16 +106,16 @@ class Placing:
         return draw(free, wanted.width, rules, seed), None
 
     def encoding_of(self, record: EncodingRecord) -> bytes:
-        """The record as it goes to nodes, signed by this home."""
+        """Sign the encoding record with this home's key."""
         return sign(self.network.key, ENCODING_TAG, self.network.name, record.encode())
 
     async def finish(
         self, sender: SegmentSender, reserved: Reserved | None, closed: ClosedSegment, encoding: bytes, manifest: bytes | None
     ) -> SegmentOutcome:
-        """Have the nodes commit what they got, the manifest with it.
+        """Make the nodes commit their fragments, together with the manifest.
 
         Raises:
-            NotEnoughNodes: some did not, and no others are left.
+            NotEnoughNodes: some did not, and no spares are left.
         """
         if self.desk is not None and reserved is not None:
             sender.renew_ticket = partial(self.desk.ticket, reserved)
@@ -124,7 +124,7 @@ class Placing:
     async def remember(
         self, closed: ClosedSegment, holders: tuple[NodeID, ...], encoding: bytes, upload_id: UploadID | None = None
     ) -> None:
-        """Note who holds the segment; its upload is over."""
+        """Record the segment's holders and close its upload."""
 
         def note() -> None:
             self.catalog.add_segment(closed.record.segment_id, holders, encoding, closed.index)
@@ -135,11 +135,7 @@ class Placing:
 
 
 def without(order: Draw, taken: Collection[NodeID]) -> Draw:
-    """The draw with spares in the place of nodes that are taken.
-
-    Raises:
-        UnavailableError: too few spares.
-    """
+    """Replace the selected nodes that are in `taken` with spares. Raises UnavailableError if there are too few."""
     spares = [node for node in order.spares if node not in taken]
     chosen = []
     for node in order.chosen:

@@ -44,26 +44,26 @@ from dds.primitives.units import MIB
 from dds.runtime.tasks import gather_all
 from dds.wire.segment import EncodingRecord
 
-ASKED_TIMES_MAX: Final = 2  # a node that does not answer at once may be busy: sending anew costs more than asking again
-MENDED_BYTES_FREE: Final = 16 * MIB  # that any put reads to repair a segment,
-MENDED_TIMES_MAX: Final = 2  # and so many times its own size: a small put does not wait for a large segment
+ASKED_TIMES_MAX: Final = 2  # a node may just be busy, and asking again is cheaper than uploading again
+MENDED_BYTES_FREE: Final = 16 * MIB  # any put may read this much to repair a segment,
+MENDED_TIMES_MAX: Final = 2  # plus this multiple of its own size, so that a small put does not wait for a large segment
 
 Holders = Mapping[SegmentID, Sequence[NodeID]]  # by fragment index
-Mend = Callable[[Network, LedgerClient, SegmentID], Awaitable[int]]  # how many fragments it rebuilt (client/maintenance/repair)
+Mend = Callable[[Network, LedgerClient, SegmentID], Awaitable[int]]  # returns the number of fragments rebuilt
 
 log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """What was found out about one segment."""
+    """The state of one stored segment."""
 
     holders: tuple[NodeID, ...]  # by fragment index, as far as known
-    width: int  # how many there should be
-    live: int  # how many distinct ones say that they hold their fragment
+    width: int  # the expected number of holders
+    live: int  # distinct holders that confirm their fragment
     unpaid: str = ""  # why this put cannot pay for it, if it cannot
     entry: LedgerSegment | None = None
-    is_ended: bool = False  # the ledger has it no more
+    is_ended: bool = False  # it is no longer on the ledger
 
     @property
     def is_whole(self) -> bool:
@@ -71,53 +71,56 @@ class Stored:
 
     @property
     def problem(self) -> str:
-        """For people: what it lacks."""
+        """Describes why the segment cannot be reused."""
         return self.unpaid or f"is held by only {self.live} of {self.width} nodes"
 
 
 @dataclass(slots=True)
 class StoredSegments:
-    """For one put. `desk` is None where nobody pays. `fresh`: segments that were whole a moment ago. A node that has gone since
-    is a matter of repair, and must not have a hundred small contents stored anew one by one."""
+    """Checks stored segments for one put, which has no payment on an unpaid network.
+
+    `fresh`: segments that were just confirmed healthy. A node that has failed since is left to repair; it must not cause a
+    hundred small objects to be stored again one by one.
+    """
 
     network: Network
     desk: PutPayment | None = None
     fresh: Collection[SegmentID] = ()
     mend: Mend | None = None
-    put_bytes: int = 0  # as far as that is known
-    _node_ids: dict[int, NodeID] = field(default_factory=dict)  # without those that were caught
+    put_bytes: int = 0  # the put's size, if known
+    _node_ids: dict[int, NodeID] = field(default_factory=dict)  # excludes faulted nodes
     _ahead: dict[SegmentID, Stored] = field(default_factory=dict)
-    _entries: dict[SegmentID, tuple[Chain, LedgerSegment]] = field(default_factory=dict)  # as seen last
+    _entries: dict[SegmentID, tuple[Chain, LedgerSegment]] = field(default_factory=dict)  # as last seen
 
     def has_answer(self, segment_id: SegmentID) -> bool:
-        """Whether the next `look` at it asks nobody."""
+        """Whether the next `look` at this segment needs no request."""
         return segment_id in self.fresh or segment_id in self._ahead
 
     async def look_ahead(self, holders: Holders) -> None:
-        """Look at several segments with one request to each node. The next `look` at each takes its answer. Raises as that."""
+        """Check several segments with one request per node, for the next `look` at each to use. Raises as `look`."""
         self._ahead |= await self._look_at(holders)
 
     async def look(self, segment_id: SegmentID, holders: Sequence[NodeID]) -> Stored:
-        """`holders`: who was said to hold it, by fragment index. On a paid network the ledger knows better.
+        """Check a segment. `holders`: the listed holders by index; on a paid network the ledger's are used instead.
 
         Raises:
-            RemoteError: the ledger does not answer.
+            RemoteError: the ledger is unreachable.
         """
         if segment_id in self.fresh:
             return Stored(tuple(holders), len(holders), len(holders))
         return self._ahead.pop(segment_id, None) or (await self._look_at({segment_id: holders}))[segment_id]
 
     async def on_ledger(self, segment_id: SegmentID) -> Stored | None:
-        """The same by the ledger alone; None where it has no such segment, or nobody pays here.
+        """Check a segment with the holders on the ledger. Returns None if it is not there, or the network is unpaid.
 
         Raises:
-            RemoteError: the ledger does not answer.
+            RemoteError: the ledger is unreachable.
         """
         stored = None if self.desk is None else (await self._look_at({segment_id: ()}))[segment_id]
         return None if stored is None or stored.is_ended else stored
 
     async def _look_at(self, holders: Holders) -> dict[SegmentID, Stored]:
-        """All count as live at first; the holders of those that could be reused are then asked."""
+        """Assume that all holders are live, then poll the holders of the segments that could be reused."""
         if self.desk is None:
             found = {each: Stored(tuple(nodes), len(nodes), len(nodes)) for each, nodes in holders.items()}
         else:
@@ -151,13 +154,13 @@ class StoredSegments:
         return {each: registered(entry, len(holders[each])) for each, entry in zip(holders, entries, strict=True)}
 
     def share_cost(self, record: EncodingRecord, stripes: set[int]) -> int:
-        """What relying on these stripes costs the put, in base units; 0 for a segment that was not looked up on the ledger."""
+        """Return the cost of reusing these stripes in base units; 0 for a segment that was not looked up on the ledger."""
         if self.desk is None or (found := self._entries.get(record.segment_id)) is None:
             return 0
         return term_cost(self.desk.terms, *found, (record, stripes), sealed=self.desk.sealed)
 
     async def repair(self, record: EncodingRecord) -> int:
-        """Of a paid segment that lacks holders; how many fragments were rebuilt. Only a new look says whether it is whole."""
+        """Repair a degraded paid segment and return the number of fragments rebuilt. Call `look` again to see the result."""
         read_bytes = sum(shape.k * shape.slot_bytes for shape in record.stripes)
         if self.desk is None or self.mend is None or read_bytes > MENDED_BYTES_FREE + MENDED_TIMES_MAX * self.put_bytes:
             return 0
@@ -168,7 +171,7 @@ class StoredSegments:
             return 0
 
     async def twin(self, record: EncodingRecord) -> tuple[Twin, tuple[NodeID, ...]]:
-        """What the ledger has under the id of a new segment, and who holds it by index, where that is as good as storing it."""
+        """Look up a new segment's ID on the ledger. Also returns the holders, by index, if the twin can replace the segment."""
         if self.desk is not None and self.desk.was_absent(record.segment_id):
             return Twin.NONE, ()
         stored = await self.on_ledger(record.segment_id)
@@ -182,7 +185,7 @@ class StoredSegments:
         return Twin.UNFIT, ()
 
     def _why_unpaid(self, entry: LedgerSegment, chain: Chain, paying: Collection[bytes], sponsors_max: int) -> str:
-        """`paying`: the contracts that are not cancelled."""
+        """Explain why this put cannot sponsor the segment; empty if it can. `paying`: the contracts that are not cancelled."""
         assert self.desk is not None
         if not any(each.contract in paying and each.end_epoch > chain.epoch for each in entry.sponsors):
             return "is no longer paid for"
@@ -195,7 +198,7 @@ class StoredSegments:
         return ""
 
     async def _live(self, holders: Holders) -> dict[SegmentID, int]:
-        """For each segment, how many distinct nodes say that they hold their fragment."""
+        """Count, for each segment, the distinct nodes that confirm their fragment."""
         shares: dict[NodeID, set[tuple[SegmentID, int]]] = {}
         for segment_id, nodes in holders.items():
             for index, node in enumerate(nodes):
@@ -204,7 +207,7 @@ class StoredSegments:
         return {segment_id: held[segment_id] for segment_id in holders}
 
     async def _holds(self, node: NodeID, shares: set[tuple[SegmentID, int]]) -> set[SegmentID]:
-        """The segments of which the node confirms one of these shares."""
+        """Return the segments for which the node confirms one of these shares."""
         held: set[SegmentID] = set()
         for _ in range(ASKED_TIMES_MAX):
             if missing := list({segment_id for segment_id, _ in shares} - held):
@@ -214,7 +217,7 @@ class StoredSegments:
 
 
 def _assigned(entry: LedgerSegment) -> list[int]:
-    """The numbers of its holders, by fragment index."""
+    """Return the node numbers of the holders, in index order."""
     return [each.node for each in entry.assignments if each.state == Holding.ACTIVE]
 
 

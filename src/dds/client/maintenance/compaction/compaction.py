@@ -279,7 +279,7 @@ class Compaction:
             retiring, needed = await asyncio.to_thread(journal.retiring), self._needed(await self._read_terms())
             unused = retiring.keys() - needed
             books = await read_books(self.ledger, self.network.key.public, unused, self.network.now_ms)
-            claimed = await self._claimed(books, {segment for segment, _ in sponsorships(books, unused)})  # during the copy
+            claimed = await self._claimed(books, {segment for segment, _ in sponsorships(books, unused)})  # may be new
             unused -= claimed
             paid = sponsorships(books, unused)
             await end_rent(self.ledger, self.network.key, paid)

@@ -1,7 +1,7 @@
-"""Finds nodes for the fragments that a segment lacks: the ledger selects them, or the repairer does where nobody pays.
+"""Finds nodes for a segment's missing fragments. The ledger selects them or, on an unpaid network, the repairer does.
 
-Reads the ledger and asks it for new nodes; what its entries mean is decided in protocol/repair/assigned.py. Where nobody pays,
-nodes are selected beside the present holders by the same spread rules. Moves no data (segment.py).
+Reads the ledger and asks it for new nodes; protocol/repair/assigned.py interprets its entries. On an unpaid network, the usual
+spread rules select nodes alongside the current holders. segment.py moves the data.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ NO_ACCOUNT: Final = "no-such-account"
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """Where one missing fragment goes. `contract` and `ticket`: what its commit names and proves, where the ledger pays."""
+    """The destination of one missing fragment. On a paid network, its commit names `contract` and presents `ticket`."""
 
     index: int
     node: NodeID
@@ -43,17 +43,17 @@ class Place:
 
 @dataclass(slots=True)
 class Places:
-    """For some missing indices. `why`: in a few words, why those without a place have none."""
+    """The destinations of missing indices. `why` briefly explains any that have none."""
 
     found: list[Place] = field(default_factory=list)
     why: str = ""
 
 
-# -- where nobody pays ------------------------------------------------------------------------------------------------------
+# -- unpaid networks --------------------------------------------------------------------------------------------------------
 
 
 def draw_places(network: Network, holdings: Holdings, count: int, avoid: Collection[NodeID]) -> Draw:
-    """New holders beside the present ones, and spares; fewer than `count` where the network has too few nodes."""
+    """Select new holders and spares alongside the current ones. Returns fewer than `count` if the network has too few nodes."""
     record, held = holdings.record, holdings.nodes
     taken = held | holdings.silent | set(avoid)
     free = [each for each in network.candidates(record.class_name) if each.node_id not in taken]
@@ -62,13 +62,14 @@ def draw_places(network: Network, holdings: Holdings, count: int, avoid: Collect
     return draw(free, min(count, len(free)), rules, seed, held=network.places(held))
 
 
-# -- where the ledger pays --------------------------------------------------------------------------------------------------
+# -- paid networks ----------------------------------------------------------------------------------------------------------
 
 
 async def assigned(ledger: LedgerClient, segment_id: SegmentID) -> Assigned:
-    """
+    """Read a segment's assignments from the ledger.
+
     Raises:
-        UnavailableError: nobody pays for the segment. RemoteError: the ledger does not answer.
+        UnavailableError: the segment is not paid for. RemoteError: the ledger is unreachable.
     """
     entry, chain, params, upgrade = await ledger.find_many(
         [(SEGMENTS, segment_id), (CHAIN, b""), (PARAMS, b""), (UPGRADE, b"")]
@@ -82,10 +83,10 @@ async def assigned(ledger: LedgerClient, segment_id: SegmentID) -> Assigned:
 async def paid_places(
     network: Network, ledger: LedgerClient, known: Assigned, holdings: Holdings, avoid: Collection[NodeID]
 ) -> Places:
-    """Where the missing indices go; new nodes are drawn for those that are free.
+    """Return destinations for the missing indices, and have the ledger select nodes for unassigned ones.
 
     Raises:
-        RemoteError: the ledger does not answer.
+        RemoteError: the ledger is unreachable.
     """
     places = Places()
     if wanted := known.to_draw(holdings):
@@ -113,17 +114,17 @@ async def paid_places(
 async def _select(
     network: Network, ledger: LedgerClient, request: type[Redraw | HandOver], segment_id: SegmentID, indices: Sequence[int]
 ) -> str:
-    """Have nodes drawn for as many of the indices as there are nodes; why not for all, in words.
+    """Have the ledger select nodes for as many indices as possible. Returns the reason if some got none.
 
     Raises:
-        UnavailableError: this key cannot ask for it.
+        UnavailableError: this key has no account.
     """
     wanted = list(indices)
     while wanted:
         try:
             await ledger.submit(network.key, request(segment_id, wanted))
         except LedgerRefused as refusal:
-            if refusal.refusal in OVERTAKEN:  # a holder is back, or another repairer has had nodes selected, which will do
+            if refusal.refusal in OVERTAKEN:  # a holder is back, or another repairer's selection will do
                 return ""
             if refusal.refusal == NO_ACCOUNT:
                 raise UnavailableError(

@@ -44,7 +44,7 @@ SHARED: Final = "it shares a segment with another object that is not to be archi
 
 @dataclass(slots=True)
 class Consents:
-    """What came of asking for automatic tiering."""
+    """The outcome of enabling automatic tiering."""
 
     allowed: list[CID] = field(default_factory=list)  # objects whose segments all have a consent
     left: dict[CID, str] = field(default_factory=dict)  # the others, with the reason
@@ -54,7 +54,7 @@ class Consents:
 
 @dataclass(frozen=True, slots=True)
 class AutoTiering:
-    """One home's. `archive`: the geometry of that class on this network. `home_days`: `archive_after_days` of config.toml."""
+    """A home's automatic tiering. `archive`: that class's geometry. `home_days`: `archive_after_days` in config.toml."""
 
     network: Network
     catalog: Catalog
@@ -64,7 +64,7 @@ class AutoTiering:
     progress: Callable[[Progress], None] = lambda progress: None
 
     async def budget(self) -> MoveBudget | None:
-        """None: it was never set.
+        """Return the move budget, or None if it was never set.
 
         Raises:
             UnavailableError: the ledger's rules have no automatic tiering.
@@ -78,7 +78,7 @@ class AutoTiering:
         return budget
 
     async def set_budget(self, amount: int | None, archive_rent_ppm: int | None = None) -> None:
-        """What is None stays as it is."""
+        """Set the move budget. An argument of None keeps its current value."""
         before = await self.budget() or MoveBudget(archive_rent_ppm=ARCHIVE_RENT_PPM)
         limit = before.archive_rent_ppm if archive_rent_ppm is None else archive_rent_ppm
         await self.ledger.submit(self.network.key, SetMoveBudget(before.pool if amount is None else amount, limit))
@@ -87,7 +87,7 @@ class AutoTiering:
     async def allow(self, contents: Collection[CID] = (), after_epochs: int | None = None) -> Consents:
         """Consent to moves of these objects, or of all. A segment is read only when it gets its first consent.
 
-        `after_epochs`: instead of what their policy rules, config.toml or earlier consents say.
+        `after_epochs` overrides their policy rules, config.toml and earlier consents.
         """
         chosen, needs = await self._needs(contents)
         segments = {segment: None for content in chosen for segment in needs.get(content, ())}
@@ -114,7 +114,7 @@ class AutoTiering:
         return done
 
     async def forbid(self, contents: Collection[CID] = ()) -> int:
-        """Withdraw the consent for these objects, or for all; for how many segments there was one."""
+        """Withdraw the consent for these objects, or for all. Returns the number of segments that had one."""
         chosen, needs = await self._needs(contents)
         if unknown := [content for content in contents if content not in needs]:
             raise UnavailableError(f"the manifest of {cid_text(unknown[0])} is unavailable", hint="try again later")
@@ -126,7 +126,7 @@ class AutoTiering:
         return len(allowed)
 
     async def _needs(self, contents: Collection[CID]) -> tuple[list[CID], HomeNeeds]:
-        """The chosen objects, and the segments of every object: the home's own records keep a segment where it is, too."""
+        """Return the chosen objects and every object's segments, since an immovable object pins the segments it shares."""
         notes = await asyncio.to_thread(all_contents, self.catalog)
         listed = [note.cid for note in notes if not _stays(note)]
         if foreign := set(contents).difference(note.cid for note in notes):
@@ -136,7 +136,7 @@ class AutoTiering:
         return list(contents) or listed, await needs_of_home(self.network, self.catalog, notes, wanted=contents)
 
     def _days(self, contents: list[CID]) -> dict[CID, int]:
-        """0: never."""
+        """Return each object's idle days before archiving; 0 means never."""
         notes = {content: self.catalog.content(content) for content in contents}
         return {
             content: 0
@@ -146,7 +146,7 @@ class AutoTiering:
         }
 
     async def _allow(self, segment_id: SegmentID, books: Books, after_epochs: int, done: Consents) -> str:
-        """Empty, or why the segment cannot have a consent."""
+        """Give consent for one segment. Returns the reason if that is impossible, otherwise an empty string."""
         entry = books.segments[segment_id]
         own = [each.contract for each in entry.sponsors if each.contract in books.contracts] if entry is not None else []
         if entry is None or not own:
@@ -171,13 +171,13 @@ class AutoTiering:
 
 
 def _has_consent(entry: Segment | None, books: Books) -> bool:
-    """This identity's, to archive it."""
+    """Whether this identity has consented to archiving the segment."""
     consent = None if entry is None else entry.tiering
     return consent is not None and not consent.widens and consent.contract in books.contracts
 
 
 def _stays(note: ContentNote) -> bool:
-    """Writers count on the holders of an anchor, and every restore reads the catalog."""
+    """Anchors and the catalog never move: writers rely on an anchor's holders, and every restore reads the catalog."""
     return note.holds_catalog or is_anchor(note)
 
 
@@ -190,7 +190,7 @@ def _users(needs: HomeNeeds) -> dict[SegmentID, list[CID]]:
 
 
 def _unfit(record: EncodingRecord, other: Geometry) -> str:
-    """Empty, or why the segment cannot go to this geometry and back."""
+    """Explain why the segment cannot move to this geometry and back; empty if it can."""
     if record.data_bytes < ARCHIVED_BYTES_MIN:
         return "too small: the archive class would store full copies of it"
     if record.data_bytes > other.segment_bytes:
@@ -201,7 +201,7 @@ def _unfit(record: EncodingRecord, other: Geometry) -> str:
 
 
 def _note(done: Consents, content: CID, outcomes: list[str | DDSError] | None, waits: Mapping[CID, int]) -> None:
-    """`outcomes`: of the object's segments; None where they are not known."""
+    """Record one object's result from the `outcomes` of its segments, which are None if unknown."""
     if outcomes is None:
         done.left[content] = "it has ended, or its manifest is unavailable"
     elif errors := [each for each in outcomes if isinstance(each, DDSError)]:

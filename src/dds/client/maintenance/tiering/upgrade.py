@@ -1,7 +1,7 @@
 """Upgrades content that was put with no class named once the network has grown, one segment at a time.
 
-upgrade_plan.py decides what moves, tiering.py re-encodes it, and handover.py keeps it paid as before. A run that is
-interrupted is finished by the next one. What is still narrow afterwards gets a consent for its holders (widening.py).
+upgrade_plan.py decides what moves, move.py re-encodes it, and handover.py keeps it paid as before. The next run finishes an
+interrupted one. Segments that are still narrow afterwards get a consent, so that their holders can widen them (widening.py).
 Source: docs/manual/network.md, "Growth".
 """
 
@@ -61,7 +61,7 @@ class UpgradeResult:
 
 
 async def upgrade_notes(ledger: LedgerClient | None, found: HomeTerms) -> list[str]:
-    """What a listing says about content of the classes small and wide."""
+    """Return the listing's notes about content of the classes small and wide."""
     sized = replace(found, notes=[note for note in found.notes if note.class_name in SIZED_CLASSES])
     if ledger is not None and found.books is not None and sized.notes:
         with suppress(DDSError):
@@ -77,8 +77,9 @@ async def _plan(ledger: LedgerClient, found: HomeTerms) -> UpgradePlan:
 
 
 def upgradable_contents(catalog: Catalog) -> list[ContentNote]:
-    """Those that were put with no class named, and are not as wide as a default gets. In class standard, they are the ones
-    whose geometry is noted."""
+    """Return the objects that were put with no class named and are narrower than the widest default. In class standard, these
+    are the ones whose geometry is recorded.
+    """
     notes = [note for note in all_contents(catalog) if note.class_name in (*SIZED_CLASSES, FALLBACK_CLASS)]
     geometries = {note: (tier.k, tier.m) for note in notes for tier in [catalog.tier(note.cid)]}
     return [note for note in notes if geometries[note] not in ((None, None), WIDE_SHORT, WIDE_LADDER[-1])]
@@ -93,10 +94,10 @@ class Upgrader:
     progress: Callable[[Progress], None] = lambda progress: None
 
     async def run(self, approve: Callable[[UpgradePlan], list[Step]]) -> UpgradeResult:
-        """Take the steps that `approve` returns. One that fails leaves its segment as it was, and the others go on.
+        """Carry out the steps that `approve` returns. A failed step leaves its segment unchanged, and the others continue.
 
         Raises:
-            UnavailableError: another process is upgrading. RemoteError: the ledger does not answer.
+            UnavailableError: another process is upgrading. RemoteError: the ledger is unreachable.
         """
         self.catalog.check_writable()
         journal = UpgradeJournal(self.home.root)
@@ -121,7 +122,7 @@ class Upgrader:
         return await look_at_terms(self.network, self.catalog, self.ledger, notes)
 
     async def _allow_widening(self, found: HomeTerms, failed: dict[CID, DDSError]) -> int:
-        """For what was put before there was a renewal budget, or has just moved; for how many segments."""
+        """Consent to widening segments that predate the renewal budget or have just moved. Returns their number."""
         narrow, allowed = without_consent(found), 0
         budget = await self.ledger.find(RENEWAL_BUDGETS, self.network.key.public) if narrow else None
         for each in narrow if budget is not None and budget.limit else ():
