@@ -1,8 +1,8 @@
 """What the provider index costs a 4 TB node among 1,000 such nodes: `python -m benchmarks.announce [SHARES]`.
 
-The node holds 3.8 million shares and as many manifests; only its store's index is filled. Measured is the CPU time of one whole
-daily round: sending every list over TLS, with a handshake for each request and both ends counted, and storing as many lists
-of 1,000 other holders. The round runs unpaced, and the pauses that it would have made are added up. The budget: 2 % of a core.
+The node holds 3.8 million shares and as many manifests; only its store's index is filled. Measures the CPU time of one full
+daily round: sending every list over TLS, with a handshake per request and both ends counted, and storing as many lists from
+1,000 other holders. The round runs unpaced, and the pauses that it would have made are added up. The budget is 2 % of a core.
 """
 
 from __future__ import annotations
@@ -109,7 +109,7 @@ def _record(key: SigningKey) -> NodeRecord:
 
 
 async def _send_all(store: FragmentStore, directory: Path, draw: random.Random) -> _Round:
-    """All index nodes are played by one server, which checks the lists and drops them."""
+    """One server stands in for all index nodes; it checks the lists and drops them."""
     done, (own, other) = _Round(), (SigningKey(draw.randbytes(32)) for _ in range(2))
 
     async def take(request: Request) -> Response:

@@ -1,8 +1,8 @@
-"""An archive object's life on 20 real nodes, and the end of a node that drops a tenth.
+"""The life of an archived object on 20 real nodes, and the slashing of a node that drops a tenth of its data.
 
     python -m benchmarks.archive_story [EPOCH_S]
 
-Everything is done by the commands of a user. Only the ledger differs from a devnet's: it wants scans after two epochs.
+Everything is done with a user's commands. Only the ledger differs from a devnet's: it requires scans after two epochs.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class Story:
         raise SystemExit(f"NOT: {what}")
 
     def counting(self, metric: str, role: str = "asn") -> set[str]:
-        """The running nodes of that role at which it is above zero."""
+        """The running nodes of that role on which the metric is above zero."""
         running = {node.name for node in self.devnet.status() if node.state == "running"}
 
         async def ask() -> set[str]:
@@ -97,7 +97,10 @@ class Story:
         assert not self.counting(LOST, "witness")
 
     def drop_a_tenth(self) -> str:
-        """Of a node's only share, and of the other copy too, or it would rebuild that before witnesses look. Its name."""
+        """Delete a tenth of a node's only share and return the node's name.
+
+        The other copy is deleted too, or the node would repair the loss before the witnesses notice.
+        """
         self.dds("put", "--class", "custom", "-k", 1, "-m", 1, random_file(self.folder / "ten", 10 * MIB))
         file, *others = sorted(self.home.root.glob("devnet/nodes/node-*/store/frags/*/*.frag"))
         (copy,) = (each for each in others if each.read_bytes() == file.read_bytes())
@@ -107,7 +110,7 @@ class Story:
 
 
 def verify_elsewhere(folder: Path, evidence: Path, host: str) -> None:
-    """By a wheel of this source in a new virtual environment; its dependencies come from the package index."""
+    """Verify the evidence with a wheel of this source in a new venv; dependencies come from the package index."""
     alone = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "DDS_", "VIRTUAL_ENV"))}
     run = partial(subprocess.run, env=alone | {"DDS_HOME": str(folder / "none")}, cwd=folder.parent, check=True)
     run([sys.executable, "-m", "venv", folder])

@@ -1,6 +1,6 @@
-"""How often each attack fails, beside what the formula says (the baseline); and what an honest node loses among faults.
+"""How often each attack fails, against the formula's prediction; and what an honest node loses under faults.
 
-Stores, provers, witnesses' rounds and the ledger are the product's, in one process. The attacks are those of tests/attacks.
+Runs the product's stores, provers, audit rounds and ledger in one process. The attacks are those of tests/attacks.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from benchmarks.rows import Row
 from tests.attacks import honest, one_node, with_peers, witnesses
 from tests.attacks.rate import Rate
 
-TRIALS = 300  # where chance decides
+TRIALS = 300  # for attacks with a random outcome
 SURE_TRIALS = 50
 NODE_EPOCHS = 100_000
 

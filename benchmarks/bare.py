@@ -1,5 +1,7 @@
-"""The baseline of the network benchmark: the same bytes, in bodies of the same size, between one client process and as many
-server processes as the devnet has, by bare aiohttp over TLS. Nothing is hashed, stored or checked."""
+"""The baseline of the network benchmark: bare aiohttp over TLS, with nothing hashed, stored or checked.
+
+It moves the same bytes, in bodies of the same size, between one client process and as many servers as the devnet has.
+"""
 
 from __future__ import annotations
 
@@ -20,13 +22,13 @@ import uvloop
 from benchmarks import transport
 from dds.primitives.units import MIB
 
-IN_FLIGHT: Final = 32  # what a put or get of ours has under way
-WARM_UP: Final = 2  # exchanges with each server before the count begins
+IN_FLIGHT: Final = 32  # as many requests as a put or get has in flight
+WARM_UP: Final = 2  # exchanges with each server before measuring
 
 
 @contextmanager
 def bare_servers(count: int) -> Iterator[tuple[list[int], Callable[[], float]]]:
-    """Ports of `count` running servers, and a function that gives the CPU seconds of all of them together with ours."""
+    """Run `count` servers; yield their ports, and a function that returns their CPU seconds plus this process's."""
     context = multiprocessing.get_context("spawn")
     pipes: list[Connection] = []
     processes = []
@@ -54,7 +56,7 @@ def bare_servers(count: int) -> Iterator[tuple[list[int], Callable[[], float]]]:
 
 
 async def move(ports: list[int], cpu_s: Callable[[], float], method: str, size: int) -> tuple[float, float]:
-    """CPU and wall seconds for `size` bytes in bodies of 1 MiB, spread over all servers, connections kept."""
+    """CPU and wall seconds for `size` bytes in bodies of 1 MiB, spread over all servers on persistent connections."""
     context = transport.bare_context(ssl.PROTOCOL_TLS_CLIENT, transport.CLIENT)
     body = transport.BODY[:MIB]
     async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=context, limit=0)) as session:
@@ -71,7 +73,7 @@ async def move(ports: list[int], cpu_s: Callable[[], float], method: str, size: 
 
 
 async def _in_turn(work: list[Coroutine[Any, Any, None]]) -> None:
-    """All of it, IN_FLIGHT at a time."""
+    """Run all of `work`, IN_FLIGHT at a time."""
     room = asyncio.Semaphore(IN_FLIGHT)
 
     async def one(each: Coroutine[Any, Any, None]) -> None:
@@ -82,7 +84,7 @@ async def _in_turn(work: list[Coroutine[Any, Any, None]]) -> None:
 
 
 def cpu_seconds(servers: int, put_bytes: int, get_bytes: int) -> tuple[float, float]:
-    """CPU seconds of all processes for moving so many bytes in and out."""
+    """The CPU seconds of all processes for uploading and for downloading these many bytes."""
     with bare_servers(servers) as (ports, cpu_s):
         put, _ = uvloop.run(move(ports, cpu_s, "PUT", put_bytes))
         get, _ = uvloop.run(move(ports, cpu_s, "GET", get_bytes))

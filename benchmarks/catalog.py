@@ -1,9 +1,9 @@
-"""A large catalog on the network: its first upload, its restore in a new home, and what further changes upload.
+"""A large catalog on the network: its first upload, its restore in a new home, and the size of further updates.
 
     python -m benchmarks.catalog [ENTRIES]
 
-On a devnet of 20 nodes with a ledger. The entries are written into the catalog as puts would write them, each with a segment
-and holders of its own; their objects are not stored.
+On a devnet of 20 nodes with a ledger. The entries are written into the catalog as puts would write them, each with its own
+segment and holders; their objects are not stored.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """The in-memory pipeline on one core, against SHA-256 alone over the same chunks in the same run.
 
-Pipeline: cut into 1 MiB chunks, CID of each, compress where it pays, erasure-code 10+6, fragment trees of all 16 fragments.
-CPU time of this thread, so neighbours on the machine disturb little; the best of several rounds of each, taken in turns.
+Pipeline: cut into 1 MiB chunks, compute each CID, compress if worthwhile, erasure-code 10+6, and hash the trees of all 16
+fragments. Measures this thread's CPU time, which other processes barely affect, and takes the best of several alternating
+rounds.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ def compressible_mix(noise: bytes) -> bytes:
 
 
 def pipeline(data: bytes) -> int:
-    """Everything between a user's bytes and fragments that are ready to be sent; the bytes of all fragments."""
+    """Turn a user's bytes into fragments that are ready to send; return their total size."""
     builder = SegmentBuilder(*STANDARD, "standard")
     made = 0
     for chunk in chunks_of(data):
@@ -58,7 +59,7 @@ def pipeline(data: bytes) -> int:
 
 
 def chunks_of(data: bytes) -> Iterator[bytes]:
-    """Chunks of 1 MiB, each a copy, as reading a file would give them."""
+    """Chunks of 1 MiB, each a copy, as if read from a file."""
     return (data[at : at + CHUNK_BYTES] for at in range(0, len(data), CHUNK_BYTES))
 
 
@@ -92,7 +93,7 @@ def _part_rows(noise: bytes) -> list[Row]:
 
 
 def _best_in_turns(works: list[Callable[[], object]], repeats: int = 1) -> list[float]:
-    """Seconds of CPU of the best round of each, after one round that warms up."""
+    """The CPU seconds of each function's best round, after one warm-up round."""
     best = [float("inf")] * len(works)
     for number, work in islice(cycle(enumerate(works)), len(works) * (ROUNDS + 1)):
         start = time.thread_time()

@@ -1,14 +1,14 @@
-"""How often segments are lost for good, by living through them: years of nodes that come and go, held against the closed form.
+"""Simulates years of node churn to estimate how often segments are lost, and compares that with the closed form.
 
-`python -m benchmarks durability`. A life here has what protocol/durability.py leaves out: absences that end, silence that must
-last before it counts, repairs that all take the same time, operators and regions that vanish at once, and the queue that a
-vanished region leaves behind. protocol/repair/policy.py says when a segment is repaired, and its holders are really drawn
-among 10,000 nodes. A subnet has one fragment of a segment: its loss is a node's.
+`python -m benchmarks durability`. The simulation adds what protocol/durability.py leaves out: temporary absences, the wait
+before an absence counts, fixed repair times, the loss of whole operators and regions, and the repair backlog after a region's
+loss. protocol/repair/policy.py decides when a segment is repaired, and real node selection places it among 10,000 nodes. A
+subnet holds one fragment of a segment, so losing it is like losing a node.
 
-Losses are far too rare to wait for. A life is cut where the segment is whole again, for then it begins anew. Of many lives with
-14 fragments left some come to 13, as many are begun from those, and so on: the chance of a loss is the product (multilevel
-splitting). A region's end is rarer still: lives are looked at from that moment on, and count as often as it comes. Batches with
-their own randomness say how far off the result may be. The same seed gives the same result.
+Losses are far too rare to wait for, so this uses multilevel splitting. A run ("life") ends when the segment is healthy again.
+Of many runs with 14 fragments left, some reach 13; as many runs restart from those, and so on, and the loss probability is the
+product. A region's loss is rarer still: runs start at that moment and are weighted by its rate. Independent batches give the
+standard error. The same seed gives the same result.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ from dds.protocol.plan import nines_of
 from dds.protocol.repair.policy import is_worth_it, urgency
 
 NODES: Final = 10_000
-PLACEMENTS: Final = 16  # drawn of each geometry; a life has one of them
-LIVES: Final = 2_000  # at once
-AGED: Final = 20_000  # of whom some are hit when a region vanishes
+PLACEMENTS: Final = 16  # selected per geometry; each run uses one
+LIVES: Final = 2_000  # simulated at once
+AGED: Final = 20_000  # segments from which those hit by a region's loss are sampled
 BATCHES: Final = 12
 YEAR_S: Final = YEAR_DAYS * 86_400
 Floats = NDArray[np.float64]
@@ -46,44 +46,44 @@ Flags = NDArray[np.bool_]
 
 @dataclass(frozen=True, slots=True)
 class World:
-    """Times are averages of exponential ones, where nothing else is said."""
+    """Times are means of exponential distributions, unless noted."""
 
     node_life_years: float = 1.0
     repair_days: float = 1.0
-    is_steady: bool = False  # every repair takes just so long
-    absences_per_year: float = 0.0  # of each node
+    is_steady: bool = False  # every repair takes exactly that long
+    absences_per_year: float = 0.0  # per node
     absence_hours: float = 8.0
-    patience_hours: float = 0.0  # silence that counts as a loss
+    patience_hours: float = 0.0  # the absence that counts as a loss
     regions: int = 8
     region_life_years: float = inf
     operators: int = 3_000
     operator_life_years: float = inf
     node_bytes: int = 1024 * GIB
-    repair_bytes_per_s: float = inf  # of each node, when a region has vanished
+    repair_bytes_per_s: float = inf  # per node, after a region's loss
 
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """`error`: standard error of the loss, as a part of it."""
+    """`error` is the relative standard error of the loss."""
 
     loss_per_year: float
     error: float
-    moved_per_lost: float  # bytes read and written for each byte that vanished
-    node_bytes_per_s: float  # that each node moves on average for repairs
+    moved_per_lost: float  # bytes read and written per byte lost
+    node_bytes_per_s: float  # each node's mean repair traffic
 
 
 @dataclass(slots=True)
 class Lives:
-    """One segment a row, one fragment a column. Times in years."""
+    """One row per segment, one column per fragment. Times are in years."""
 
     region: NDArray[np.int64]
-    operator: NDArray[np.int64]  # by the first fragment that it has
-    exists: Flags  # also while its node is away
-    silent_since: Floats  # inf: its node answers
-    missing: Flags  # silent for long enough to count
+    operator: NDArray[np.int64]  # identified by its first fragment
+    exists: Flags  # also while its node is offline
+    silent_since: Floats  # inf: its node is online
+    missing: Flags  # offline for long enough to count
     now: Floats
     repaired_at: Floats
-    turn: Floats  # no repair begins before, because of all that a vanished region held
+    turn: Floats  # the earliest start of a repair, given the backlog of a lost region
 
     def take(self, rows: NDArray[np.int64] | Flags) -> Lives:
         return Lives(*(getattr(self, field.name)[rows] for field in fields(self)))
@@ -112,7 +112,7 @@ class Simulation:
         self.repairs = self.remade = self.vanished = 0
 
     def begin(self, count: int) -> Lives:
-        """Whole segments."""
+        """Create healthy segments."""
         n = self.geometry.n
         region, operator = (each[self.rng.integers(PLACEMENTS, size=count)] for each in self.placements)
         never = np.full(count, inf)
@@ -120,7 +120,7 @@ class Simulation:
         return Lives(region, operator, exists, np.full((count, n), inf), missing, np.zeros(count), never, np.zeros(count))
 
     def cycle_years(self, count: int) -> float:
-        """How long it takes on average until a segment is whole again; counts what is moved for it."""
+        """The mean time until a segment is healthy again; also counts its repair traffic."""
         lives, years = self.begin(count), 0.0
         while len(lives.now):
             self.step(lives)
@@ -130,12 +130,12 @@ class Simulation:
         return years / count
 
     def loss_in_cycle(self, count: int) -> float:
-        """The chance that a whole segment is lost before it is whole again."""
+        """The probability that a healthy segment is lost before it is healthy again."""
         return self.loss_from(self.begin(count), count)
 
     def loss_after_region(self, count: int) -> float:
-        """The same, from the moment on at which a region vanishes; that comes at any time of a segment's life."""
-        many = count * 4  # the few that have lost some already decide
+        """The probability of loss after a region fails at a random time in a segment's life."""
+        many = count * 4  # the few already degraded segments dominate
         lives = self.aged.take(self.rng.integers(len(self.aged.now), size=many))
         hit = lives.region == self.rng.integers(self.world.regions, size=many)[:, None]
         lives.exists &= ~hit
@@ -147,7 +147,7 @@ class Simulation:
         return self.loss_from(lives, count)
 
     def at(self, lives: Lives, end: Floats) -> Lives:
-        """As they are at these times, without those that are lost before."""
+        """The segments' states at these times, without those that are lost earlier."""
         done = []
         while len(end):
             before = lives.take(np.arange(len(end)))  # a copy
@@ -161,11 +161,11 @@ class Simulation:
 
     @cached_property
     def aged(self) -> Lives:
-        """Segments in the middle of their lives."""
+        """Segments in their steady state."""
         return self.at(self.begin(AGED), self.rng.uniform(0.5, 1, size=AGED) * self.world.node_life_years)
 
     def loss_from(self, lives: Lives, count: int) -> float:
-        """The chance that these are lost before they are whole again; `count` are begun anew at each step down."""
+        """The probability that these are lost before they are healthy again; `count` runs restart at each level."""
         chance = 1.0
         for left in range(self.geometry.n - 1, self.geometry.k - 2, -1):
             fallen = self.fall(lives, left)
@@ -173,12 +173,12 @@ class Simulation:
                 return 0.0
             chance *= len(fallen.now) / len(lives.now)
             lives = fallen.take(self.rng.integers(len(fallen.now), size=count))
-            if not self.world.is_steady:  # an exponential time has no memory: many lives from one need not end alike
+            if not self.world.is_steady:  # exponential times are memoryless, so clones get new ones
                 lives.repaired_at = np.where(np.isinf(lives.repaired_at), inf, self.repair_end(lives))
         return chance
 
     def fall(self, lives: Lives, left: int) -> Lives:
-        """Those that come to have so few fragments before they are whole again, as they are then."""
+        """The states of the runs that fall to `left` fragments before they are healthy again."""
         done = [lives.take(lives.left <= left)]
         lives = lives.take(lives.left > left)
         while len(lives.now):
@@ -189,7 +189,7 @@ class Simulation:
         return Lives.join(done)
 
     def step(self, lives: Lives) -> None:
-        """The next thing that happens to each."""
+        """Advance each run by one event."""
         world, rng = self.world, self.rng
         answers = np.isinf(lives.silent_since)
         is_away = lives.exists & ~answers
@@ -226,11 +226,11 @@ class Simulation:
         self.repair(lives)
 
     def notice(self, lives: Lives) -> None:
-        """Silence has lasted for long enough."""
+        """Mark fragments as missing once their nodes have been offline long enough."""
         lives.missing |= lives.silent_since + self.patience_years <= lives.now[:, None]
 
     def repair(self, lives: Lives) -> None:
-        """Ends the repairs whose time has come, and plans those that are due now."""
+        """Complete the repairs whose time has come, and schedule those that are now due."""
         ends = lives.repaired_at <= lives.now
         can = ends & (np.isinf(lives.silent_since).sum(axis=1) >= self.geometry.k)
         again = lives.missing & can[:, None]
@@ -245,7 +245,7 @@ class Simulation:
         lives.repaired_at = np.where(is_new, self.repair_end(lives), np.where(is_due, lives.repaired_at, inf))
 
     def repair_end(self, lives: Lives) -> Floats:
-        """Of repairs that are planned now."""
+        """The end times of repairs that are scheduled now."""
         count = len(lives.now)
         time = np.ones(count) if self.world.is_steady else self.rng.exponential(size=count)
         return np.maximum(lives.now, lives.turn) + time * self.world.repair_days / YEAR_DAYS
@@ -256,7 +256,7 @@ class Simulation:
 
     @property
     def queue_years(self) -> float:
-        """How long those that remain are busy with what a region held; nobody's turn comes first."""
+        """How long the remaining nodes need to repair what a region held; no segment gets priority."""
         share = 1 / self.world.regions
         moved = share / (1 - share) * self.world.node_bytes * (self.geometry.k / 2 + 1)
         return moved / self.world.repair_bytes_per_s / YEAR_S
@@ -277,7 +277,7 @@ def simulate(geometry: Geometry, world: World, *, seed: int = 1, lives: int = LI
 
 @cache
 def _placements(geometry: Geometry, regions: int, operators: int) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
-    """Of each fragment its region and its operator's first fragment, as real draws have them."""
+    """Each fragment's region, and its operator's first fragment, from real node selections."""
     rng = Random(1)
     network = [
         Candidate(
@@ -313,7 +313,7 @@ WORLDS: Final = {
 
 
 def run() -> Iterator[Row]:
-    """Against the closed form, which knows only of nodes that fail alone; `ratio` is of the losses."""
+    """Compare with the closed form, which models only independent failures; `ratio` compares the losses."""
     for geometry, names in ((STANDARD, list(WORLDS)), (HOT, [ALONE]), (ARCHIVE, [ALONE])):
         told = outlook(geometry, 1, 1, WAITS)
         for name in names:

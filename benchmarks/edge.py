@@ -1,8 +1,8 @@
-"""An edge near by against storage nodes in other regions, 80 ms of simulated round trip away: one read in a new session each.
+"""A nearby edge against storage nodes in other regions, at a simulated round trip of 80 ms: one read per new session.
 
-Both kinds of reads are of the same objects, by the same client, on the same devnet of real processes: first with the edge's
-process stopped, then with the edge warm. Only the get is timed, into memory: not the start of the session, and no sync of a
-disk. The ratio is what counts.
+Both kinds of reads fetch the same objects, with the same client, on the same devnet of real processes: first with the edge
+stopped, then with the edge warm. Only the get into memory is timed, without the session's start or a disk sync. The ratio is
+the result.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ async def _timed(home: Home, content: CID) -> tuple[float, GetResult]:
 
 
 async def _warm(home: Home, content: CID, size: int) -> None:
-    """Ask the edge for the whole content, and wait until it serves it."""
+    """Ask the edge for the whole object, and wait until it serves it."""
     body = encode(EdgeReadRequest(content, [content]))
     async with open_client(home) as client, asyncio.timeout(WARM_S_MAX):
         edge, _ = client.network.edges()[0]

@@ -2,7 +2,7 @@
 
 A devnet of 60 nodes without a ledger takes 20,000 posts. Two minutes later the CPU use of the idle nodes is measured. Then they
 are restarted, a few at a time, and a new home reads a random 500. A reader also asks 24 nodes blindly, which finds much in a
-network of this size, so the posts that the provider index names a true holder for are counted separately.
+network of this size, so the posts for which the provider index names a real holder are counted separately.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Whether a stranger finds content after every holder was replaced: `python -m benchmarks.findable_simulated [NODES [POSTS]]`.
 
 1,000 simulated nodes run the real `Ring` and `Outbox`, and the reader runs the real `Lookup`; messages and disks are
-dictionaries. A fifth of the nodes is replaced at a time, until none of the first is left. Their copies go to random nodes, as
-repair would put them. No daily refresh, DHT, co-holder or ledger helps. Then a tenth of the nodes dies unnoticed. Each lookup
-is a new reader's, who knows what one peer exchange tells.
+dictionaries. A fifth of the nodes is replaced at a time, until no original node is left. Their copies go to random nodes, as in
+a repair. There is no help from a daily refresh, the DHT, co-holders or the ledger. Then a tenth of the nodes dies unnoticed.
+Each lookup is by a new reader that knows only the result of one peer exchange.
 """
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ class _World:
         return found_in, len(lookup.asked)
 
     def is_found_blindly(self, key: ProviderKey) -> bool:
-        """Without records: by asking as many nodes as a reader does."""
+        """The baseline without an index: ask as many random nodes as a reader does."""
         return not self.holders[key].isdisjoint(self.draw.sample(self.ring.members, SMALL_NETWORK_NODES_MAX))
 
 

@@ -1,5 +1,8 @@
-"""`dds gateway run` on a devnet: what it sends of what it has in memory, held against bare aiohttp with as many bytes in memory
-by the CPU that both need; the first byte of a large file that nobody has read; memory while many readers take nothing."""
+"""`dds gateway run` on a devnet.
+
+Measures the CPU for serving cached content, against bare aiohttp serving as many bytes from memory; the time to the first byte
+of a large uncached file; and memory with many stalled readers.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,7 @@ from dds.primitives.units import GIB, KIB, MIB
 from dds.storage.homes.home import Home, write_client_config
 from dds.transport.open_files import need_open_files
 
-FILE_BYTES: Final = 24 * MIB  # with its blocks all in the client's memory
+FILE_BYTES: Final = 24 * MIB  # small enough for the client's memory cache
 PAGE_BYTES: Final = 20 * KIB
 LARGE_BYTES: Final = GIB
 FILES_EACH: Final = 8
@@ -38,7 +41,7 @@ PAGES_EACH: Final = 1000
 PAIRS: Final = 7
 SETTLED_S: Final = 2.0
 SLOW_READERS: Final = 1000
-FIRSTS: Final = 5  # gateways that are started for one first byte each
+FIRSTS: Final = 5  # gateways started, each for one first byte
 HOST: Final = "127.0.0.1"
 
 
@@ -68,7 +71,7 @@ def run() -> Iterator[Row]:
 
 
 def _crowd_bytes(served: Served) -> int:
-    """By how much its memory grows at most. All ask at once."""
+    """The gateway's peak memory growth when all stalled readers ask at once."""
     need_open_files(SLOW_READERS, 2 * SLOW_READERS)
     most = before = served.process.memory_info().rss
     with ExitStack() as stack:
@@ -80,7 +83,7 @@ def _crowd_bytes(served: Served) -> int:
 
 
 def _settled_rss(process: psutil.Process) -> int:
-    """Its memory when that has not grown for SETTLED_S: all that waiting readers can fill is full."""
+    """The process's memory once it has not grown for SETTLED_S, so that all buffers of stalled readers are full."""
     most, since = process.memory_info().rss, time.monotonic()
     while time.monotonic() < since + SETTLED_S:
         time.sleep(0.1)
@@ -107,7 +110,7 @@ def _gateway(home: Home) -> Iterator[tuple[int, psutil.Process]]:
 
 
 def _side_by_side(ours: Served, theirs: Served, count: int) -> tuple[float, float]:
-    """CPU seconds that the gateway and the bare server need for so many answers, which they give in turn."""
+    """The CPU seconds that the gateway and the bare server need for `count` responses per round, alternating."""
     used = [0.0, 0.0]
     with _asker(ours) as ask_ours, _asker(theirs) as ask_theirs:
         for number in range(PAIRS + 1):
@@ -125,7 +128,7 @@ def _cpu_s(process: psutil.Process) -> float:
 
 @contextmanager
 def _asker(served: Served) -> Iterator[Callable[[int], None]]:
-    """Asks a number of times, one after the other on one connection; answers are read and thrown away."""
+    """Yield a function that sends sequential requests on one connection and discards the responses."""
     buffer = bytearray(MIB)
     request = f"GET {served.path} HTTP/1.1\r\nHost: {HOST}\r\n\r\n".encode()
     with socket.create_connection((HOST, served.port)) as connection:
@@ -153,13 +156,13 @@ def _first_byte_s(home: Home, path: str) -> float:
 
 
 def _await_answer(reader: socket.socket) -> None:
-    """The gateway says nothing before it has the first block."""
+    """The gateway sends no headers before it has the first block."""
     assert reader.recv(12) == b"HTTP/1.1 206"
 
 
 @contextmanager
 def _reader(port: int, path: str, start: int) -> Iterator[socket.socket]:
-    """One that has asked for the rest of a file and takes no more than the first bytes."""
+    """A reader that requests the rest of a file and consumes only the first bytes."""
     connection = socket.socket()
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 16 * KIB)
     with connection:
@@ -182,7 +185,7 @@ def _bare_server() -> Iterator[Served]:
 
 
 def _serve_bare(pipe: Connection) -> None:
-    """Bytes from memory in pieces of 1 MiB, as a handler of aiohttp sends them."""
+    """Serve bytes from memory in pieces of 1 MiB with a plain aiohttp handler."""
     pieces = [os.urandom(MIB) for _ in range(FILE_BYTES // MIB)]
 
     async def handle(request: web.BaseRequest) -> web.StreamResponse:

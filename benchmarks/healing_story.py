@@ -1,10 +1,10 @@
-"""A content of 2 + 2 outlives all its holders, on 12 real nodes, while strangers read it.
+"""An object of geometry 2+2 outlives all its holders, on 12 real nodes, while strangers read it.
 
     python -m benchmarks.healing_story [EPOCH_S]
 
-An operator leaves in the middle of an outage, and is killed in every phase of that. Then every holder is killed for good, one
-after the other, and whoever repairs the first loss is killed in every phase. No home repairs. Only the ledger differs from a
-devnet's: it waits fewer epochs. Ends with 1 at the first thing that does not hold.
+An operator starts a graceful exit during an outage, and is killed in every phase of it. Then every holder is killed
+permanently, one after another, and the repairer of the first loss is killed in every phase. No home repairs. Only the ledger
+differs from a devnet's: it waits fewer epochs. Exits with status 1 at the first failed check.
 """
 
 from __future__ import annotations
@@ -103,7 +103,7 @@ class Story:
         await asyncio.to_thread(self.devnet.start, out, module=doomed.MODULE)
         self.off.clear()
         await self.until("the outage is over, and all is whole without that operator", lambda: self.is_whole_without(leaving))
-        for name in leaving:  # the rest of the story needs their room
+        for name in leaving:  # the rest of the story needs their space
             LeavingFiles(self.devnet.node_home(name).root).cancel()
 
     async def kill(self, names: list[str]) -> None:
@@ -115,7 +115,7 @@ class Story:
         return [self.members[each.node].name for each in entry.assignments if each.state == Holding.ACTIVE]
 
     async def is_whole_without(self, names: Collection[str]) -> bool:
-        """By the ledger, and by the holders' own answers."""
+        """Check both the ledger and the holders' own answers."""
         if len(set(await self.holders()).difference(names)) < WIDTH:
             return False
         (told,) = await self.client.explain_repair([], [self.segment])
@@ -128,7 +128,7 @@ class Story:
         return fragments >= set(enumerate(held)) and manifests >= set(held)
 
     async def until(self, what: str, is_so: Callable[[], Awaitable[bool]]) -> None:
-        """And until every phase has had its death. Who dies meanwhile is started again."""
+        """Wait until the condition holds and a node has been killed in every phase. Killed nodes are restarted."""
         end = time.monotonic() + WAITED_EPOCHS_MAX * self.epoch_s
         while time.monotonic() < end:
             is_done = not doomed.phases_left(self.dooms) and await is_so()

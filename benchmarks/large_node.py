@@ -1,9 +1,9 @@
-"""What a paid node costs that holds very many shares: its start, its memory, and its CPU when there is nothing to do.
+"""The cost of a paid node with very many shares: its start, its memory, and its idle CPU.
 
-The real daemon runs against a real ledger host under production parameters. Each of its shares is of a 10 + 6 segment on that
+The real daemon runs against a real ledger host under production parameters. Each share belongs to a 10+6 segment on that
 ledger, among 100 nodes of which one is gone. Store and ledger are written in bulk, with fragments of 64 bytes and no manifests,
-and the node has been through its segments once before. `python -m benchmarks large-node` takes 10^5 and 10^6 shares (5 GB of
-disk); `python -m benchmarks.large_node 10000 100000` takes others.
+as if the node had already checked its segments once. `python -m benchmarks large-node` uses 10^5 and 10^6 shares (5 GB of
+disk); `python -m benchmarks.large_node 10000 100000` uses other counts.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ from dds.wire.ledger import StripeRun
 
 SIZES: Final = (100_000, 1_000_000)
 NODES: Final = 100
-GONE: Final = 1  # its number; the measured node's is 0
+GONE: Final = 1  # the missing node's number; the measured node is 0
 BATCH: Final = 10_000
 RECORD_BYTES: Final = 700  # of a signed encoding record of one stripe
 SETTLE_S: Final = 125.0  # from the start until the scrub has begun too
@@ -74,7 +74,7 @@ PARAMS: Final = Params()
 class Cost(NamedTuple):
     ready_s: float  # until it serves and knows the health of every segment
     ready_cpu_s: float
-    memory_mb: float  # the most that was resident
+    memory_mb: float  # peak resident memory
     settled_cpu_s: float  # until it has also compared the ledger's inventory with its store
     idle_percent: float  # of a core; `ready_cpu_s` counts once an epoch and `settled_cpu_s` once a day, as those checks recur
 
@@ -100,7 +100,7 @@ async def _measure(directory: Path, shares: int) -> Cost:
     segments = sorted(SegmentID(sha256(b"segment %d" % number)) for number in range(shares))
     replica = Replica.open(directory / "ledger.sqlite", genesis)
     create_key(files.key_file, KEY.seed)
-    gc.disable()  # it would walk millions of entries again and again
+    gc.disable()  # it would scan millions of entries repeatedly
     _fill_store(files, segments)
     _fill_ledger(replica, Neighbours(HolderFiles(files.root / DIRECTORY)), segments)
     gc.enable()
@@ -159,7 +159,7 @@ def _genesis() -> Genesis:
 
 
 def _fill_store(files: NodeHome, segments: Sequence[SegmentID]) -> None:
-    """The journal's operations of a commit, many to a record."""
+    """Write the journal operations of commits directly, many per record."""
     record = bytes(RECORD_BYTES)
     with FragmentStore(files.store_dir, StoreConfig(1 << 42)) as store:
         for at in range(0, len(segments), BATCH):
@@ -173,7 +173,7 @@ def _fill_store(files: NodeHome, segments: Sequence[SegmentID]) -> None:
 
 
 def _fill_ledger(replica: Replica, neighbours: Neighbours, segments: Sequence[SegmentID]) -> None:
-    """The entries, the node's inventory, and what the node remembers of them."""
+    """Write the ledger's entries, the node's inventory, and the node's table of holders."""
     store, rng, after = replica.store, Random(1), b""
     tree = BucketTree(store.bucket, store.leaves())
     state = State(tree)

@@ -1,8 +1,8 @@
-"""The ledger: signed transfers a second through the embedded engine, and a ledger with a million accounts.
+"""The ledger: signed transfers per second through the embedded engine, and a ledger with a million accounts.
 
-Transfers go through everything that a host does with them but HTTP: signature, nonce, rule, tree, SQLite with its sync. They
-are held against nothing but verifying the same signatures in one thread. The large ledger has a million accounts and a hundred
-thousand segments of 16 assignments, all in memory.
+Transfers take a host's whole path except HTTP: signature, nonce, rule, tree, and SQLite with its sync. The baseline only
+verifies the same signatures in one thread. The large ledger has a million accounts and a hundred thousand segments of 16
+assignments, all in memory.
 """
 
 from __future__ import annotations
@@ -112,7 +112,7 @@ def _large() -> Iterator[Row]:
     with tempfile.TemporaryDirectory() as scratch:
         path = Path(scratch) / "ledger.sqlite"
         filling = f"from pathlib import Path; from benchmarks.ledger import fill; fill(Path({str(path)!r}))"
-        subprocess.run([sys.executable, "-c", filling], check=True)  # elsewhere: its memory must not be counted, nor reused
+        subprocess.run([sys.executable, "-c", filling], check=True)  # in a subprocess, so its memory is not counted or reused
         genesis = genesis_with_nodes()
         before = psutil.Process().memory_info().rss
         began = time.perf_counter()
@@ -129,7 +129,7 @@ def _large() -> Iterator[Row]:
 
 
 def _joining(replica: Replica, genesis: Genesis, scratch: Path) -> Iterator[Row]:
-    """A checkpoint of that ledger, and a replica that begins with it."""
+    """Time a checkpoint of that ledger, and the start of a replica from it."""
     key, place = SigningKey(b"k" * 32), scratch / "checkpoint"
     began = time.perf_counter()
     with written(place) as writer:
@@ -148,7 +148,7 @@ def _joining(replica: Replica, genesis: Genesis, scratch: Path) -> Iterator[Row]
 
 
 def fill(path: Path) -> None:
-    """A ledger of that size on disk, written past the rules: they would take hours."""
+    """Write a ledger of that size to disk, bypassing the rules, which would take hours."""
     replica = Replica.open(path, genesis_with_nodes())
     state = State(replica._tree)
     for number in range(ACCOUNTS_LARGE):
@@ -217,7 +217,7 @@ def _segment(number: int) -> Segment:
 
 
 def _boundaries(replica: Replica, genesis: Genesis) -> Iterator[Row]:
-    """The time of a block in which an epoch ends, and of what of it is not the sync of the disk."""
+    """Time a block in which an epoch ends, with and without the disk sync."""
     whole_s, applying_s = [], []
     for epoch in range(1, BOUNDARIES + 1):
         began = time.perf_counter()

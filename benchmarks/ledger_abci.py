@@ -1,8 +1,8 @@
 """How fast a validator's application finalizes blocks: the socket server, driven as CometBFT drives it.
 
-Blocks of 500 signed transfers over a loopback socket, with the ledger on disk. Once with transactions that were never seen
-before, as when a validator catches up, once after CheckTx of each, as when it takes part. Against bare PyNaCl verification of
-the same number of signatures on one core in the same run; the aim for FinalizeBlock is 4,000 transactions a second.
+Blocks of 500 signed transfers over a loopback socket, with the ledger on disk: once with unseen transactions, as when a
+validator catches up, and once after CheckTx of each, as in normal operation. The baseline is bare PyNaCl verification of as
+many signatures on one core in the same run; the target for FinalizeBlock is 4,000 transactions per second.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ KEYS = tuple(SigningKey(number.to_bytes(32, "big")) for number in range(1, BLOCK
 
 
 def run() -> list[Row]:
-    """All rows; some ten seconds."""
+    """All rows; about ten seconds."""
     return asyncio.run(_measure())
 
 
@@ -71,7 +71,7 @@ def _transfer(at: int, nonce: int) -> bytes:
 
 
 def _bare_verify_s() -> float:
-    """Seconds for as many signatures as a block has."""
+    """The seconds to verify one block's worth of signatures."""
     message = bytes(100)
     signatures = [(key.public, key.sign(message)) for key in KEYS]
     best = float("inf")
@@ -83,7 +83,7 @@ def _bare_verify_s() -> float:
 
 
 def _rows(kind: str, blocks: list[tuple[float, float]], verify_s: float) -> list[Row]:
-    """Of the median blocks, so that one checkpoint of the database decides nothing."""
+    """Use the median blocks, so that one database checkpoint does not skew the result."""
     finalize_s, whole_s = (sorted(each)[len(blocks) // 2] for each in zip(*blocks, strict=True))
     baseline = round(BLOCK_TXS / verify_s)
     target = round(TARGET_PER_S / baseline, 3)

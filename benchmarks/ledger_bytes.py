@@ -1,9 +1,9 @@
-"""What stored content takes of a ledger in a year: transactions, events and state, as a share of the bytes that are stored.
+"""The ledger space that stored content takes in a year (transactions, events and state), as a share of its size.
 
-A segment is put with its real receipts and renewed for a year, a month at a time. What nodes and witnesses say in each epoch is
-counted apart: it grows with them, not with what is stored. Small puts that a home's daemon sends together are one segment
-(benchmarks/posts.py counts what a real daemon sends). Putting more of the same is timed: each host's CPU, signatures included.
-`python -m benchmarks ledger-bytes`.
+A segment is put with real receipts and renewed monthly for a year. The per-epoch transactions of nodes and witnesses are
+excluded: they grow with the network, not with the content. Small puts that a home's daemon sends together form one segment
+(benchmarks/posts.py counts what a real daemon sends). Further puts are timed: each host's CPU, including signatures. `python -m
+benchmarks ledger-bytes`.
 """
 
 from __future__ import annotations
@@ -46,12 +46,12 @@ from dds.wire.receipts import RECEIPT_VERSION, Receipt, sign_receipt
 NODES: Final = 20
 TERM: Final = 30  # epochs of a day each
 YEAR: Final = 365
-MORE: Final = 25  # put to take the time
+MORE: Final = 25  # further puts, for timing
 DAY_MS: Final = 24 * 3_600_000
 NETWORK: Final = "bytes"
-EVENT_ROW_BYTES: Final = 300  # beside the event itself, as the file grows: its place, and the indexes that it is found by
-POST_ROW_BYTES: Final = 64  # what a segment's index has of a block, at most
-CASES: Final = (  # name, bytes of the content, its stripes, the most it is to take
+EVENT_ROW_BYTES: Final = 300  # file growth per event beyond its own bytes: its row and its indexes
+POST_ROW_BYTES: Final = 64  # an upper bound on a block's row in a segment index
+CASES: Final = (  # name, content bytes, stripes, target share
     ("a segment of 10 MiB", 10 * MIB, (StripeRun(1, 10, 6, MIB),), 0.002),
     ("a post of 4 KiB, put alone", 4 * KIB, (StripeRun(1, 10, 6, 412),), None),
     *(
@@ -86,9 +86,9 @@ def run() -> Iterator[Row]:
 
 @dataclass
 class Ledger:
-    """In memory; everybody passes every audit."""
+    """An in-memory ledger on which every node passes every audit."""
 
-    log: int = 0  # bytes of what is about segments
+    log: int = 0  # bytes of transactions and events about segments
     base: dict[bytes, bytes] = field(default_factory=dict)
     day_number: int = 0
     applied_s: float = 0.0  # CPU of all transactions
@@ -121,7 +121,7 @@ class Ledger:
         self.state.committed()
 
     def send(self, key: SigningKey, body: AnyBody) -> int:
-        """Bytes of the transaction and what it left behind."""
+        """Apply a transaction; return its size plus that of its events."""
         account = self.state.find(ACCOUNTS, key.public)
         raw = sign_tx(key, self.state.chain.network, account.nonce if account else 0, body)
         began = process_time()
@@ -173,7 +173,7 @@ class Ledger:
         self.keep()
 
     def state_bytes(self) -> int:
-        """Of entries that are there for the segment."""
+        """The size of the state entries that exist for the segment."""
         return sum(len(key) + len(value) for key, value in self.base.items() if segment_id(0) in key + value)
 
 

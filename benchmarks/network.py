@@ -1,7 +1,7 @@
-"""A devnet of 20 real node processes: CPU per GB of put and get, small contents a second, the client's peak memory.
+"""A devnet of 20 real node processes: CPU per GB of put and get, small objects per second, and the client's peak memory.
 
-CPU is user + system of the client and of every node together, held against the same number of bytes in bodies of 1 MiB through
-bare aiohttp over TLS in the same run. Wall-clock figures are printed too, and mean little on a shared machine.
+CPU is user + system time of the client and all nodes, against as many bytes in bodies of 1 MiB through bare aiohttp over TLS in
+the same run. Wall-clock figures are printed too, but mean little on a shared machine.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class Bench:
     scratch: Path
 
     def cpu_s(self) -> float:
-        """Of this process and of all nodes."""
+        """The CPU seconds of this process and all nodes."""
         total = sum(os.times()[:2])
         for node in self.devnet.status():
             if node.pid:
@@ -93,13 +93,13 @@ def run(large_bytes: int = LARGE_BYTES, memory_bytes: int = MEMORY_BYTES) -> lis
     with running_devnet("embedded") as bench:
         rows += uvloop.run(_paid(bench))
         rows.append(Row("paid node, loaded, resident", bench.node_rss_bytes() / MIB, "MiB"))
-    with running_devnet("embedded") as bench:  # anew: nodes announce and are audited for a while after many puts
+    with running_devnet("embedded") as bench:  # a new one: nodes stay busy for a while after many puts
         rows += uvloop.run(_paid_at_once(bench))
     return rows
 
 
 async def _large(bench: Bench, size: int, bare_put: float, bare_get: float) -> list[Row]:
-    """`bare_put`, `bare_get`: the baseline's CPU seconds a byte."""
+    """`bare_put`, `bare_get`: the baseline's CPU seconds per byte."""
     source = random_file(bench.scratch / "large", size)
     async with open_client(bench.home) as client:
         cpu, began = bench.cpu_s(), time.perf_counter()
@@ -136,7 +136,7 @@ async def _small(bench: Bench) -> list[Row]:
 
 
 async def _paid(bench: Bench) -> list[Row]:
-    """The same with a ledger: a quote, an escrow, a drawn reservation and a registration go with every put."""
+    """Single puts with a ledger: each needs a quote, an escrow, a reservation and a registration."""
     async with open_client(bench.home) as client:
         await client.put(random_file(bench.scratch / "warm", MIB))
         puts, _ = await _singles(bench, client)
@@ -160,7 +160,7 @@ async def _timed_put(client: ClientSession, path: Path) -> float:
 
 
 async def _singles(bench: Bench, client: ClientSession) -> tuple[float, float]:
-    """Puts and gets a second, one after the other in one session."""
+    """Sequential puts and gets per second in one session."""
     paths = [random_file(bench.scratch / f"single-{number}", SMALL_BYTES) for number in range(SINGLES)]
     began = time.perf_counter()
     contents = [(await client.put(path)).content for path in paths]
@@ -172,7 +172,7 @@ async def _singles(bench: Bench, client: ClientSession) -> tuple[float, float]:
 
 
 async def _paid_at_once(bench: Bench) -> list[Row]:
-    """The same, AT_ONCE of them under way in one session."""
+    """Paid puts per second, with AT_ONCE in flight in one session."""
     paths = [random_file(bench.scratch / f"at-once-{number}", SMALL_BYTES) for number in range(SINGLES)]
     room = asyncio.Semaphore(AT_ONCE)
 
@@ -189,7 +189,7 @@ async def _paid_at_once(bench: Bench) -> list[Row]:
 
 
 def _memory(bench: Bench, size: int) -> list[Row]:
-    """A client process of its own puts and gets a large file; its peak is what the kernel says."""
+    """The peak memory, as the kernel reports it, of a separate client process that puts and gets a large file."""
     source = random_file(bench.scratch / "memory", size)
     rows = []
     for operation in ("put", "get"):
@@ -200,7 +200,7 @@ def _memory(bench: Bench, size: int) -> list[Row]:
 
 
 def peak_bytes() -> int:
-    """This process's peak of resident memory. Not getrusage's: that survives exec, and so shows the parent's too."""
+    """This process's peak resident memory. getrusage's value survives exec, and so includes the parent's."""
     status = Path("/proc/self/status").read_text()
     return int(status.split("VmHWM:")[1].split()[0]) * KIB
 

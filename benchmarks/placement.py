@@ -1,9 +1,8 @@
-"""Drawing a segment's nodes among ten thousand candidates, held against sorting and hashing those ten thousand.
+"""Selecting a segment's nodes among ten thousand candidates, against sorting and hashing those candidates.
 
-Times are of this process alone (CPU): a draw does no I/O. The network has 8 regions, 3,000 operators and 9,000 subnets with
-weights of every size; `tight` is one in which the rules cannot be kept: seven operators share all nodes. In `lopsided` one
-operator has half of the weight in six regions and the others are in two of them; in `claimed` all labels are made up to be in
-each other's way.
+Times are this process's CPU, since selection does no I/O. The network has 8 regions, 3,000 operators and 9,000 subnets, with
+random weights. In `tight` the rules must be relaxed, since seven operators own all nodes. In `lopsided` one operator has half
+of the weight in six regions, and the others are in two of them. In `claimed` the labels are crafted to conflict.
 """
 
 from __future__ import annotations
@@ -67,7 +66,7 @@ def _lopsided() -> list[Candidate]:
 
 
 def _claimed() -> list[Candidate]:
-    """Sixteen in one region, the others in one subnet: each rule alone can be kept, and they exclude each other."""
+    """Sixteen nodes in one region, the others in one subnet: each rule alone can be met, but not both."""
     return [
         Candidate(
             _node(number),

@@ -1,8 +1,8 @@
-"""What small posts cost the ledger and the processors: each in a segment of its own, and through the log with its packing.
+"""The ledger and CPU cost of small posts: each in its own segment, and through the log with its packing.
 
-On a devnet of 20 nodes with production parameters. All transactions of this home count. The posts are one hour's, sent without
-pauses: the daemon's packing runs as often between them as it would in that hour. The catalog is kept on the network. The log
-is created, renewed once (it needs that once a day), and packed at the end.
+On a devnet of 20 nodes with production parameters. All transactions of this home count. One hour's posts are sent without
+pauses, and the daemon's packing runs between them as often as it would in that hour. The catalog is kept on the network. The
+log is created, renewed once (as it must be daily), and packed at the end.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ ALONE: Final = 5
 RECORD_BYTES: Final = 10_000
 APPENDS: Final = 96  # of each kind; they fit the log
 AT_ONCE: Final = 8
-LEDGER_BYTES_MAX: Final = 200  # of a post
+LEDGER_BYTES_MAX: Final = 200  # per post
 HOUR_MS: Final = 3_600_000
 
 
@@ -118,7 +118,7 @@ async def _cost(bench: Bench, client: ClientSession, *steps: Awaitable[None]) ->
 
 
 async def _own_txs(ledger: LedgerClient, after: int, sender: bytes) -> list[int]:
-    """Bytes of each transaction of `sender` in the blocks behind height `after`."""
+    """The size of each transaction of `sender` in the blocks after height `after`."""
     sizes, networks = [], await ledger.signed_networks()
     for height in range(after + 1, (await ledger.head()).height + 1):
         for raw in (await ledger.block(height)).txs:

@@ -82,7 +82,7 @@ def sealing(store: FragmentStore, roots: list[FragmentRoot]) -> Iterator[Row]:
 
 
 def witnessing(directory: Path) -> Row:
-    """Messages judged; neither TLS nor looking the challenges up."""
+    """Time the verification of messages, without TLS or challenge lookups."""
     asked = replace(ASKED, targets=tuple(ONE.target(at // 10, at % 10 // 5, at % 5) for at in range(20)))
     with holding(directory) as store:
         scan, leaves = scanned(store), answer(map(ONE.statement, asked.targets))
@@ -100,7 +100,7 @@ def witnessing(directory: Path) -> Row:
 
 
 async def beside_puts(store: FragmentStore) -> Row:
-    """Of the CPU that a store gets while fragments come in without a pause, the part that goes to sealing."""
+    """The share of a store's CPU that goes to sealing while fragments arrive continuously."""
     ledger, share = Storage(rules=5), [os.urandom(MIB // 32) for _ in range(64)]
     ledger.open()
     ledger.store()

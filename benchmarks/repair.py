@@ -1,12 +1,12 @@
-"""A node of a devnet of real processes is lost for good, and its shares are rebuilt on others.
+"""A node of a real devnet is lost permanently, and its shares are rebuilt on others.
 
-Segments are repaired four at a time, as a node does it, from asking their holders to the new holder's receipt. The time and the
-CPU of all processes are held against bare aiohttp over TLS moving the same bytes in the same run: what was read, and what was
-written. Then a second node is lost, and another process repairs while this one reads: what that costs readers. At last two more
-are lost at once, and only what is due then is repaired.
+Segments are repaired four at a time, as a node does it, from querying their holders to the new holder's receipt. Time and CPU
+of all processes are compared with bare aiohttp over TLS reading and writing the same bytes in the same run. Then a second node
+is lost, and another process repairs while this one reads, to measure the effect on readers. Finally two more are lost at once,
+and only the segments that are due are repaired.
 
     python -m benchmarks repair            all of that; the node holds 64 MiB
-    python -m benchmarks.repair 1GiB       only the first loss, of a node that holds so much; needs 18 times as much disk
+    python -m benchmarks.repair 1GiB       only the first loss, of a node of this size; needs 18 times as much disk
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ async def _rows(bench: Bench, lost_bytes: int, *, only_first: bool) -> list[Row]
 
 
 async def _put(bench: Bench, size: int) -> list[CID]:
-    """Incompressible files of so many bytes together, which have no block and no fragment in common."""
+    """Put incompressible files of `size` bytes in total, with no block or fragment in common."""
     sizes = [min(FILE_BYTES, size - at) for at in range(0, size, FILE_BYTES)]
 
     async def put_all(client: ClientSession, source: Path, sizes: Sequence[int]) -> list[CID]:
@@ -100,8 +100,10 @@ async def _put(bench: Bench, size: int) -> list[CID]:
 
 
 async def _one_lost(bench: Bench, contents: Sequence[CID]) -> list[Row]:
-    """In turns, and after each the baseline moves as many bytes: so both meet the same machine. Whatever else the nodes do
-    meanwhile counts as repair."""
+    """Alternate repairs with the baseline moving as many bytes, so that both see the same machine load.
+
+    Any other work of the nodes meanwhile counts as repair.
+    """
     ours_cpu_s = bare_cpu_s = ours_s = bare_s = 0.0
     read_bytes = written_bytes = 0
     with bare.bare_servers(NODES) as (ports, bare_used_s):
@@ -139,18 +141,17 @@ async def _repair_all(client: ClientSession, segments: Sequence[SegmentID]) -> l
 
 
 async def _beside_reads(bench: Bench, contents: Sequence[CID], who: Repairer) -> Row:
-    """Reads while another process repairs, which is stopped for a moment again and again: so both kinds of reads meet the same
-    machine."""
+    """Time reads while another process repairs. It is paused repeatedly, so that both kinds of reads see the same load."""
     names = [cid_text(content) for content in contents]
     command = [sys.executable, "-m", "benchmarks.repair", f"--{who}", str(bench.home.root), *names]
     beside, alone = list[float](), list[float]()
     async with open_client(bench.home) as client:
         content = (await client.put(random_file(bench.scratch / "read", READ_BYTES), PutOptions())).content
-        await _read_for(SLICE_S, client, content)  # connections
+        await _read_for(SLICE_S, client, content)  # opens connections
         other = await asyncio.create_subprocess_exec(*command, stdout=subprocess.PIPE)
         assert other.stdout is not None
         try:
-            await other.stdout.readline()  # it repairs
+            await other.stdout.readline()  # the repair has started
             for _ in range(SLICES):
                 took = await _read_for(SLICE_S, client, content)
                 if other.returncode is not None:
@@ -171,7 +172,7 @@ async def _beside_reads(bench: Bench, contents: Sequence[CID], who: Repairer) ->
 
 
 async def _read_for(seconds: float, client: ClientSession, content: CID) -> list[float]:
-    """Seconds of each read, one after the other."""
+    """Read repeatedly for `seconds`; return the duration of each read."""
     end, took = time.perf_counter() + seconds, list[float]()
     while (began := time.perf_counter()) < end:
         await client.get(content, io.BytesIO())
@@ -188,7 +189,7 @@ async def _due(bench: Bench, contents: Sequence[CID]) -> Row:
 
 
 async def _repair(home: Home, names: Sequence[str], who: Repairer) -> None:
-    """Say so when the first bytes were moved. As a node: one that is read from all the time."""
+    """Repair, and print a line once bytes move. As "node", use the rate limit of a node that is busy with readers."""
     config, contents = home.client_config(), [parse_cid(name) for name in names]
     bandwidth = Bandwidth().behind(lambda: True, BUSY_BYTES_PER_S) if who == "node" else None
 

@@ -1,4 +1,4 @@
-"""One line of a benchmark: a measured value, what it is held against in the same run, and the aim."""
+"""One line of a benchmark: a measured value, its baseline from the same run, and the target."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def print_head() -> None:
 
 
 def print_rows(rows: Iterable[Row]) -> None:
-    """Each as soon as it is there."""
+    """Print each row as soon as it is measured."""
     for row in rows:
         cells = [f"{cell:.3g}" if cell is not None else "" for cell in (row.baseline, row.ratio, row.target)]
         print(f"{row.name:58} {row.value:10.3f} {row.unit:5} {cells[0]:>10} {cells[1]:>7} {cells[2]:>7}", flush=True)

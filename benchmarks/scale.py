@@ -1,10 +1,10 @@
-"""How the ledger's costs grow with the network: each measured from 20 to 20,000 nodes, and the exponent that fits.
+"""How the ledger's costs grow with the network: each measured from 20 to 20,000 nodes, with a fitted exponent.
 
-A cost that grows like nodes^1 doubles when the network does; at 0 it stays. Times are of this process alone (CPU): rules do no
-I/O. `python -m benchmarks scale`; `python -m benchmarks.scale 100000` goes on to that many nodes, `--rules 1` measures what
-older ledgers follow.
+A cost that grows like nodes^1 doubles with the network; at exponent 0 it is constant. Times are this process's CPU, since rules
+do no I/O. Run `python -m benchmarks scale`; `python -m benchmarks.scale 100000` adds that size, and `--rules 1` measures older
+rules.
 
-To measure another cost, write a function that takes a `World` and yields the milliseconds of each run, and put it into COSTS.
+To measure another cost, write a function that takes a `World` and yields the milliseconds of each run, and add it to COSTS.
 """
 
 from __future__ import annotations
@@ -40,19 +40,19 @@ NODES_AN_OPERATOR: Final = 4
 REGIONS: Final = 12
 RESERVES: Final = 25
 EPOCHS: Final = 5
-JUDGED: Final = 400  # epochs that nodes have behind them when measuring begins
+JUDGED: Final = 400  # epochs of audit history at the start
 CREATOR: Final = sha256(b"creator")
 CONTRACT: Final = contract_id(CREATOR, "standard")
 
 
 @dataclass(frozen=True, slots=True)
 class Cost:
-    """Something whose time is taken, and what it is to keep."""
+    """A timed operation and its targets."""
 
     name: str
-    runs: Callable[[World], Iterator[float]]  # ms of each
+    runs: Callable[[World], Iterator[float]]  # ms per run
     exponent_max: float | None = None
-    ms_max: float | None = None  # with the most nodes of SIZES
+    ms_max: float | None = None  # at the largest of SIZES
 
 
 class World:
@@ -71,7 +71,7 @@ class World:
         self.state.keep()
         self.commit()
         self.send(CREATOR, OpenContract("standard", 10, 6, 100, 10**6, 10**6 * TOKEN))
-        for _ in range(3):  # until inventories are frozen, and reports can be about them
+        for _ in range(3):  # until inventories are frozen and can be reported on
             self.end_epoch()
 
     def send(self, sender: bytes, body: AnyBody) -> None:
@@ -85,7 +85,7 @@ class World:
         begin_block(self.state, Context(1, self.epoch * self.state.params.epoch_ms))
 
     def report(self) -> None:
-        """Every witness has seen all pass but a few."""
+        """Every witness reports that all but a few nodes passed."""
         seen = (1 << self.count) - 1
         for missing in range(0, self.count, 97):
             seen ^= 1 << missing
@@ -102,7 +102,7 @@ class World:
 
 
 def reserve(world: World) -> Iterator[float]:
-    """Nodes for one segment of 10 + 6, as a transaction whose signature was verified."""
+    """Reserve nodes for one 10+6 segment, without the signature check."""
     for _ in range(RESERVES):
         began = process_time()
         world.send(CREATOR, Reserve(CONTRACT, 1, 16, 6, 6 * MIB))
@@ -122,7 +122,7 @@ def epoch_end(world: World) -> Iterator[float]:
 
 
 def epoch_commit(world: World) -> Iterator[float]:
-    """What an epoch's end changed, encoded and put into the tree."""
+    """Encode an epoch change's writes and put them into the tree."""
     for _ in range(EPOCHS):
         world.report()
         world.commit()
@@ -154,7 +154,7 @@ def run(sizes: Sequence[int] = SIZES, rules: int = NEWEST) -> Iterator[Row]:
 
 
 def exponent(sizes: Sequence[int], values: Sequence[float]) -> float:
-    """The slope of the line that fits log(value) over log(size) best."""
+    """The least-squares slope of log(value) over log(size)."""
     xs, ys = [log(size) for size in sizes], [log(value) for value in values]
     x, y = fmean(xs), fmean(ys)
     return sum((a - x) * (b - y) for a, b in zip(xs, ys, strict=True)) / sum((a - x) ** 2 for a in xs)
@@ -191,7 +191,7 @@ def _genesis(nodes: int, rules: int) -> Genesis:
 
 
 def _standing(rng: Random) -> Standing:
-    """Of a node that missed an epoch now and then."""
+    """The standing of a node that occasionally missed an epoch."""
     missed = sorted(rng.sample(range(JUDGED - 3), rng.randrange(4)))
     ends = [*missed, JUDGED - 2]
     begins = [0, *(epoch + 1 for epoch in missed)]
@@ -206,7 +206,7 @@ def _standing(rng: Random) -> Standing:
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(prog="python -m benchmarks.scale")
     parser.add_argument("more", nargs="*", type=int, help="further numbers of nodes")
-    parser.add_argument("--rules", type=int, default=NEWEST, help="that the ledger follows")
+    parser.add_argument("--rules", type=int, default=NEWEST, help="the ledger's rules version")
     options = parser.parse_args()
     for row in run((*SIZES, *options.more), options.rules):
         print(f"{row.name:58} {row.value:10.3f} {row.unit}", flush=True)

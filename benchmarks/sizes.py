@@ -1,11 +1,11 @@
-"""Does a file of any size come back? Puts and gets of many sizes on a paid devnet of their own, by the commands of a user.
+"""Checks that files of any size come back: puts and gets of many sizes on a new paid devnet, with a user's commands.
 
     python -m benchmarks.sizes --seed 7 --count 200 --max-bytes 2GB
 
-Sizes around every edge of the geometry come first, then `--count` drawn from the seed: one in eight evenly, the others evenly
-in their order of magnitude. Every file is incompressible, compared byte by byte, and removed at once; the devnet is taken down
-and made anew before its nodes hold more than `--disk-bytes`. Ends with 1 where a size failed. The defaults move 60 GB each
-way: for a quiet machine.
+Sizes around every boundary of the geometry come first, then `--count` random ones from the seed: one in eight uniform, the
+others log-uniform. Every file is incompressible, compared byte by byte, and removed at once; the devnet is recreated before its
+nodes hold more than `--disk-bytes`. Exits with status 1 if a size failed. The defaults move 60 GB each way, so use a quiet
+machine.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ from dds.wire.segment import INDEX_HEAD_BYTES, INDEX_ROW_BYTES
 
 COMMAND: Final = (sys.executable, "-m", "dds.apps.cli.main")
 DISK_BYTES: Final = 16 * GIB
-STUCK_S: Final = 3_600.0  # no command takes so long: it hangs
+STUCK_S: Final = 3_600.0  # a command that takes this long hangs
 SAID_CHARS_MAX: Final = 300
-EVENLY_EVERY: Final = 8  # of the sizes drawn; most bytes are theirs
+EVENLY_EVERY: Final = 8  # one random size in 8 is uniform; these make up most bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +57,7 @@ class Outcome:
 
 
 def packed_bytes(size: int) -> int:
-    """The data space of a file alone in its segment: chunks, the nodes above them, the index."""
+    """The data space of a file alone in its segment: chunks, their parent nodes and the index."""
     chunks = max(1, -(-size // CHUNK_BYTES))
     nodes, level = 0, chunks
     while level > 1:
@@ -67,7 +67,7 @@ def packed_bytes(size: int) -> int:
 
 
 def edges(geometry: Geometry, bytes_max: int) -> list[Case]:
-    """Around each edge: the file itself ends there, and the file with its index does."""
+    """Sizes around each boundary: where the file itself ends on it, and where the file with its index does."""
     copies, stripe, segment = geometry.k * SLOT_BYTES_MIN, geometry.stripe_bytes, geometry.segment_bytes
     named = {"chunk": CHUNK_BYTES, "copies": copies, "stripe": stripe, "stripe + copies": stripe + copies}
     named |= {
@@ -94,17 +94,13 @@ def drawn(seed: int, count: int, bytes_max: int) -> Iterator[Case]:
 
 
 class Network:
-    """The devnet, made anew when its nodes hold too much."""
+    """The devnet, recreated when its nodes hold too much."""
 
     def __init__(self, home: Path, disk_bytes: int) -> None:
         self._home, self._disk_bytes, self._is_up = home, disk_bytes, False
 
     def run(self, *argv: object) -> str:
-        """What the command prints.
-
-        Raises:
-            RuntimeError: it failed; with what it said.
-        """
+        """Run a command and return its output; raises RuntimeError with its message if it fails."""
         command, environment = [*COMMAND, *map(str, argv)], {**os.environ, "DDS_HOME": str(self._home)}
         try:
             done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=STUCK_S, check=False)
@@ -115,10 +111,10 @@ class Network:
         return done.stdout
 
     def make_room(self, size: int) -> None:
-        """For a file of `size` bytes."""
+        """Make sure that the devnet has room for a file of `size` bytes."""
         coming = int(size * STANDARD.expansion)
         if self._is_up and self._held_bytes() + coming > self._disk_bytes:
-            tell("the nodes are full: the devnet is made anew")
+            tell("the nodes are full: recreating the devnet")
             self.run("devnet", "down", "--purge")
             self._is_up = False
         if not self._is_up:
@@ -128,7 +124,7 @@ class Network:
     def _held_bytes(self) -> int:
         held = 0
         for path in (self._home / "devnet" / "nodes").rglob("*"):
-            with suppress(FileNotFoundError):  # the nodes go on working
+            with suppress(FileNotFoundError):  # the nodes are still running
                 held += path.lstat().st_blocks * 512
         return held
 
@@ -179,7 +175,7 @@ def line(outcome: Outcome) -> str:
 
 
 def size_of(text: str) -> int:
-    """As `dds` reads sizes, with argparse's own error."""
+    """Parse a size as `dds` does, with argparse's own error."""
     try:
         return parse_size(text)
     except InputError as error:
@@ -189,11 +185,11 @@ def size_of(text: str) -> int:
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.sizes", description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--count", type=int, default=200, help="sizes drawn, beside those at the edges")
+    parser.add_argument("--count", type=int, default=200, help="random sizes, besides those at the boundaries")
     parser.add_argument("--max-bytes", type=size_of, default=2 * 10**9, help="the largest file, for example 2GB")
-    parser.add_argument("--disk-bytes", type=size_of, default=DISK_BYTES, help="that the nodes may hold")
-    parser.add_argument("--skip", type=int, default=0, help="begin behind so many sizes: an interrupted run goes on")
-    parser.add_argument("--no-edges", action="store_true", help="only the sizes that are drawn")
+    parser.add_argument("--disk-bytes", type=size_of, default=DISK_BYTES, help="the most that the nodes may hold")
+    parser.add_argument("--skip", type=int, default=0, help="skip this many sizes, to resume an interrupted run")
+    parser.add_argument("--no-edges", action="store_true", help="only the random sizes")
     parser.add_argument("--json", action="store_true")
     return parser.parse_args()
 
@@ -209,7 +205,7 @@ def main() -> int:
         tell(f"{scratch.parent} has {human_bytes(free)} free, and {human_bytes(needed)} may be needed: lower --disk-bytes")
         return 2
     outcomes: list[Outcome] = []
-    with guard(scratch / "home", scratch):  # whatever ends this program, its devnet and files go
+    with guard(scratch / "home", scratch):  # removes the devnet and files however this program ends
         network = Network(scratch / "home", asked.disk_bytes)
         try:
             for number, case in enumerate(cases[asked.skip :], asked.skip + 1):

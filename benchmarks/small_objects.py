@@ -2,11 +2,11 @@
 
     MINIO=/path/to/minio python -m benchmarks.small_objects [OBJECTS [OTHERS]]
 
-DDS is a paid devnet of 20 nodes, and MinIO 16 processes; both code 10 + 6. CPU is that of all servers, the ledger and the
-checkpoints included, and not that of the load. What servers do in the 15 s after the last put counts as part of the puts.
-DDS's server is restarted before the gets, which read each object once, in random order, and leave out those that may still be
-in the log. Two identities on one devnet have a small store and a large one, and take turns, so that a drift of the machine
-affects both. Without MinIO there is no baseline.
+DDS is a paid devnet of 20 nodes, and MinIO 16 processes; both code 10+6. CPU covers all servers, including the ledger and the
+checkpoints, but not the load generator. Server work in the 15 s after the last put counts toward the puts. DDS's server is
+restarted before the gets, which read each object once, in random order, and skip those that may still be in the log. Two
+identities on one devnet have a small store and a large one, and alternate, so that a drift of the machine affects both. Without
+MinIO there is no baseline.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ from dds.wire.ledger import Transfer, open_tx
 OBJECT_BYTES: Final = 10_000
 OBJECTS: Final = 4000  # ten checkpoints
 OTHERS: Final = 100_000
-OTHER_BYTES: Final = 100  # they are there to fill the index
+OTHER_BYTES: Final = 100  # they only fill the index
 AT_ONCE: Final = 8
 FILLING_AT_ONCE: Final = 500
 PAGES: Final = 400
@@ -90,7 +90,7 @@ def body_of(key: str) -> bytes:
 
 
 def measure(server: Server, method: str, paths: list[str]) -> Cost:
-    """A path that is no query is an object's."""
+    """Send one request per path; a path that is not a query names an object."""
 
     async def send(session: aiohttp.ClientSession, queue: Iterable[str]) -> None:
         for path in queue:
@@ -114,7 +114,7 @@ def measure(server: Server, method: str, paths: list[str]) -> Cost:
 
 
 def in_turns(servers: Sequence[Server], method: str, paths: list[str], after_s: float = 0.0) -> list[Cost]:
-    """Each server gets all paths, in the order ABBA ABBA. What all do in the `after_s` afterwards is shared among them."""
+    """Each server gets all paths, in the order ABBA ABBA. Their CPU in the following `after_s` is split among them."""
     cpu_ms, seconds, places = [0.0] * len(servers), [0.0] * len(servers), list(enumerate(servers))
     for turn in range(TURNS):
         some = paths[turn * len(paths) // TURNS : (turn + 1) * len(paths) // TURNS]
@@ -130,7 +130,7 @@ def in_turns(servers: Sequence[Server], method: str, paths: list[str], after_s: 
 
 
 def keys_of(count: int) -> tuple[list[str], list[str]]:
-    """Those to put, and those to get."""
+    """The keys to put, and the keys to get."""
     keys = [f"{PREFIX}/{number}" for number in range(count)]
     packed = keys[: -ROOM_BYTES // OBJECT_BYTES]
     return keys, random.Random(0).sample(packed, len(packed))
@@ -168,7 +168,7 @@ def serving(bench: Bench) -> Iterator[Server]:
 
 
 async def ledger_bytes(bench: Bench) -> int:
-    """Of all transactions that the home has sent."""
+    """The total size of the transactions that the home has sent."""
     config, sender = bench.home.client_config(), bench.home.identity().public
     async with open_ledger(config.ledger, network=config.network) as ledger:
         networks, total = await ledger.signed_networks(), 0
@@ -178,7 +178,7 @@ async def ledger_bytes(bench: Bench) -> int:
 
 
 async def second_identity(bench: Bench) -> Bench:
-    """In a home of its own, with half of the money."""
+    """Create a second identity in its own home, with half of the money."""
     home, config, first = Home.open(bench.scratch / "second"), bench.home.client_config(), bench.home.identity()
     write_client_config(home.config_file, config)
     async with open_ledger(config.ledger, network=config.network) as ledger:
@@ -225,7 +225,7 @@ def slowest_s(server: Server, method: str, paths: Iterable[str]) -> float:
 
 
 def with_hung_nodes(bench: Bench) -> Iterator[Row]:
-    """For each size a new server, which has to find out who hangs."""
+    """Use a new server for each size, which has to discover the hung nodes."""
     names = [node.name for node in bench.devnet.status()]
     for turn, size in enumerate(HUNG_SIZES):
         with serving(bench) as server:
@@ -239,7 +239,7 @@ def with_hung_nodes(bench: Bench) -> Iterator[Row]:
 
 
 def with_hung_ledger(bench: Bench) -> Iterator[Row]:
-    """Only small objects can be put then."""
+    """Only small objects can be put while the ledger hangs."""
     paths = [f"no-ledger-{number}" for number in range(HUNG_PUTS)]
     with serving(bench) as server, ExitStack() as stack:
         for pid in ledger_pids(bench):

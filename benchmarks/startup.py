@@ -1,6 +1,6 @@
 """`dds get` of a stranger's post without a daemon, against the same command of an earlier release.
 
-Both read from one paid devnet, by turns, each with a home of its own. Every post is read once.
+Both read alternately from one paid devnet, each with its own home. Every post is read once.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ RELEASE: Final = "9c54906"
 POST_BYTES: Final = 2 * KIB
 READS: Final = 11  # by each release, after one that is not measured
 EPOCH_MS: Final = 3_600_000
-SETTLE_S: Final = 10.0  # nodes announce what they took
+SETTLE_S: Final = 10.0  # for the nodes to announce the posts
 
 
 def run() -> Iterator[Row]:

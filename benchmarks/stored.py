@@ -1,8 +1,8 @@
-"""How the ledger's costs grow with what is stored: a thousand to a hundred thousand segments, and the exponent that fits.
+"""How the ledger's costs grow with the stored data: a thousand to a hundred thousand segments, with a fitted exponent.
 
-Segments are written with their rates and dates, but without the receipts and signatures that bring them there: `ledger-bytes`
-counts those. Their paid time ends one after another, as on a ledger that has run for a while, and the ledger renews them. Times
-are of this process alone (CPU). `python -m benchmarks stored`; `python -m benchmarks.stored 1000000` goes on to that many.
+Segments are written directly with their rates and dates, without receipts and signatures, which `ledger-bytes` counts. Their
+terms end one after another, as on a long-running ledger, and the ledger renews them. Times are this process's CPU. Run `python
+-m benchmarks stored`; `python -m benchmarks.stored 1000000` adds that size.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ PRICE: Final = 1_325
 STRIPES: Final = (StripeRun(1, 10, 6, MIB),)  # 10 MiB of content
 BATCH: Final = 50_000  # segments written at once
 EPOCHS: Final = 9
-FIRST: Final = 3  # epochs until the first paid time is over
+FIRST: Final = 3  # epochs until the first term ends
 ENTRIES: Final = (10**6, 10**7, 10**8, 10**9)  # of a ledger whose proofs are measured
 KEY_BYTES: Final = 33
 
@@ -54,7 +54,7 @@ def run(sizes: Sequence[int] = SIZES) -> Iterator[Row]:
 
 
 def filled(segments: int) -> World:
-    """Of 200 nodes, each of which holds 16 in 200 of the segments."""
+    """A ledger of 200 nodes, each of which holds a share of 8% of the segments."""
     world = World(NODES)
     world.send(CREATOR, SetContract(CONTRACT, TERM, 10**6))
     clock = rent_of(world.state).clock
@@ -69,7 +69,7 @@ def filled(segments: int) -> World:
 
 
 def _segment(number: int, clock: int, end: int) -> Segment:
-    """Paid until `end`, by the rent's clock."""
+    """A segment that is paid until `end` on the rent clock."""
     size = rent.stripes_bytes(STRIPES, 0)
     holders = Random(number).sample(range(NODES), 16)
     amount = rent.rent(16 * size, PRICE, end - clock)
@@ -89,7 +89,7 @@ def _segment(number: int, clock: int, end: int) -> Segment:
 
 
 def _epoch_ends(world: World) -> Iterator[float]:
-    """Verdicts, prices and the rest, and a renewal for each segment whose paid time is over: one of 720, every epoch."""
+    """Time each epoch's end: verdicts, prices and the rest, plus the renewal of one segment in 720."""
     for turn in range(EPOCHS):
         world.report()
         world.commit()
@@ -109,7 +109,7 @@ def _collections(world: World) -> Iterator[float]:
 
 
 class _Full(BucketTree):
-    """As full in each bucket as a ledger of so many entries; to find as many keys that share one would take minutes."""
+    """A tree with buckets as full as in a ledger of `entries`; finding real keys that share a bucket would take minutes."""
 
     def __init__(self, entries: int) -> None:
         super().__init__()

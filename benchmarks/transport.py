@@ -1,7 +1,7 @@
 """CPU seconds per GB of PeerServer and PeerClient, against bare aiohttp over TLS in the same run.
 
-Two processes, bodies in memory. CPU is user + system of both processes, so it holds on a machine that others use too; MB/s does
-not. Ours authenticates both ends; bare aiohttp checks nothing. Run: `python -m benchmarks.transport [seconds per case]`.
+Two processes, with bodies in memory. CPU is user + system time of both, so it is valid on a shared machine; MB/s is not. Ours
+authenticates both ends; bare aiohttp checks nothing. Run: `python -m benchmarks.transport [seconds per case]`.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def _cpu_s() -> float:
     return usage.ru_utime + usage.ru_stime
 
 
-# ---- servers, each in a process of its own: send the port, then CPU seconds whenever asked
+# ---- servers, each in its own process: they send their port, then their CPU seconds on request
 
 
 async def _ours_get(request: Request) -> Response:
@@ -109,7 +109,7 @@ async def serve_bare(pipe: Pipe) -> None:
 
 
 async def _answer_with_cpu(pipe: Pipe) -> None:
-    """Until the other end closes."""
+    """Answer each request with the CPU seconds, until the other end closes."""
     done = asyncio.Event()
 
     def ready() -> None:
@@ -174,7 +174,7 @@ SIDES: Final = {"ours": (_serve_ours, _with_ours), "bare": (serve_bare, _with_ba
 
 @dataclass(slots=True)
 class Side:
-    """One server process and the client to it."""
+    """One server process and its client."""
 
     name: str
     pipe: Pipe
@@ -201,20 +201,22 @@ class Side:
 
 
 async def compare(sides: list[Side], seconds: float) -> list[Figure]:
-    """Every case: the sides take turns in short slices and the slice with the least CPU counts, so that what else runs on the
-    machine (and in its caches) falls on both alike and mostly drops out."""
+    """Run every case. The sides alternate in short slices, and the slice with the least CPU counts.
+
+    So other load on the machine and its caches affects both alike, and mostly drops out.
+    """
     figures = []
     for size in (64 * KIB, MIB):
         for method in ("GET", "PUT"):
             for side in sides:
-                await asyncio.gather(*(side.exchange(method, size) for _ in range(CONCURRENT)))  # connections, caches
+                await asyncio.gather(*(side.exchange(method, size) for _ in range(CONCURRENT)))  # warm-up
             slices = [[await side.slice(method, size, seconds / SLICES) for side in sides] for _ in range(SLICES)]
             figures += [min(column, key=lambda figure: figure.cpu_s_per_gib) for column in zip(*slices, strict=True)]
     return figures
 
 
 async def _open(sides: list[Side], names: list[str], seconds: float, into: list[Figure]) -> None:
-    """Start the servers named, one inside the other's life, then compare."""
+    """Start the named servers recursively, so that all run at once, then compare them."""
     if not names:
         into += await compare(sides, seconds)
         return
@@ -235,7 +237,7 @@ async def _open(sides: list[Side], names: list[str], seconds: float, into: list[
 
 def run(seconds: float = 2.0) -> list[Figure]:
     """Figures of all cases; `seconds` per case and side."""
-    keep_freed_memory()  # for both sides, else luck decides (dds/transport/heap.py)
+    keep_freed_memory()  # for both sides, or the result is noise (dds/transport/heap.py)
     figures: list[Figure] = []
     uvloop.run(_open([], list(SIDES), seconds, figures))
     return figures

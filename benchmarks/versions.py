@@ -1,14 +1,14 @@
-"""A site that is published again and again, against its last version put once: rent, segments, cold read, cost of a version.
+"""A site that is published repeatedly, against its last version put once: rent, segments, cold read, cost per version.
 
     python -m benchmarks.versions [--publish] [--stride N] [VERSIONS...]
 
-Each version adds a post and a photo and rewrites the index pages; the version before is removed. On a devnet of 20 nodes with a
-ledger. Rent is what the ledger charges for every segment that was ever used and is not being released. A cold read is a `get`
+Each version adds a post and a photo and rewrites the index pages; the previous version is removed. On a devnet of 20 nodes with
+a ledger. Rent is what the ledger charges for every segment that was ever used and is not being released. A cold read is a `get`
 of the whole site by a new home, in a new session. With --publish the versions are made by `publish` with keep=1; rent and
 segments then include the anchor of the address, and the cold read resolves the address first.
 
-The cost of a version is the client's, ledger included: the mean of the last 100 (at most a third) against as many early ones.
-With --stride the versions between these add N posts at once, which reaches a large site with less CPU.
+The cost of a version is the client's, including the ledger: the mean of the last 100 (at most a third) against as many early
+ones. With --stride the versions between these add N posts at once, which reaches a large site with less CPU.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ WORDS: Final = [random.Random(number).randbytes(3).hex() for number in range(200
 
 @dataclass(frozen=True, slots=True)
 class Cost:
-    """Of one operation, as the client counts it."""
+    """The cost of one operation, as the client counts it."""
 
     requests: float
     moved_bytes: float
@@ -124,7 +124,7 @@ async def _measure(bench: Bench, count: int, by_name: bool, stride: int) -> list
 
 
 def _version_rows(count: int, costs: Sequence[tuple[Cost, bool]]) -> Iterator[Row]:
-    """`costs`: of each version, and whether it repacked."""
+    """`costs` has each version's cost, and whether it repacked."""
     window = min(WINDOW, len(costs) // 3)
     for label, with_repacks in (("no repack", False), ("all", True)):
         parts = [
@@ -141,7 +141,7 @@ def _version_rows(count: int, costs: Sequence[tuple[Cost, bool]]) -> Iterator[Ro
 
 
 async def _paid(client: ClientSession, bench: Bench, segments: set[SegmentID]) -> tuple[int, int]:
-    """Bytes of fragments that go on being paid for, and in how many segments."""
+    """The fragment bytes that are still paid for, and the number of their segments."""
     entries = await find_all(client.network.ledger(bench.home.client_config().ledger_access), SEGMENTS, list(segments))
     sizes = [
         sponsored_bytes(entry.stripes, sponsor.stripes)
@@ -153,7 +153,7 @@ async def _paid(client: ClientSession, bench: Bench, segments: set[SegmentID]) -
 
 
 async def _cold_read(bench: Bench, content: CID, name: str = "") -> tuple[float, Cost]:
-    """Seconds from opening the session on, and the cost of the `get` alone."""
+    """The seconds including the session's start, and the cost of the `get` alone."""
     root = bench.scratch / "reader"
     root.mkdir(mode=0o700)
     shutil.copy(bench.home.config_file, root)

@@ -38,7 +38,7 @@ def read_back(host: Host, *objects: Stored) -> None:
 
 
 def health(host: Host) -> dict[str, Any]:
-    """Of the host's node; empty while it does not run."""
+    """The health of the host's node; empty while it is not running."""
     return dict(json.loads(host.run("dds", "node", "status", "--json", check=False).stdout).get("health", {}))
 
 

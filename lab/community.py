@@ -30,7 +30,7 @@ class Community:
         return self.nodes[0].dds("network", "invite", "--gift", GIFT_TOKENS, "--count", count, "--yes").split()
 
     def grow(self, nodes: int | Sequence[Host], *, by_name: bool = False) -> None:
-        """Join paid nodes: so many new hosts, or these. `by_name` advertises DNS names."""
+        """Add paid nodes: a number of new hosts, or the given ones. `by_name` advertises DNS names."""
 
         def join(invited: tuple[Host, str]) -> None:
             host, invitation = invited
@@ -56,7 +56,7 @@ class Community:
 
 
 def found(lab: Lab, nodes: int | Sequence[Host], *, by_name: bool = False) -> Community:
-    """Found a network on so many new hosts, or on these. If the first already hosts a ledger of NETWORK, that one is used."""
+    """Create a network on a number of new hosts, or on the given ones. A ledger of NETWORK on the first host is reused."""
     first, *others = _hosts(lab, nodes, 0)
     community = Community(lab, [first], first.dds("network", "create", NETWORK, *_advertise(first, by_name)))
     community.grow(others, by_name=by_name)

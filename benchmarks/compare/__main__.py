@@ -1,4 +1,7 @@
-"""DDS, MinIO, Tahoe-LAFS and Kubo on the same work. Exits with status 1 if the run broke off or an operation of DDS failed."""
+"""DDS, MinIO, Tahoe-LAFS and Kubo on the same work.
+
+Exits with status 1 if the run was aborted or an operation of DDS failed.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +46,7 @@ def parse() -> argparse.Namespace:
 
 
 def command_of(options: argparse.Namespace) -> str:
-    """What repeats this run."""
+    """The command that repeats this run."""
     words = ["--quick"] if options.quick else []
     words += ["--systems", *options.systems] if options.systems else []
     words += ["--cases", *options.cases] if options.cases else []
@@ -57,7 +60,7 @@ def command_of(options: argparse.Namespace) -> str:
 
 def interrupt(*_: object) -> None:
     for number in ENDING_SIGNALS:
-        signal.signal(number, signal.SIG_IGN)  # a second one must not cut the taking down short
+        signal.signal(number, signal.SIG_IGN)  # a second signal must not interrupt the teardown
     raise KeyboardInterrupt
 
 

@@ -1,4 +1,4 @@
-"""The cases, played on one running network. Every content is new, is read once, and is compared with what was put."""
+"""Runs the cases on one network. Every object is new, is read once, and is compared with what was put."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ SESSION_TIMEOUT_S: Final = 300.0
 WARM_BYTES: Final = 10**6
 WARM_POSTS: Final = 4
 LARGE_BYTES: Final = 5 * 10**8
-SETTLED_S: Final = 20.0  # of a network before a large case: new nodes introduce themselves for that long
+SETTLED_S: Final = 20.0  # a network's minimum age for a large case: new nodes are busy joining until then
 
 Item = TypeVar("Item")
 Result = TypeVar("Result")
@@ -38,11 +38,11 @@ class Cases:
     def __init__(self, system: System, scratch: Path, amounts: work.Amounts, record: Callable[[str, Figures], None]) -> None:
         self._system, self._scratch, self._amounts, self._record = system, scratch, amounts, record
         self._began_s = time.monotonic()
-        self._doing = ""  # the work that figures or a failure belong to
-        self._stored_at: dict[int, float] = {}  # when a content of that size was put
+        self._doing = ""  # the workload that figures or a failure belong to
+        self._stored_at: dict[int, float] = {}  # when an object of that size was put
 
     def warm(self) -> None:
-        """What happens only once is not measured: keys, a contract, the list of nodes, compiled modules."""
+        """Do the one-time work before measuring: keys, a contract, the list of nodes, compiled modules."""
         with TemporaryDirectory(dir=self._scratch) as folder:
             source, copy = random_file(Path(folder, "warm"), WARM_BYTES), Path(folder, "copy")
             self._system.get(self._system.put(source), copy)
@@ -187,7 +187,7 @@ class Cases:
 
 
 async def _read(session: Session, name: str, expected: bytes) -> float:
-    """Reads all of it; returns the seconds until its first byte."""
+    """Read the whole object; return the seconds until its first byte."""
     began = time.perf_counter()
     came = [(time.perf_counter(), piece) async for piece in session.read(name) if piece]
     if b"".join(piece for _, piece in came) != expected:

@@ -1,4 +1,4 @@
-"""Contents that nobody has seen, and the check that they came back."""
+"""Random test data, and the check that it was read back unchanged."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def random_file(path: Path, size: int) -> Path:
         for at in range(0, size, PIECE_BYTES):
             file.write(os.urandom(min(PIECE_BYTES, size - at)))
         if size > PIECE_BYTES:
-            os.fsync(file.fileno())  # or the system under test waits for it at its own first sync
+            os.fsync(file.fileno())  # or the system under test would wait for it at its first sync
     return path
 
 

@@ -1,7 +1,7 @@
-"""Moves the run into a network namespace that has loopback and nothing else.
+"""Moves the run into a network namespace that has only loopback.
 
-Every Tahoe-LAFS node opens a log port on all interfaces, and has no setting against it. MinIO needs a second address on
-loopback. Also, the counter of bytes on this loopback sees no other program.
+Every Tahoe-LAFS node opens a log port on all interfaces, which no setting disables. MinIO needs a second address on loopback.
+And this loopback's byte counter sees no other program.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ IFREQ_ADDRESS: Final = struct.Struct("16sH2x4s16x")
 
 
 def isolate() -> None:
-    """Call it first: it usually does not return, but starts the program again in a new namespace."""
+    """Call this first: it usually does not return, but restarts the program in a new namespace."""
     up = {name for name, interface in psutil.net_if_stats().items() if "up" in interface.flags.split(",")}
     if not up:  # only a new namespace has its loopback down
         _configure(SIOCSIFFLAGS, IFREQ_FLAGS.pack(b"lo", IFF_UP))

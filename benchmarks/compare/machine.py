@@ -1,4 +1,4 @@
-"""The machine that a run is made on: what it is, and how fast it hashes."""
+"""The benchmark machine: its hardware and its hashing speed."""
 
 from __future__ import annotations
 

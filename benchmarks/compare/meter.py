@@ -1,4 +1,4 @@
-"""What all processes of a system use between two moments."""
+"""Measures the resources that all processes of a system use over an interval."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def wait_until_quiet(pids: Collection[int]) -> None:
 
 
 class Meter:
-    """Runs from its making. `in_process`: this process is the system's client."""
+    """Starts measuring when it is created. `in_process`: this process is the system's client."""
 
     def __init__(self, system: System, *, in_process: bool = False) -> None:
         self._system, self._in_process = system, in_process
@@ -41,7 +41,7 @@ class Meter:
         self.began = time.perf_counter()
 
     def stop(self, count: int, payload_bytes: int, wall_s: float) -> Figures:
-        """For one of `count` operations. What daemons go on doing after the answer is counted too."""
+        """Return the figures per operation, out of `count`. Work that daemons do after answering is included."""
         cpu_s = defaultdict(float, {CLIENT: self._caller_s() - self._caller_cpu_s})
         if payload_bytes:
             wait_until_quiet(self._cpu_s)

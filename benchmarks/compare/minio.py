@@ -23,7 +23,7 @@ from benchmarks.compare.results import Failed
 from dds.runtime.ports import free_ports
 
 PROGRAM: Final = Path(os.environ.get("MINIO") or TOOLS / "minio/bin/minio")
-ADDRESS: Final = "192.0.2.1"  # for documentation (RFC 5737), and put on loopback: in a container MinIO takes no 127.x peers
+ADDRESS: Final = "192.0.2.1"  # a documentation address (RFC 5737) on loopback: in a container MinIO refuses 127.x peers
 REGION: Final = "us-east-1"
 SETTINGS: Final = {
     "MINIO_UPDATE": "off",
@@ -37,7 +37,7 @@ HEALTH_TIMEOUT_S: Final = 5
 
 
 class Cluster:
-    """It stops with the stack of `programs`, whose `daemons` are its processes by directory."""
+    """Stops with the exit stack of `programs`, whose `daemons` maps its directories to processes."""
 
     def __init__(self, root: Path, programs: Programs, *, tls: bool = False) -> None:
         self.access_key, self.secret_key = "benchmark", secrets.token_hex(16)
@@ -60,14 +60,14 @@ class Cluster:
         self.wait_for_nodes()
 
     def wait_for_nodes(self) -> None:
-        """Until a write reaches every drive; with fewer, MinIO would acknowledge less work."""
+        """Wait until a write reaches every drive; with fewer drives, MinIO would do less work per write."""
         self._programs.wait_until("all MinIO drives", self._all_drives_online)
 
     def make_bucket(self, name: str) -> None:
         self.curl("--request", "PUT", f"{self.url}/{name}")
 
     def curl(self, *argv: str | Path) -> str:
-        """Signed requests. The signature does not cover the body, which spares both sides a SHA-256."""
+        """Send signed requests. The signature does not cover the body, which spares both sides a SHA-256."""
         return self._programs.run(
             *("curl", "--disable", "--silent", "--show-error", "--fail", "--fail-early", "--http1.1"),
             *(("--cacert", self.certificate) if self.certificate else ()),
@@ -85,7 +85,7 @@ class Cluster:
 
 
 def _write_certificate(path: Path) -> None:
-    """Self-signed, under the names that MinIO reads; it trusts its own certificate."""
+    """Write a self-signed certificate under the names that MinIO reads; it trusts its own."""
     key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, ADDRESS)])
     certificate = (

@@ -1,4 +1,4 @@
-"""A run as SVG: a panel of bars for each work. Each has its own scale from zero, for the works differ a thousandfold."""
+"""A run as SVG: one panel of bars per workload. Each has its own scale from zero, since they differ a thousandfold."""
 
 from __future__ import annotations
 

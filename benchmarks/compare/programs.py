@@ -27,13 +27,13 @@ class Programs:
     def __init__(self, stack: ExitStack, environment: dict[str, str]) -> None:
         self.environment = environment
         self.timeout_s = COMMAND_TIMEOUT_S
-        self.peak_bytes = 0  # of the largest command. Polled: what wait4 says includes this process, from before the exec
+        self.peak_bytes = 0  # of the largest command; polled, since wait4 includes this process before the exec
         self.delegates: list[int] = []  # pids of daemons whose children do the work of commands
         self.daemons: dict[Path, subprocess.Popen[bytes]] = {}
         self._stack = stack
 
     def run(self, *argv: str | Path) -> str:
-        """What the command prints."""
+        """Run a command and return its output."""
         with tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as errors, ExitStack() as stack:
             process = self._spawn(stack, argv, out, errors)
             ended = os.pidfd_open(process.pid)
@@ -67,7 +67,7 @@ class Programs:
     def _spawn(
         self, stack: ExitStack, argv: Sequence[str | Path], out: IO[bytes], errors: IO[bytes]
     ) -> subprocess.Popen[bytes]:
-        # Standard input stays open: `tahoe run` ends with it.
+        # Keep standard input open: `tahoe run` exits when it closes.
         process = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=out, stderr=errors, env=self.environment)
         stack.enter_context(process)
         stack.callback(process.wait)

@@ -1,4 +1,4 @@
-"""Writes a run to a directory, and into the page of the documentation."""
+"""Writes a run's results to a directory and into docs/benchmarks.md."""
 
 from __future__ import annotations
 

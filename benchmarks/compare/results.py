@@ -1,4 +1,4 @@
-"""What a run has measured, as it stands in its JSON. Seconds and bytes are those of one operation."""
+"""A run's results, as stored in its JSON. Seconds and bytes are per operation."""
 
 from __future__ import annotations
 
@@ -18,22 +18,22 @@ TITLES: Final = {
 
 
 class Failed(Exception):
-    """An operation did not succeed. That is a result, and the run goes on."""
+    """An operation failed. That is a result, and the run continues."""
 
 
 class Invalid(Exception):
-    """Figures would mean nothing: the run ends."""
+    """The figures would be meaningless: the run ends."""
 
 
 class Figures(msgspec.Struct, kw_only=True):
     count: int = 0  # operations that were measured together
-    payload_bytes: int = 0  # when idle: what is stored
+    payload_bytes: int = 0  # when idle: the stored bytes
     wall_s: float = 0.0
     cpu_s: dict[str, float] = {}  # by role: client, nodes, ledger
     peak_bytes: dict[str, int] = {}  # by role
     wire_bytes: float = 0.0
     disk_bytes: float | None = None  # of puts by command
-    rounds_cpu_s: list[float] = []  # of all processes in each round, where there were several
+    rounds_cpu_s: list[float] = []  # of all processes in each round, if there were several
     problem: str = ""  # why there are no figures
 
     @property
@@ -46,7 +46,7 @@ class Figures(msgspec.Struct, kw_only=True):
 
 
 def median_round(rounds: Sequence[Figures]) -> Figures:
-    """By CPU time; of an even number, the slower of the middle two. A round that failed stands for all."""
+    """The median by CPU time; for an even count, the slower of the middle two. If a round failed, that one."""
     if len(rounds) == 1 or any(one.problem for one in rounds):
         return next((one for one in rounds if one.problem), rounds[0])
     middle = sorted(rounds, key=lambda one: one.all_cpu_s)[len(rounds) // 2]
@@ -60,10 +60,10 @@ class Run(msgspec.Struct, kw_only=True):
     seconds: float = 0.0
     sha256_s_per_byte: float = 0.0
     versions: dict[str, str] = {}
-    figures: dict[str, dict[str, Figures]] = {}  # by work, such as "put 100MB", then by system
+    figures: dict[str, dict[str, Figures]] = {}  # by workload, such as "put 100MB", then by system
 
     def of(self, work: str, system: str) -> Figures | None:
-        """None where it was not measured, or has failed."""
+        """None if it was not measured, or failed."""
         found = self.figures.get(work, {}).get(system)
         return None if found is None or found.problem else found
 

@@ -1,4 +1,4 @@
-"""Plays the chosen cases on one network after the other. Only one is up at a time."""
+"""Runs the chosen cases on one network after another. Only one is up at a time."""
 
 from __future__ import annotations
 
@@ -29,10 +29,10 @@ IDLE_EPOCHS_S: Final = {"idle": DEVNET_EPOCH_S, "idle-hour": HOUR_S}
 def networks(
     systems: Collection[str], cases: Collection[str], amounts: work.Amounts, epoch_s: int
 ) -> Iterator[tuple[str, list[str], int]]:
-    """The system, the cases and DDS's epoch of each network, in the order in which they are played."""
+    """Yield the system, the cases and DDS's epoch for each network, in running order."""
     for stage in work.STAGES:
         for played, (name, kind) in product(range(max(map(amounts.rounds_of, stage))), SYSTEMS.items()):
-            by_epoch: dict[int, list[str]] = {}  # a devnet keeps the epoch that it was made with
+            by_epoch: dict[int, list[str]] = {}  # a devnet's epoch is fixed at its creation
             for case in stage:
                 is_due = played < (amounts.rounds_of(case) if kind.has_rounds else 1)
                 if is_due and name in systems and case in cases and case not in kind.left_out:
@@ -41,13 +41,13 @@ def networks(
 
 
 class Runner:
-    """Fills `run` as it goes: what was measured before an interruption is there."""
+    """Fills `run` incrementally, so that an interruption keeps the results so far."""
 
     def __init__(self, run: Run, amounts: work.Amounts, tahoe_protocol: str, epoch_s: int, *, daemons: bool) -> None:
         self._run, self._amounts, self._tahoe_protocol = run, amounts, tahoe_protocol
         self._epoch_s, self._daemons = epoch_s, daemons
         self._sha256_samples: list[float] = []
-        self._rounds: dict[tuple[str, str], list[Figures]] = {}  # by work and system
+        self._rounds: dict[tuple[str, str], list[Figures]] = {}  # by workload and system
         self._began = time.monotonic()
 
     def play(self, systems: Collection[str], cases: Collection[str]) -> None:

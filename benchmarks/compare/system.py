@@ -1,4 +1,4 @@
-"""What the comparison asks of a system."""
+"""The interface that each compared system implements."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ IDLE_WINDOW_S: Final = 15.0
 
 
 class Session(Protocol):
-    """A program's way in, with connections that stay."""
+    """A programmatic client with persistent connections."""
 
     async def put(self, data: bytes) -> str: ...
 
@@ -27,15 +27,15 @@ class Session(Protocol):
 
 
 class System(ABC):
-    """One network below `root`. It is down when `stack` closes."""
+    """One network below `root`. It stops when `stack` closes."""
 
     name: ClassVar[str]
     program: ClassVar[Path]
     left_out: ClassVar[tuple[str, ...]] = ()  # cases
-    has_rounds: ClassVar[bool] = False  # else every case is played once
+    has_rounds: ClassVar[bool] = False  # otherwise every case runs once
     has_local_daemon: ClassVar[bool] = True  # the user's bytes cross loopback once on the user's own machine
     idle_window_s = IDLE_WINDOW_S
-    idle_wait_s = 0.0  # after a put, until it does what it will go on doing
+    idle_wait_s = 0.0  # after a put, until it reaches its steady state
 
     def __init__(self, root: Path, stack: ExitStack) -> None:
         self.root, self.stack = root, stack
@@ -50,7 +50,7 @@ class System(ABC):
 
     @abstractmethod
     def put(self, source: Path) -> str:
-        """Store a file or directory by command; returns what it is read by."""
+        """Store a file or directory by command; return its address."""
 
     @abstractmethod
     def get(self, name: str, out: Path) -> None: ...
@@ -63,7 +63,7 @@ class System(ABC):
         """The daemons by pid."""
 
     def processes(self) -> dict[int, str]:
-        """The daemons and all that they have started."""
+        """The daemons and their child processes."""
         found = self.roles()
         for process in psutil.process_iter():
             with suppress(psutil.NoSuchProcess):
@@ -73,12 +73,12 @@ class System(ABC):
 
 
 class Spread(System):
-    """One that survives the loss of nodes."""
+    """A system that survives the loss of nodes."""
 
     @abstractmethod
     def data_holders(self, name: str) -> list[int]:
-        """Pids of the nodes that have its data fragments, those with most first. Without them it is decoded."""
+        """The pids of the nodes with its data fragments, those with most first. Without them, a read must decode."""
 
     @abstractmethod
     def wait_for_nodes(self) -> None:
-        """Until all nodes can be used."""
+        """Wait until all nodes are usable."""

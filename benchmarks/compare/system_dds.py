@@ -1,4 +1,4 @@
-"""DDS: the devnet as `dds devnet up` makes it. One home puts and pays; another one, which only knows the network, reads."""
+"""DDS: the devnet of `dds devnet up`. One home puts and pays; another, which knows only the network, reads."""
 
 from __future__ import annotations
 
@@ -60,9 +60,9 @@ class Dds(Spread):
         super().__init__(root, stack)
         self._writer, self._reader = Home.open(root / "writer"), Home.open(root / "reader")
         self._devnet, self._epoch_s, self._daemons = Devnet(self._writer), epoch_s, daemons
-        self._acting: Home | None = None  # of the latest command; in a session both are
+        self._acting: Home | None = None  # the home of the latest command; None in a session, where both act
         self.idle_wait_s = ANNOUNCING_S
-        if epoch_s == DEVNET_EPOCH_S:  # a content is audited from the next epoch on; then one whole round is seen
+        if epoch_s == DEVNET_EPOCH_S:  # audits start in the next epoch; then measure one full round
             self.idle_wait_s = self.idle_window_s = epoch_s
 
     def start(self) -> None:
@@ -71,7 +71,7 @@ class Dds(Spread):
         self._dds(self._writer, "devnet", "up", "--nodes", str(self.nodes), "--epoch", str(self._epoch_s), *preset)
         write_client_config(self._writer.config_file, replace(self._writer.client_config(), accept_quotes=True))
         write_client_config(self._reader.config_file, self._writer.client_config())
-        load_or_create_key(self._reader.identity_file)  # the anonymous may not read 1 GB
+        load_or_create_key(self._reader.identity_file)  # anonymous readers may not read 1 GB
         self.stack.callback(lambda: processes.kill(self._home_daemons()))
         if self._daemons:
             for home in (self._writer, self._reader):
@@ -115,7 +115,7 @@ class Dds(Spread):
         self.programs.wait_until("all nodes", lambda: not self._devnet.out())
 
     def _home_daemons(self, only: Home | None = None) -> list[psutil.Process]:
-        """What `dds daemon start` has left: each home's node, and the process that runs its commands."""
+        """The processes of `dds daemon start`: each home's node, and the process that runs its commands."""
         homes = (self._writer, self._reader) if only is None else (only,)
         marks = {("--home", str(root)) for home in homes for root in (home.root, home.node.root)}
         return [one for one in psutil.process_iter(["cmdline"]) if marks.intersection(pairwise(one.info["cmdline"] or ()))]

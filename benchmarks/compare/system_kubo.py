@@ -1,4 +1,4 @@
-"""Kubo: one node that contents are added to, and a second one, connected to it, that reads them by Bitswap."""
+"""Kubo: one node to which content is added, and a second, connected one that reads it by Bitswap."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ class Kubo(System):
         return {process.pid: CLIENT if home == self._reader else NODES_ROLE for home, process in self.programs.daemons.items()}
 
     def _start(self, home: Path, api_port: int, swarm_port: int) -> str:
-        """Returns its address."""
+        """Start a node and return its address."""
         self._ipfs(home, "init", "--profile", PROFILES)
         config = json.loads((home / "config").read_text())
         for section, values in SETTINGS.items():

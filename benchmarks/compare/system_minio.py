@@ -94,7 +94,7 @@ class Minio(Spread):
         return {process.pid: NODES_ROLE for process in self.programs.daemons.values()}
 
     def data_holders(self, name: str) -> list[int]:
-        """Except the process that curl talks to."""
+        """Excludes the process that curl talks to."""
         return [
             self.programs.daemons[drive].pid
             for drive in self._cluster.drives[1:]

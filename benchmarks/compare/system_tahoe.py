@@ -1,4 +1,4 @@
-"""Tahoe-LAFS: an introducer, the storage nodes, and one client node, which keeps nothing of what passes through it."""
+"""Tahoe-LAFS: an introducer, the storage nodes, and one client node, which stores nothing."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Tahoe(Spread):
         self.programs.wait_until("the introducer", lambda: address.exists() and address.stat().st_size > 0)
         furl = address.read_text().strip()
         for home, port in zip(self._nodes, self._ports, strict=True):
-            # Each is a client too, and by HTTPS would ask every other one for its version once a second.
+            # Each is a client too, and over HTTPS would ask every other for its version once per second.
             self._start(home, furl, node=_listening(port), storage={"enabled": True}, client={"force_foolscap": True})
         self._start(
             self._client,
@@ -115,7 +115,7 @@ class Tahoe(Spread):
         return 0
 
     def _start(self, home: Path, introducer: str, **sections: dict[str, object]) -> None:
-        """Lays it out as `tahoe create-node` does, which takes a second for each. Without an introducer it is one."""
+        """Write a node's files directly, since `tahoe create-node` takes a second each. An empty `introducer` makes one."""
         (home / "private").mkdir(mode=0o700, parents=True)
         (home / f"tahoe-{'client' if introducer else 'introducer'}.tac").touch()
         if introducer:
@@ -131,5 +131,5 @@ class Tahoe(Spread):
 
 
 def _listening(port: int) -> dict[str, object]:
-    """With a location given, it does not look for the machine's addresses."""
+    """With an explicit location, Tahoe does not probe the machine's addresses."""
     return {"tub.port": f"tcp:{port}:interface=127.0.0.1", "tub.location": f"tcp:127.0.0.1:{port}"}

@@ -1,4 +1,4 @@
-"""A run as Markdown that can be read in a terminal too."""
+"""A run as Markdown that is also readable in a terminal."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What Linux says that processes, loopback and directories have used. A process that is gone has used nothing."""
+"""Resource usage of processes, loopback and directories, from Linux. An exited process counts as zero."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ RESET_PEAK: Final = "5"
 
 
 def cpu_s(pid: int) -> float:
-    """With the children that it has waited for. Its own by the clock of clock_getcpuclockid(3): /proc counts in 10 ms."""
+    """CPU seconds, including reaped children. Its own come from clock_getcpuclockid(3), since /proc counts in 10 ms."""
     with suppress(OSError, psutil.NoSuchProcess):
         times = psutil.Process(pid).cpu_times()
         return time.clock_gettime(~pid << 3 | 2) + times.children_user + times.children_system
@@ -30,7 +30,7 @@ def commands_cpu_s() -> float:
 
 
 def children(pid: int) -> list[int]:
-    """Of its main thread."""
+    """The children of the process's main thread."""
     with suppress(FileNotFoundError, ProcessLookupError):
         return list(map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split()))
     return []
@@ -46,7 +46,7 @@ def resident_peak_bytes(pid: int) -> int:
 
 
 def shared_peak_bytes(pid: int) -> int:
-    """The peak, with pages that several processes have divided among them: these can be added up."""
+    """Peak memory, with shared pages divided among their processes, so that the values can be summed."""
     return resident_peak_bytes(pid) - _field_bytes(pid, "status", "VmRSS") + _field_bytes(pid, "smaps_rollup", "Pss")
 
 
@@ -62,7 +62,7 @@ def loopback_bytes() -> int:
 
 
 def disk_bytes(root: Path) -> int:
-    """Blocks of files and directories, as `du` counts."""
+    """The allocated size of files and directories, as `du` counts it."""
     blocks = 0
     for folder, _, files in os.walk(root):
         for name in (".", *files):

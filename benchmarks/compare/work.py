@@ -1,4 +1,4 @@
-"""The work that every system gets: its sizes, counts and names."""
+"""The workloads that every system gets: their sizes, counts and names."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ AT_ONCE: Final = 8
 
 SIZES_BYTES: Final = {"2KiB": 2048, "1MB": 10**6, "100MB": 10**8, "500MB": 5 * 10**8, "1GB": 10**9, "10GB": 10**10}
 REPEATS: Final = {"2KiB": 5, "1MB": 3, "100MB": 1, "500MB": 3, "1GB": 1, "10GB": 1}
-ROUNDS: Final = {"500MB": 3, "1GB": 3}  # each on a new network, by turns: a machine's speed drifts from minute to minute
+ROUNDS: Final = {"500MB": 3, "1GB": 3}  # alternating, each on a new network: a machine's speed drifts by the minute
 POST_BYTES: Final = SIZES_BYTES["2KiB"]
 FIRST_BYTE_REPEATS: Final = 5
 
-# Each stage has a new network, so that the idle one holds one content and repairs nothing. Lost nodes do not come back.
+# Each stage has a new network, so that the idle one holds one object and repairs nothing. Lost nodes do not return.
 STAGES: Final = (
     ("2KiB", "1MB", "100MB", "first-byte", "session", "files", "hung", "lost"),
     ("500MB",),
@@ -34,10 +34,10 @@ IDLE, IDLE_HOUR = "idle", "idle, epochs of an hour"
 
 @dataclass(frozen=True, slots=True)
 class Amounts:
-    repeats: int | None = None  # of every size, instead of REPEATS
-    rounds: int | None = None  # of the cases in ROUNDS, instead of its numbers
+    repeats: int | None = None  # for every size, instead of REPEATS
+    rounds: int | None = None  # overrides the numbers in ROUNDS
     files: int = 1000
-    posts: int = 128  # of each measurement in a session
+    posts: int = 128  # per measurement in a session
     outage_size: str = "100MB"
     idle_size: str = "1GB"
 

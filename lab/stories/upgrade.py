@@ -57,7 +57,7 @@ def run(lab: Lab) -> None:
 
 
 def _found(bank: Host, nodes: list[Host], clients: list[Host]) -> dict[Host, subprocess.Popen[bytes]]:
-    """As that release needs it: with `dht_bootstrap`, and the clients' config.toml written by hand."""
+    """Set up the network as that release needs it: with `dht_bootstrap`, and the clients' config.toml written directly."""
     funds = [f"--fund={host.dds('wallet', 'new')}=1000" for host in (*nodes, *clients)]
     ledger = bank.dds("ledger", "init", "--network", "village", "--host", bank.address, "--devnet", "--epoch", EPOCH_S, *funds)
     running = {bank: _start(bank, "ledger")}
@@ -98,7 +98,7 @@ def _swap(one: Host, other: Host) -> list[Stored]:
 
 
 def _wait_for_audits(nodes: list[Host]) -> None:
-    """Until each has passed three more: two may have been under way."""
+    """Wait until each node has passed three more audits: two may have been under way."""
 
     def passed(host: Host) -> int:
         found = re.search(r"passed (\d+) audits", host.json("node", "status")["paid"]["standing"])
