@@ -1,4 +1,4 @@
-"""Renewing, recovering, removing and compacting a home's content. session.py documents the behaviour."""
+"""Renews, recovers, removes and compacts a home's content. session.py documents the behaviour."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ class Lifecycle:
         progress: Callable[[Progress], None],
         releasing: Callable[[], AbstractAsyncContextManager[None]],
     ) -> RemovalPlan:
-        """`releasing` surrounds the part that needs the network."""
+        """`releasing` wraps the part that needs the network."""
         held = await asyncio.to_thread(held_here, self._home, contents)
         stored = set(await self._stored(contents))
         only_here = [each for each in held if each.content not in stored]
@@ -94,7 +94,7 @@ class Lifecycle:
             if not confirm(here):
                 raise InputError("nothing was removed", hint="pass --yes to confirm")
             await give_up(self._home, self.network, only_here)
-            sent = await self._stored([note.cid for note in here.contents])  # before it heard of this
+            sent = await self._stored([note.cid for note in here.contents])  # uploaded before the cancellation
             gone = {note.cid for note in here.contents}.difference(sent)
             contents = [each for each in contents if each not in gone]
             if not contents:
@@ -122,7 +122,7 @@ class Lifecycle:
         return plan
 
     async def _compact_near(self, near: set[SegmentID], progress: Callable[[Progress], None]) -> CompactionResult:
-        """The removal is done whatever happens here."""
+        """Compact after a removal, which has succeeded whatever happens here."""
         compaction = self._compaction(progress)
         compaction.bytes_max = AFTER_REMOVAL_BYTES_MAX
         try:
@@ -149,7 +149,7 @@ class Lifecycle:
         return Compaction(self.network, self._catalog, self._ledger, self._home.spool_dir, progress=progress)
 
     async def _stored(self, contents: Sequence[CID]) -> list[CID]:
-        """Those that this home knows to be on the network."""
+        """Return the objects that the catalog lists as being on the network."""
         return await asyncio.to_thread(lambda: [each for each in contents if self._catalog.content(each) is not None])
 
     async def explain_absence(self, content: CID, error: NotFoundError | NotEnoughFragments) -> None:

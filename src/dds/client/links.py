@@ -24,7 +24,7 @@ from dds.primitives.errors import InputError
 from dds.primitives.foreign_cid import IPNS_HINT, LOOKS_HINT, read_spelled_cid
 from dds.primitives.ids import id_text
 
-FILENAME_BYTES_MAX: Final = 255  # of a name on a disk
+FILENAME_BYTES_MAX: Final = 255  # a file name on disk
 WRAPPERS_MAX: Final = 8  # layers of quotes, markup and redirectors around one link
 PUNCTUATION_CHARS_MAX: Final = 3  # tried as part of a path's last name, one by one
 
@@ -61,7 +61,7 @@ class Link:
     other_path: str | None = None
     filename: str = ""
     spelled: bytes = field(default=b"", compare=False, repr=False)
-    key: bytes = field(default=b"", repr=False)  # of a private content
+    key: bytes = field(default=b"", repr=False)  # for private content
     uncleaned: tuple[str, ...] = field(default=(), compare=False, repr=False)  # readings of the text exactly as given
     trimmed: tuple[str, ...] = field(default=(), compare=False, repr=False)  # readings without trailing punctuation
 
@@ -73,16 +73,12 @@ class Link:
 
 
 def link_text(content: CID, key: bytes = b"") -> str:
-    """All that a reader needs."""
+    """Return the link that a reader needs: the ContentID, and the key if there is one."""
     return f"{cid_text(content)}#{id_text(key)}" if key else cid_text(content)
 
 
 def parse_link(text: str) -> Link:
-    """A link that a person pasted.
-
-    Raises:
-        InputError: it names no content; the message says why not.
-    """
+    """Parse a link that a person pasted. Raises InputError, with the reason, if it names no content."""
     bare = unwrapped(text)
     link = _parse(bare)
     trimmed: list[str] = []
@@ -114,7 +110,7 @@ def parse_path(text: str, *, is_public: bool = False) -> Link:
 
 
 def _readings(text: str, link: Link) -> tuple[str, ...]:
-    """The paths in a variant of a link's text; none unless it names the same content and key."""
+    """Return the paths in a variant of a link's text, provided that it names the same content and key."""
     try:
         other = _parse(text)
     except InputError:
@@ -123,7 +119,7 @@ def _readings(text: str, link: Link) -> tuple[str, ...]:
 
 
 def _parse(text: str, redirects: int = WRAPPERS_MAX) -> Link:
-    """A link, or the URL of a redirector that has one in its query."""
+    """Parse a link, or the URL of a redirector that has one in its query."""
     try:
         return _with_key(text)
     except InputError:
@@ -170,7 +166,7 @@ def _of_bare(bare: str) -> Link:
 
 
 def unwrapped(text: str) -> str:
-    """Without the spaces, line breaks, quotes and markup that came along."""
+    """Strip the spaces, line breaks, quotes and markup that were pasted with a link."""
     bare = _LINE_BREAK.sub("", _INVISIBLE.sub("", text)).strip()
     for _ in range(WRAPPERS_MAX):
         if marked := next(filter(None, (markup.fullmatch(bare) for markup in _MARKUP)), None):
@@ -182,7 +178,7 @@ def unwrapped(text: str) -> str:
 
 
 def _of_address(scheme: str, rest: str, shown: str) -> Link:
-    """An address; `rest` is what follows its slashes."""
+    """Parse a URL. `rest` is the part after the scheme's slashes."""
     if scheme in ("http", "https"):
         return _of_gateway(rest, shown)
     _refuse_ipns(scheme, rest)
@@ -205,17 +201,17 @@ def _of_gateway(rest: str, shown: str) -> Link:
         _refuse_ipns(labels[1].lower(), labels[0])
         return _of_parts(labels[0] + behind)
     _refuse_ipns(kind, inner)
-    if kind not in ("ipfs", "open") or not inner:  # /open/ is where our own gateway's page shows it
+    if kind not in ("ipfs", "open") or not inner:  # /open/ is our own gateway's reader page
         raise InputError(f"this address names no ContentID: {shown[:80]!r}", hint=_FORM_HINT)
     return _of_parts(inner)
 
 
 def _of_parts(text: str, *, literal_first: bool | None = None, has_fragment: bool = True) -> Link:
-    """`CID/a%20b?filename=x#c`, out of a URL; with `literal_first` it may be a plain path as well. Without `has_fragment`
-    nothing shows that it came from a URL: "#" is then part of a name, and so is "?" unless parameters follow.
+    """Parse `CID/a%20b?filename=x#c` from a URL; with `literal_first` it may also be a plain path. Without `has_fragment`,
+    nothing shows that it came from a URL, so "#" is part of a name, and so is "?" unless parameters follow.
 
     Raises:
-        InputError: no ContentID, or it can't be read as a path in either way.
+        InputError: there is no ContentID, or neither reading gives a valid path.
     """
     name = _END.split(text, maxsplit=1)[0]
     (cid, spelled), behind = read_spelled_cid(name), text[len(name) :]
@@ -232,23 +228,23 @@ def _of_parts(text: str, *, literal_first: bool | None = None, has_fragment: boo
 
 
 def _split_address(rest: str) -> tuple[str, str]:
-    """The path, still encoded, and the file's name that the query proposes."""
+    """Return the path, still encoded, and the file name that the query suggests."""
     path, _, query = rest.partition("#")[0].partition("?")
     try:
         named = parse_qs(query, errors="replace", max_num_fields=100).get("filename", [""])[0]
-    except ValueError:  # a query with hundreds of fields is none of ours
+    except ValueError:  # too many fields to be one of our links
         named = ""
     return path, named if is_plain_name(named) else ""
 
 
 def is_plain_name(name: str) -> bool:
-    """Whether a stranger's link may name a file here: not one in another directory, nor one that is hidden, as settings are."""
+    """Whether an untrusted link may suggest this file name: it must not lead to another directory, or be hidden."""
     encoded = name.encode("utf-8", "surrogateescape")
     return 0 < len(encoded) <= FILENAME_BYTES_MAX and name[0] != "." and name.isprintable() and "/" not in name
 
 
 def _decoded(path: str) -> str | None:
-    """The path that an encoded one means; None if it is none."""
+    """Decode a percent-encoded path. Returns None if it is invalid."""
     parts = [unquote_to_bytes(part.encode("utf-8", "surrogateescape")) for part in path.split("/")]
     if any(b"/" in part or b"\x00" in part for part in parts):
         return None
@@ -256,7 +252,7 @@ def _decoded(path: str) -> str | None:
 
 
 def _joined(parts: list[str]) -> str | None:
-    """Without empty parts; None where it would lead out."""
+    """Join the non-empty parts. Returns None if the path contains ".."."""
     kept = [part for part in parts if part not in ("", ".")]
     return None if ".." in kept else "/".join(kept)
 

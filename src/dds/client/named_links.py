@@ -1,8 +1,8 @@
-"""Links that have the name of a head where others have a ContentID, in every form that links.py reads.
+"""Parses links that name a head instead of a ContentID, in every form that links.py reads.
 
     NAME/path  /ipns/NAME/path  ipns://NAME/path  dds://NAME/path  https://gateway/ipns/NAME/path  https://NAME.ipns.gateway/path
 
-Does not resolve them (replicated/heads/names.py).
+replicated/heads/names.py resolves them.
 """
 
 from __future__ import annotations
@@ -22,18 +22,19 @@ _STAND_IN: Final = cid_of(b"")
 
 class NamedLink(NamedTuple):
     name: str
-    before: str  # the ContentID
-    host: str  # after it, in a subdomain link
+    before: str  # the text before the name
+    host: str  # the host after it, in a subdomain link
     rest: str
 
     def at(self, content: str, path: str = "") -> str:
-        """The same link with what the name stands for: a ContentID, and a path in it that is empty or begins with a slash."""
+        """Return the link with the name replaced by its value: a ContentID, and a path that is empty or starts with a slash."""
         return self.before + content + self.host + path + self.rest
 
 
 def find_name(text: str) -> NamedLink | None:
-    """None for any other text, also one that has such a name only in its path. A pasted link may be damaged in the ways that
-    `parse_link` repairs."""
+    """Return None for any other text, including one with such a name only in its path. Tolerates the same damage to a pasted
+    link as `parse_link`.
+    """
     bare = unwrapped(text)
     for _ in range(WRAPPERS_MAX):
         if named := _name_in(text) or _name_in(bare):
@@ -45,7 +46,7 @@ def find_name(text: str) -> NamedLink | None:
 
 
 def find_address(text: str) -> str:
-    """The name, if `text` stands for a whole site and not for a path in one; else empty."""
+    """Return the name if `text` refers to a whole site and not to a path in one; otherwise an empty string."""
     named = find_name(text)
     return "" if named is None or parse_link(named.at(cid_text(_STAND_IN))).path else named.name
 

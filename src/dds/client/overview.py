@@ -30,29 +30,29 @@ from dds.storage.homes.home import Home
 PAGE_BYTES_MAX: Final = 256 * KIB
 PAGE_TIMEOUT_S: Final = 3.0
 PAGES_AT_ONCE: Final = 32
-NODES_MAX: Final = 256  # asked for a picture: a large network is not to feel that somebody watches it
-LOOK_EVERY_S: Final = 15.0  # at the ledger and at contents
+NODES_MAX: Final = 256  # polled per refresh, so that watching does not load a large network
+LOOK_EVERY_S: Final = 15.0  # between polls of the ledger and the home's content
 SHORT_CHARS: Final = 12
-FIGURE_MAX: Final = 2.0**62  # a node may say anything
+FIGURE_MAX: Final = 2.0**62  # a node may report any value
 KINDS: Final = ("committed", "staged", "trash", "overhead")
 
 
 @dataclass(frozen=True, slots=True)
 class Pay:
-    """What the ledger says of a node."""
+    """A node's earnings according to the ledger."""
 
-    shares: int  # that it is paid for
-    month: int  # what it earns with them in 30 days while it proves them; base units
-    missed: int  # audits in a row, up to now
+    shares: int  # paid shares
+    month: int  # base units earned in 30 days, if it passes its audits
+    missed: int  # consecutive audits missed, up to now
 
 
 @dataclass(frozen=True, slots=True)
 class NodeRow:
-    """None: not known, or not yet."""
+    """One node's figures. None means unknown."""
 
     name: str
     id: str
-    state: str  # running | silent, and what a devnet knows better: stopped | paused | starting
+    state: str  # running | silent; on a devnet also stopped | paused | starting
     region: str = ""
     operator: str = ""
     roles: Sequence[str] = ()
@@ -60,8 +60,8 @@ class NodeRow:
     capacity_bytes: int | None = None
     received_per_s: int | None = None
     sent_per_s: int | None = None
-    repairs: int | None = None  # that it has to do now
-    repaired: int | None = None  # segments, since it began
+    repairs: int | None = None  # queued now
+    repaired: int | None = None  # segments since it started
     pay: Pay | None = None
 
 
@@ -75,7 +75,7 @@ class ContentHealth:
 
 @dataclass(frozen=True, slots=True)
 class Picture:
-    """`contents` and `segments` are this home's, counted by how they are; None: nobody has looked yet."""
+    """One snapshot. `contents` and `segments` count this home's by health, and are None before the first check."""
 
     network: str
     nodes: Sequence[NodeRow]
@@ -89,7 +89,7 @@ class Picture:
 
 @dataclass
 class _Looked:
-    """What is looked at now and then."""
+    """The figures that are polled less often."""
 
     epoch: int | None = None
     pay: dict[str, Pay] = field(default_factory=dict)
@@ -100,7 +100,7 @@ class _Looked:
 
 
 class Observer:
-    """`async with Observer(home) as observer`: pictures, one after the other."""
+    """Takes successive snapshots: `async with Observer(home) as observer`."""
 
     def __init__(
         self,
@@ -110,7 +110,7 @@ class Observer:
         *,
         contents: bool = True,
     ) -> None:
-        """`members`: a devnet's processes. `client`: one that is open already. `contents`: look at the home's too."""
+        """`members`: a devnet's processes. `client`: an open session to reuse. `contents`: also check the home's content."""
         self._home, self._members, self._stack = home, members, AsyncExitStack()
         self._client, self._with_contents = client, contents
         self._looked, self._looked_s = _Looked(), float("-inf")
@@ -126,7 +126,7 @@ class Observer:
         await self._stack.aclose()
 
     async def picture(self, *, whole: bool) -> Picture:
-        """`whole`: wait for everything; else what takes longer is in one of the next.
+        """Take a snapshot. `whole` waits for the slow figures, which otherwise appear in a later one.
 
         Raises:
             UnavailableError: no node answers, and there is no devnet whose processes could be shown.
@@ -161,7 +161,7 @@ class Observer:
     # -- nodes ------------------------------------------------------------------------------------------------------------
 
     async def _rows(self, members: Sequence[NodeRow]) -> tuple[list[NodeRow], int]:
-        """Those in trouble first; and how many nodes are left out."""
+        """Return the rows, unhealthy nodes first, and the number of nodes left out."""
         rows = {each.id: each for each in members}
         if self._client is not None:
             network = self._client.network
@@ -175,7 +175,7 @@ class Observer:
         return sorted(asked, key=lambda row: (row.state == "running", row.name)), len(rows) - len(chosen)
 
     async def _ask(self, row: NodeRow, room: asyncio.Semaphore) -> NodeRow:
-        """What its metrics page says; a devnet's process that is not there is not asked."""
+        """Fill in the row from the node's metrics. A devnet process that is not running is skipped."""
         if self._client is None or row.state != "running":
             return row
         try:
@@ -199,7 +199,7 @@ class Observer:
         )
 
     def _rates(self, node: str, page: Mapping[str, float]) -> tuple[int | None, int | None]:
-        """Bytes a second since the last picture; a node that began anew counts from nothing."""
+        """Return bytes per second since the last snapshot. A restarted node counts as zero."""
         now = asyncio.get_running_loop().time()
         received, sent = page.get("dds_received_bytes_total", 0.0), page.get("dds_sent_bytes_total", 0.0)
         before, self._traffic[node] = self._traffic.get(node), (now, received, sent)
@@ -244,7 +244,7 @@ class Observer:
 
 
 def segments_of(seen: Seen) -> Mapping[str, int] | None:
-    """How many are whole, and how urgent the repair of the others is (protocol/repair/policy.py)."""
+    """Count the segments by repair urgency (protocol/repair/policy.py)."""
     if seen.live is None or seen.is_offline:
         return None
     needs = {segment: need for each in seen.terms.needs.values() for segment, need in each.items()}

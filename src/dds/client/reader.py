@@ -1,6 +1,6 @@
-"""The reading half of the client: get, open, list, export and stat, for any content. session.py adds the home's own contents.
+"""The reading half of the client: get, open, list, export and stat, for any content. session.py adds the home's own content.
 
-An operation imports what it alone needs: loading all of them takes longer than reading a post.
+Each operation imports its own modules, because loading all of them takes longer than reading a post.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 
 def silent(progress: Progress) -> None:
-    """Nobody is watching."""
+    """The default progress callback."""
 
 
 class Reader:
@@ -54,7 +54,7 @@ class Reader:
         self._blocks = SingleBlocks(self._contents)
 
     def use_disk_cache(self) -> None:
-        """From now on `get`, `export`, `open`, `reading` and `block` use the home's disk cache. Nothing else ever does."""
+        """Enable the home's disk cache for `get`, `export`, `open`, `reading` and `block`. Nothing else ever uses it."""
         from dds.storage.node_state.home_cache import HomeCache
         from dds.storage.node_state.refused import RefusedList
 
@@ -64,7 +64,7 @@ class Reader:
             self._contents.disk = DiskCache(files)
 
     async def name_inside(self, content: CID, key: bytes) -> str:
-        """What its author called a private content, where a file here may be called so; else nothing. Raises as `open`."""
+        """Return the name that its author gave a private object, if that is a safe file name, else "". Raises as `open`."""
         async with self.telling_its_end(content):
             return await self._plain.name_of(self._contents.of(content), key)
 
@@ -82,17 +82,17 @@ class Reader:
         progress: Callable[[Progress], None] = silent,
         key: Key = b"",
     ) -> GetResult:
-        """Fetch content, or what lies at `path` in it, or bytes [a, b) of one file; (-n, None) are its last n bytes.
+        """Download an object, or `path` in it, or bytes [a, b) of one file; (-n, None) selects the last n bytes.
 
-        Where `out` is a directory, a directory is laid into it, and a file goes there by `name`, or its own; with `into` it has
-        to be one, and is made if nothing is there. Nothing that is there is replaced, but with `overwrite` files of the same
-        names. More than `size_max` bytes are refused before any is written. `key`: of a private content.
+        If `out` is a directory, a directory's entries go into it, and a file goes there under `name` or its own name. With
+        `into`, `out` must be a directory and is created if missing. Existing files are replaced only with `overwrite`. Content
+        over `size_max` bytes is refused before anything is written. `key`: for private content.
 
         Raises:
-            InputError: no such path, something is in the way, a range of a directory or behind a file's end.
-            DiskFullError, LimitError: there is no room for it, or it has more than `size_max`.
-            NotFoundError: nobody has it. NotEnoughFragments: too many holders are gone.
-            FormatError, IntegrityError: no manifest gives what the ContentID says.
+            InputError: the path does not exist, the output does, or the range is of a directory or past the end.
+            DiskFullError, LimitError: it does not fit on the disk, or exceeds `size_max`.
+            NotFoundError: no node has it. NotEnoughFragments: too many holders are unavailable.
+            FormatError, IntegrityError: no manifest matches the ContentID.
         """
         if byte_range is not None and byte_range[1] is not None and byte_range[1] <= byte_range[0]:
             raise InputError(f"invalid range: {byte_range[0]}-{byte_range[1] - 1}")
@@ -116,13 +116,12 @@ class Reader:
         partial: bool = False,
         progress: Callable[[Progress], None] = silent,
     ) -> ExportResult:
-        """Write a content, or what lies at `path` in it, with all its blocks to a CAR file. `spelled`: the ContentID as whoever
-        wants the file writes it. Where `out` is a path, all of the file appears or nothing. With `partial`, blocks that were
-        never stored are left out.
+        """Write an object, or `path` in it, with all its blocks to a CAR file. A file at `out` appears atomically. `spelled`:
+        the ContentID as the requester wrote it. With `partial`, blocks that were never stored are omitted.
 
         Raises:
-            InputError: no such path, or something is in the way. DiskFullError: there is no room for it.
-            NotFoundError, NotEnoughFragments: a block is not to be had.
+            InputError: the path does not exist, or the output does. DiskFullError: it does not fit.
+            NotFoundError, NotEnoughFragments: a block is unavailable.
         """
         from dds.client.read.completeness import StoredBlocks
         from dds.client.read.exporting import export_car
@@ -133,11 +132,10 @@ class Reader:
                 return await export_car(held, out, path, spelled, progress, overwrite=overwrite, stored=stored, partial=partial)
 
     async def open(self, content: CID, path: str = "", key: Key = b"", *, follow_symlinks: bool = False) -> OpenedContent:
-        """A file, directory or symbolic link, to be read piece by piece, in any order and as often as wanted. What is found out
-        about the content is kept for the next who opens it.
+        """Open a file, directory or symbolic link for random access. The object's block locations are cached for later opens.
 
         Raises:
-            InputError: there is no such path. NotFoundError, UnavailableError: nobody has it. FormatError: as of `get`.
+            InputError: the path does not exist. NotFoundError, UnavailableError: no node has it. FormatError: as `get`.
         """
         async with self.telling_its_end(content):
             held = await self._plain.of(self._contents.of(content), key)
@@ -145,26 +143,25 @@ class Reader:
 
     @asynccontextmanager
     async def reading(self, cid: CID) -> AsyncIterator[tuple[ContentHandle, Ref]]:
-        """By what the blocks of a content are fetched, and where they begin. `cid` may be a part of one whose block that links
-        to it was seen (`saw`)."""
+        """Yield the block source and the root ref. `cid` may be part of an object if its parent block was passed to `saw`."""
         content, ref = self._blocks.place(cid)
         async with self.telling_its_end(content):
             yield self._contents.of(content), ref
 
     def saw(self, content: CID, ref: Ref, block: bytes) -> None:
-        """Let what this block links to be read by its own CID too."""
+        """Record this block's links, so that their targets can be read by their own CIDs."""
         self._blocks.remember(content, ref, block)
 
     def has_at_hand(self, cid: CID) -> bool:
-        """Whether a block is in memory: nobody needs to be asked for it."""
+        """Whether a block is inline or in memory, so that it needs no request."""
         return inline_block(cid) is not None or self._contents.shelf.has(cid)
 
     async def block(self, cid: CID, *, within: CID | None = None) -> bytes:
-        """One block of a content, as it is: its bytes match `cid`. `within`: which content; not needed for the root of one, nor
-        for what is linked from a block that was asked for before.
+        """Return one raw, verified block. `within` names its object, and is not needed for a root or for a block that an
+        earlier one links to.
 
         Raises:
-            NotFoundError: the content has no such block, or nobody has it. UnavailableError: nobody gives it now.
+            NotFoundError: the object has no such block, or no node has it. UnavailableError: it cannot be fetched now.
         """
         cid = kept_cid(cid) or cid
         check_kept(cid)
@@ -172,16 +169,12 @@ class Reader:
             return await self._blocks.block(cid, within)
 
     async def ls(self, content: CID, path: str = "", key: Key = b"") -> list[Entry]:
-        """A directory's entries."""
+        """List a directory."""
         async with self.telling_its_end(content):
             return await self._reading(content, silent, key=key).entries(path)
 
     async def first_path(self, content: CID, paths: Sequence[str], key: Key = b"") -> str:
-        """The first of the paths at which there is something in a content.
-
-        Raises:
-            InputError: there is nothing at any; about the first.
-        """
+        """Return the first of `paths` that exists in the object. Raises the first path's InputError if none does."""
         refused: InputError | None = None
         for path in paths:
             try:
@@ -195,13 +188,13 @@ class Reader:
 
     @upkeep
     async def stat(self, content: CID) -> ContentStat:
-        """Sizes, savings, segments and how many of their fragments are live; on a paid network, what others pay for too."""
+        """Report sizes, savings, segments and live fragments and, on a paid network, the data that others also pay for."""
         from dds.client.objects.home_stat import index_from
 
         async with self.telling_its_end(content):
             found = await self._reading(content, silent).stat(index_from(self._catalog), self._payers())
         if found.partial and found.publisher == self.network.key.public and not self._catalog.refusal:
-            note = await asyncio.to_thread(self._catalog.content, content)  # an older release imported it without noting that
+            note = await asyncio.to_thread(self._catalog.content, content)  # older releases did not record it
             await asyncio.to_thread(self._catalog.care.note_partial, content, None if note is None else note.put_ms)
         return await self.with_term(await self._with_nines(found))
 
@@ -211,7 +204,7 @@ class Reader:
         from dds.protocol.nines import stated_nines
 
         params = None
-        if not stat.findings and (ledger := self._paying_ledger()) is not None:  # else it may be out
+        if not stat.findings and (ledger := self._paying_ledger()) is not None:  # a finding may mean that it is down
             with suppress(DDSError):
                 params = await ledger.find(PARAMS, b"")
         segments = [(Geometry(each.k, max(0, each.n - each.k)), each.live) for each in stat.segments]
@@ -240,14 +233,14 @@ class Reader:
         return lambda segments: ledger.find_many([(SEGMENTS, segment) for segment in segments])
 
     async def with_term(self, stat: ContentStat) -> ContentStat:
-        """The same with until when it is paid for, by the ledger; where that cannot be asked, as this home noted it."""
+        """Add the term to `stat`, from the ledger or, if that is unreachable, from this home's records."""
         from dds.client.objects.term import add_term
 
         return await add_term(stat, self._paying_ledger(), self._catalog, self.network.now_ms())
 
     @asynccontextmanager
     async def telling_its_end(self, content: CID) -> AsyncIterator[None]:
-        """What fails inside because nobody has the content any more says so, where its term is over."""
+        """Wrap a read, so that an error about missing content says if its term has ended."""
         await self.network.keep_current()
         try:
             yield
@@ -261,10 +254,7 @@ class Reader:
         return Lifecycle(self.network, self._catalog, self._home, self._paying_ledger())
 
     def ledger(self) -> LedgerClient:
-        """
-        Raises:
-            InputError: the network has no ledger.
-        """
+        """Return the ledger client. Raises InputError if the network has no ledger."""
         if (ledger := self._paying_ledger()) is None:
             raise InputError("this network has no ledger, so nothing is paid for")
         return ledger
@@ -280,10 +270,10 @@ class Reader:
         return Reading(self.network, content, self._holders(content), progress, size_max, key, journals, own)
 
     def _holders(self, content: CID) -> Sequence[NodeID]:
-        """Of its manifest, as this home remembers them."""
+        """Return the manifest's holders as this home recorded them."""
         note = self._catalog.content(content)
         return note.holders if note else ()
 
     async def close(self) -> None:
-        """End what is still being asked for contents that were opened. `open_client` does it."""
+        """Cancel outstanding requests for opened content. `open_client` calls this."""
         await self._contents.close()

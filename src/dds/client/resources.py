@@ -1,4 +1,4 @@
-"""Opening and closing what a client works with: the home's catalog, identity, read payments and network."""
+"""Opens and closes a client's resources: the home's catalog, identity, read payments and network."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ async def open_session(
 
 
 def _identity(home: Home, catalog: Catalog) -> SigningKey:
-    """The home's; where none was made yet and none can be, one for this session: nobody minds who reads."""
+    """Return the home's identity. A read-only home without one gets a temporary key, which is enough for reading."""
     if catalog.refusal and not home.identity_file.exists():
         return SigningKey(secrets.token_bytes(SEED_BYTES))
     return home.identity()
@@ -58,7 +58,7 @@ def _identity(home: Home, catalog: Catalog) -> SigningKey:
 
 @asynccontextmanager
 async def open_purse(key: SigningKey, config: ClientConfig, home: Home, grant: bytes) -> AsyncIterator[Purse]:
-    """What a session pays with; the ledger is asked when the deposit must be looked at, and not before."""
+    """Open the session's payment channels. The ledger is contacted only when the deposit must be checked."""
     terms = PurseTerms(config.reading_deposit, config.reading_price_max)
     purse = Purse(key, config.network, home.catalog_file, terms, config.ledger_access, grant=grant)
     try:

@@ -13,36 +13,36 @@ from dds.wire.origin import Payment as Payment
 
 @dataclass(frozen=True, slots=True)
 class PutOptions:
-    class_name: str = "auto"  # by the class policy; whatever else is named here always wins
+    class_name: str = "auto"  # "auto" follows the class policy; a named class always wins
     k: int | None = None  # with class "custom"
     m: int | None = None
     chunker: str = "fixed"
     hidden: bool = False
     follow_symlinks: bool = False
     ack: str = "all"  # "fast" returns at k + ceil(2m/3) receipts, "local" before any; both need this home's running daemon
-    dedup: str = "network"  # what need not be sent: "network" asks for it there, "home" knows this home's puts only, "off" none
-    term: str = ""  # how long it is paid for, where the network is paid: "30d", or a number of epochs; empty: 720 epochs
-    price_max: int | None = None  # per MiB-epoch; None: twice the price that was quoted
-    archive_after_days: int | None = None  # unread, then 'dds tier' archives it; from the policy's rule; None: no rule says so
-    exclude: tuple[str, ...] = ()  # patterns of what is left out, in the syntax of .gitignore
+    dedup: str = "network"  # where to look for existing blocks: "network", "home" (this home's puts only) or "off"
+    term: str = ""  # on a paid network: "30d", or a number of epochs; empty: 720 epochs
+    price_max: int | None = None  # per MiB-epoch; None: twice the quoted price
+    archive_after_days: int | None = None  # idle days before 'dds tier' archives it; set by a policy rule
+    exclude: tuple[str, ...] = ()  # patterns to leave out, in .gitignore syntax
     private: bool | None = None  # encrypted here; None: public, but refused if its name was private
-    key_of: CID | None = None  # private, with the key of that content of this home
-    sealed: bool = False  # each holder keeps a copy of its own and proves that; it costs more
-    until_ms_min: int = 0  # Unix time: the term is lengthened to reach it; only with ack "all"
+    key_of: CID | None = None  # private, sharing the key of that object of this home
+    sealed: bool = False  # each holder keeps and proves a unique copy; costs more
+    until_ms_min: int = 0  # Unix time that the term is extended to reach; only with ack "all"
     log: bool | None = False  # a small put may go into the log of posts; None: once this home makes such puts often
-    more_small: int = 0  # small puts that the caller makes beside this one, for that decision
+    more_small: int = 0  # further small puts that the caller is making, for that decision
     avoid: frozenset[NodeID] = frozenset()  # selected nodes that spares replace from the start; only with ack "all"
     previous: CID | None = None  # the version to deduplicate against; None: the newest of this name. Only with ack "all"
-    by_default: bool = False  # set when the class is chosen: nobody named it, so the content may be widened later
+    by_default: bool = False  # set with the class: none was named, so the content may be widened later
 
 
 def noted_geometry(options: PutOptions) -> tuple[int | None, int | None]:
-    """For the catalog. In class standard it is noted only for a default put, which tells that from a named class."""
+    """Return the geometry for the catalog. In class standard only a default put records one, which tells the two apart."""
     return STANDARD if options.by_default and options.class_name == "standard" else (options.k, options.m)
 
 
 def on_network(options: PutOptions, config: ClientConfig) -> PutOptions:
-    """With the geometry that class archive has on this network: whoever goes on with the put need not know the network's."""
+    """Fill in this network's geometry for class archive, so that whoever continues the put need not know it."""
     if options.class_name != ARCHIVE_CLASS or options.k is not None:
         return options
     k, m = ARCHIVES[config.archive]
@@ -54,7 +54,7 @@ class Progress:
     phase: str  # "reading", "sending", "uploading", "committing", "fetching", ...
     done_bytes: int
     total_bytes: int | None = None
-    detail: str = ""  # of phase "waiting": for what, in words; empty when it is there
+    detail: str = ""  # in phase "waiting": what for; empty when the wait is over
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,23 +66,23 @@ class PutResult:
     dag_bytes: int
     unique_bytes: int
     stored_bytes: int  # the distinct blocks after compression
-    encoded_bytes: int  # fragments kept by nodes for what was new, parity included
-    sent_bytes: int  # bodies sent this time; less than encoded when a broken put was resumed
+    encoded_bytes: int  # new fragments stored on nodes, including parity
+    sent_bytes: int  # sent by this run; less than encoded_bytes if it resumed an earlier one
     reused_bytes: int  # raw bytes that the network already had
     segments: int
     nodes: int
     regions: int
     operators: int
     seconds: float
-    reused_from_others_bytes: int = 0  # of reused_bytes: encoded by other publishers, read back and checked
-    notes: list[str] = field(default_factory=list)  # bent rules, replaced nodes
-    payment: Payment | None = None  # where the network is paid
-    losses_survived: int | None = None  # with ack "fast": how many nodes of any segment may go at this moment
-    class_name: str = ""  # what "auto" came to, too
-    reused_stored_bytes: int = 0  # of reused_bytes: what they take where they lie, after compression
-    on_network: bool = True  # False: with ack "local", only this machine has it so far, and its daemon serves and sends it
-    sent_by_ms: int | None = None  # Unix time at which the daemon sends it at the latest; None: it waits for no others
-    link: str = field(default="", repr=False)  # what readers need: the ContentID, of a private content with "#" and its key
+    reused_from_others_bytes: int = 0  # the part of reused_bytes from other publishers, read back and verified
+    notes: list[str] = field(default_factory=list)  # such as relaxed placement rules and replaced nodes
+    payment: Payment | None = None  # on a paid network
+    losses_survived: int | None = None  # with ack "fast": node failures that every segment survives right now
+    class_name: str = ""  # the actual class, also for "auto"
+    reused_stored_bytes: int = 0  # the size of reused_bytes as stored, after compression
+    on_network: bool = True  # False with ack "local": so far only this machine's daemon has it
+    sent_by_ms: int | None = None  # Unix time by which the daemon uploads it; None: it does not wait for more puts
+    link: str = field(default="", repr=False)  # the ContentID, followed by "#KEY" for private content
     origin_reachable: bool | None = None  # with ack "local": whether other machines are known to reach the daemon
     parity: int | None = None  # with ack "all": every segment survives the loss of this many nodes
     nines: float | None = None  # with ack "all": durability over a year (protocol/nines.py)
@@ -90,7 +90,7 @@ class PutResult:
 
 @dataclass(frozen=True, slots=True)
 class Culprit:
-    """A node whose bytes failed their hash."""
+    """A node that sent corrupt data."""
 
     node: NodeID
     reason: str
@@ -98,10 +98,10 @@ class Culprit:
 
 @dataclass(frozen=True, slots=True)
 class LeftOut:
-    """An entry of a directory that was not written: it is no file, directory or symbolic link, but something else."""
+    """A directory entry that was not written, because it is not a file, directory or symbolic link."""
 
-    path: str  # inside what was asked for
-    what: str  # in a few words
+    path: str  # relative to the requested path
+    what: str  # a short description
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,15 +110,15 @@ class GetResult:
     kind: str
     files: int
     content_bytes: int  # written to the output
-    moved_bytes: int  # received from peers, all of it
+    moved_bytes: int  # everything received from peers
     seconds: float
     decoded_stripes: int
     culprits: list[Culprit] = field(default_factory=list)
-    edge_bytes: int = 0  # of blocks that came from edge caches
+    edge_bytes: int = 0  # block bytes from edge caches
     paid: int = 0  # base units promised to nodes for reading, in this session
     left_out: list[LeftOut] = field(default_factory=list)
-    resumed_bytes: int = 0  # that an interrupted run had downloaded
-    cached_bytes: int = 0  # of blocks that came from the home's disk cache
+    resumed_bytes: int = 0  # downloaded by an interrupted run
+    cached_bytes: int = 0  # block bytes from the home's disk cache
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,11 +126,11 @@ class Entry:
     """One row of a directory listing."""
 
     name: str
-    kind: str  # "file", "directory", "symlink"; "missing"; or the codec of what is none of these, such as "dag-cbor"
-    size: int  # of the file's bytes; of all else, what the link to it says
-    content: CID  # its own; nobody is asked for that, unless it was put by itself as well
-    path: str = ""  # from the content that was listed: by that and this path it can be fetched
-    problem: str | None = None  # why nothing more is known of it
+    kind: str  # "file", "directory", "symlink", "missing", or another codec such as "dag-cbor"
+    size: int  # a file's size; for anything else, the size in its link
+    content: CID  # its own CID, which the network finds only if it was also put separately
+    path: str = ""  # relative to the listed object; use it to fetch the entry
+    problem: str | None = None  # why it could not be described
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,10 +151,10 @@ class SegmentStat:
     stripes: int
     encoded_bytes: int
     holders: list[HolderStat]
-    attributed_bytes: int = 0  # of encoded_bytes, by this content's share of each stripe
+    attributed_bytes: int = 0  # this object's share of encoded_bytes, stripe by stripe
     sponsors: int | None = None  # contracts that pay for it; None: not known
-    shared_bytes: int | None = None  # of attributed_bytes, in stripes that more than one contract pays for; None: not known
-    used_stripes: list[int] = field(default_factory=list)  # that the content lies in; none where the index cannot be read
+    shared_bytes: int | None = None  # the part of attributed_bytes that several contracts pay for; None: unknown
+    used_stripes: list[int] = field(default_factory=list)  # the object's stripes; empty if the index is unreadable
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,34 +167,32 @@ class ContentStat:
     content_bytes: int
     dag_bytes: int
     unique_bytes: int  # of the distinct blocks
-    stored_bytes: int  # of them, after compression
-    encoded_bytes: int  # fragments of all its segments, whole ones
+    stored_bytes: int  # the same after compression
+    encoded_bytes: int  # all fragments of all its segments
     dedup_saved_bytes: int  # dag_bytes - unique_bytes
     compression_saved_bytes: int  # unique_bytes - stored_bytes
-    nodes: int  # that hold a fragment and answer; regions and operators are theirs
+    nodes: int  # reachable holders; `regions` and `operators` count theirs
     regions: int
     operators: int
-    losses_survived: int  # how many more of the worst segment's nodes may go
+    losses_survived: int  # further node failures that the weakest segment tolerates
     segments: list[SegmentStat] = field(default_factory=list)
-    is_measured: bool = True  # sizes are from the segments' indexes; else, as these cannot be read, from the manifest
-    attributed_bytes: int = 0  # of encoded_bytes: this content's share of every stripe, the manifest's sections included
-    stored_again_bytes: int = 0  # of blocks that lie in a second segment too
-    shared_bytes: int | None = None  # of attributed_bytes, in stripes that more than one contract pays for; None: not known
-    findings: list[str] = field(default_factory=list)  # where the manifest says otherwise
-    term: str | None = None  # "paid", "ended", "unregistered"; None: nobody pays on this network, or it is not known
+    is_measured: bool = True  # sizes come from the segments' indexes; False: those are unreadable, so from the manifest
+    attributed_bytes: int = 0  # this object's share of encoded_bytes, including its manifest's sections
+    stored_again_bytes: int = 0  # blocks that are also stored in a second segment
+    shared_bytes: int | None = None  # the part of attributed_bytes that several contracts pay for; None: unknown
+    findings: list[str] = field(default_factory=list)  # discrepancies with the manifest, and failed checks
+    term: str | None = None  # "paid", "ended", "unregistered"; None: unpaid network, or unknown
     paid_until: str | None = None  # ISO 8601, UTC
     paid_until_ms: int | None = None
-    renews: bool | None = (
-        None  # the ledger renews it when its term ends, for there is money; None: it does not do that, or unknown
-    )
-    kept_until: str | None = None  # about until when that goes on, at the price of today
+    renews: bool | None = None  # the ledger has funds to renew it; None if unknown or the ledger has no automatic renewal
+    kept_until: str | None = None  # estimated end of those renewals at today's price
     kept_until_ms: int | None = None
-    in_grace: bool = False  # its term is over: it is kept until `paid_until` out of its repair reserve
-    contracts: list[str] = field(default_factory=list)  # of its publisher, that pay for it: anybody may give to one
-    sealed: str | None = None  # "all" or "partly": of how much its holders owe copies of their own; None: nothing, or unknown
+    in_grace: bool = False  # its term is over, and its repair reserve pays until `paid_until`
+    contracts: list[str] = field(default_factory=list)  # the publisher's paying contracts, which anyone may endow
+    sealed: str | None = None  # "all" or "partly": how much is stored as sealed copies; None: nothing, or unknown
     partial: bool = False  # no manifest that was found covers every block
-    room: str | None = None  # "log" or "head": it reserves room for that, and the sizes above are of filler that nobody stores
-    room_bytes: int | None = None  # that the log may take
+    room: str | None = None  # "log" or "head": it reserves room for one, and the sizes above are of unstored filler
+    room_bytes: int | None = None  # the log's capacity
     nines: float | None = None  # durability over a year, from the fragments that are live now (protocol/nines.py)
     stored_until: str | None = None  # with its renewals and, for the home's own objects, its dependencies
     stored_until_ms: int | None = None
@@ -202,11 +200,11 @@ class ContentStat:
 
 @dataclass(frozen=True, slots=True)
 class HomeStat:
-    """Totals over the contents that were put from a home; a block of several of them counts once."""
+    """Totals over a home's objects. A shared block counts once."""
 
     contents: int
-    counted: int  # contents that could be measured
-    logical_bytes: int  # all blocks of all contents, repeats counted
+    counted: int  # objects that could be measured
+    logical_bytes: int  # all blocks of all objects, including repeats
     unique_bytes: int
     stored_bytes: int
     attributed_bytes: int
