@@ -26,7 +26,7 @@ from numpy.typing import NDArray
 from benchmarks.rows import Row
 from dds.erasure.geometry import ARCHIVE, HOT, STANDARD, WIDE_LADDER, WIDE_SHORT, Geometry
 from dds.ledger.params import Params
-from dds.placement.draw import Candidate, SpreadLimits, draw
+from dds.placement.selection import Candidate, SpreadLimits, draw
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID
 from dds.primitives.units import GIB, MIB

@@ -15,8 +15,8 @@ from time import process_time
 from typing import Final
 
 from benchmarks.rows import Row
-from dds.placement.draw import WEIGHT_MAX, Candidate, SpreadLimits, draw
 from dds.placement.explain import Drawing, explain
+from dds.placement.selection import WEIGHT_MAX, Candidate, SpreadLimits, draw
 from dds.primitives.ids import NodeID
 
 CANDIDATES: Final = 10_000

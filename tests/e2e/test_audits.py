@@ -255,7 +255,7 @@ async def test_an_archive_node_passes_by_its_own_seals_kept_or_made_and_not_by_a
         raise NotFoundError("not here")
 
     monkeypatch.setattr(FragmentStore, "read_sealed", shared)
-    monkeypatch.setattr("dds.protocol.fold_round.ROUNDS_APART_MS_MIN", 1)
+    monkeypatch.setattr("dds.protocol.possession_round.ROUNDS_APART_MS_MIN", 1)
     async with network(tmp_path, 4, "asn") as net:
         net.storers[2].lies = {("POST", "/v1/folds"): lacks, ("POST", "/v1/leaves"): lacks}  # it passes audits and scans
         for site, holder in ((net.storers[0], net.storers[0].node_id), (net.storers[3], b"twin" * 8)):

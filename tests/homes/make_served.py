@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
+from dds.client.log.keys import derive_log_key
 
 from dds.client.buckets.store import ROOM_BYTES
-from dds.client.log.keys import derive_log_key
 from dds.harness.soak.s3_client import Bucket
 from dds.primitives.units import MIB
 from dds.storage.homes.home import Home

@@ -45,7 +45,7 @@ def test_imports_go_downward_only_and_pure_rooms_do_no_io(tree: Path) -> None:
         ("content/unixfs.py", "import dds.erasure.stripes", "Imports go downward only"),
         ("transport/client.py", "def late() -> None:\n    from dds.runtime import client", "Imports go downward only"),
         ("protocol/upload.py", "import asyncio", "Pure packages do no I/O"),
-        ("placement/draw.py", "from random import choice", "Pure packages do no I/O"),
+        ("placement/selection.py", "from random import choice", "Pure packages do no I/O"),
     ],
 )
 def test_a_planted_violation_is_caught(tree: Path, module: str, planted: str, told: str) -> None:

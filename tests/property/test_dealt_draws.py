@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from dds.ledger.genesis import apply_genesis
 from dds.ledger.machine import Context, begin_block
 from dds.ledger.records import ROSTERS, UPGRADE, Upgrade
-from dds.ledger.rules.draws import Draws
+from dds.ledger.rules.node_selection import Draws
 from dds.ledger.rules.roster import PAGE_NODES
 from dds.ledger.state import State
 from dds.placement.explain import Drawing, Reason, explain, redo

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dds.placement.draw import WEIGHT_MAX, Bend, Candidate, Draw, SpreadLimits, draw
+from dds.placement.selection import WEIGHT_MAX, Bend, Candidate, Draw, SpreadLimits, draw
 from dds.primitives.errors import NotEnoughNodes
 from dds.primitives.ids import NodeID
 from tests.vectors.draw_oracle import Oracle

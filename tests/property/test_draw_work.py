@@ -12,7 +12,7 @@ from typing import ClassVar
 
 import pytest
 
-from dds.placement.draw import Candidate, SpreadLimits, draw
+from dds.placement.selection import Candidate, SpreadLimits, draw
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID
 from tests.vectors.draw_oracle import Oracle

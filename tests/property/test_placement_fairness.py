@@ -15,7 +15,7 @@ from dds.ledger.genesis import GENESIS_VERSION, Genesis, GenesisNode, GenesisOpe
 from dds.ledger.params import Params
 from dds.ledger.rules.weights import Wanted, screen
 from dds.ledger.state import State
-from dds.placement.draw import Candidate, SpreadLimits, draw
+from dds.placement.selection import Candidate, SpreadLimits, draw
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID
 from dds.primitives.money import TOKEN

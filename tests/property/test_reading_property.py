@@ -7,8 +7,8 @@ from hypothesis import strategies as st
 
 from dds.primitives.errors import DDSError, PaymentRequired
 from dds.primitives.units import KIB, MIB
+from dds.protocol.payment_channel import Tab, next_promise
 from dds.protocol.reading_account import DAY_MS, ReaderAccount, ReaderAccounts, ReadingPolicy
-from dds.protocol.reading_purse import Tab, next_promise
 from dds.wire.retrieval import ReadingTerms
 
 REPLY_BYTES_MAX = 1 << 20

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from fractions import Fraction
 
-from dds.placement.draw import Candidate
+from dds.placement.selection import Candidate
 
 LABELS = ("subnet", "operator", "region")
 

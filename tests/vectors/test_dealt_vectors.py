@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 
 from dds.ledger.records import ROSTERS
-from dds.ledger.rules.draws import Draws
+from dds.ledger.rules.node_selection import Draws
 from dds.primitives.units import GIB
 from tests.support.ledger.dealt_network import WANTED, network
 

@@ -6,7 +6,7 @@ import hashlib
 
 import pytest
 
-from dds.placement.draw import Candidate, SpreadLimits, draw
+from dds.placement.selection import Candidate, SpreadLimits, draw
 from dds.primitives.ids import NodeID
 
 

@@ -1,4 +1,4 @@
-"""Keeps a paid node's asking price in step with its free space; protocol/asking.py decides the price.
+"""Keeps a paid node's asking price in step with its free space; protocol/ask_price.py decides the price.
 
 node.toml is read at every check, so that a running node never undoes `dds node set --price`.
 """
@@ -16,7 +16,7 @@ from dds.node.part import Job, Part
 from dds.node.repair.inventory import own_entry
 from dds.primitives.errors import DDSError
 from dds.primitives.keys import SigningKey
-from dds.protocol.asking import next_price
+from dds.protocol.ask_price import next_price
 from dds.runtime.logs import event
 from dds.storage.homes.home import NodeHome, load_node_config
 from dds.storage.node_state.leaving_notes import LeavingFiles

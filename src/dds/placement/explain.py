@@ -1,7 +1,7 @@
 """Explains a node selection by replaying it and giving a reason for every node. Pure.
 
-`draw.py` makes the selection, and the code that screened the candidates says why a node was excluded (`ledger/rules/weights.py`
-on a ledger). A `Drawing` holds all inputs of a selection, so anyone can replay it with `redo`.
+`selection.py` picks the nodes, and the code that screened the candidates says why a node was excluded (on a ledger,
+`ledger/rules/weights.py`). A `Drawing` holds all inputs of a selection, so anyone can replay it with `redo`.
 Source: docs/spec/placement.md, "Explaining a draw".
 """
 
@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
 
-from dds.placement.draw import RULES, SPARES, WEIGHT_MAX, Bend, Candidate, Draw, Regions, SpreadLimits, draw
+from dds.placement.selection import RULES, SPARES, WEIGHT_MAX, Bend, Candidate, Draw, Regions, SpreadLimits, draw
 from dds.primitives.ids import NodeID
 from dds.primitives.money import MILLION
 

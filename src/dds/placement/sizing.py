@@ -19,7 +19,7 @@ from dds.erasure.geometry import (
     Geometry,
     stripe_shapes,
 )
-from dds.placement.draw import SPARES, spares_for
+from dds.placement.selection import SPARES, spares_for
 from dds.primitives.units import MIB
 
 NODES_MIN: Final = SMALL_GEOMETRIES[0].n

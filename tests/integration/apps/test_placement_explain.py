@@ -16,8 +16,8 @@ from dds.apps.cli.ledgers.placement_replay import Derived, DrawWatch, derive
 from dds.apps.cli.main import run
 from dds.ledger.machine import apply_tx
 from dds.ledger.records import RESERVATIONS, contract_id, reservation_id
-from dds.placement.draw import Candidate, SpreadLimits, draw
 from dds.placement.explain import Drawing, LeftOut, Reason, explain
+from dds.placement.selection import Candidate, SpreadLimits, draw
 from dds.primitives.errors import NotFoundError
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID, id_text

@@ -17,7 +17,7 @@ from dds.primitives.cid import CID, RAW, cid_from_digest, cid_of
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import MIB
-from dds.protocol.hooks import (
+from dds.protocol.fingerprints import (
     BYTES_PER_HOOK,
     HOOK_ZERO_BITS,
     HOOKED_BYTES_MIN,

@@ -18,7 +18,7 @@ from dds.client.write import segment_sender
 from dds.client.write.segment_sender import SegmentSender
 from dds.erasure.segment_builder import ClosedSegment, SegmentBuilder
 from dds.erasure.stripes import EncodedStripe
-from dds.placement.draw import Draw
+from dds.placement.selection import Draw
 from dds.primitives.cid import cid_of
 from dds.primitives.errors import NotEnoughNodes, UnavailableError
 from dds.primitives.ids import UploadID

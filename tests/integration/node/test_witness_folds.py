@@ -23,7 +23,7 @@ from dds.primitives.errors import LimitError
 from dds.primitives.ids import NodeID
 from dds.primitives.units import MIB
 from dds.protocol.audit_round import Close, FoundLost, MessageCame, Unproven
-from dds.protocol.fold_round import doubted, drawn_segments, folding_of, has_folds
+from dds.protocol.possession_round import doubted, drawn_segments, folding_of, has_folds
 from dds.runtime.metrics import Registry
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.upkeep import Upkeep

@@ -11,7 +11,7 @@ from dds.ledger.records import OPERATORS, STANDINGS, NodeStatus, Standing, numbe
 from dds.ledger.rent import collateral
 from dds.ledger.rules.slashing import jail
 from dds.ledger.rules.weights import Wanted, screen
-from dds.placement.draw import WEIGHT_MAX
+from dds.placement.selection import WEIGHT_MAX
 from dds.primitives.money import TOKEN
 from dds.primitives.units import MIB
 from tests.support.ledger.ledger_committee import Ledger, small_params

@@ -2,7 +2,7 @@
 
 from itertools import pairwise
 
-from dds.protocol.asking import STEPS, next_price, price_for
+from dds.protocol.ask_price import STEPS, next_price, price_for
 
 
 def prices(usages, start=1000, lowest=1000, highest=3000):

@@ -6,7 +6,7 @@ from dds.ledger.params import Params
 from dds.ledger.rules import market
 from dds.primitives.money import TOKEN
 from dds.primitives.units import GIB
-from dds.protocol.asking import default_range, next_price
+from dds.protocol.ask_price import default_range, next_price
 
 PARAMS, NODES, CAPACITY = Params(), 4, 500 * GIB
 FOUR_MONTHS, STEP = 4 * 720, 10 * GIB  # epochs; what each node takes in an epoch

@@ -17,8 +17,8 @@ from dds.client.discovery.network import Network
 from dds.client.payment.put_payment import NO_NODES
 from dds.client.results import PutOptions
 from dds.erasure.geometry import ARCHIVE_CLASS, CUSTOM_CLASS, Geometry, class_geometry
-from dds.placement.draw import SPARES
 from dds.placement.policy import AUTO
+from dds.placement.selection import SPARES
 from dds.placement.sizing import default_geometry
 from dds.primitives.errors import DDSError, LedgerRefused, NotEnoughNodes
 from dds.primitives.ids import NodeID

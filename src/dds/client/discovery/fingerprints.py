@@ -1,8 +1,8 @@
 """Deduplication fingerprints ("hooks") in the DHT: looks up blocks, and announces the segments that a put created.
 
 The DHT keeps a hook for 7 days. An annotation with the holders keeps it for as long as the segment (pointers.py).
-Limits the values examined per key, the segments per block, and the announcement rate. protocol/hooks.py chooses the blocks.
-Only a record's signature is checked here; client/write/dedup.py verifies that the segment exists and holds the block.
+Limits the values examined per key, the segments per block, and the announcement rate. protocol/fingerprints.py chooses the
+blocks. Only a record's signature is checked here; client/write/dedup.py verifies that the segment exists and holds the block.
 Source: docs/spec/deduplication.md.
 """
 

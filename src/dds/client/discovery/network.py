@@ -52,7 +52,7 @@ if TYPE_CHECKING:  # imported on use, since reading a post needs none of them
     from dds.client.discovery.lan import LanPeers
     from dds.client.discovery.locate import Locator
     from dds.ledger_client.client import LedgerClient
-    from dds.placement.draw import Candidate
+    from dds.placement.selection import Candidate
     from dds.transport.iroh_link import IrohLink
 
 log = logging.getLogger(__name__)
@@ -290,7 +290,7 @@ class Network:
 
     def places(self, nodes: Iterable[NodeID]) -> list[Candidate]:
         """Return the declared locations of these nodes, whether or not they accept data now. Omits unknown nodes."""
-        from dds.placement.draw import WEIGHT_MAX, Candidate
+        from dds.placement.selection import WEIGHT_MAX, Candidate
 
         records = [(node, self._nodes[node]) for node in nodes if node in self._nodes]
         return [

@@ -36,7 +36,7 @@ from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import SegmentID
-from dds.protocol.outlook import in_grace, looking_ahead
+from dds.protocol.renewal_forecast import in_grace, looking_ahead
 from dds.protocol.terms import Books, content_end, paid_until_ms
 from dds.runtime.tasks import cancel_all
 from dds.storage.client_state.care_notes import Keep, Look, Private

@@ -19,7 +19,7 @@ from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
-from dds.protocol.outlook import looking_ahead
+from dds.protocol.renewal_forecast import looking_ahead
 from dds.protocol.terms import MONTH_MS, own_end, paid_until_ms
 from dds.storage.client_state.catalog import Catalog
 

@@ -26,7 +26,7 @@ from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import SegmentID, id_text
-from dds.protocol.outlook import in_grace, looking_ahead
+from dds.protocol.renewal_forecast import in_grace, looking_ahead
 from dds.protocol.terms import PUT_AGAIN, Books, content_end, is_unpaid, paid_until_ms
 from dds.runtime.dates import date_text, iso_text
 from dds.storage.client_state.catalog import Catalog

@@ -7,7 +7,7 @@ voucher that the deposit is known to cover.
 
 Decides when to pay and when to top up the deposit: by `reading_deposit` at a time, and only if config.toml sets it or
 the program has set a read limit.
-protocol/reading_purse.py computes voucher amounts, and storage/client_state/purse_book.py stores them.
+protocol/payment_channel.py computes voucher amounts, and storage/client_state/purse_book.py stores them.
 Source: docs/spec/retrieval.md, "Paying for reads".
 """
 
@@ -26,7 +26,7 @@ from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN, format_tokens
 from dds.primitives.units import KIB, MIB
-from dds.protocol.reading_purse import SETTLED_BYTES_MIN, Step, Tab, is_worth_settling, next_promise
+from dds.protocol.payment_channel import SETTLED_BYTES_MIN, Step, Tab, is_worth_settling, next_promise
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.purse_book import PurseBook, ReadLimit
 from dds.storage.homes.addresses import LedgerAccess

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from dds.placement.draw import Draw
+    from dds.placement.selection import Draw
     from dds.protocol.quote import PutQuote
 
 

@@ -45,8 +45,8 @@ from dds.ledger.rent import quote
 from dds.ledger_client.client import LedgerClient, TxDone
 from dds.ledger_client.prefetch import Prefetch, Wanted
 from dds.ledger_client.spending import amount_left, require_within
-from dds.placement.draw import Draw
 from dds.placement.roles import more_nodes, storage_role
+from dds.placement.selection import Draw
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID

@@ -19,7 +19,7 @@ from dds.placement.roles import storage_role
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import AMOUNT_MAX, format_tokens, short_tokens
 from dds.primitives.units import GIB
-from dds.protocol.outlook import budget_outlook
+from dds.protocol.renewal_forecast import budget_outlook
 from dds.protocol.terms import MONTH_MS, Books, Budget
 from dds.storage.client_state.catalog import Catalog
 from dds.wire.ledger import SetRenewalBudget

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from dds.client.discovery.holders import indices_held
 from dds.client.discovery.network import Network
 from dds.erasure.stripes import EncodedStripe
-from dds.placement.draw import Draw
+from dds.placement.selection import Draw
 from dds.primitives.ids import FragmentRoot, NodeID
 from dds.runtime.tasks import gather_all
 from dds.wire.segment import EncodingRecord

@@ -17,7 +17,7 @@ from dds.client.write.packer import BlockPlace, Packer
 from dds.content.block import Block
 from dds.primitives.cid import CID
 from dds.primitives.units import MIB
-from dds.protocol.hooks import Lookups
+from dds.protocol.fingerprints import Lookups
 from dds.storage.client_state.catalog import Catalog
 
 BATCH_BYTES_MAX: Final = 8 * MIB

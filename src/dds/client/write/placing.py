@@ -21,8 +21,8 @@ from dds.client.payment.put_payment import PutPayment
 from dds.client.write.ended_segments import EndedSegment
 from dds.client.write.segment_sender import SegmentOutcome, SegmentSender
 from dds.erasure.segment_builder import ClosedSegment
-from dds.placement.draw import Draw, SpreadLimits, draw
 from dds.placement.roles import too_few
+from dds.placement.selection import Draw, SpreadLimits, draw
 from dds.primitives.errors import UnavailableError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID, UploadID

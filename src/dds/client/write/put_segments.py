@@ -33,7 +33,7 @@ from dds.erasure.stripes import EncodedStripe
 from dds.primitives.errors import DDSError, LinkDown, NotEnoughNodes, RemoteError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.units import MIB
-from dds.protocol.hooks import hooks_of
+from dds.protocol.fingerprints import hooks_of
 from dds.protocol.quote import fragment_bytes_max, sizes_by_index, taken_bytes
 from dds.runtime.tasks import cancel_all
 from dds.storage.client_state.catalog import Catalog

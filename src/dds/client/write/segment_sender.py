@@ -21,7 +21,7 @@ from dds.client.write.spool import Spool
 from dds.erasure.layout import SlotRange
 from dds.erasure.reed_solomon import encode
 from dds.erasure.stripes import EncodedStripe
-from dds.placement.draw import Draw
+from dds.placement.selection import Draw
 from dds.primitives.errors import (
     DDSError,
     LinkDown,

@@ -29,9 +29,9 @@ from dds.ledger.records import (
     Segment,
     recovery_id,
 )
-from dds.ledger.rules.draws import Draws
 from dds.ledger.rules.funding import own_contract, require_price
 from dds.ledger.rules.holding import hold, lock, resize, touch_living
+from dds.ledger.rules.node_selection import Draws
 from dds.ledger.rules.rates import keep
 from dds.ledger.rules.reservations import INDEX_BYTES_MAX
 from dds.ledger.rules.rooms import with_room
@@ -42,9 +42,9 @@ from dds.ledger.rules.standing import is_gone
 from dds.ledger.rules.upgrade import operator_of
 from dds.ledger.rules.weights import Wanted, bond_needs, candidate_of, refusal
 from dds.ledger.state import State
-from dds.placement.draw import RULES, SpreadLimits
 from dds.placement.explain import TEXTS
 from dds.placement.roles import storage_role
+from dds.placement.selection import RULES, SpreadLimits
 from dds.primitives.units import N_MAX
 from dds.wire.ledger import RegisterHeld, ReportRollback, ReviveSegment, SegmentEntry, Sponsor, Tx
 from dds.wire.receipts import Receipt

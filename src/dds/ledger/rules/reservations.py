@@ -1,7 +1,7 @@
 """Reserves nodes for new segments and for indices that lost their holder.
 
-`draws.py` selects the nodes. Space and funds are held until the segment is registered or the reservation expires. The funds
-stay in the escrow and are only earmarked, so a failed put only has to release its earmark.
+`node_selection.py` picks the nodes. Space and funds are held until the segment is registered or the reservation expires. The
+funds stay in the escrow and are only earmarked, so a failed put only has to release its earmark.
 Source: docs/spec/ledger.md, "Segments, assignments, sponsors".
 """
 
@@ -27,11 +27,11 @@ from dds.ledger.records import (
     Segment,
     reservation_id,
 )
-from dds.ledger.rules.draws import Draws
 from dds.ledger.rules.funding import find_contract, own_contract, require_escrow, require_price
 from dds.ledger.rules.gaps import asks_above, with_asks
 from dds.ledger.rules.holding import AWAY, is_absent, promise, release, touch_living
 from dds.ledger.rules.market import ceiling, wide_ask_max
+from dds.ledger.rules.node_selection import Draws
 from dds.ledger.rules.passing_over import has_tried_all, with_drawn, without_the_absent
 from dds.ledger.rules.rates import keep
 from dds.ledger.rules.settlement import put_at
@@ -39,9 +39,9 @@ from dds.ledger.rules.standing import is_vetted, standing_of
 from dds.ledger.rules.weights import Wanted
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
-from dds.placement.draw import Draw
 from dds.placement.explain import Drawing
 from dds.placement.roles import storage_role
+from dds.placement.selection import Draw
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.units import SLOT_BYTES_MAX, STRIPES_PER_SEGMENT_MAX
 from dds.wire.ledger import BATCH_MAX, CancelReservations, Redraw, Reserve, Tx

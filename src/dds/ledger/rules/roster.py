@@ -2,7 +2,7 @@
 
 Each storage role has a roster: the nodes that could be selected for the smallest fragment and the shortest term at the epoch's
 price, with cumulative weights, in pages. A random number below the total weight finds one node in two binary searches, with the
-same probabilities as a scan of all nodes. `draws.py` checks whether a sampled node can take the fragment now.
+same probabilities as a scan of all nodes. `node_selection.py` checks whether a sampled node can take the fragment now.
 
 The roster is part of the state, so a host that starts in mid-epoch gets the same samples. Since rules 2.
 Source: docs/spec/placement.md, "Dealt from the roster".
@@ -22,7 +22,7 @@ from dds.ledger.rules.standing import is_offline, is_suspended
 from dds.ledger.rules.weights import bond_needs, weigh
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
-from dds.placement.draw import RULES, Regions, regions_of
+from dds.placement.selection import RULES, Regions, regions_of
 from dds.primitives.hashing import xof_integers
 from dds.primitives.ids import NodeID
 from dds.primitives.money import MILLION

@@ -34,11 +34,11 @@ from dds.ledger.records import (
     Tiering,
 )
 from dds.ledger.rules import renewal_budget
-from dds.ledger.rules.draws import Draws
 from dds.ledger.rules.funding import book_rent, cost_of, count_sponsored, find_contract, living_contract, own_contract
 from dds.ledger.rules.gaps import asks_above, return_aid
 from dds.ledger.rules.holding import FREED, release_holders, touch_living
 from dds.ledger.rules.market import wide_ask_max
+from dds.ledger.rules.node_selection import Draws
 from dds.ledger.rules.rates import keep
 from dds.ledger.rules.reencoding import former_of
 from dds.ledger.rules.reservations import numbers_of

@@ -1,7 +1,7 @@
 """The candidates for an assignment, their weights, and the reason why each other node is excluded.
 
-`placement/draw.py` makes the selection under the spread rules. This loops over all nodes once per reservation. Explanations run
-the same code, so they give the reason that was actually used.
+`placement/selection.py` makes the selection under the spread rules. This loops over all nodes once per reservation. Explanations
+run the same code, so they give the reason that was actually used.
 Source: docs/spec/ledger.md, "Reputation, weights, the draw".
 """
 
@@ -18,9 +18,9 @@ from dds.ledger.records import Node, NodeStatus, Standing
 from dds.ledger.rules.serving import serving_ppm
 from dds.ledger.rules.standing import is_offline, is_suspended, is_vetted, score_ppm
 from dds.ledger.state import Member, State
-from dds.placement.draw import WEIGHT_MAX, Candidate
 from dds.placement.explain import LeftOut, Reason
 from dds.placement.roles import STORAGE_ROLES
+from dds.placement.selection import WEIGHT_MAX, Candidate
 from dds.primitives.ids import NodeID
 from dds.primitives.money import MILLION, mul_div_ceil
 

@@ -42,7 +42,7 @@ from dds.ledger.rules.slashing import take_bond
 from dds.ledger.rules.standing import is_suspended, record_miss, record_passes, score_ppm
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
-from dds.placement.draw import WEIGHT_MAX, Candidate, SpreadLimits, draw
+from dds.placement.selection import WEIGHT_MAX, Candidate, SpreadLimits, draw
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID
 from dds.primitives.money import MILLION, mul_div_ceil

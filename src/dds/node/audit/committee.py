@@ -13,7 +13,7 @@ from typing import Final
 from dds.node.reads.port import OwedRead
 from dds.primitives.ids import NodeID
 from dds.primitives.units import MIB
-from dds.protocol.fold_round import SEGMENTS_MAX, STRIPES_MAX
+from dds.protocol.possession_round import SEGMENTS_MAX, STRIPES_MAX
 from dds.transport.routes import Handler, Request, Response, Route
 
 OWED_BYTES: Final = SEGMENTS_MAX * STRIPES_MAX * MIB * 9 // 8  # a witness and epoch: all that it may doubt, with paths

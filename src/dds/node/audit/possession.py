@@ -2,7 +2,7 @@
 
 Decides when this happens. A fold alone never counts against a node: a loss is a leaf that the holder cannot prove under the
 ledger's root, even after time to rebuild it (recheck.py). From rules 7 on, a holder that twice provides neither fold nor leaves
-loses this witness's vote for the epoch but is not slashed. protocol/fold_round.py selects the segments and the doubtful
+loses this witness's vote for the epoch but is not slashed. protocol/possession_round.py selects the segments and the doubtful
 holders.
 Source: docs/spec/proofs.md, "Folds for witnesses".
 """
@@ -25,7 +25,7 @@ from dds.primitives.errors import DDSError, PeerUnreachable
 from dds.primitives.ids import ID_BYTES, NodeID, id_text
 from dds.proofs.challenge import Target
 from dds.protocol.audit_round import FoundLost, LeafOutcome, Unproven
-from dds.protocol.fold_round import Folding, doubted, drawn_segments, folding_of, has_folds, owes_leaves
+from dds.protocol.possession_round import Folding, doubted, drawn_segments, folding_of, has_folds, owes_leaves
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
 from dds.runtime.tasks import gather_all

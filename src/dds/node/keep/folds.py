@@ -18,7 +18,7 @@ from dds.node.keep.upkeep import Damaged
 from dds.node.part import Part
 from dds.primitives.errors import CorruptError, InputError, LimitError, NotFoundError
 from dds.primitives.ids import NodeID, SegmentID, id_text
-from dds.protocol.fold_round import SEGMENTS_MAX
+from dds.protocol.possession_round import SEGMENTS_MAX
 from dds.runtime.tasks import cancel_all
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.transport.routes import Request, Route, rpc_route

@@ -6,7 +6,7 @@
     reading_spent    per (network, payer, hour): what was promised under a read limit
 
 Each promise is made in one transaction that sees those of other processes, and is written before the voucher is signed, so
-cumulative amounts never decrease. protocol/reading_purse.py computes the amounts.
+cumulative amounts never decrease. protocol/payment_channel.py computes the amounts.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from dds.protocol.reading_purse import Step, Tab
+from dds.protocol.payment_channel import Step, Tab
 from dds.storage.client_state.catalog import AFTER_SALVAGE
 from dds.storage.disk.database import Database, Layout
 from dds.storage.disk.sqlite_file import connect_scratch

@@ -428,7 +428,7 @@ def _lasts_text(found: ContractStanding, params: Params) -> str:
 
 def lasting_text(record: Contract, price: int, money: int, params: Params) -> str:
     """Describe how long an amount pays for everything that the contract stores now."""
-    from dds.protocol.outlook import epochs_renewed
+    from dds.protocol.renewal_forecast import epochs_renewed
 
     epochs = epochs_renewed(params, record, price, money)
     if epochs is None:

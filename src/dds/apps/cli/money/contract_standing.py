@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from dds.apps.cli.common.ledger_session import Desk
     from dds.ledger.params import Params
     from dds.ledger.records import Contract, Segment, SponsorEntry
-    from dds.protocol.outlook import Outlook
+    from dds.protocol.renewal_forecast import Outlook
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,7 +139,7 @@ async def _standing(
     from dds.ledger.records import ENDOWMENTS
     from dds.ledger.rules.rates import is_rated, told_in_epochs
     from dds.placement.roles import storage_role
-    from dds.protocol.outlook import outlook
+    from dds.protocol.renewal_forecast import outlook
 
     mine = _paid_by(contract, noted)
     if len(mine) < record.segments:

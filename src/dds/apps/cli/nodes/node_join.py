@@ -116,7 +116,7 @@ def join_ledger(session: Session, terms: Terms) -> NodeStanding:
 async def _with_asking_range(desk: Desk, config: NodeConfig, terms: Terms) -> NodeConfig:
     """Set the asking range: none for a fixed price, otherwise that of node.toml or the default."""
     from dds.ledger.records import NODES, NodeStatus, number_key
-    from dds.protocol.asking import default_range
+    from dds.protocol.ask_price import default_range
 
     if terms.ask is not None:
         return replace(config, ask_price_min=0, ask_price_max=0)

@@ -129,7 +129,7 @@ async def _with_range(desk: Desk, config: NodeConfig, price_min: str, price_max:
 async def _on_ledger(desk: Desk, key: SigningKey, config: NodeConfig, price: str | None, term: str | None) -> Node | None:
     """Update the ledger from `config` and the requested ask. Returns None if the ledger does not know the node."""
     from dds.ledger.records import NODES, NUMBERS, number_key
-    from dds.protocol.asking import next_price
+    from dds.protocol.ask_price import next_price
     from dds.wire.ledger import SetAsk, SetRoles
 
     entry = await desk.client.find(NUMBERS, key.public)

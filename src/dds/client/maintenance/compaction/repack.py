@@ -38,7 +38,7 @@ from dds.primitives.errors import UnavailableError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import SegmentID
 from dds.protocol.compaction import moved_body
-from dds.protocol.hooks import hooks_of
+from dds.protocol.fingerprints import hooks_of
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.compaction_notes import Switch

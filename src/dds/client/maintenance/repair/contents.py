@@ -34,7 +34,7 @@ from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, NotEnoughFragments
 from dds.primitives.ids import NodeID, SegmentID
-from dds.protocol.hooks import hooks_of
+from dds.protocol.fingerprints import hooks_of
 from dds.protocol.repair.policy import Urgency
 from dds.protocol.terms import PUT_AGAIN
 from dds.runtime.tasks import gather_all

@@ -16,7 +16,7 @@ from dds.client.maintenance.repair.holdings import Holdings
 from dds.ledger.records import CHAIN, PARAMS, SEGMENTS, UPGRADE, Upgrade
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.node_entries import node_entries
-from dds.placement.draw import Draw, SpreadLimits, draw
+from dds.placement.selection import Draw, SpreadLimits, draw
 from dds.primitives.amounts import duration_text
 from dds.primitives.errors import LedgerRefused, UnavailableError
 from dds.primitives.hashing import tagged_hash

@@ -20,7 +20,7 @@ from dds.client.write.segment_sender import SegmentSender
 from dds.erasure.geometry import Geometry
 from dds.ledger.records import SEGMENTS, Lease
 from dds.ledger_client.client import LedgerClient
-from dds.placement.draw import Draw
+from dds.placement.selection import Draw
 from dds.primitives.errors import IntegrityError
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import UPLOAD_ID_BYTES, NodeID, SegmentID, UploadID

@@ -1,9 +1,9 @@
 """Node selection ("draws") within one transaction: builds the candidate set and selects from it.
 
 The candidates are all nodes that can take the fragment now (`weights.py`) or, from rules 2 on and in a large enough network, a
-sample dealt from the epoch's roster (`roster.py`). `placement/draw.py` selects in both cases. A sampled node's weight is the
-number of times it was sampled, so the picks follow the weights as if all nodes were candidates. If the sample is too small, or
-would relax a spread rule that the network can satisfy, it is enlarged, and finally all nodes are considered.
+sample dealt from the epoch's roster (`roster.py`). `placement/selection.py` selects in both cases. A sampled node's weight is
+the number of times it was sampled, so the picks follow the weights as if all nodes were candidates. If the sample is too small,
+or would relax a spread rule that the network can satisfy, it is enlarged, and finally all nodes are considered.
 Source: docs/spec/placement.md, "Dealt from the roster".
 """
 
@@ -21,8 +21,8 @@ from dds.ledger.rules.weights import Screened, Wanted, candidate_of, refusal, sc
 from dds.ledger.rules.witnesses import beacon_of
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
-from dds.placement.draw import SPARES, Candidate, Draw, SpreadLimits, draw, spares_for
 from dds.placement.explain import Drawing, LeftOut, Reason, count_left_out
+from dds.placement.selection import SPARES, Candidate, Draw, SpreadLimits, draw, spares_for
 from dds.primitives.errors import NotEnoughNodes
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID
