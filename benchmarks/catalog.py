@@ -25,8 +25,8 @@ from dds.primitives.cid import RAW, cid_of
 from dds.primitives.ids import ID_BYTES, NodeID, SegmentID
 from dds.primitives.units import KIB, MIB
 from dds.storage.client_state.catalog import Catalog, ContentNote
-from dds.storage.client_state.sync_notes import SyncNotes
-from dds.storage.client_state.term_notes import Need
+from dds.storage.client_state.sync_state import SyncState
+from dds.storage.client_state.term_records import Need
 from dds.storage.homes.home import Home
 
 ENTRIES: Final = 100_000
@@ -50,7 +50,7 @@ def run(entries: int = ENTRIES) -> Iterator[Row]:
 
 
 def _stored_bytes(catalog: Catalog) -> int:
-    return sum(entry.size_bytes for entry in SyncNotes(catalog.database).own().values())
+    return sum(entry.size_bytes for entry in SyncState(catalog.database).own().values())
 
 
 async def _measure(bench: Bench, entries: int) -> list[Row]:

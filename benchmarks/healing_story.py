@@ -19,11 +19,12 @@ from io import BytesIO
 from pathlib import Path
 from unittest.mock import patch
 
+from dds.storage.node_state.leaving_notes import LeavingFiles
 from msgspec.structs import replace
 
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession, open_client
-from dds.devnet import doomed
+from dds.devnet import crash_points
 from dds.devnet.devnet import Devnet
 from dds.devnet.guard import guard
 from dds.devnet.shape import Shape
@@ -35,7 +36,6 @@ from dds.primitives.ids import SegmentID, id_text
 from dds.primitives.units import MIB
 from dds.runtime.tasks import gather_all
 from dds.storage.homes.home import Home, write_client_config
-from dds.storage.node_state.leaving_notes import LeavingFiles
 
 WITNESSES, STORING, WIDTH = 4, 8, 4  # witnesses store nothing, so that every holder may die
 WAITED_EPOCHS_MAX = 80
@@ -62,7 +62,7 @@ class Story:
         await gather_all([self.read_on(), self.happen()])
         await self.kill((await self.holders())[:2])
         await self.read()
-        assert self.deaths == 2 * len(doomed.PHASES), f"{self.deaths} nodes ended by themselves"
+        assert self.deaths == 2 * len(crash_points.PHASES), f"{self.deaths} nodes ended by themselves"
         self.say(f"two more are dead, and it reads: {self.reads} reads, none failed, each byte for byte")
 
     async def read(self) -> None:
@@ -78,7 +78,7 @@ class Story:
 
     async def happen(self) -> None:
         await self.leave_in_an_outage()
-        doomed.doom(self.dooms)
+        crash_points.doom(self.dooms)
         for name in await self.holders():
             await self.kill([name])
             await self.until(f"{name} is dead and replaced", lambda: self.is_whole_without(self.off))
@@ -90,7 +90,7 @@ class Story:
         operators = {each.name: each.operator for each in self.members[WITNESSES:]}
         leaving = [name for name in operators if operators[name] == operators[first]]
         out = [name for name in others if name not in leaving][:1]
-        doomed.doom(self.dooms, first)
+        crash_points.doom(self.dooms, first)
         await self.kill(out)
         for name in leaving:
             LeavingFiles(self.devnet.node_home(name).root).wish()
@@ -100,7 +100,7 @@ class Story:
             return not any(node.pool_locked for node in await self.ledger.find_many(keys))
 
         await self.until(f"{operators[first]} has left while {out[0]} is off, and its collateral is free", has_left)
-        await asyncio.to_thread(self.devnet.start, out, module=doomed.MODULE)
+        await asyncio.to_thread(self.devnet.start, out, module=crash_points.MODULE)
         self.off.clear()
         await self.until("the outage is over, and all is whole without that operator", lambda: self.is_whole_without(leaving))
         for name in leaving:  # the rest of the story needs their space
@@ -131,11 +131,13 @@ class Story:
         """Wait until the condition holds and a node has been killed in every phase. Killed nodes are restarted."""
         end = time.monotonic() + WAITED_EPOCHS_MAX * self.epoch_s
         while time.monotonic() < end:
-            is_done = not doomed.phases_left(self.dooms) and await is_so()
+            is_done = not crash_points.phases_left(self.dooms) and await is_so()
             if dead := [row.name for row in await asyncio.to_thread(self.devnet.out) if row.name not in self.off]:
                 self.deaths += len(dead)
-                self.say(f"  kill -9 of {', '.join(dead)}; phases left: {', '.join(doomed.phases_left(self.dooms)) or 'none'}")
-                await asyncio.to_thread(self.devnet.start, dead, module=doomed.MODULE)
+                self.say(
+                    f"  kill -9 of {', '.join(dead)}; phases left: {', '.join(crash_points.phases_left(self.dooms)) or 'none'}"
+                )
+                await asyncio.to_thread(self.devnet.start, dead, module=crash_points.MODULE)
             elif is_done:
                 self.say(what)
                 return
@@ -159,7 +161,7 @@ def main(epoch_s: float) -> None:
             with patch("dds.devnet.ledger.devnet_params", lambda *given: replace(devnet_params(*given), **sooner)):
                 storing = [row.name for row in devnet.up(shape)[WITNESSES:]]
             devnet.stop(storing)
-            devnet.start(storing, module=doomed.MODULE)
+            devnet.start(storing, module=crash_points.MODULE)
             asyncio.run(tell(devnet, Home.open(Path(folder) / "stranger"), epoch_s))
         except Exception:
             print(keep_logs(devnet, None), file=sys.stderr)

@@ -53,7 +53,7 @@ from dds.storage.fragments.writer import Draft
 from dds.storage.homes.home import NodeConfig, NodeHome, private_directory, write_node_config
 from dds.storage.homes.keyfile import create_key
 from dds.storage.node_state.holder_files import DIRECTORY, HolderFiles
-from dds.storage.node_state.repair_notes import load_repair_notes
+from dds.storage.node_state.repair_state import load_repair_notes
 from dds.wire.ledger import StripeRun
 
 SIZES: Final = (100_000, 1_000_000)

@@ -21,7 +21,7 @@ from dds.ledger_host.keeping import Keeper
 from dds.primitives.errors import LedgerRefused, UnavailableError
 from dds.primitives.ids import id_text
 from dds.primitives.keys import SigningKey
-from dds.storage.ledger_state.checkpoint_file import CheckpointShelf
+from dds.storage.ledger_state.checkpoint_file import CheckpointDirectory
 from dds.storage.ledger_state.ledger_home import LedgerConfig
 from dds.storage.ledger_state.ledger_pruning import prune_piece
 from dds.wire.ledger import Transfer, sign_tx
@@ -33,7 +33,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.xdist_group("ledger
 
 @asynccontextmanager
 async def engine_of(
-    member: Member, genesis: Genesis, submit_timeout_s: float = HANG_S, shelf: CheckpointShelf | None = None
+    member: Member, genesis: Genesis, submit_timeout_s: float = HANG_S, shelf: CheckpointDirectory | None = None
 ) -> AsyncIterator[AbciEngine]:
     """The member's application, in this process."""
     replica = await asyncio.to_thread(Replica.open, member.store, genesis, engine="abci")
@@ -143,7 +143,7 @@ async def test_a_validator_whose_application_diverges_halts_until_it_replays_and
 
 
 async def test_a_new_validator_begins_with_a_snapshot_after_the_others_have_let_the_first_blocks_go(tmp_path: Path) -> None:
-    genesis, shelf = genesis_now(epoch_ms=1_000), CheckpointShelf(tmp_path / "checkpoints")
+    genesis, shelf = genesis_now(epoch_ms=1_000), CheckpointDirectory(tmp_path / "checkpoints")
     with comet_net(4, genesis) as members:
         first, second, third, new = members
         for member in (second, third):

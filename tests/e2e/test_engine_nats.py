@@ -32,7 +32,7 @@ from dds.primitives.errors import ConfigError, CorruptError, UnavailableError
 from dds.primitives.ids import id_text
 from dds.primitives.keys import SigningKey
 from dds.storage.disk.clock import wall_clock_ms
-from dds.storage.ledger_state.checkpoint_file import CheckpointFile, CheckpointShelf
+from dds.storage.ledger_state.checkpoint_file import CheckpointDirectory, CheckpointFile
 from dds.storage.ledger_state.ledger_home import LedgerConfig
 from dds.wire.ledger import Transfer, Tx
 from dds.wire.ledger_block import Block, sign_block
@@ -166,7 +166,7 @@ async def test_a_host_that_was_away_for_longer_than_the_log_goes_back_begins_wit
         assert (await anna.submit(ledger.transfers(nonce, 1)))[0].ok
     genesis, directory = anna.replica.genesis, ledger.directory / "host-1"
     directory.mkdir()
-    keeper = Keeper(anna.replica, genesis, KEYS[0], CheckpointShelf(ledger.directory / "checkpoints"), 1)
+    keeper = Keeper(anna.replica, genesis, KEYS[0], CheckpointDirectory(ledger.directory / "checkpoints"), 1)
     await asyncio.to_thread(keeper.take_due)
     await anna.let_go(20)
     assert (await anna.submit(ledger.transfers(30, 1)))[0].ok  # the log takes entries as before

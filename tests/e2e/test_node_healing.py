@@ -11,7 +11,7 @@ from dds.devnet.devnet import Shape
 from dds.devnet.layout import DevnetLayout
 from dds.primitives.units import GIB
 from dds.storage.homes.home import Home
-from dds.storage.node_state.repair_notes import RepairNotes, load_repair_notes
+from dds.storage.node_state.repair_state import RepairNotes, load_repair_notes
 from tests.e2e.devnet_cli import Program, running_devnet, wait_until, write_random
 from tests.support.network.slow_nodes import wait_for_slow_nodes
 

@@ -21,9 +21,9 @@ from dds.node.reads.meter import BOOK_FILE
 from dds.primitives.ids import SegmentID, id_text, parse_id
 from dds.primitives.money import TOKEN, format_tokens
 from dds.primitives.units import KIB, MIB
-from dds.storage.client_state.purse_book import PurseBook
+from dds.storage.client_state.payment_channels import ChannelStore
 from dds.storage.homes.home import Home, NodeHome, load_client_config, load_node_config, write_client_config, write_node_config
-from dds.storage.node_state.reading_book import Earnings, ReadingBook
+from dds.storage.node_state.reader_accounts import Earnings, ReaderAccountStore
 from tests.e2e.devnet_cli import Program, remind_until, running_devnet, same_file, wait_until, write_random
 
 pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("paid")]
@@ -86,7 +86,7 @@ def sponsors(dds: Program, content: str) -> list[int]:
 def read_from_storage(dds: Program) -> int:
     """Content bytes that this home has taken from storing nodes so far, by its own book: none of them was promised for yet."""
     home = Home(dds.home)
-    book = PurseBook(home.catalog_file, home.client_config().network, home.identity().public)
+    book = ChannelStore(home.catalog_file, home.client_config().network, home.identity().public)
     try:
         tabs = book.tabs()
     finally:
@@ -209,7 +209,7 @@ def dear(dds: Program, tmp_path_factory: pytest.TempPathFactory) -> Dear:
 
 def earnings(dds: Program) -> list[Earnings]:
     """Of all nodes, out of their books while they write them."""
-    books = [ReadingBook(path / BOOK_FILE) for path in (dds.home / "devnet" / "nodes").iterdir()]
+    books = [ReaderAccountStore(path / BOOK_FILE) for path in (dds.home / "devnet" / "nodes").iterdir()]
     try:
         return [book.earnings() for book in books]
     finally:

@@ -55,12 +55,12 @@ class Reader:
 
     def use_disk_cache(self) -> None:
         """Enable the home's disk cache for `get`, `export`, `open`, `reading` and `block`. Nothing else ever uses it."""
+        from dds.storage.node_state.denylist import DenylistFile
         from dds.storage.node_state.home_cache import HomeCache
-        from dds.storage.node_state.refused import RefusedList
 
         if self._contents.disk is None:
             home = self._home
-            files = HomeCache(home.cache_dir, home.client_config().cache_bytes_max, RefusedList.of_home(home))
+            files = HomeCache(home.cache_dir, home.client_config().cache_bytes_max, DenylistFile.of_home(home))
             self._contents.disk = DiskCache(files)
 
     async def name_inside(self, content: CID, key: bytes) -> str:

@@ -39,8 +39,8 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, PrivateError
 from dds.primitives.ids import NodeID, SegmentID, parse_id
 from dds.primitives.text import counted
-from dds.storage.client_state.care_notes import Private
 from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.daemon_records import Private
 from dds.storage.client_state.standing_terms import StandingTerms
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
 from dds.storage.homes.home import Home

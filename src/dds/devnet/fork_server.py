@@ -42,7 +42,7 @@ MODULE_ARGUMENT, HOME_ARGUMENT = 3, 5  # positions in a node's command line
 ARG_START, ARG_END = 45, 46  # fields of /proc/PID/stat after the program's name
 
 
-class Seedling(msgspec.Struct, frozen=True):
+class NodeRequest(msgspec.Struct, frozen=True):
     """One node to start, as sent to the fork server's standard input."""
 
     home: str
@@ -64,7 +64,7 @@ def spawn_nodes(consoles: Mapping[Path, Path], *, timeout_s: float) -> list[int]
         return [spawn(daemon.__name__, home, console=console)[1] for home, console in consoles.items()]
     pipes = [os.pipe() for _ in consoles]
     told = [write for _, write in pipes]
-    seedlings = [Seedling(str(home), str(at), ready) for (home, at), ready in zip(consoles.items(), told, strict=True)]
+    seedlings = [NodeRequest(str(home), str(at), ready) for (home, at), ready in zip(consoles.items(), told, strict=True)]
     try:
         _sow(seedlings, timeout_s)
     except BaseException:
@@ -77,7 +77,7 @@ def spawn_nodes(consoles: Mapping[Path, Path], *, timeout_s: float) -> list[int]
     return [ready for ready, _ in pipes]
 
 
-def _sow(seedlings: Sequence[Seedling], timeout_s: float) -> None:
+def _sow(seedlings: Sequence[NodeRequest], timeout_s: float) -> None:
     """Run the fork server until it has forked every node."""
     longest = max((each.home for each in seedlings), key=len)  # leaves space for every node's command line
     argv = python_command(NURSERY, "--home", longest, "--ready-fd", str(READY_FD))
@@ -100,7 +100,7 @@ def _sow(seedlings: Sequence[Seedling], timeout_s: float) -> None:
 
 def main() -> int:
     """Run the fork server, and then a node in each child."""
-    seedlings = msgspec.json.decode(sys.stdin.buffer.read(), type=list[Seedling])
+    seedlings = msgspec.json.decode(sys.stdin.buffer.read(), type=list[NodeRequest])
     _load()
     for seedling in seedlings:
         if os.fork() == 0:
@@ -121,7 +121,7 @@ def _load() -> None:
         client_context(None)  # the first one makes OpenSSL load its algorithms
 
 
-def _part(seedling: Seedling, pipes: Sequence[int]) -> None:
+def _part(seedling: NodeRequest, pipes: Sequence[int]) -> None:
     """Set up this child as a node's own process."""
     _rename(seedling.home)
     os.setsid()

@@ -23,7 +23,7 @@ from dds.ledger.machine import BlockResult, TxResult
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.storage.disk.clock import wall_clock_ms
-from dds.storage.ledger_state.checkpoint_file import CheckpointShelf
+from dds.storage.ledger_state.checkpoint_file import CheckpointDirectory
 from dds.wire.ledger_api import Head
 
 SUBMIT_TIMEOUT_S: Final = 30.0
@@ -48,7 +48,7 @@ class AbciEngine:
         listen: str,
         rpc: str,
         submit_timeout_s: float = SUBMIT_TIMEOUT_S,
-        shelf: CheckpointShelf | None = None,
+        shelf: CheckpointDirectory | None = None,
     ) -> None:
         self._replica, self._listen, self._shelf = replica, listen, shelf
         self._rpc = CometRpc(rpc)

@@ -44,7 +44,7 @@ from dds.ledger.genesis import Genesis, hash_of
 from dds.ledger.machine import BlockResult, TxResult
 from dds.primitives.errors import ConfigError, InputError
 from dds.primitives.varint import encode_varint
-from dds.storage.ledger_state.checkpoint_file import CheckpointShelf
+from dds.storage.ledger_state.checkpoint_file import CheckpointDirectory
 from dds.wire.codec import encode
 from dds.wire.ledger_api import KEY_BYTES_MAX
 
@@ -84,7 +84,7 @@ def app_state(genesis: Genesis) -> str:
 
 
 class Application:
-    def __init__(self, replica: Replica, watcher: Watcher, shelf: CheckpointShelf | None = None) -> None:
+    def __init__(self, replica: Replica, watcher: Watcher, shelf: CheckpointDirectory | None = None) -> None:
         """`shelf` holds the checkpoints offered to new validators."""
         self._replica = replica
         self._snapshots = Snapshots(replica, shelf)

@@ -26,7 +26,7 @@ from dds.engines.replica import Replica
 from dds.ledger.checkpoint import open_index
 from dds.primitives.errors import FormatError
 from dds.primitives.hashing import sha256
-from dds.storage.ledger_state.checkpoint_file import CheckpointShelf
+from dds.storage.ledger_state.checkpoint_file import CheckpointDirectory
 from dds.wire.codec import decode, encode
 from dds.wire.ledger_api import HEAD_BYTES_MAX, Head, open_head
 from dds.wire.ledger_checkpoint import HEAD_PART, INDEX_PART
@@ -44,7 +44,7 @@ _log: Final = logging.getLogger("dds.ledger.abci")
 class Snapshots:
     """Serves and restores one validator's snapshots, on the application's thread."""
 
-    def __init__(self, replica: Replica, shelf: CheckpointShelf | None) -> None:
+    def __init__(self, replica: Replica, shelf: CheckpointDirectory | None) -> None:
         """`shelf` holds the host's checkpoints; None if it offers none."""
         self._replica, self._shelf = replica, shelf
         self._offered: tuple[Head, bytes] | None = None  # a head, and the expected hash of its index

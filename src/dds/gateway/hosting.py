@@ -22,7 +22,7 @@ from dds.primitives.ipns_names import ed25519_key
 from dds.primitives.keys import SigningKey
 from dds.runtime.proxies import LOOPBACK, Proxies
 from dds.storage.homes.home import Home
-from dds.storage.node_state.refused import RefusedList
+from dds.storage.node_state.denylist import DenylistFile
 from dds.transport.open_files import CLIENT_OPEN_FILES_WANTED, need_open_files
 
 OPEN_FILES_WANTED: Final = CLIENT_OPEN_FILES_WANTED + REQUESTS_MAX + STREAMS_MAX  # a connection and a temporary file each
@@ -49,7 +49,7 @@ async def hosting(client: ClientSession, home: Home, settings: Settings) -> Asyn
     if home.client_config().cache != "off":
         client.use_disk_cache()
     domains = (*(name.lower().strip(".") for name in settings.domains), *DOMAINS)
-    denylist, proxies = RefusedList.of_home(home), Proxies(settings.trusted_proxies)
+    denylist, proxies = DenylistFile.of_home(home), Proxies(settings.trusted_proxies)
     refused, served = refused_by(denylist), ServedContents(client, denylist, partial(is_indexed, client.network))
     names = _names(client, home, settings.dns)
     routes: dict[str, RouteHandler] = {

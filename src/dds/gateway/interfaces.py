@@ -14,7 +14,7 @@ from dds.content.block import Ref
 from dds.primitives.cid import CID, cid_text
 from dds.runtime.logs import TOLD
 from dds.runtime.proxies import Origin
-from dds.storage.node_state.refused import RefusedList
+from dds.storage.node_state.denylist import DenylistFile
 
 
 class Contents(Protocol):
@@ -34,7 +34,7 @@ RouteHandler = Callable[[web.BaseRequest, Origin], Awaitable[web.StreamResponse]
 Refused = Callable[[CID], tuple[int, str] | None]
 
 
-def refused_by(denylist: RefusedList) -> Refused:
+def refused_by(denylist: DenylistFile) -> Refused:
     """Return a check against the denylist file's current state, which warns once about invalid lines."""
     reported: tuple[str, ...] = ()
 

@@ -21,7 +21,7 @@ from dds.gateway.interfaces import Contents
 from dds.primitives.cid import CID, RAW, cid_text, codec_of
 from dds.primitives.errors import ContentRefused, DDSError, UnavailableError
 from dds.runtime.tasks import gather_all
-from dds.storage.node_state.refused import RefusedList
+from dds.storage.node_state.denylist import DenylistFile
 
 RETRY_S: Final = 60.0  # after a denied DAG could not be read
 FOREIGN_RETRY_S: Final = 3600.0  # the same for content that the home did not store, which may not be on this network
@@ -36,7 +36,7 @@ _log: Final = logging.getLogger(__name__)
 class ServedContents:
     """Implements `Contents`."""
 
-    def __init__(self, contents: Contents, denylist: RefusedList, is_indexed: Callable[[CID], Awaitable[bool]]) -> None:
+    def __init__(self, contents: Contents, denylist: DenylistFile, is_indexed: Callable[[CID], Awaitable[bool]]) -> None:
         self._contents, self._denylist, self._is_indexed = contents, denylist, is_indexed
         self._lookups: dict[CID, tuple[bool, float]] = {}  # with the expiry in event loop time
         self._own: set[CID] = set()  # denied objects that this home stored

@@ -34,7 +34,7 @@ from dds.runtime.tasks import cancel_all
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.home import Ports, keep_ports, private_directory
 from dds.storage.homes.keyfile import load_or_create_key
-from dds.storage.ledger_state.checkpoint_file import CheckpointShelf
+from dds.storage.ledger_state.checkpoint_file import CheckpointDirectory
 from dds.storage.ledger_state.ledger_home import LedgerConfig, LedgerHome, LedgerState
 from dds.transport.routes import Route
 from dds.wire.discovery import format_address
@@ -122,7 +122,7 @@ async def _start(
 ) -> LedgerHost:
     genesis, key = home.genesis(), load_or_create_key(home.key_file, home.store_file)
     engine = await asyncio.to_thread(open_engine, config, home.store_file, genesis, key, today=today)
-    shelf = CheckpointShelf(home.checkpoints_dir)
+    shelf = CheckpointDirectory(home.checkpoints_dir)
     keeper = Keeper(engine.replica, genesis, key, shelf, config.keep_ms, checkpoint_period_ms(config.keep_ms))
     host = LedgerHost(key, engine, genesis, keeper=keeper, routes=routes)
     port = await host.start(stack, config.host, config.port)

@@ -16,7 +16,7 @@ from dds.ledger.genesis import Genesis
 from dds.primitives.errors import ConfigError
 from dds.primitives.ids import parse_id
 from dds.primitives.keys import SigningKey
-from dds.storage.ledger_state.checkpoint_file import CheckpointShelf
+from dds.storage.ledger_state.checkpoint_file import CheckpointDirectory
 from dds.storage.ledger_state.ledger_home import CHECKPOINTS_NAME, LedgerConfig
 
 ABCI_SOCKET: Final = "abci.sock"  # beside the ledger's file
@@ -42,7 +42,7 @@ def open_engine(config: LedgerConfig, path: Path, genesis: Genesis, key: Signing
             from dds.engines.abci import AbciEngine
 
             listen = config.abci_listen or f"unix://{path.absolute().with_name(ABCI_SOCKET)}"
-            shelf = CheckpointShelf(path.with_name(CHECKPOINTS_NAME))
+            shelf = CheckpointDirectory(path.with_name(CHECKPOINTS_NAME))
             return AbciEngine(
                 Replica.open(path, genesis, engine=config.engine), listen=listen, rpc=config.abci_rpc, shelf=shelf
             )

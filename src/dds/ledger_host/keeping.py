@@ -30,7 +30,7 @@ from dds.ledger.genesis import Genesis, genesis_bytes
 from dds.primitives.errors import DDSError
 from dds.primitives.keys import SigningKey
 from dds.storage.homes.home import private_directory
-from dds.storage.ledger_state.checkpoint_file import CheckpointShelf, written
+from dds.storage.ledger_state.checkpoint_file import CheckpointDirectory, written
 from dds.storage.ledger_state.ledger_home import KEEP_MS_DEFAULT
 from dds.storage.ledger_state.ledger_pruning import prune_piece
 from dds.storage.ledger_state.ledger_store import StoredHead
@@ -71,7 +71,7 @@ class Keeper:
     replica: Replica
     genesis: Genesis
     key: SigningKey
-    shelf: CheckpointShelf
+    shelf: CheckpointDirectory
     keep_ms: int | None = KEEP_MS_DEFAULT
     period_ms: int = CHECKPOINT_EVERY_MS
     _pinned: deque[_Pinned] = field(default_factory=deque)  # at most one; threads hand it over

@@ -19,7 +19,7 @@ from dds.primitives.keys import SigningKey
 from dds.protocol.ask_price import next_price
 from dds.runtime.logs import event
 from dds.storage.homes.home import NodeHome, load_node_config
-from dds.storage.node_state.leaving_notes import LeavingFiles
+from dds.storage.node_state.exit_state import ExitFiles
 from dds.wire.ledger import SetAsk
 
 FIRST_CHECK_S: Final = 1.0
@@ -55,7 +55,7 @@ class AskFollower(Part):
         if not self._files.config_file.exists():
             return
         config = await asyncio.to_thread(load_node_config, self._files.config_file)
-        if not config.ask_price_max or LeavingFiles(self._files.root).is_wished():
+        if not config.ask_price_max or ExitFiles(self._files.root).is_wished():
             return
         node = await own_entry(self._ledger, self._key.public)
         if node.status != NodeStatus.ACTIVE:  # SetAsk would also reinstate a faulted node

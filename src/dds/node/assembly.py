@@ -46,9 +46,9 @@ from dds.node.roles import (
 )
 from dds.primitives.cid import CID
 from dds.primitives.ids import NodeID
+from dds.storage.node_state.denylist import DenylistFile
+from dds.storage.node_state.exit_state import ExitFiles
 from dds.storage.node_state.head_file import HeadFile
-from dds.storage.node_state.leaving_notes import LeavingFiles
-from dds.storage.node_state.refused import RefusedList
 from dds.transport.routes import Route
 from dds.wire.annotations import annotation_of
 from dds.wire.manifest import Manifest
@@ -73,7 +73,7 @@ class Assembly:
         purse: Purse | None,
         reach: NodeReach,
         quota: StagingQuota,
-        refused: RefusedList,
+        refused: DenylistFile,
         *,
         health: Callable[[], dict[str, object]],
         metrics_page: Callable[[], Awaitable[str]],
@@ -216,7 +216,7 @@ class Assembly:
     ) -> NodeRoutes:
         context, service = self._context, self._service
         if not context.config.ledger:  # a ledger draws it no more, and what was drawn before is taken and handed over
-            service.is_leaving = LeavingFiles(context.files.root).is_wished
+            service.is_leaving = ExitFiles(context.files.root).is_wished
         faces = NodeFaces(
             context.peers.own_record,
             context.peers.shared,

@@ -27,7 +27,7 @@ from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.runtime.logs import event
 from dds.runtime.supervisor import next_beat
-from dds.storage.node_state.refused import Refused, RefusedList
+from dds.storage.node_state.denylist import DenylistFile, Refused
 
 SEGMENTS_AT_ONCE: Final = 16
 LOOK_S: Final = 1.0  # between looks at the list
@@ -40,7 +40,7 @@ _log: Final = logging.getLogger("dds.refuse")
 class Denylist(Part):
     """One node's. `ledger`: None where nobody pays it."""
 
-    def __init__(self, refused: RefusedList, node: RepairContext, client: OwnClient, ledger: LedgerClient | None) -> None:
+    def __init__(self, refused: DenylistFile, node: RepairContext, client: OwnClient, ledger: LedgerClient | None) -> None:
         self._refused, self._node, self._client, self._ledger = refused, node, client, ledger
         self.left = 0  # shares that nobody has taken yet
 

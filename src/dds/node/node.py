@@ -63,9 +63,9 @@ from dds.storage.homes.home import (
     private_directory,
 )
 from dds.storage.homes.keyfile import load_or_create_key
+from dds.storage.node_state.denylist import DenylistFile
 from dds.storage.node_state.head_store import HeadStore
 from dds.storage.node_state.log_store import LogStore
-from dds.storage.node_state.refused import RefusedList
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.client import PeerClient
 from dds.transport.dht import DHTNode
@@ -165,7 +165,7 @@ class Node:
         self.config, self.files, self.store, self.metrics = config, files, store, metrics
         self.node_id = NodeID(key.public)
         self.stats = store.stats()  # as of the last look
-        self.refused = RefusedList(files.root)
+        self.refused = DenylistFile(files.root)
         self.addresses: list[str] = []
         self._key, self._pool = key, pool
         self._started_s, self._started_ms = time.monotonic(), wall_clock_ms()

@@ -19,8 +19,8 @@ from dds.primitives.keys import SigningKey
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes import known_nodes
 from dds.storage.homes.home import ClientConfig, Home, NodeConfig, NodeHome, parse_host_port
-from dds.storage.node_state.leaving_notes import LeavingFiles
-from dds.storage.node_state.refused import RefusedList
+from dds.storage.node_state.denylist import DenylistFile
+from dds.storage.node_state.exit_state import ExitFiles
 
 if TYPE_CHECKING:
     from dds.client.payment.channels import Purse
@@ -153,7 +153,7 @@ def make_edge(node: NodeContext, meter: PaidMeter | None) -> EdgePart | None:
         network.learn(node.peers.shared())
         return network
 
-    parts = EdgeParts(node.pool, node.announcer, with_peers, node.seed, RefusedList(node.files.root))
+    parts = EdgeParts(node.pool, node.announcer, with_peers, node.seed, DenylistFile(node.files.root))
     edge = Edge(node.files.edge_dir, config, parts)
     edge.add_metrics(node.metrics)
     return EdgePart(edge, meter)
@@ -250,14 +250,14 @@ def make_own_losses(
     audits: NodeAudits | None,
     repair: NodeRepair | None,
     let_go: GarbageCollector | None,
-    refused: RefusedList,
+    refused: DenylistFile,
 ) -> OwnLosses | None:
     """Of a node that is paid for what it keeps: it hears of each segment what the ledger has of it, as repairs do."""
     if audits is None or repair is None or let_go is None:
         return None
     from dds.node.repair.own_losses import OwnLosses
 
-    leaving, tell_repair = LeavingFiles(node.files.root), repair.heard
+    leaving, tell_repair = ExitFiles(node.files.root), repair.heard
 
     def is_unwanted(segment: SegmentID) -> bool:
         return leaving.is_wished() or segment in refused.segments()
@@ -277,14 +277,14 @@ def make_own_losses(
 def make_exit(
     node: NodeContext,
     repair: NodeRepair | None,
-    refused: RefusedList,
+    refused: DenylistFile,
     keepers: Sequence[AnchorKeeper] = (),
     recovery: Recovery | None = None,
 ) -> list[Part]:
     """Of a node that keeps something for others: giving all of it away, or what its operator does not want to serve."""
     from dds.node.denylist import Denylist
 
-    files = LeavingFiles(node.files.root)
+    files = ExitFiles(node.files.root)
     if repair is not None:
         from dds.node.exit.paid import NOT_COPIED, NOT_RECOVERED, PaidExit
 
@@ -332,7 +332,7 @@ def make_heads(node: NodeContext, audits: NodeAudits | None, service: NodeServic
 
 
 def make_recovery(
-    node: NodeContext, audits: NodeAudits | None, let_go: GarbageCollector | None, refused: RefusedList
+    node: NodeContext, audits: NodeAudits | None, let_go: GarbageCollector | None, refused: DenylistFile
 ) -> Recovery | None:
     """Of a node that is paid for what it keeps."""
     if audits is None or let_go is None:

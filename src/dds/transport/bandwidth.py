@@ -67,7 +67,7 @@ class Gate:
         return 0.0 if self._bucket is None else self._bucket.take(count, asyncio.get_running_loop().time())
 
 
-class GateBehind(Gate):
+class BackgroundGate(Gate):
     """One direction of background traffic: limited to `bytes_per_s` while the node is busy, and always by `shared`."""
 
     def __init__(self, shared: Gate, is_needed: Callable[[], bool], bytes_per_s: int, wait_s_max: float = inf) -> None:
@@ -97,4 +97,7 @@ class Bandwidth:
 
     def behind(self, is_needed: Callable[[], bool], bytes_per_s: int) -> Bandwidth:
         """Return gates for the node's background work: within these caps, and slower while the node is busy."""
-        return Bandwidth(GateBehind(self.up, is_needed, bytes_per_s), GateBehind(self.down, is_needed, bytes_per_s))
+        return Bandwidth(BackgroundGate(self.up, is_needed, bytes_per_s), BackgroundGate(self.down, is_needed, bytes_per_s))
+
+
+GateBehind = BackgroundGate  # released name

@@ -12,7 +12,7 @@ from collections import deque
 from dds.primitives.errors import LimitError
 
 
-class BodyRoom:
+class BodyBudget:
     """A budget of `capacity` bytes, with at most `waiting_max` requests waiting."""
 
     def __init__(self, capacity: int, waiting_max: int, waiting_timeout_s: float) -> None:
@@ -78,3 +78,6 @@ class BodyRoom:
             if not future.done():
                 self.used += size
                 future.set_result(None)
+
+
+BodyRoom = BodyBudget  # released name

@@ -32,10 +32,10 @@ from dds.primitives.units import KIB, MIB
 from dds.transport.answer import Answer
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.certificate import host_name
+from dds.transport.connection_pool import ConnectionPool
 from dds.transport.dialling import Address, AddressBook, Dialler, Distance, WayTo
 from dds.transport.flow import Flow, stall_timeout
 from dds.transport.limits import ERROR_BODY_BYTES_MAX, ClientLimits, Traffic
-from dds.transport.lines import Lines
 from dds.transport.link import Link, Operation, Transfer
 from dds.transport.open_files import OPEN_FILES_HINT, OUT_OF_FILES, is_out_of_files
 from dds.transport.payload import Payload
@@ -119,7 +119,9 @@ class PeerClient:
         self.link = Link(self._presence, self._connect, lambda: self._lines.close_idle())
 
     async def __aenter__(self) -> Self:
-        self._lines = Lines(Dialler(client_context(self._key), self._book, self._limits, self._distance).dial, self._limits)
+        self._lines = ConnectionPool(
+            Dialler(client_context(self._key), self._book, self._limits, self._distance).dial, self._limits
+        )
         self._turns = asyncio.Semaphore(self._limits.connections_max)
         return self
 

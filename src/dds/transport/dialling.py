@@ -17,8 +17,8 @@ from typing import Final
 from dds.primitives.errors import InputError
 from dds.primitives.ids import NodeID
 from dds.transport.certificate import host_name
+from dds.transport.connection_pool import PooledConnection
 from dds.transport.limits import ClientLimits
-from dds.transport.lines import Line
 from dds.transport.race import first_of
 from dds.transport.tls_socket import connect, start_tls
 
@@ -68,7 +68,7 @@ class Dialler:
         self._context, self._book, self._limits, self._distance = context, book, limits, distance
         self._backoff: dict[NodeID, int] = {}
 
-    async def dial(self, node: NodeID) -> Line:
+    async def dial(self, node: NodeID) -> PooledConnection:
         """
         Raises:
             OSError: a TimeoutError without errno if the node does not respond; an SSLError if another key answers.
@@ -90,7 +90,7 @@ class Dialler:
             if not attempts:
                 raise OSError("no address of this node is known")
             async with asyncio.timeout(timeout_s):
-                line = await first_of(attempts, pauses_s, Line.close)
+                line = await first_of(attempts, pauses_s, PooledConnection.close)
         except OSError as error:
             self._backoff.pop(node, None)
             if isinstance(error, TimeoutError) and accepted.is_set():
@@ -104,16 +104,16 @@ class Dialler:
         self._backoff.pop(node, None)
         return line
 
-    async def _reach(self, name: str, address: Address, accepted: asyncio.Event) -> Line:
+    async def _reach(self, name: str, address: Address, accepted: asyncio.Event) -> PooledConnection:
         """Connect to the node at an IP address, or at a host name that may resolve to several."""
         host, port = address
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
         targets = dict.fromkeys((each[0], each[4]) for each in found)
         attempts = [partial(self._shake_hands, name, family, target, accepted) for family, target in targets]
-        return await first_of(attempts, [NEXT_ADDRESS_S] * len(attempts), Line.close)
+        return await first_of(attempts, [NEXT_ADDRESS_S] * len(attempts), PooledConnection.close)
 
-    async def _shake_hands(self, name: str, family: int, target: object, accepted: asyncio.Event) -> Line:
-        line, plain = Line(), await connect(family, target)
+    async def _shake_hands(self, name: str, family: int, target: object, accepted: asyncio.Event) -> PooledConnection:
+        line, plain = PooledConnection(), await connect(family, target)
         accepted.set()
         await start_tls(plain, self._context, line, server_name=name)
         return line

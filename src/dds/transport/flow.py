@@ -9,8 +9,8 @@ from typing import Final
 
 from dds.primitives.units import KIB
 from dds.transport.answer import Answer
+from dds.transport.connection_pool import PooledConnection
 from dds.transport.limits import TLS_RECORD_BYTES
-from dds.transport.lines import Line
 
 LINK_BYTES_PER_S_MIN: Final = 4 * KIB  # over all concurrent requests; a slower trickle does not count as progress
 PROGRESS_BYTES_MIN: Final = 2 * KIB  # within one timeout
@@ -24,13 +24,13 @@ class Flow:
         self.sent_bytes = self.received_bytes = 0
         self.round_trip_s = self.base_round_trip_s = 0.0
         self.partial_body = b""  # what the last interrupted attempt received of a range
-        self._line: Line | None = None
+        self._line: PooledConnection | None = None
 
     @property
     def is_on_wire(self) -> bool:
         return self._line is not None
 
-    def begin(self, line: Line, answer: Answer, body_bytes: int) -> None:
+    def begin(self, line: PooledConnection, answer: Answer, body_bytes: int) -> None:
         self._line, self._answer, self._body_bytes = line, answer, body_bytes
         self._start, self._sent_before, self._received_before = line.tcp_info(), self.sent_bytes, self.received_bytes
         self.round_trip_s = self._start.round_trip_us / 1e6

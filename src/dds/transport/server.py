@@ -22,7 +22,7 @@ from dds.primitives.errors import DDSError, FormatError, LimitError
 from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
 from dds.transport.bandwidth import Bandwidth
-from dds.transport.bodies import BodyRoom
+from dds.transport.bodies import BodyBudget
 from dds.transport.connections import Connection, Phase
 from dds.transport.incoming import READ_AHEAD_BYTES, Incoming
 from dds.transport.limits import JOIN_BYTES_MAX, ServerCounters, ServerLimits
@@ -68,7 +68,7 @@ class PeerServer:
         self._network = network
         self._routes = RouteTable(routes)
         self._bandwidth = bandwidth or Bandwidth()
-        self._room = BodyRoom(self._limits.bodies_bytes_max, self._limits.waiting_max, self._limits.waiting_timeout_s)
+        self._room = BodyBudget(self._limits.bodies_bytes_max, self._limits.waiting_max, self._limits.waiting_timeout_s)
         self._requests: set[asyncio.Task[object]] = set()
         self._open: set[Incoming] = set()
         self._all_closed = asyncio.Event()

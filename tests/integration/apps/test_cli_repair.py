@@ -12,7 +12,7 @@ import pytest
 from dds.primitives.ids import SegmentID, id_text
 from dds.protocol.repair.policy import Urgency
 from dds.protocol.repair.queue import RepairQueue
-from dds.storage.node_state.repair_notes import ROWS_MAX, Outcome, RepairBook, load_repair_notes
+from dds.storage.node_state.repair_state import ROWS_MAX, Outcome, RepairRecorder, load_repair_notes
 from tests.support.ledger.ledger_desk import LedgerDesk, ledger_desk
 
 Capture = pytest.CaptureFixture[str]
@@ -35,7 +35,7 @@ def test_status_shows_what_was_noted_last(desk: LedgerDesk, capsys: Capture) -> 
     queue = RepairQueue()
     queue.see(SEGMENT, Urgency.URGENT, (1, 2), 1_000)
     queue.failed(SEGMENT, "too few other nodes", 2_000)
-    book = RepairBook(desk.home.repairs_file)
+    book = RepairRecorder(desk.home.repairs_file)
     book.count({"whole": 7, "urgent": 1})
     book.add(Outcome(SEGMENT, 2_000, 0, 5, 0, 40, "too few other nodes"))
     book.save(queue, 3_000)
@@ -52,7 +52,7 @@ def test_status_shows_what_was_noted_last(desk: LedgerDesk, capsys: Capture) -> 
 def test_the_last_outcomes_outlive_a_restart_and_stay_few(tmp_path: Path) -> None:
     path = tmp_path / "repairs"
     for number in range(ROWS_MAX + 5):
-        book = RepairBook(path)
+        book = RepairRecorder(path)
         book.add(Outcome(SEGMENT, number, 1, 2, 3, 4, "x" * 10_000))
         book.save(RepairQueue(), number)
     notes = load_repair_notes(path)

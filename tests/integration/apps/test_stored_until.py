@@ -29,8 +29,8 @@ from dds.primitives.ids import id_text
 from dds.primitives.money import TOKEN, format_tokens
 from dds.primitives.units import MIB
 from dds.runtime.dates import about_date, date_text
-from dds.storage.client_state.care_notes import Look
 from dds.storage.client_state.catalog import ContentNote
+from dds.storage.client_state.daemon_records import HealthRecord
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.home import Home
 from tests.integration.apps.test_cli_publish import World, fetch, world_of
@@ -103,7 +103,7 @@ def renewal_warning(home: Home) -> str:
 def test_an_object_ends_with_its_catalog_and_is_not_healthy_after_its_term() -> None:
     file, catalog = (ContentNote(cid_of(name.encode()), name, 1, "small", "file", 0) for name in ("diary", "catalog/1"))
     terms = {file.cid: Term(2 * YEAR_MS), catalog.cid: Term(YEAR_MS)}
-    found = HomeTerms([file, catalog], {}, None, terms, {file.cid: Look(0, 3, 1, 3)})
+    found = HomeTerms([file, catalog], {}, None, terms, {file.cid: HealthRecord(0, 3, 1, 3)})
     (before,), (after,) = (list_rows(found, None, now_ms, is_paid=True).contents for now_ms in (0, 3 * YEAR_MS))
     assert (before.health, until_text(before, 0)) == ("healthy", date_text(YEAR_MS))
     assert (after.health, until_text(after, 3 * YEAR_MS)) == ("expired", f"ENDED {date_text(2 * YEAR_MS)}")

@@ -10,7 +10,7 @@ import pytest
 
 from dds.ledger.records import CONTRACTS, RENEWAL_BUDGETS, Course, RenewalBudget, contract_id
 from dds.primitives.money import TOKEN, format_tokens
-from dds.storage.client_state.term_notes import DAY_MS
+from dds.storage.client_state.term_records import DAY_MS
 from dds.storage.disk.clock import wall_clock_ms
 from tests.integration.client.test_home_terms import TERM, Capture, answer, sponsor
 from tests.integration.client.test_renewing_itself import balance, desk, escrow, judged

@@ -29,7 +29,7 @@ from dds.primitives.errors import InputError, NotFoundError, UnavailableError
 from dds.primitives.units import MIB
 from dds.protocol.buckets import compaction
 from dds.protocol.buckets.errors import Fenced, NoSuchKey, OutOfMoney
-from dds.storage.client_state.term_notes import DAY_MS
+from dds.storage.client_state.term_records import DAY_MS
 from dds.transport.routes import Request, Response
 from dds.wire.buckets import Object
 from dds.wire.ledger import SetRenewing, Transfer, WithdrawEscrow

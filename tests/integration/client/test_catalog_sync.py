@@ -21,8 +21,8 @@ from dds.primitives.cid import CID, RAW, cid_of
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.storage.client_state.catalog import Catalog, ContentNote
-from dds.storage.client_state.sync_notes import SyncNotes
-from dds.storage.client_state.term_notes import DAY_MS, Kept, Need, unpack_needs
+from dds.storage.client_state.sync_state import SyncState
+from dds.storage.client_state.term_records import DAY_MS, Kept, Need, unpack_needs
 from dds.storage.homes import key_backup
 from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
 from dds.storage.homes.home import Home, NodeConfig
@@ -64,7 +64,7 @@ def add_rows(client: ClientSession, numbers: range) -> list[CID]:
 
 
 def own(client: ClientSession) -> dict[CID, Any]:
-    return SyncNotes(client.catalog.database).own()
+    return SyncState(client.catalog.database).own()
 
 
 async def refuse(_request: Request) -> Response:
@@ -225,8 +225,8 @@ def test_only_another_contracts_renewals_are_matched_in_advance(tmp_path: Path) 
             catalog.add_content(ContentNote(cid, name, 1, class_name, "file", 1))
             catalog.terms.note_end(cid, 100, 1)
             catalog.terms.note_kept({cid: Kept(kept_ms)})
-            ends.append(SyncNotes(catalog.database).last_end_ms(1000))
-        assert ends == [0, 100, 700] and SyncNotes(catalog.database).last_end_ms(500) == 500
+            ends.append(SyncState(catalog.database).last_end_ms(1000))
+        assert ends == [0, 100, 700] and SyncState(catalog.database).last_end_ms(500) == 500
 
 
 async def test_puts_share_one_update_and_stand_without_it(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -238,7 +238,7 @@ async def test_puts_share_one_update_and_stand_without_it(tmp_path: Path, caplog
             for number in range(3):
                 await client.put(io.BytesIO(bytes([number])), options)
         async with open_client(home) as client:
-            assert [number for _, number in SyncNotes(client.catalog.database).root().writers] == [1]
+            assert [number for _, number in SyncState(client.catalog.database).root().writers] == [1]
             for node in nodes:
                 node.lies["POST", HEADS_PATH] = refuse
             await client.put(io.BytesIO(b"late"), options)

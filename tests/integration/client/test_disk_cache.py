@@ -20,8 +20,8 @@ from dds.primitives.cid import cid_of, cid_text
 from dds.primitives.errors import UnavailableError
 from dds.primitives.units import MIB
 from dds.storage.homes.home import Home, write_client_config
+from dds.storage.node_state.denylist import DenylistFile
 from dds.storage.node_state.home_cache import cache_usage
-from dds.storage.node_state.refused import RefusedList
 from tests.support.network.gateway_kit import Browser
 from tests.support.network.node_sites import home_of, sites
 
@@ -72,7 +72,7 @@ async def test_a_restarted_gateway_serves_from_disk_what_get_shows_to_be_lost(
 
         leaf = cid_text(cid_of(FILM[MIB:]))
         assert await browse(leaf) == FILM[MIB:]
-        RefusedList.of_home(home).add([cid_text(content)])
+        DenylistFile.of_home(home).add([cid_text(content)])
         async with open_client(home) as client:
             with pytest.raises(UnavailableError):
                 await client.block(cid_of(FILM[MIB:]))

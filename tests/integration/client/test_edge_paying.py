@@ -29,7 +29,7 @@ from dds.primitives.money import AMOUNT_MAX, TOKEN, mul_div_ceil
 from dds.primitives.units import GIB, KIB, MIB
 from dds.protocol import edge_choice
 from dds.protocol.reading_account import ReadingPolicy
-from dds.storage.client_state.purse_book import PurseBook
+from dds.storage.client_state.payment_channels import ChannelStore
 from dds.storage.homes.home import NodeConfig, NodeHome, parse_host_port
 from dds.storage.homes.keyfile import create_key
 from dds.storage.trees.source import SourceOptions, build_dag
@@ -187,7 +187,7 @@ async def test_what_a_reader_asked_an_edge_for_and_broke_off_can_still_be_paid(
         asking.cancel()
         await asyncio.wait((asking,))
         assert asking.cancelled()
-    book = PurseBook(tmp_path / "purse.sqlite", NETWORK, CREATOR.public)
+    book = ChannelStore(tmp_path / "purse.sqlite", NETWORK, CREATOR.public)
     assert book.tab(edge.node_id).bytes == len(DATA)
     book.close()
 

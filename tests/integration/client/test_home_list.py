@@ -21,7 +21,7 @@ from dds.primitives.units import MIB
 from dds.protocol.terms import PUT_AGAIN
 from dds.runtime.dates import date_text
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.client_state.term_notes import End, Need
+from dds.storage.client_state.term_records import End, Need
 from tests.support.ledger.ledger_desk import ledger_desk
 from tests.support.network.discovery_samples import NETWORK
 from tests.support.network.node_sites import put, reader, sites

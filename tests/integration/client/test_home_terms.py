@@ -34,7 +34,7 @@ from dds.protocol.terms import Books, is_unpaid, paid_until_ms
 from dds.runtime.dates import date_text, iso_text
 from dds.runtime.ports import free_ports
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
-from dds.storage.client_state.term_notes import DAY_MS, End, Need, ends_soon
+from dds.storage.client_state.term_records import DAY_MS, End, Need, ends_soon
 from dds.storage.homes.home import write_client_config
 from dds.wire.ledger import ExtendSegments, Settle, Sponsor
 from dds.wire.ledger_api import TxOutcome

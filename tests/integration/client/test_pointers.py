@@ -26,7 +26,7 @@ from dds.primitives.units import MIB
 from dds.protocol.providers import REFRESH_EVERY_MS
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.fragments.pointers import pointed_to
-from dds.storage.node_state.refused import RefusedList
+from dds.storage.node_state.denylist import DenylistFile
 from dds.storage.trees.source import compute_cid
 from dds.wire.annotations import Annotation, Purpose, pointer_key
 from tests.integration.node.test_provider_index import add_index, announce, patient  # noqa: F401 - a fixture
@@ -148,7 +148,7 @@ def test_parts_of_indexed_content_are_read_by_their_own_cids_unless_they_are_den
         assert json.loads(capsys.readouterr().out)["blocks"] == 6
         assert run(["--home", str(other.root), "index", content]) == exits.BAD_INPUT
 
-        denylist = RefusedList(tmp_path / "denied")
+        denylist = DenylistFile(tmp_path / "denied")
         denylist.add([cid_text(cid_of(b"not stored", DAG_PB))])
         assert wait(through_gateway(TAIL)) == [FILM[MIB:]]
         denylist.add([content])

@@ -14,7 +14,7 @@ from dds.client.read import sources
 from dds.client.results import PutOptions
 from dds.primitives.units import MIB
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.client_state.term_notes import ends_soon
+from dds.storage.client_state.term_records import ends_soon
 from tests.integration.client.test_mend import read
 from tests.integration.transport.kit import DATA, SERVER, client_of, serving
 from tests.support.ledger.ledger_desk import CREATOR

@@ -32,10 +32,10 @@ from dds.primitives.cid import CID, cid_of, cid_text, digest_of, parse_cid
 from dds.primitives.errors import InputError, NotEnoughNodes, NotFoundError, PeerRefused, UnavailableError
 from dds.primitives.units import GIB, KIB
 from dds.storage.client_state.catalog import Catalog, ContentNote
-from dds.storage.client_state.post_notes import PostRow
+from dds.storage.client_state.post_index import PostRow
 from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
 from dds.storage.homes.home import Home, NodeConfig
-from dds.storage.node_state.refused import RefusedList
+from dds.storage.node_state.denylist import DenylistFile
 from dds.transport.bandwidth import Bandwidth, Gate
 from dds.transport.dht import DHTNode
 from dds.wire.log import LOG_PATH
@@ -90,7 +90,7 @@ async def check_listed_and_deniable(nodes: Sequence[Site], content: CID) -> None
     site, bucket = next(node for node in nodes if node.logs.posts(content, 1)), bucket_of(digest_of(content))
     (listed,), _ = read_lists(site.store, [range(bucket, bucket + 1)], site.logs)
     assert entry(digest_of(content), MANIFEST) in listed.entries
-    site.service._refused = denied = RefusedList(site.store.home.path.parent)
+    site.service._refused = denied = DenylistFile(site.store.home.path.parent)
     denied.add([cid_text(content)])
     async with reader(nodes) as network:
         with pytest.raises(PeerRefused) as refusal:
@@ -307,7 +307,7 @@ async def test_a_denylisted_post_holds_up_no_other_and_is_given_up_only_on_the_w
 ) -> None:
     def deny(nodes: Sequence[Site], content: CID) -> None:
         for node in nodes:
-            node.service._refused = RefusedList(tmp_path / f"node-{node.number}")
+            node.service._refused = DenylistFile(tmp_path / f"node-{node.number}")
             node.service._refused.add([cid_text(content)])
 
     async def pack_to_a_denier(put: Put, pack: KeptPack, size: int) -> Packed:

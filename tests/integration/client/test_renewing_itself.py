@@ -17,9 +17,9 @@ from dds.ledger.records import ACCOUNTS, CONTRACTS, contract_id
 from dds.ledger_client.client import open_ledger
 from dds.primitives.cid import CID
 from dds.primitives.ids import id_text
-from dds.storage.client_state.care_notes import Look
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.client_state.term_notes import ends_soon
+from dds.storage.client_state.daemon_records import HealthRecord
+from dds.storage.client_state.term_records import ends_soon
 from dds.wire.ledger import OpenContract, WitnessReport
 from tests.integration.client.test_home_terms import TERM, Capture, answer, content, pass_epochs, sponsor, store, when
 from tests.integration.node.test_home_daemon import started
@@ -133,7 +133,7 @@ def keep_for(desk: LedgerDesk, hours: int, cid: CID) -> None:
         async with started(desk) as renewing:
             async for _ in epochs(desk, hours):
                 catalog = await renewing.session.catalog()
-                catalog.care.note_looks({cid: Look(desk.now_ms[0], 3, 2, 3)})
+                catalog.care.note_looks({cid: HealthRecord(desk.now_ms[0], 3, 2, 3)})
                 await renewing.rounds.look(desk.now_ms[0])
 
     asyncio.run(run())

@@ -26,7 +26,7 @@ from dds.primitives.cid import CID, DAG_CBOR, DAG_PB, RAW, cid_of, cid_text, cod
 from dds.primitives.errors import DDSError, FormatError, IntegrityError, NotEnoughFragments, PeerTimeout
 from dds.primitives.foreign_cid import as_dag_json, cid_in_text
 from dds.primitives.units import KIB, MIB
-from dds.storage.node_state.refused import RefusedList
+from dds.storage.node_state.denylist import DenylistFile
 from tests.support.content.content_dags import Store, Tree, stored, tree_of
 from tests.support.network.gateway_kit import Browser, ContentsHere, Got, browsing
 from tests.support.patience import HANG_S
@@ -369,7 +369,7 @@ async def test_a_content_of_version_0_keeps_its_names() -> None:
 
 async def test_what_the_operator_refuses_is_gone_from_the_next_request_on(site: tuple[Store, Ref], tmp_path: Path) -> None:
     store, root = site
-    operator = RefusedList(tmp_path)
+    operator = DenylistFile(tmp_path)
     async with browsing(ContentsHere(store.blocks), refused=refused_by(operator), revision=operator.revision) as browser:
         here = f"/ipfs/{cid_text(root.cid)}/film"
         assert [(await browser.get(here)).status for _ in range(2)] == [200, 200]

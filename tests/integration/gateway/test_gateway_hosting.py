@@ -19,7 +19,7 @@ from dds.primitives.cid import cid_of, cid_text
 from dds.primitives.ids import id_text
 from dds.primitives.units import MIB
 from dds.storage.homes.home import ClientConfig, Home, NodeConfig, private_directory, write_client_config
-from dds.storage.node_state.refused import RefusedList
+from dds.storage.node_state.denylist import DenylistFile
 from dds.storage.trees.source import compute_cid
 from tests.support.network.discovery_samples import NETWORK
 from tests.support.network.gateway_kit import Browser
@@ -62,7 +62,7 @@ async def test_a_part_of_what_the_home_has_put_is_found_by_its_own_cid(tmp_path:
             assert (await browser.get(f"/ipfs/{part}/note")).status == 404
             await browser.get(f"/ipfs/{content}?format=car&dag-scope=block")
             assert (await browser.get(f"/ipfs/{part}/note")).status == 200, "of others' once a link to it was seen"
-            RefusedList.of_home(other).add([content])
+            DenylistFile.of_home(other).add([content])
             assert (await browser.get(f"/ipfs/{part}/note")).status == 410
 
 

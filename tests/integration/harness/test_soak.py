@@ -18,7 +18,7 @@ from dds.harness.soak.record import Record, quantile
 from dds.primitives.errors import PeerTimeout, PeerUnreachable
 from dds.protocol.repair.policy import Policy
 from dds.storage.homes.home import Home, parse_host_port
-from dds.storage.node_state.repair_notes import Outcome
+from dds.storage.node_state.repair_state import Outcome
 from tests.support.network.node_sites import reader, sites
 from tests.support.patience import HANG_S
 from tests.support.storage.store_kit import OWNER, UPLOAD, content_of, open_store, raw_of, segment_of

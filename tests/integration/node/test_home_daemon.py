@@ -23,9 +23,9 @@ from dds.node.repair.home import HomeRepair
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.money import TOKEN
-from dds.storage.client_state.care_notes import Look
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.client_state.term_notes import ends_soon
+from dds.storage.client_state.daemon_records import HealthRecord
+from dds.storage.client_state.term_records import ends_soon
 from dds.storage.homes.home import ClientConfig, Home, NodeConfig, private_directory, write_client_config
 from dds.storage.homes.keyfile import create_key
 from dds.storage.homes.known_nodes import load_known_nodes, save_known_nodes
@@ -61,7 +61,7 @@ def hours(desk: LedgerDesk, count: int, *, live: int = 3) -> None:
             for _ in range(count):
                 desk.pass_epochs(1)
                 catalog = await renewing.session.catalog()
-                catalog.care.note_looks({cid: Look(desk.now_ms[0], live, 2, 3) for cid in catalog.care.kept()})
+                catalog.care.note_looks({cid: HealthRecord(desk.now_ms[0], live, 2, 3) for cid in catalog.care.kept()})
                 await renewing.rounds.look(desk.now_ms[0])
 
     asyncio.run(run())
@@ -100,7 +100,7 @@ def test_a_short_term_is_looked_at_several_times_before_it_ends(desk: LedgerDesk
         async with started(desk) as renewing:
             for _ in range(24):
                 desk.now_ms[0] += EPOCH_MS // 12
-                (await renewing.session.catalog()).care.note_looks({cid: Look(desk.now_ms[0], 3, 2, 3)})
+                (await renewing.session.catalog()).care.note_looks({cid: HealthRecord(desk.now_ms[0], 3, 2, 3)})
                 looked.append(await renewing.rounds.look(desk.now_ms[0]))
 
     asyncio.run(run())

@@ -25,7 +25,7 @@ from dds.storage.client_state.catalog import Catalog
 from dds.storage.fragments.manifest_anchors import anchored, anchors_of, unsettled_after
 from dds.storage.homes.home import Home, NodeConfig, NodeHome, private_directory
 from dds.storage.homes.keyfile import create_key
-from dds.storage.node_state.loss_decision import LostWord, say_lost
+from dds.storage.node_state.loss_decision import LossDecision, write_loss_decision
 from dds.transport.routes import Request, Response, message_response
 from dds.wire.api import CommitReply, CommitRequest
 from dds.wire.discovery import parse_address
@@ -96,7 +96,7 @@ async def test_a_node_that_rebuilds_its_disk_fetches_the_manifests_too(tmp_path:
         )  # tickets have the ledger's time
         files = NodeHome(private_directory(tmp_path / "new-disk"))
         create_key(files.key_file, lost.key.seed)
-        say_lost(files.root, LostWord.REBUILD)
+        write_loss_decision(files.root, LossDecision.REBUILD)
         others = tuple(f"{id_text(site.node_id)}@{site.address}" for site in paid.nodes if site is not lost)
         config = NodeConfig("one", NETWORK, bootstrap=others, ledger=paid.desk.home.client_config().ledger)
         async with open_node(config, files) as node, asyncio.timeout(HANG_S):

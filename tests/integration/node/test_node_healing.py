@@ -30,7 +30,7 @@ from dds.runtime.metrics import Registry
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.home import NodeConfig, NodeHome
 from dds.storage.homes.keyfile import create_key
-from dds.storage.node_state.repair_notes import load_repair_notes
+from dds.storage.node_state.repair_state import load_repair_notes
 from dds.transport.bandwidth import Bandwidth
 from dds.wire.ledger import AnyBody
 from tests.integration.client.test_mend import holders, lose, read

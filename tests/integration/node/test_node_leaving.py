@@ -31,9 +31,9 @@ from dds.runtime.metrics import Registry
 from dds.storage.fragments.image import HEAD_BYTES, layout_of
 from dds.storage.fragments.upkeep import Upkeep
 from dds.storage.homes.home import NodeConfig, NodeHome
-from dds.storage.node_state.leaving_notes import LeavingFiles
-from dds.storage.node_state.loss_decision import LostWord, read_lost_word, say_lost
-from dds.storage.node_state.refused import RefusedList
+from dds.storage.node_state.denylist import DenylistFile
+from dds.storage.node_state.exit_state import ExitFiles
+from dds.storage.node_state.loss_decision import LossDecision, read_loss_decision, write_loss_decision
 from dds.transport.bandwidth import Bandwidth
 from dds.wire.ledger import RetireNode, Settle
 from tests.integration.client.test_changing_holders import silent, world
@@ -56,8 +56,8 @@ class Parts:
     client: OwnClient
 
     @property
-    def files(self) -> LeavingFiles:
-        return LeavingFiles(self.root)
+    def files(self) -> ExitFiles:
+        return ExitFiles(self.root)
 
 
 @asynccontextmanager
@@ -284,7 +284,7 @@ async def test_a_refused_content_goes_to_others_and_the_rest_stays(tmp_path: Pat
         content, segment = await stored(paid)
         site = await with_another(paid)
         async with paid_parts(paid, site) as (parts, ledger):
-            refused = RefusedList(parts.root)
+            refused = DenylistFile(parts.root)
             refused.add([cid_text(content)])
             assert await Denylist(refused, parts.heal, parts.client, ledger).give_away()
             assert refused.segments() == {segment}
@@ -301,10 +301,10 @@ async def test_shares_stored_in_the_hour_of_a_disk_failure_are_rebuilt_in_the_ne
         (hold,) = site.store.shares_after(b"", 9)[0]
         site.store.release(hold.segment, hold.place, hold.root)
         async with paid_parts(paid, site) as (parts, ledger):
-            say_lost(parts.root, LostWord.REBUILD)
+            write_loss_decision(parts.root, LossDecision.REBUILD)
             losses = OwnLosses(parts.heal, parts.client, ledger, parts.root, lambda segment: False)
             await losses.look()  # this epoch's inventory does not list it
-            assert read_lost_word(parts.root) == LostWord.REBUILD
+            assert read_loss_decision(parts.root) == LossDecision.REBUILD
             config = NodeConfig("one", NETWORK, ledger=paid.desk.home.client_config().ledger)
 
             def told(health: Mapping[str, object]) -> str:
@@ -315,7 +315,7 @@ async def test_shares_stored_in_the_hour_of_a_disk_failure_are_rebuilt_in_the_ne
             assert told({"missing": {"shares": 2, "waits_for_operator": False}}).startswith("rebuild in progress: 2 paid")
             await paid.pass_epochs(2)  # the second one's block begins the next epoch
             await losses.look(is_all=False)
-            assert site.store.shares_after(b"", 9)[0] == [hold] and read_lost_word(parts.root) is None
+            assert site.store.shares_after(b"", 9)[0] == [hold] and read_loss_decision(parts.root) is None
             assert not told(losses.health())
 
 
@@ -335,12 +335,14 @@ async def test_few_lost_shares_come_back_and_all_at_once_wait_for_a_word(tmp_pat
             await losses.look()  # its disk may not be mounted
             assert losses.health() == {"missing": {"shares": 2, "waits_for_operator": True}}
             assert not site.store.shares_after(b"", 9)[0]
-            say_lost(parts.root, LostWord.REBUILD)
+            write_loss_decision(parts.root, LossDecision.REBUILD)
             await losses.look()
-            assert len(site.store.shares_after(b"", 9)[0]) == 2 and not losses.health() and read_lost_word(parts.root) is None
+            assert (
+                len(site.store.shares_after(b"", 9)[0]) == 2 and not losses.health() and read_loss_decision(parts.root) is None
+            )
 
             site.store.release(segment, hold.place, hold.root)
-            say_lost(parts.root, LostWord.REPORT)
+            write_loss_decision(parts.root, LossDecision.REPORT)
             await losses.look()
             entry = paid.segment(segment)
             assert entry.assignments[hold.place].state == Holding.FREED and entry.lost[0].node == site.number

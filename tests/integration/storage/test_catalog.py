@@ -21,7 +21,7 @@ from dds.primitives.errors import ConfigError, FormatError
 from dds.primitives.ids import FragmentRoot, NodeID, SegmentID, UploadID
 from dds.protocol.tiering import Tier
 from dds.storage.client_state.catalog import CachedSegment, Catalog, ContentNote, Location, TierNote
-from dds.storage.client_state.purse_book import PurseBook
+from dds.storage.client_state.payment_channels import ChannelStore
 from dds.wire.segment import CODEC_PLAIN, IndexEntry, encode_index, segment_id_of
 from tests.support.patience import HANG_S
 
@@ -244,7 +244,7 @@ def test_a_catalog_that_may_only_be_read_is_read_and_says_why_nothing_is_noted(i
                 assert len(catalog.lookup([cid_of(chunks_of("a")[0])])) == is_there
                 with pytest.raises(ConfigError, match=r"is not writable: Permission denied"):
                     catalog.check_writable()
-            book = PurseBook(home / "catalog.db", "net", b"payer")
+            book = ChannelStore(home / "catalog.db", "net", b"payer")
             book.add_bytes({b"node": 5})  # for this session
             assert (book.refusal, book.tab(b"node").bytes) == ("Permission denied", 5)
             book.close()

@@ -24,7 +24,7 @@ from dds.primitives.units import MIB
 from dds.protocol.announce import Announcement
 from dds.protocol.reading_account import ReaderAccount
 from dds.storage.client_state.catalog import Catalog, ContentNote
-from dds.storage.client_state.purse_book import PurseBook
+from dds.storage.client_state.payment_channels import ChannelStore
 from dds.storage.disk.database import damaged_copies
 from dds.storage.disk.salvage import salvage
 from dds.storage.homes.home import ClientConfig, Home, NodeConfig, NodeHome, private_directory, write_client_config
@@ -34,7 +34,7 @@ from dds.storage.node_state.announce_queue import AnnounceQueue
 from dds.storage.node_state.head_store import HeadStore
 from dds.storage.node_state.log_store import LogStore
 from dds.storage.node_state.provider_index import ProviderIndex
-from dds.storage.node_state.reading_book import HeldVoucher, ReadingBook
+from dds.storage.node_state.reader_accounts import HeldVoucher, ReaderAccountStore
 from dds.storage.node_state.unassigned import UnassignedLog
 from tests.integration.node.test_peer_host import until
 from tests.integration.storage.test_catalog import NODES, add, chunks_of
@@ -57,9 +57,9 @@ DAMAGES: dict[str, Callable[[bytes], bytes]] = {
 }
 OPENERS = {
     "catalog": (Catalog, Catalog.contents),
-    "purse": (lambda path: PurseBook(path, "net", b"payer"), PurseBook.tabs),
+    "purse": (lambda path: ChannelStore(path, "net", b"payer"), ChannelStore.tabs),
     "announce": (AnnounceQueue, AnnounceQueue.next_due_ms),
-    "reading": (ReadingBook, ReadingBook.accounts),
+    "reading": (ReaderAccountStore, ReaderAccountStore.accounts),
     "providers": (lambda path: ProviderIndex(path, MIB), lambda index: index.expire(range(9), 0)),
 }
 NOTES = [ContentNote(cid_of(b"%d" % number), f"name {number}", number, "hot", "file", number, NODES) for number in range(200)]
@@ -132,12 +132,12 @@ def test_logs_outlive_a_damaged_header_whichever_release_made_the_file(tmp_path:
 def test_a_catalog_keeps_its_readable_rows_and_every_connection_follows_the_rebuild(tmp_path: Path) -> None:
     path = tmp_path / "catalog.sqlite"
     filled_catalog(path)
-    with Catalog(path) as catalog, closing(PurseBook(path, "net", b"payer")) as purse:
+    with Catalog(path) as catalog, closing(ChannelStore(path, "net", b"payer")) as purse:
         catalog.compaction.retire(add(catalog, "lost"), 1)
         purse.set_cover(100, 1, {b"node": 7})
     zero_page_of(path, b"name 78Nhot")  # its name, size and class, on a leaf page
     zero_page_of(path, b"encoding lost")
-    with Catalog(path) as catalog, Catalog(path) as other, closing(PurseBook(path, "net", b"payer")) as purse:
+    with Catalog(path) as catalog, Catalog(path) as other, closing(ChannelStore(path, "net", b"payer")) as purse:
         purse.add_bytes({b"node": 5})  # only in the write-ahead log
         kept = catalog.contents()
         assert set(kept) < set(NOTES) and len(kept) > 150
@@ -155,12 +155,12 @@ def test_a_catalog_keeps_its_readable_rows_and_every_connection_follows_the_rebu
 def test_vouchers_outlive_a_damaged_header_and_damaged_accounts(tmp_path: Path) -> None:
     path = tmp_path / "reading.sqlite"
     held = [HeldVoucher(b"reader", b"payer %d" % number, 9 << 40, 0, 1, 0, b"signed" * 300) for number in range(9)]
-    with closing(ReadingBook(path)) as book:
+    with closing(ReaderAccountStore(path)) as book:
         for each in held:
             book.keep_voucher(each, ReaderAccount(0, 0, 0, int.from_bytes(b"marker"), 0, {}))
     zero_page_of(path, b"marker")
     damage(path, "header overwritten")
-    with closing(ReadingBook(path)) as book:
+    with closing(ReaderAccountStore(path)) as book:
         assert (book.accounts(), book.vouchers()) == ([], held)
 
 

@@ -15,7 +15,7 @@ from dds.primitives.cid import cid_of, cid_text, parse_cid
 from dds.primitives.errors import ContentRefused, InputError, PeerRefused
 from dds.primitives.ids import SegmentID, id_text
 from dds.storage.homes.home import NodeConfig, write_node_config
-from dds.storage.node_state.refused import Refused, RefusedList, parse_refused
+from dds.storage.node_state.denylist import DenylistFile, Refused, parse_refused
 from tests.integration.client.test_mend import holders, record_of, stored
 from tests.support.network.node_sites import reader, sites
 
@@ -23,7 +23,7 @@ CONTENT, SEGMENT = cid_of(b"a content"), SegmentID(b"s" * 32)
 
 
 def test_a_list_is_read_anew_when_somebody_edits_it_and_its_comments_stay(tmp_path: Path) -> None:
-    refused = RefusedList(tmp_path)
+    refused = DenylistFile(tmp_path)
     assert not refused.look()
     assert refused.add([cid_text(CONTENT)], "by\norder") == [cid_text(CONTENT)] and not refused.add([cid_text(CONTENT)])
     with refused.path.open("a") as file:
@@ -56,7 +56,7 @@ V1 = "bafybeigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi"  # the same
     ],
 )
 def test_an_entry_counts_however_it_was_saved_or_spelled(tmp_path: Path, raw: bytes) -> None:
-    refused = RefusedList(tmp_path)
+    refused = DenylistFile(tmp_path)
     refused.path.write_bytes(raw)
     assert refused.look() == Refused(frozenset([parse_cid(V1)]))
     assert not refused.add([V0]) and refused.add([cid_text(CONTENT)]) and refused.remove([V0]) == [V1]
@@ -69,7 +69,7 @@ def test_nothing_in_the_list_is_dropped_silently(tmp_path: Path) -> None:
         found = parse_refused(line)
         assert len(found.problems) == 1 and parse_cid(V1) not in found.contents
     assert parse_refused("x\n" * 1000).problems[-1] == "980 more lines have problems"
-    refused = RefusedList(tmp_path)
+    refused = DenylistFile(tmp_path)
     refused.add([V1])
     assert refused.look()
     refused.path.unlink()
@@ -78,11 +78,11 @@ def test_nothing_in_the_list_is_dropped_silently(tmp_path: Path) -> None:
 
 
 def test_where_a_refused_content_lies_is_known_after_a_restart(tmp_path: Path) -> None:
-    RefusedList(tmp_path).add([cid_text(CONTENT)])
-    refused = RefusedList(tmp_path)
+    DenylistFile(tmp_path).add([cid_text(CONTENT)])
+    refused = DenylistFile(tmp_path)
     assert refused.unknown() == {CONTENT} and not refused.segments()
     refused.note(CONTENT, [SEGMENT])
-    again = RefusedList(tmp_path)
+    again = DenylistFile(tmp_path)
     assert again.segments() == {SEGMENT} and not again.unknown()
     with pytest.raises(ContentRefused):
         again.check(segment=SEGMENT)
@@ -95,7 +95,7 @@ async def test_who_refuses_is_passed_over_and_not_taken_for_a_liar(tmp_path: Pat
     async with sites(tmp_path, 6) as nodes, reader(nodes) as network:
         content, segment = await stored(network, nodes, tmp_path)
         site = holders(nodes, segment)[0][0]
-        refused = site.service._refused = RefusedList(tmp_path)
+        refused = site.service._refused = DenylistFile(tmp_path)
         refused.add([cid_text(content)])
         refused.look()
         refused.note(content, [segment])

@@ -21,9 +21,9 @@ from dds.primitives.keys import SigningKey
 from dds.primitives.units import KIB, MIB
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.client import PeerClient
+from dds.transport.connection_pool import PooledConnection
 from dds.transport.incoming import READ_AHEAD_BYTES, WAKE_BYTES, Incoming
 from dds.transport.limits import HEADERS_MAX, TLS_RECORD_BYTES, ServerLimits
-from dds.transport.lines import Line
 from dds.transport.routes import Request, Response, Route
 from dds.transport.server import PeerServer
 from tests.integration.transport.kit import (
@@ -337,7 +337,7 @@ async def test_both_ends_of_a_closed_connection_are_freed_without_the_garbage_co
     """Each end holds about a MiB of TLS buffers, which do not count towards a collection."""
 
     def ends() -> list[object]:
-        return [each for each in gc.get_objects(generation=0) if type(each) in (Incoming, Line)]
+        return [each for each in gc.get_objects(generation=0) if type(each) in (Incoming, PooledConnection)]
 
     async with serving() as served:
         gc.disable()

@@ -39,7 +39,7 @@ from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN
 from dds.storage.homes.home import ClientConfig, Home, write_client_config
 from dds.storage.homes.keyfile import create_key
-from dds.storage.ledger_state.checkpoint_file import CheckpointShelf
+from dds.storage.ledger_state.checkpoint_file import CheckpointDirectory
 from dds.wire.ledger import AnyBody, RegisterSegments, Reserve, SegmentEntry, StripeRun, WitnessReport, stripes_hash
 from dds.wire.receipts import RECEIPT_VERSION, Receipt, sign_receipt
 from tests.support.network.discovery_samples import NETWORK as NETWORK
@@ -150,7 +150,7 @@ def ledger_desk(
     create_key(home.wallets_dir / "operator.key", OPERATOR.seed)
     desk = LedgerDesk(home, Replica.open(directory / "ledger.sqlite", began))
     if keep_ms is not None:
-        desk.keeper = Keeper(desk.replica, began, HOST_KEY, CheckpointShelf(directory / "checkpoints"), keep_ms)
+        desk.keeper = Keeper(desk.replica, began, HOST_KEY, CheckpointDirectory(directory / "checkpoints"), keep_ms)
     with _hosted(desk, began) as port:
         write_client_config(home.config_file, ClientConfig(NETWORK, ledger=f"{id_text(HOST_KEY.public)}@127.0.0.1:{port}"))
         yield desk

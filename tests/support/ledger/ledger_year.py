@@ -9,7 +9,7 @@ from pathlib import Path
 from dds.engines.replica import Replica
 from dds.ledger_host.keeping import Keeper
 from dds.primitives.keys import SigningKey
-from dds.storage.ledger_state.checkpoint_file import CheckpointShelf
+from dds.storage.ledger_state.checkpoint_file import CheckpointDirectory
 from tests.support.ledger.ledger_kit import START_MS, small_genesis, transfer
 
 DAY_MS = 86_400_000
@@ -34,7 +34,7 @@ def apply(replica: Replica, first: int, last: int) -> None:
 
 
 def keeper_of(replica: Replica, directory: Path, keep_ms: int | None = 90 * DAY_MS) -> Keeper:
-    return Keeper(replica, GENESIS, HOST_KEY, CheckpointShelf(directory / "checkpoints"), keep_ms)
+    return Keeper(replica, GENESIS, HOST_KEY, CheckpointDirectory(directory / "checkpoints"), keep_ms)
 
 
 def make_year(directory: Path) -> Path:

@@ -26,7 +26,7 @@ from dds.primitives.units import BLOCK_BYTES_MAX, MIB
 from dds.storage.homes.home import ClientConfig, NodeConfig
 from dds.storage.node_state.announce_queue import AnnounceQueue
 from dds.storage.node_state.block_cache import BlockCache
-from dds.storage.node_state.refused import RefusedList
+from dds.storage.node_state.denylist import DenylistFile
 from dds.transport.client import PeerClient
 from dds.transport.dht import DHTNode
 from dds.transport.routes import Request, Response, Route, rpc_route
@@ -65,7 +65,7 @@ class EdgeSite:
             seed,
             held=lambda announcements: [True for _ in announcements],
         )
-        self.denylist = RefusedList(root.parent)
+        self.denylist = DenylistFile(root.parent)
         self.edge = Edge(root, config, EdgeParts(pool, self.announcer, lambda: network, seed, self.denylist))
 
     def record(self) -> bytes:

@@ -21,7 +21,7 @@ from dds.ledger_client.client import LedgerClient, open_ledger
 from dds.ledger_host.host import LedgerHost
 from dds.primitives.errors import ConfigError, FormatError, IntegrityError, NotFoundError, PeerProtocolError
 from dds.primitives.ids import id_text
-from dds.storage.ledger_state.checkpoint_file import CheckpointFile, CheckpointShelf, CheckpointWriter, scan
+from dds.storage.ledger_state.checkpoint_file import CheckpointDirectory, CheckpointFile, CheckpointWriter, scan
 from dds.storage.ledger_state.ledger_pruning import prune_piece
 from dds.transport.routes import Route
 from dds.wire.ledger import Transfer
@@ -109,7 +109,7 @@ async def served(replica: Replica, directory: Path, kind: type[LedgerHost] = Led
 def test_a_checkpoint_is_called_by_its_own_block_though_others_come_meanwhile(
     replica: Replica, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    shelf, keeper = CheckpointShelf(tmp_path / "checkpoints"), keeper_of(replica, tmp_path)
+    shelf, keeper = CheckpointDirectory(tmp_path / "checkpoints"), keeper_of(replica, tmp_path)
     shelf.path(10).rename(shelf.path(9))  # as it was called before
     assert not keeper.offers()
     monkeypatch.setattr("dds.ledger_host.keeping.private_directory", lambda _: apply(replica, 11, 11))
@@ -176,7 +176,7 @@ async def test_a_host_that_sends_another_state_is_found_out_before_the_end(repli
 
 
 def test_a_validator_takes_a_snapshot_and_asks_again_for_what_does_not_hold(replica: Replica, tmp_path: Path) -> None:
-    theirs = Snapshots(replica, CheckpointShelf(tmp_path / "checkpoints"))
+    theirs = Snapshots(replica, CheckpointDirectory(tmp_path / "checkpoints"))
     (snapshot,) = theirs.list().snapshots
     new = Replica.open(tmp_path / "new.sqlite", GENESIS)
     ours = Snapshots(new, None)

@@ -15,8 +15,8 @@ import pytest
 from dds.content.dagpb import PBLink, PBNode, encode_node
 from dds.primitives.cid import CID, DAG_PB, cid_of, cid_text
 from dds.storage.disk.fileops import FileOps
+from dds.storage.node_state.denylist import DenylistFile
 from dds.storage.node_state.home_cache import FREE_BYTES_MIN, HomeCache, cache_usage, clear_cache
-from dds.storage.node_state.refused import RefusedList
 
 ROOM = 10_000
 CONTENT = cid_of(b"the root")
@@ -27,7 +27,7 @@ def blocks(*numbers: int) -> dict[CID, bytes]:
 
 
 def opened(home: Path, ops: FileOps | None = None) -> HomeCache:
-    return HomeCache(home / "cache", ROOM, RefusedList(home), ops)
+    return HomeCache(home / "cache", ROOM, DenylistFile(home), ops)
 
 
 def read_through(cache: HomeCache, *numbers: int) -> bool:
@@ -54,12 +54,12 @@ def test_a_killed_writer_leaves_neither_its_lock_nor_a_partial_block(tmp_path: P
     program = f"""
 import os, pathlib
 from dds.primitives.cid import cid_of
-from dds.storage.node_state.home_cache import FileOps, HomeCache, RefusedList
+from dds.storage.node_state.home_cache import FileOps, HomeCache, DenylistFile
 class Dying(FileOps):
     def rename(self, source, target):
         os.kill(os.getpid(), 9)
 home = pathlib.Path({str(tmp_path)!r})
-HomeCache(home / "cache", {ROOM}, RefusedList(home), Dying()).put(cid_of(b"x"), {{cid_of(b"x"): b"x"}})
+HomeCache(home / "cache", {ROOM}, DenylistFile(home), Dying()).put(cid_of(b"x"), {{cid_of(b"x"): b"x"}})
 """
     assert subprocess.run([sys.executable, "-c", program], check=False).returncode == -9
     assert cache_usage(tmp_path / "cache").size_bytes == 1
@@ -125,7 +125,7 @@ def test_clearing_succeeds_beside_a_writer(tmp_path: Path, monkeypatch: pytest.M
         else:
             monkeypatch.undo()
             if rival == "takes over":
-                RefusedList(tmp_path).add([cid_text(cid_of(b"other"))])
+                DenylistFile(tmp_path).add([cid_text(cid_of(b"other"))])
                 read_through(cache, 20)
             else:
                 (next(root.glob("cleared-*")) / "late").write_bytes(b"block")
@@ -143,7 +143,7 @@ def test_denied_content_is_dropped_and_not_added_again(tmp_path: Path) -> None:
     node = encode_node(PBNode(tuple(PBLink(cid, b"", 1000) for cid in leaves), b""))
     file = cid_of(node, DAG_PB)
     cache.put(file, leaves)
-    RefusedList(tmp_path).add([cid_text(file)])
+    DenylistFile(tmp_path).add([cid_text(file)])
     assert cache.get(list(leaves)) == {}
     cache.put(file, leaves)
     cache.put(CONTENT, {file: node})  # as an entry of a directory that is allowed

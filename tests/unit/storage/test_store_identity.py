@@ -17,7 +17,7 @@ from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.store_identity import FILE_NAME
 from dds.storage.homes.home import Home, NodeConfig, NodeHome, write_node_config
 from dds.storage.homes.keyfile import load_or_create_key
-from dds.storage.node_state.loss_decision import LostWord, say_lost
+from dds.storage.node_state.loss_decision import LossDecision, write_loss_decision
 from tests.support.network.discovery_samples import NETWORK
 from tests.support.storage.store_kit import open_store
 
@@ -49,7 +49,7 @@ async def test_a_node_does_not_start_on_an_empty_mount_point(files: NodeHome, is
         root = node.store.stage(UPLOAD, OWNER, b"kept")
     if is_older_home:
         (files.root / FILE_NAME).unlink()
-    say_lost(files.root, LostWord.REBUILD)  # of an earlier loss
+    write_loss_decision(files.root, LossDecision.REBUILD)  # of an earlier loss
     disk = unmount(files)
     with pytest.raises(ConfigError, match="is its disk mounted"):
         async with open_node(CONFIG, files):

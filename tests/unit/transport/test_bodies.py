@@ -9,12 +9,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dds.primitives.errors import LimitError
-from dds.transport.bodies import BodyRoom
+from dds.transport.bodies import BodyBudget
 from tests.support.patience import HANG_S
 
 
 async def test_waiters_are_served_in_order() -> None:
-    room = BodyRoom(100, 10, 5.0)
+    room = BodyBudget(100, 10, 5.0)
     await room.take(100)
     order: list[int] = []
 
@@ -37,7 +37,7 @@ async def test_waiters_are_served_in_order() -> None:
 
 
 async def test_too_many_waiters_are_refused_at_once() -> None:
-    room = BodyRoom(10, 2, 5.0)
+    room = BodyBudget(10, 2, 5.0)
     await room.take(10)
     waiting = [asyncio.create_task(room.take(5)) for _ in range(2)]
     await asyncio.sleep(0)
@@ -50,7 +50,7 @@ async def test_too_many_waiters_are_refused_at_once() -> None:
 
 
 async def test_a_waiter_gives_up_after_its_time() -> None:
-    room = BodyRoom(10, 2, 0.01)
+    room = BodyBudget(10, 2, 0.01)
     await room.take(10)
     with pytest.raises(LimitError):
         await room.take(5)
@@ -59,7 +59,7 @@ async def test_a_waiter_gives_up_after_its_time() -> None:
 
 
 async def test_a_waiter_cancelled_in_the_moment_of_its_grant_loses_no_room() -> None:
-    room = BodyRoom(10, 2, 5.0)
+    room = BodyBudget(10, 2, 5.0)
     await room.take(10)
     waiter = asyncio.create_task(room.take(10))
     await asyncio.sleep(0)
@@ -70,7 +70,7 @@ async def test_a_waiter_cancelled_in_the_moment_of_its_grant_loses_no_room() -> 
 
 
 async def test_one_waiter_giving_up_lets_the_next_in() -> None:
-    room = BodyRoom(10, 5, 5.0)
+    room = BodyBudget(10, 5, 5.0)
     await room.take(5)
     large, small = asyncio.create_task(room.take(10)), asyncio.create_task(room.take(5))
     await asyncio.sleep(0)
@@ -82,7 +82,7 @@ async def test_one_waiter_giving_up_lets_the_next_in() -> None:
 @given(st.lists(st.tuples(st.integers(0, 100), st.sampled_from(["take", "give", "cancel"])), max_size=60))
 def test_room_is_never_oversold_nor_lost(script: list[tuple[int, str]]) -> None:
     async def play() -> None:
-        room, held, tasks = BodyRoom(100, 1000, 60.0), [], []
+        room, held, tasks = BodyBudget(100, 1000, 60.0), [], []
 
         async def taker(size: int) -> None:
             await room.take(size)

@@ -87,7 +87,7 @@ def load(commands: Sequence[str]) -> None:
     gc.freeze()  # so that a command's collector does not copy what all share
 
 
-class Door:
+class CommandListener:
     """The fork server's listening socket. `lock` is the home's, and is held while it listens."""
 
     def __init__(self, lock: int, daemon: int) -> None:
@@ -248,7 +248,7 @@ def main() -> None:
     load(WARM_COMMANDS)
     Session.is_warm = True
     os.chdir("/")
-    door = Door(lock, daemon)
+    door = CommandListener(lock, daemon)
     announce(READY_FD)
     caller = door.serve()
     try:
@@ -261,3 +261,6 @@ def main() -> None:
 
 if __name__ == "__main__":
     main()
+
+
+Door = CommandListener  # released name

@@ -38,7 +38,7 @@ from dds.primitives.errors import (
 from dds.primitives.units import CHUNK_BYTES, MIB
 from dds.protocol.buckets.errors import REPAIR_HINT, OutOfMoney
 from dds.storage.client_state.catalog import ContentNote
-from dds.storage.client_state.sync_notes import SyncNotes
+from dds.storage.client_state.sync_state import SyncState
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.trees.source import BuiltTree
 from dds.wire.buckets import CATALOG_PREFIX, Pack, Piece, Root
@@ -186,7 +186,7 @@ class BucketPacks:
         """List them and the writer's layers in this home's catalog, if another home stored them."""
         entries = {CID(content): pack.entry for content, pack in packs.items()}
         entries |= {CID(layer.content): layer.entry for layer in self.writer.layers}
-        await asyncio.to_thread(SyncNotes(self._client.catalog.database).adopt, entries)
+        await asyncio.to_thread(SyncState(self._client.catalog.database).adopt, entries)
         for layer in self.writer.layers:  # an older release named them like other packs
             if (name := layer.entry.name).count("/") == self._prefix().count("/"):
                 await asyncio.to_thread(self._client.catalog.rename, CID(layer.content), _layer_name(name))

@@ -37,7 +37,7 @@ from dds.primitives.units import N_MAX
 from dds.protocol.quote import parse_term
 from dds.protocol.terms import Books, content_end, paid_until_ms
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
-from dds.storage.client_state.term_notes import Need
+from dds.storage.client_state.term_records import Need
 from dds.wire.api import ManifestReply, ManifestRequest
 from dds.wire.ledger import OpenContract
 from dds.wire.manifest import Manifest

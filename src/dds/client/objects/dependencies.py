@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from dds.primitives.cid import CID
 from dds.storage.client_state.catalog import Catalog, ContentNote
-from dds.storage.client_state.term_notes import OWN_PREFIX
+from dds.storage.client_state.term_records import OWN_PREFIX
 from dds.wire import buckets
 
 if TYPE_CHECKING:

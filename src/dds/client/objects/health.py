@@ -24,9 +24,9 @@ from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.terms import PUT_AGAIN
 from dds.runtime.dates import date_text
-from dds.storage.client_state.care_notes import Look
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.client_state.term_notes import Need, soon_ms
+from dds.storage.client_state.daemon_records import HealthRecord
+from dds.storage.client_state.term_records import Need, soon_ms
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,7 +145,7 @@ def of_row(row: ContentRow, since_ms: int, now_ms: int) -> list[Trouble]:
     return found
 
 
-def has_worsened(before: Look | None, after: Look) -> bool:
+def has_worsened(before: HealthRecord | None, after: HealthRecord) -> bool:
     """Whether an object's health is worse than at the previous check, so that each decline is logged once."""
     rank = {"healthy": 0, "at-risk": 1, "lost": 2, "unknown": 0}
     was = "healthy" if before is None else health_of(Need(0, before.k, before.n), before.live)

@@ -39,9 +39,9 @@ from dds.primitives.ids import SegmentID
 from dds.protocol.renewal_forecast import in_grace, looking_ahead
 from dds.protocol.terms import Books, content_end, paid_until_ms
 from dds.runtime.tasks import cancel_all
-from dds.storage.client_state.care_notes import Keep, Look, Private
 from dds.storage.client_state.catalog import Catalog, ContentNote
-from dds.storage.client_state.term_notes import Ahead, Kept, Need
+from dds.storage.client_state.daemon_records import HealthRecord, Private, RenewalSetting
+from dds.storage.client_state.term_records import Kept, Need, RenewalState
 from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.manifest import Manifest, SegmentRow
 
@@ -79,7 +79,7 @@ async def needs_of_home(
     known = await asyncio.to_thread(catalog.terms.needs)
     ends, now = await asyncio.to_thread(catalog.terms.ends), network.now_ms()
     kept = await asyncio.to_thread(catalog.terms.kept)
-    renewing = {cid for cid, each in kept.items() if each.state != Ahead.ENDED}
+    renewing = {cid for cid, each in kept.items() if each.state != RenewalState.ENDED}
     over = {cid for cid, end in ends.items() if end.ends_ms <= now}.difference(wanted, renewing)
     missing = [note for note in notes if note.cid not in known and note.cid not in over]
     if missing:
@@ -205,7 +205,9 @@ async def note_unregistered(
             paid = {cid for cid, end in catalog.terms.ends(missing).items() if end.ends_ms > now_ms}
             if is_recovering:  # objects with automatic renewal have probably been renewed
                 paid |= {
-                    cid for cid, each in catalog.terms.kept().items() if each.state != Ahead.ENDED and each.kept_ms > now_ms
+                    cid
+                    for cid, each in catalog.terms.kept().items()
+                    if each.state != RenewalState.ENDED and each.kept_ms > now_ms
                 }
             notes = [note for cid in missing if cid in paid and (note := catalog.content(cid))]
             return {note.cid: contract_of(catalog, publisher, note) for note in notes}
@@ -256,8 +258,8 @@ class HomeTerms:
     needs: HomeNeeds
     books: Books | None  # None if storage on this network is unpaid or the ledger is unreachable
     terms: dict[CID, Term] = field(default_factory=dict)
-    looks: Mapping[CID, Look] = field(default_factory=dict)  # the last health check of each object
-    keeps: Mapping[CID, Keep] = field(default_factory=dict)  # objects that the home's daemon renews
+    looks: Mapping[CID, HealthRecord] = field(default_factory=dict)  # the last health check of each object
+    keeps: Mapping[CID, RenewalSetting] = field(default_factory=dict)  # objects that the home's daemon renews
     privates: Mapping[CID, Private] = field(default_factory=dict)
     partials: Collection[CID] = ()  # objects that are only partly stored
     unfindable: Collection[CID] = ()  # no node had their manifest at the last health check
@@ -347,9 +349,9 @@ def _with_terms(catalog: Catalog, found: HomeTerms, now_ms: int) -> HomeTerms:
 def _noted_term(ends_ms: int | None, kept: Kept | None) -> Term:
     if kept is None:
         return Term(ends_ms, is_noted=True)
-    if kept.state == Ahead.ENDED:
+    if kept.state == RenewalState.ENDED:
         return replace(_over(ends_ms, kept), is_noted=True)
-    return Term(ends_ms, is_noted=True, kept_ms=kept.kept_ms, in_grace=kept.state == Ahead.GRACE)
+    return Term(ends_ms, is_noted=True, kept_ms=kept.kept_ms, in_grace=kept.state == RenewalState.GRACE)
 
 
 def _over(ends_ms: int | None, kept: Kept | None) -> Term:
@@ -364,9 +366,9 @@ def _kept_of(terms: Mapping[CID, Term], before: Mapping[CID, Kept]) -> Iterator[
         if term.is_noted:
             continue
         if term.is_over and cid in before:
-            yield cid, Kept(before[cid].kept_ms, Ahead.ENDED)
+            yield cid, Kept(before[cid].kept_ms, RenewalState.ENDED)
         elif term.kept_ms is not None:
-            yield cid, Kept(term.kept_ms, Ahead.GRACE if term.in_grace else Ahead.PAID)
+            yield cid, Kept(term.kept_ms, RenewalState.GRACE if term.in_grace else RenewalState.PAID)
 
 
 def kept_until_ms(books: Books, ahead: Books, stripes: Mapping[SegmentID, int]) -> int | None:

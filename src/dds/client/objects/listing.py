@@ -32,9 +32,9 @@ from dds.protocol.repair.policy import live_count
 from dds.protocol.terms import Books, month_rents
 from dds.runtime.dates import date_text, iso_text
 from dds.runtime.tasks import gather_all
-from dds.storage.client_state.care_notes import Look
 from dds.storage.client_state.catalog import Catalog, ContentNote
-from dds.storage.client_state.term_notes import Need
+from dds.storage.client_state.daemon_records import HealthRecord
+from dds.storage.client_state.term_records import Need
 
 NODES_ASKED_AT_ONCE: Final = 64
 RECOVER_COMMAND: Final = "dds recover"
@@ -194,7 +194,7 @@ def _room_bytes(note: ContentNote, found: HomeTerms) -> int | None:
     return log_bytes if is_anchor else None
 
 
-def _health(content: CID, look: Look | None, found: HomeTerms, state: TermState) -> Health:
+def _health(content: CID, look: HealthRecord | None, found: HomeTerms, state: TermState) -> Health:
     """Enough fragments make an object healthy only if all of it can be read, and its term has not ended."""
     health = "unknown" if look is None else health_of(Need(0, look.k, look.n), look.live)
     if content in found.unfindable and health != "lost":
@@ -222,7 +222,7 @@ def _state(term: Term, now_ms: int) -> TermState:
     return "unknown" if term.ends_ms is None or (term.is_noted and term.ends_ms <= now_ms) else "paid"
 
 
-def look_of(needs: Mapping[SegmentID, Need] | None, live: Mapping[SegmentID, int], now_ms: int) -> Look | None:
+def look_of(needs: Mapping[SegmentID, Need] | None, live: Mapping[SegmentID, int], now_ms: int) -> HealthRecord | None:
     """Return the health of the object's worst segment. None if its segments are unknown, or if a segment that may be the worst
     has no known holder.
     """
@@ -232,7 +232,7 @@ def look_of(needs: Mapping[SegmentID, Need] | None, live: Mapping[SegmentID, int
     held, need = min(known, key=lambda each: each[0] - each[1].k)
     if len(known) < len(needs or {}) and held >= need.k:
         return None
-    return Look(now_ms, min(need.n, held), need.k, need.n)
+    return HealthRecord(now_ms, min(need.n, held), need.k, need.n)
 
 
 def health_of(need: Need, live: int) -> Health:

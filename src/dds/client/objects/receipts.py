@@ -19,7 +19,7 @@ from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.client_state.term_notes import Need
+from dds.storage.client_state.term_records import Need
 from dds.wire.ledger import SegmentEntry, StripeRun, stripes_hash
 from dds.wire.receipts import Receipt, open_receipt
 from dds.wire.recovery import RECOVERY_PATH, REPLY_BYTES_MAX, SEGMENTS_MAX, HeldShare, RecoveryReply, RecoveryRequest

@@ -53,7 +53,7 @@ from dds.primitives.money import share_ppm
 from dds.protocol.quote import parse_term
 from dds.protocol.terms import PRICE_SLACK_PPM, Books, Wish, paid_until_ms, plan_segment, wishes
 from dds.storage.client_state.catalog import Catalog, ContentNote
-from dds.storage.client_state.term_notes import Need
+from dds.storage.client_state.term_records import Need
 from dds.wire.ledger import OpenContract, RegisterHeld, ReviveSegment, TopUp
 from dds.wire.receipts import open_receipt
 

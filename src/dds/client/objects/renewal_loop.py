@@ -25,9 +25,9 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError
 from dds.protocol.terms import PUT_AGAIN
 from dds.runtime.logs import event
-from dds.storage.client_state.care_notes import Keep, Look
 from dds.storage.client_state.catalog import Catalog, ContentNote
-from dds.storage.client_state.term_notes import Ahead, End, Kept, Need
+from dds.storage.client_state.daemon_records import HealthRecord, RenewalSetting
+from dds.storage.client_state.term_records import End, Kept, Need, RenewalState
 
 DUE_PART: Final = 3  # renewed when less than a third of the term is left
 TOO_LATE_MS: Final = 24 * 3_600_000  # the ledger allows a renewal for about one epoch after the end
@@ -42,13 +42,13 @@ def is_due(end: End | None, now_ms: int, kept: Kept | None = None) -> bool:
     """
     if end is not None and kept is not None:
         is_near = (end.ends_ms - now_ms) * DUE_PART < end.ends_ms - end.since_ms
-        return kept.state == Ahead.GRACE or (kept.state == Ahead.PAID and is_near)
+        return kept.state == RenewalState.GRACE or (kept.state == RenewalState.PAID and is_near)
     return end is None or (
         end.ends_ms > now_ms - TOO_LATE_MS and (end.ends_ms - now_ms) * DUE_PART < end.ends_ms - end.since_ms
     )
 
 
-def is_unsettled(keep: Keep, now_ms: int) -> bool:
+def is_unsettled(keep: RenewalSetting, now_ms: int) -> bool:
     """Whether a payment that a crashed process started may still be in flight."""
     return keep.paying_ms > 0 and abs(now_ms - keep.paying_ms) < SETTLED_MS
 
@@ -152,7 +152,7 @@ def _only(found: HomeTerms, notes: Sequence[ContentNote]) -> HomeTerms:
     return HomeTerms(notes, found.needs, found.books, found.terms)
 
 
-def _lost(look: Look | None) -> tuple[str, str] | None:
+def _lost(look: HealthRecord | None) -> tuple[str, str] | None:
     """Return the problem and hint for an object that is not renewed because it is unreadable."""
     if look is None or health_of(Need(0, look.k, look.n), look.live) != "lost":
         return None

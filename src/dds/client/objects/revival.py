@@ -24,7 +24,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError
 from dds.primitives.ids import SegmentID
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.client_state.term_notes import Need
+from dds.storage.client_state.term_records import Need
 
 Confirm = Callable[[RenewalOffer], bool]
 Renew = Callable[[Sequence[CID], Confirm], Awaitable[RenewalResult]]

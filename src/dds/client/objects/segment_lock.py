@@ -13,7 +13,7 @@ from typing import Final
 
 from dds.primitives.errors import UnavailableError
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.client_state.compaction_notes import try_lock
+from dds.storage.client_state.compaction_journal import try_lock
 
 POLL_S: Final = 0.05
 SHARED_WAIT_S: Final = 600.0  # how long to wait for a compaction, which holds the lock for a few ledger requests

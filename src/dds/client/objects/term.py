@@ -30,7 +30,7 @@ from dds.protocol.renewal_forecast import in_grace, looking_ahead
 from dds.protocol.terms import PUT_AGAIN, Books, content_end, is_unpaid, paid_until_ms
 from dds.runtime.dates import date_text, iso_text
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.client_state.term_notes import End
+from dds.storage.client_state.term_records import End
 from dds.wire.log import LOGGED_CLASS
 
 UNPAID_PATIENCE_S: Final = 5.0

@@ -7,7 +7,7 @@ voucher that the deposit is known to cover.
 
 Decides when to pay and when to top up the deposit: by `reading_deposit` at a time, and only if config.toml sets it or
 the program has set a read limit.
-protocol/payment_channel.py computes voucher amounts, and storage/client_state/purse_book.py stores them.
+protocol/payment_channel.py computes voucher amounts, and storage/client_state/payment_channels.py stores them.
 Source: docs/spec/retrieval.md, "Paying for reads".
 """
 
@@ -28,7 +28,7 @@ from dds.primitives.money import TOKEN, format_tokens
 from dds.primitives.units import KIB, MIB
 from dds.protocol.payment_channel import SETTLED_BYTES_MIN, Step, Tab, is_worth_settling, next_promise
 from dds.runtime.tasks import gather_all
-from dds.storage.client_state.purse_book import PurseBook, ReadLimit
+from dds.storage.client_state.payment_channels import ChannelStore, ReadLimit
 from dds.storage.homes.addresses import LedgerAccess
 from dds.transport.client import PeerClient
 from dds.wire.codec import decode
@@ -90,7 +90,7 @@ class Purse:
             )
         name = grant_name(self._grant) if self._grant else b""
         self._payer, self._grant_name = (self._grant.sponsor if self._grant else key.public), name
-        self._book = PurseBook(catalog, network, self._payer + name)
+        self._book = ChannelStore(catalog, network, self._payer + name)
         self._limit: ReadLimit | None = None
         self._client: PeerClient | None = None
         self._ledger_source: Callable[[], LedgerPort] | LedgerPort | None = None

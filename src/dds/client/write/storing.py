@@ -47,8 +47,8 @@ from dds.primitives.errors import DDSError, InputError, LedgerRefused, NotEnough
 from dds.primitives.ids import ID_BYTES
 from dds.primitives.money import format_tokens
 from dds.protocol.quote import packed_bytes_max
-from dds.storage.client_state.care_notes import Private
 from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.daemon_records import Private
 from dds.storage.client_state.standing_terms import StandingTerms
 from dds.storage.homes.home import Home
 from dds.storage.homes.policy_file import load_policy

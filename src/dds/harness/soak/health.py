@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 from dds.harness.soak.record import Record
 from dds.protocol.repair.policy import Policy, Urgency, urgency
-from dds.storage.node_state.repair_notes import Outcome
+from dds.storage.node_state.repair_state import Outcome
 
 
 @dataclass(frozen=True, slots=True)

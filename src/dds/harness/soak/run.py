@@ -40,8 +40,8 @@ from dds.runtime.processes import last_line
 from dds.runtime.tasks import cancel_all, finished, gather_all
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.homes.home import load_node_config
-from dds.storage.node_state.leaving_notes import LeavingFiles
-from dds.storage.node_state.repair_notes import load_repair_notes
+from dds.storage.node_state.exit_state import ExitFiles
+from dds.storage.node_state.repair_state import load_repair_notes
 
 LOOK_EVERY_S: Final = 2.0
 ASK_EVERY_S: Final = 5.0  # at the end, between queries of every holder of every segment
@@ -111,7 +111,7 @@ class Soak:
         await asyncio.sleep(after_s)
         name = leaver(self.record.seed, self.devnet.members())
         self.record.leaving[name] = self._health.shares_of(name)
-        await asyncio.to_thread(LeavingFiles(self.devnet.node_home(name).root).wish)
+        await asyncio.to_thread(ExitFiles(self.devnet.node_home(name).root).wish)
 
     # -- faults -----------------------------------------------------------------------------------------------------------
 

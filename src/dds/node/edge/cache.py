@@ -32,7 +32,7 @@ from dds.runtime.supervisor import every
 from dds.storage.homes.home import NodeConfig
 from dds.storage.node_state.block_cache import BlockCache
 from dds.storage.node_state.denied_blocks import DeniedBlocks
-from dds.storage.node_state.refused import RefusedList
+from dds.storage.node_state.denylist import DenylistFile
 from dds.wire.retrieval import EDGE_REPLY_BYTES_MAX, EdgeReadRequest
 
 ANNOUNCED_MAX: Final = 4096  # contents; the others are found by readers of this region only
@@ -52,7 +52,7 @@ class EdgeParts:
     announcer: Announcer
     network: Callable[[], Network]  # the nodes known now; called when a content begins to be fetched
     seed: bytes  # 32 secret bytes of this node
-    denylist: RefusedList
+    denylist: DenylistFile
 
 
 class Edge:

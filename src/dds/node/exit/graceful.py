@@ -1,6 +1,6 @@
 """Graceful exit: while an exit is requested, the node hands its shares to other nodes until none are left.
 
-    the wish is there (storage/node_state/leaving_notes.py) -> `go_on`: once through all that is left; what nobody takes now is
+    the wish is there (storage/node_state/exit_state.py) -> `go_on`: once through all that is left; what nobody takes now is
 tried again     the wish is gone                             -> `stay`: as before
 
 paid.py hands shares over on a paid network, and unpaid.py otherwise. This module schedules the rounds and records progress for
@@ -25,7 +25,7 @@ from dds.primitives.errors import ConfigError, DDSError
 from dds.runtime.logs import event
 from dds.runtime.supervisor import next_beat
 from dds.storage.disk.clock import wall_clock_ms
-from dds.storage.node_state.leaving_notes import NOTES_VERSION, REASONS_MAX, LeavingFiles, LeavingNotes
+from dds.storage.node_state.exit_state import NOTES_VERSION, REASONS_MAX, ExitFiles, ExitProgress
 
 SEGMENTS_AT_ONCE: Final = 16  # of one batch
 LOOK_S: Final = 1.0  # between looks whether the wish has changed
@@ -37,9 +37,9 @@ _log: Final = logging.getLogger("dds.leave")
 class GracefulExit(Part):
     """One node's."""
 
-    def __init__(self, files: LeavingFiles) -> None:
+    def __init__(self, files: ExitFiles) -> None:
         self.files = files
-        self.notes: LeavingNotes | None = None
+        self.notes: ExitProgress | None = None
 
     @abstractmethod
     async def go_on(self) -> float:
@@ -86,10 +86,10 @@ class GracefulExit(Part):
             self.note(problem=error.message)
             return FAILED_S
 
-    def note(self, **changes: Any) -> LeavingNotes:
+    def note(self, **changes: Any) -> ExitProgress:
         """Change what people are told. A disk that takes nothing costs the note, not the leaving."""
         now_ms = wall_clock_ms()
-        notes = self.notes or self.files.notes() or LeavingNotes(NOTES_VERSION, now_ms, now_ms)
+        notes = self.notes or self.files.notes() or ExitProgress(NOTES_VERSION, now_ms, now_ms)
         self.notes = replace(notes, at_ms=now_ms, **changes)
         with suppress(ConfigError):
             self.files.note(self.notes)

@@ -29,7 +29,7 @@ from dds.node.repair.own_client import OwnClient, RepairContext
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.runtime.logs import event
-from dds.storage.node_state.leaving_notes import LeavingFiles
+from dds.storage.node_state.exit_state import ExitFiles
 from dds.wire.ledger import SetAsk, SetRoles
 
 AGAIN_S_MAX: Final = 600.0  # until what nobody takes now is tried again; an epoch, where that is shorter
@@ -50,7 +50,7 @@ class PaidExit(GracefulExit):
 
     def __init__(
         self,
-        files: LeavingFiles,
+        files: ExitFiles,
         node: RepairContext,
         client: OwnClient,
         ledger: LedgerClient,

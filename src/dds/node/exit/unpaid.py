@@ -22,7 +22,7 @@ from dds.node.repair.own_client import OwnClient, RepairContext
 from dds.primitives.errors import DDSError
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID, SegmentID
-from dds.storage.node_state.leaving_notes import LeavingFiles
+from dds.storage.node_state.exit_state import ExitFiles
 
 AGAIN_S: Final = 600.0  # until what nobody takes now is tried again
 TAKERS_MAX: Final = 3  # that are asked for one share at a time
@@ -32,7 +32,7 @@ DAMAGED: Final = "they are damaged on this node: 'dds repair' rebuilds them from
 class UnpaidExit(GracefulExit):
     """One node's that names no ledger."""
 
-    def __init__(self, files: LeavingFiles, node: RepairContext, client: OwnClient) -> None:
+    def __init__(self, files: ExitFiles, node: RepairContext, client: OwnClient) -> None:
         super().__init__(files)
         self._node, self._client = node, client
 

@@ -32,9 +32,9 @@ class Syncing(Part):
         home = self._session.home
         if not (home.config_file.exists() and catalog_mode(home).is_on):
             return
-        from dds.storage.client_state.sync_notes import SyncNotes
+        from dds.storage.client_state.sync_state import SyncState
 
-        notes = SyncNotes((await self._session.catalog()).database)
+        notes = SyncState((await self._session.catalog()).database)
         is_due = abs(now_ms - self._synced_ms) >= IDLE_SYNC_EVERY_MS
         if not await asyncio.to_thread(lambda: (is_due and notes.root()) or notes.unchecked() or notes.pending()):
             return

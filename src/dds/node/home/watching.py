@@ -22,7 +22,7 @@ from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import NodeID
 from dds.runtime.logs import event
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.client_state.term_notes import soon_ms
+from dds.storage.client_state.term_records import soon_ms
 
 WATCH: Final = "watch"  # the name of this round
 WATCH_EVERY_MS: Final = 6 * 3_600_000

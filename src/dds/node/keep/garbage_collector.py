@@ -43,7 +43,7 @@ from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.reader import HoldKey
-from dds.storage.fragments.upkeep import begin_window_anew
+from dds.storage.fragments.upkeep import restart_trash_window
 from dds.storage.node_state.unassigned import UnassignedLog
 
 SEGMENTS_PER_STEP: Final = 32
@@ -261,7 +261,7 @@ class GarbageCollector(Part):
             return ()
         await self._restore([hold for hold in due if said.is_due_here(hold)])
         waiting = [hold for hold in due if hold in said.noted and said.fates[hold] == Fate.UNPROVEN]
-        await asyncio.to_thread(begin_window_anew, self._store, waiting)
+        await asyncio.to_thread(restart_trash_window, self._store, waiting)
         gone = [hold for hold in due if said.may_go(hold)]
         for hold in gone:
             await asyncio.to_thread(self._notes.forget, hold)

@@ -35,7 +35,7 @@ from dds.storage.fragments.image import ImageBuffer
 from dds.storage.fragments.manifest_index import Rank
 from dds.storage.fragments.manifest_order import named_segments as named_segments
 from dds.storage.fragments.upkeep import Upkeep
-from dds.storage.node_state.refused import RefusedList
+from dds.storage.node_state.denylist import DenylistFile
 from dds.transport.routes import Span
 from dds.wire.api import (
     FRAME_BODY_BYTES_MAX,
@@ -82,7 +82,7 @@ class Receipted:
 class NodeService:
     """A node's store and key behind the wire's messages. Safe to call from several threads, as the store is."""
 
-    def __init__(self, store: FragmentStore, key: SigningKey, network: str, refused: RefusedList | None = None) -> None:
+    def __init__(self, store: FragmentStore, key: SigningKey, network: str, refused: DenylistFile | None = None) -> None:
         """`refused`: what its operator does not want to serve or take."""
         self._store = store
         self.is_leaving: Callable[[], bool] = lambda: False  # then it takes nothing at all

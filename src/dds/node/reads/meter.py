@@ -32,7 +32,7 @@ from dds.primitives.money import format_tokens, mul_div_ceil
 from dds.primitives.units import KIB, human_bytes
 from dds.protocol.reading_account import DAY_MS, ReaderAccount, ReaderAccounts, ReadingPolicy
 from dds.runtime.supervisor import next_beat
-from dds.storage.node_state.reading_book import HeldVoucher, ReadingBook
+from dds.storage.node_state.reader_accounts import HeldVoucher, ReaderAccountStore
 from dds.transport.routes import Request, Response, Route, message_response, rpc_route
 from dds.wire.retrieval import VOUCHER_REQUEST_BYTES_MAX, ReadingTerms, VoucherRequest
 from dds.wire.vouchers import Grant, Voucher, grant_name, open_grant, open_voucher, stated_networks
@@ -81,7 +81,7 @@ class PaidMeter(Part):
         """
         self._node, self._network, self._policy = NodeID(key.public), network, policy
         self._pool, self._now_ms, self._sponsored = pool, now_ms, sponsored
-        self._book = ReadingBook(home / BOOK_FILE)
+        self._book = ReaderAccountStore(home / BOOK_FILE)
         self._accounts = ReaderAccounts(policy)
         self._accounts.restore(self._book.accounts())
         self._backings = Backings(ledger, self._node, now_ms)

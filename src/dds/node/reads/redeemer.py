@@ -21,7 +21,7 @@ from dds.primitives.ids import ID_BYTES
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN, format_tokens
 from dds.runtime.logs import event
-from dds.storage.node_state.reading_book import HeldVoucher, ReadingBook
+from dds.storage.node_state.reader_accounts import HeldVoucher, ReaderAccountStore
 from dds.wire.ledger import BATCH_MAX, RedeemVouchers
 from dds.wire.vouchers import Grant, open_grant, stated_networks
 
@@ -39,7 +39,7 @@ class Redeemer:
         self,
         key: SigningKey,
         network: str,
-        book: ReadingBook,
+        book: ReaderAccountStore,
         ledger: LedgerPort,
         backings: Backings,
         covered: Covered,

@@ -33,7 +33,7 @@ from dds.primitives.units import MIB
 from dds.protocol.neighbours import NOBODY, Neighbours, Row, row_of
 from dds.protocol.reading_account import DAY_MS
 from dds.storage.fragments.fragment_store import FragmentStore
-from dds.transport.bandwidth import Gate, GateBehind
+from dds.transport.bandwidth import BackgroundGate, Gate
 from dds.transport.payload import Parts
 from dds.transport.routes import Body, Handler, Request, Response, Route
 from dds.wire.api import FOR_REPAIR, FRAME_FIELD_BYTES, READ_PATH, REPAIR_READ_PATH, ReadRequest, frame_sizes
@@ -169,7 +169,7 @@ class Repairs:
         self, store: FragmentStore, pool: Executor, requests_now: Callable[[], int], now_ms: Callable[[], int]
     ) -> None:
         self._store, self._pool, self._requests_now, self._now_ms = store, pool, requests_now, now_ms
-        self._gate = GateBehind(Gate(), self.others_wait, BUSY_BYTES_PER_S, TURN_S_MAX)
+        self._gate = BackgroundGate(Gate(), self.others_wait, BUSY_BYTES_PER_S, TURN_S_MAX)
         self._reading, self._others_s = 0, -LATELY_S
         self._owed = Owed()
         self.holders: Holders | None = None  # where nobody is paid, nothing is owed

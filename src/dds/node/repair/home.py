@@ -29,7 +29,7 @@ from dds.protocol.repair.queue import Entry, RepairQueue
 from dds.runtime.logs import event
 from dds.runtime.supervisor import every
 from dds.storage.disk.clock import wall_clock_ms
-from dds.storage.node_state.repair_notes import Outcome, RepairBook
+from dds.storage.node_state.repair_state import Outcome, RepairRecorder
 
 WORK_EVERY_S: Final = 60.0
 FIRST_S: Final = 10.0
@@ -44,7 +44,7 @@ class HomeRepair(Part):
     def __init__(self, session: HomeSession) -> None:
         self._session = session
         self.queue = RepairQueue()
-        self.book = RepairBook(session.home.repairs_file)
+        self.book = RepairRecorder(session.home.repairs_file)
         self._contents: dict[SegmentID, list[CID]] = {}  # that need a segment which is in the queue
         self._silent: frozenset[NodeID] = frozenset()  # at the last look
         self._has_begun = False

@@ -28,7 +28,7 @@ from dds.primitives.ids import SegmentID, id_text
 from dds.runtime.logs import event
 from dds.runtime.supervisor import next_beat
 from dds.runtime.tasks import gather_all
-from dds.storage.node_state.loss_decision import LostWord, forget_lost_word, read_lost_word
+from dds.storage.node_state.loss_decision import LossDecision, forget_lost_word, read_loss_decision
 from dds.wire.ledger import BATCH_MAX, Loss, ReportLoss, SetAsk, Settle, TakeUp
 
 FEW: Final = 16  # shares that may be missing without anybody's word, also where they are more than a tenth
@@ -89,13 +89,13 @@ class OwnLosses(Part):
     async def run(self) -> None:
         """For ever."""
         now = asyncio.get_running_loop().time
-        all_at, again_at, word = now(), now(), read_lost_word(self._root)
+        all_at, again_at, word = now(), now(), read_loss_decision(self._root)
         while True:
-            is_said = read_lost_word(self._root) != word
+            is_said = read_loss_decision(self._root) != word
             has_work = self.missing or self._damaged or self._given_up or self._unlisted_in is not None
             is_due = now() >= again_at and (has_work or now() >= all_at)
             if is_said or self._is_urgent or is_due:
-                word, self._is_urgent, is_all = read_lost_word(self._root), False, now() >= all_at
+                word, self._is_urgent, is_all = read_loss_decision(self._root), False, now() >= all_at
                 try:
                     again_at = now() + min(
                         await self.look(is_all=is_all), EPOCH_S_MAX if self._unlisted_in is None else UNLISTED_S
@@ -197,14 +197,14 @@ class OwnLosses(Part):
     # -- what the disk has lost -------------------------------------------------------------------------------------------
 
     async def _see_to_losses(self, node: Node, epoch: int) -> None:
-        word = read_lost_word(self._root)
+        word = read_loss_decision(self._root)
         self._unchecked = 0 if word is None or self._unlisted_in is None else max(0, node.assignments - self._listed)
         self.is_sure = is_sure(len(self.missing), node.assignments) or word is not None or await self._are_few_and_here()
         if not self.is_sure:
             said = "much of what the ledger pays for is not here; dds node lost says how to go on"
             event(_log, logging.ERROR, said, missing=len(self.missing), of=node.assignments)
             return
-        if word == LostWord.REPORT:
+        if word == LossDecision.REPORT:
             await self._report(sorted(self.missing))
         else:
             wanted = [share for share in sorted(self.missing) if not self._is_unwanted(share[0])]  # others are to have the rest

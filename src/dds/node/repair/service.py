@@ -40,7 +40,7 @@ from dds.runtime.logs import event
 from dds.runtime.tasks import wait_for_event
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.node_state.holder_files import DIRECTORY
-from dds.storage.node_state.repair_notes import Outcome, RepairBook
+from dds.storage.node_state.repair_state import Outcome, RepairRecorder
 
 HEARD_PART: Final = 0.85  # of an epoch: the last witnesses have reported on the one before
 HOURS_BUCKETS: Final = tuple(float(seconds) for seconds in (10, 30, 60, 300, 900, 3600, 14_400, 43_200, 86_400, 259_200))
@@ -60,7 +60,7 @@ class NodeRepair(Part):
         self.checker = Checker(NodeID(node.key.public), self.absences)
         self.neighbours, self.queue = self.holders.neighbours, self.checker.queue
         self.client = OwnClient(node)
-        self.book = RepairBook(node.repairs_file)
+        self.book = RepairRecorder(node.repairs_file)
         self.health_now: dict[str, int] = {}  # segments by their health
         self._supplied: dict[SegmentID, list[NodeID]] = {}  # new holders by this node's repairs, who lack the manifests
         self._alarmed: set[SegmentID] = set()  # hopeless ones that were logged

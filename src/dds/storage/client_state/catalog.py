@@ -2,8 +2,8 @@
 
 The *chunk catalog* maps a CID to its segment and entry, for deduplication. The *put journal* records every fragment that a node
 has acknowledged, so a repeated `dds put` sends nothing twice. The *contents* table backs `dds list`, together with the terms
-(term_notes.py) and the daemon's records (care_notes.py). Content can be read without the catalog, but content that it does
-not list is not renewed or repaired. sync_notes.py merges it with its copy on the network.
+(term_records.py) and the daemon's records (daemon_records.py). Content can be read without the catalog, but content that it
+does not list is not renewed or repaired. sync_state.py merges it with its copy on the network.
 
 Any number of processes may use it at once, through WAL, a long busy timeout and short transactions (disk/database.py).
 Acknowledgements are not synced, so after a power loss a fragment may be sent twice; the node stores it once.
@@ -21,14 +21,14 @@ from typing import NamedTuple
 from dds.primitives.cid import CID
 from dds.primitives.ids import ID_BYTES, FragmentRoot, NodeID, SegmentID, UploadID
 from dds.protocol.tiering import Tier
-from dds.storage.client_state.care_notes import TABLES as CARE_TABLES
-from dds.storage.client_state.care_notes import CareNotes
-from dds.storage.client_state.compaction_notes import TABLES as COMPACTION_TABLES
-from dds.storage.client_state.compaction_notes import CompactionNotes
-from dds.storage.client_state.post_notes import TABLES as POST_TABLES
-from dds.storage.client_state.post_notes import PostNotes
-from dds.storage.client_state.term_notes import OWN_PREFIX, TermNotes
-from dds.storage.client_state.term_notes import TABLES as TERM_TABLES
+from dds.storage.client_state.compaction_journal import TABLES as COMPACTION_TABLES
+from dds.storage.client_state.compaction_journal import CompactionJournal
+from dds.storage.client_state.daemon_records import TABLES as CARE_TABLES
+from dds.storage.client_state.daemon_records import DaemonRecords
+from dds.storage.client_state.post_index import TABLES as POST_TABLES
+from dds.storage.client_state.post_index import PostIndex
+from dds.storage.client_state.term_records import OWN_PREFIX, TermRecords
+from dds.storage.client_state.term_records import TABLES as TERM_TABLES
 from dds.storage.disk.database import Database, Layout
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.disk.read_only import add_table, not_writable, open_read_only, refusal
@@ -63,7 +63,7 @@ CREATE TABLE IF NOT EXISTS tiers(
     cid BLOB PRIMARY KEY, k INT, m INT, archive_after_days INT, before_class TEXT, before_k INT, before_m INT
 ) WITHOUT ROWID
 """
-_SYNC_TABLES = (  # used by sync_notes.py, which most sessions never load
+_SYNC_TABLES = (  # used by sync_state.py, which most sessions never load
     "CREATE TABLE IF NOT EXISTS synced(key BLOB PRIMARY KEY, value BLOB, is_removed INT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS sync_state(name TEXT PRIMARY KEY, value BLOB)",
     "CREATE TABLE IF NOT EXISTS unchecked(cid BLOB PRIMARY KEY) WITHOUT ROWID",
@@ -187,9 +187,9 @@ class Catalog:
                 if not refusal(error):
                     raise
         self._db = Database(path, _LAYOUT, read_only=open_read_only)
-        self.terms, self.care = TermNotes(self._db, self._db.run), CareNotes(self._db, self._db.run)
-        self.posts = PostNotes(self._db)
-        self.compaction = CompactionNotes(self._db, self._db.run)
+        self.terms, self.care = TermRecords(self._db, self._db.run), DaemonRecords(self._db, self._db.run)
+        self.posts = PostIndex(self._db)
+        self.compaction = CompactionJournal(self._db, self._db.run)
 
     @property
     def refusal(self) -> str:
@@ -197,7 +197,7 @@ class Catalog:
 
     @property
     def database(self) -> Database:
-        """For sync_notes.py."""
+        """For sync_state.py."""
         return self._db
 
     def check_writable(self) -> None:

@@ -60,7 +60,7 @@ def is_short(store: FragmentStore) -> bool:
     return min(store.stats().free_bytes, device) < store.config.capacity_bytes // SHORT_PART
 
 
-def begin_window_anew(store: FragmentStore, holds: Sequence[HoldKey]) -> None:
+def restart_trash_window(store: FragmentStore, holds: Sequence[HoldKey]) -> None:
     """Restart the trash window of shares that cannot be purged yet, so that they do not block the queue."""
 
     def prepare(index: Index) -> Draft[None]:
@@ -320,3 +320,6 @@ _SCRUBBED: tuple[tuple[str, str, tuple[int, ...]], ...] = (  # kind, next-item q
         (36, 68),
     ),
 )
+
+
+begin_window_anew = restart_trash_window  # released name

@@ -178,7 +178,7 @@ def written(path: Path) -> Iterator[CheckpointWriter]:
         writer.close()
 
 
-class CheckpointShelf:
+class CheckpointDirectory:
     """A host's own checkpoints, each named HEIGHT.checkpoint."""
 
     def __init__(self, directory: Path) -> None:
@@ -219,3 +219,6 @@ class CheckpointShelf:
         with disk_errors(f"removing old checkpoints in {self.directory}"):
             for path in self.directory.glob("*.checkpoint" + UNFINISHED) if self.directory.is_dir() else ():
                 path.unlink(missing_ok=True)
+
+
+CheckpointShelf = CheckpointDirectory  # released name

@@ -14,13 +14,13 @@ from dds.content.dag_links import block_links
 from dds.primitives.cid import CID, RAW, codec_of
 from dds.primitives.errors import FormatError
 from dds.primitives.foreign_cid import kept_cid
-from dds.storage.node_state.refused import RefusedList
+from dds.storage.node_state.denylist import DenylistFile
 
 
 class DeniedBlocks:
     """Thread-safe; its methods read the disk. Memory is bounded by the list and the links of cached blocks."""
 
-    def __init__(self, denylist: RefusedList, peek: Callable[[CID], bytes | None]) -> None:
+    def __init__(self, denylist: DenylistFile, peek: Callable[[CID], bytes | None]) -> None:
         self._denylist, self._peek = denylist, peek
         self._listed: frozenset[CID] = frozenset()
         self._denied: set[CID] = set()

@@ -32,7 +32,7 @@ from dds.storage.disk.fileops import FileOps, close_locked, disk_errors
 from dds.storage.disk.removal import remove
 from dds.storage.node_state.block_cache import BlockCache
 from dds.storage.node_state.denied_blocks import DeniedBlocks
-from dds.storage.node_state.refused import RefusedList
+from dds.storage.node_state.denylist import DenylistFile
 
 TTL_S: Final = 30 * 86_400  # since the last read
 EXPIRE_EVERY_S: Final = 3600.0
@@ -46,7 +46,7 @@ _log: Final = logging.getLogger(__name__)
 class HomeCache:
     """Every method may block on the disk. `get` may be called from any thread, `put` and `close` from one at a time."""
 
-    def __init__(self, root: Path, bytes_max: int, denylist: RefusedList, ops: FileOps | None = None) -> None:
+    def __init__(self, root: Path, bytes_max: int, denylist: DenylistFile, ops: FileOps | None = None) -> None:
         self._root, self._bytes_max, self._denylist, self._ops = root, bytes_max, denylist, ops or FileOps()
         self._denied = DeniedBlocks(denylist, lambda cid: None)
         self._switching = threading.Lock()

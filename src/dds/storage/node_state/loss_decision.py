@@ -12,21 +12,21 @@ from dds.storage.disk.fileops import write_atomic
 NAME: Final = "lost"
 
 
-class LostWord(Enum):
+class LossDecision(Enum):
     """`REBUILD`: the node rebuilds its missing shares from other nodes. `REPORT`: it reports them lost, for others to take."""
 
     REBUILD = "rebuild"
     REPORT = "report"
 
 
-def read_lost_word(root: Path) -> LostWord | None:
+def read_loss_decision(root: Path) -> LossDecision | None:
     """Return None if no decision was recorded, or it cannot be parsed."""
     with suppress(OSError, ValueError):
-        return LostWord((root / NAME).read_text().strip())
+        return LossDecision((root / NAME).read_text().strip())
     return None
 
 
-def say_lost(root: Path, word: LostWord) -> None:
+def write_loss_decision(root: Path, word: LossDecision) -> None:
     """
     Raises:
         ConfigError: it cannot be written.

@@ -65,7 +65,7 @@ def appear(source: bytes, source_fd: int, name: bytes, directory_fd: int) -> Non
     os.rename(source, name, src_dir_fd=source_fd, dst_dir_fd=directory_fd)
 
 
-class Steps:
+class DirectoryCursor:
     """A directory cursor that moves down by name and up again, with one descriptor at any depth. The caller closes it."""
 
     def __init__(self, directory_fd: int) -> None:
@@ -97,11 +97,11 @@ class Steps:
         self.fd = fd
 
 
-class Ground:
+class ConflictChecker:
     """Checks the destination for conflicts while the tree is being written, so that a long download fails early."""
 
     def __init__(self, directory_fd: int, where: str, *, overwrite: bool) -> None:
-        self._steps = Steps(directory_fd)
+        self._steps = DirectoryCursor(directory_fd)
         self._where, self._overwrite = where, overwrite
         self._new = 0  # the depth inside a directory that does not exist yet
 
@@ -152,7 +152,7 @@ class Overlay:
     """
 
     def __init__(self, tree_fd: int, directory_fd: int, old_fd: int, where: str, *, overwrite: bool, fsync: bool) -> None:
-        self._tree, self._ground = Steps(tree_fd), Steps(directory_fd)
+        self._tree, self._ground = DirectoryCursor(tree_fd), DirectoryCursor(directory_fd)
         self._directory_fd, self._old_fd = directory_fd, old_fd
         self._where, self._overwrite, self._fsync = where, overwrite, fsync
         self._done: list[_Done] = []
@@ -214,7 +214,7 @@ class Overlay:
         """Undo the steps in reverse order, as far as the disk allows."""
         self.is_undone, failed = False, 0
         for at, step in reversed(list(enumerate(self._done))):
-            steps = Steps(self._directory_fd)
+            steps = DirectoryCursor(self._directory_fd)
             try:
                 for name in step.directory:
                     steps.down(name)
@@ -238,3 +238,9 @@ def _entries(directory_fd: int) -> Iterator[tuple[bytes, int]]:
     """Read all names and modes up front, because the entries are moved during the walk."""
     names = list(map(os.fsencode, os.listdir(directory_fd)))
     return iter([(name, os.stat(name, dir_fd=directory_fd, follow_symlinks=False).st_mode) for name in names])
+
+
+Ground = ConflictChecker  # released name
+
+
+Steps = DirectoryCursor  # released name

@@ -28,7 +28,16 @@ from dds.storage.disk.parts import hold, new_part, old_of, sweep
 from dds.storage.disk.removal import remove
 from dds.storage.trees.named_path import followed, takes_stream
 from dds.storage.trees.output_file import OutputFile
-from dds.storage.trees.overlay import FORCE_HINT, OPEN_DIRECTORY, Ground, Overlay, appear, check_place, mode_at, path_text
+from dds.storage.trees.overlay import (
+    FORCE_HINT,
+    OPEN_DIRECTORY,
+    ConflictChecker,
+    Overlay,
+    appear,
+    check_place,
+    mode_at,
+    path_text,
+)
 
 _CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
 _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
@@ -77,7 +86,7 @@ class TreeWriter:
         self._file: OutputFile | None = None
         self._file_name = b""
         self._directories: list[bytes] = []  # names of the open directories, root first
-        self._ground: Ground | None = None
+        self._ground: ConflictChecker | None = None
         self._links: list[list[tuple[bytes, bytes]]] = []  # per open directory: the symbolic links still to be created
         if self._is_new_directory and os.path.lexists(self._target):
             raise InputError(f"{self._target} is not a directory", hint="remove the trailing slash to write a file")
@@ -227,7 +236,7 @@ class TreeWriter:
 
     def _look_at_root(self, mode: int) -> None:
         if self._is_into and stat.S_ISDIR(mode):
-            self._ground = Ground(self._base_fd, str(self._target), overwrite=self._overwrite)
+            self._ground = ConflictChecker(self._base_fd, str(self._target), overwrite=self._overwrite)
             return
         if not self._name:
             raise InputError(f"{self._target} is a directory, but the content is not", hint="give the path of a file inside it")

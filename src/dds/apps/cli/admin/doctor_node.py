@@ -40,7 +40,7 @@ SHORT_CHARS: Final = 12
 
 
 @dataclass(frozen=True, slots=True)
-class Patient:
+class ExaminedNode:
     """The node being diagnosed."""
 
     files: NodeHome
@@ -79,7 +79,7 @@ def examine_node(session: Session, files: NodeHome, *, must_run: bool) -> Iterat
             "node", "ok", f"{config.name}, {'+'.join(config.roles)}, region {config.region}, operator {config.operator}"
         )
         yield check_key_file(files.key_file)
-        patient = Patient(files, config, load_key(files.key_file), _devnet_names(session, files))
+        patient = ExaminedNode(files, config, load_key(files.key_file), _devnet_names(session, files))
     except DDSError as error:
         yield Check("node", "fail", error.message, error.hint or f"edit {files.config_file}")
         return
@@ -171,7 +171,7 @@ def check_port(host: str, port: int, kind: str) -> Check:
 # -- the ledger -------------------------------------------------------------------------------------------------------------
 
 
-def _ledger_checks(patient: Patient) -> tuple[Params | None, list[Check]]:
+def _ledger_checks(patient: ExaminedNode) -> tuple[Params | None, list[Check]]:
     if not patient.config.ledger:
         return None, []
     try:
@@ -188,7 +188,7 @@ def _ledger_checks(patient: Patient) -> tuple[Params | None, list[Check]]:
         ]
 
 
-async def _read_ledger(patient: Patient) -> NodeStanding:
+async def _read_ledger(patient: ExaminedNode) -> NodeStanding:
     from dds.ledger_client.client import open_ledger
 
     async with open_ledger(patient.config.ledger_access, network=patient.config.network) as ledger:
@@ -198,7 +198,7 @@ async def _read_ledger(patient: Patient) -> NodeStanding:
 # -- from outside -----------------------------------------------------------------------------------------------------------
 
 
-def _health(patient: Patient) -> dict[str, object] | None:
+def _health(patient: ExaminedNode) -> dict[str, object] | None:
     """Return the running node's health report, or None if it does not answer."""
     from dds.apps.cli.common.peer import health_of
     from dds.storage.homes.home import parse_host_port
@@ -220,7 +220,7 @@ def check_peers(health: dict[str, Any]) -> Iterator[Check]:
         yield Check(PEERS, "ok", found if health["peers"] else "this is the only node so far")
 
 
-def check_outside(patient: Patient, least: Requirements) -> Iterator[Check]:
+def check_outside(patient: ExaminedNode, least: Requirements) -> Iterator[Check]:
     """Check how other nodes see this one: reachability, clock, speed and rating."""
     from dds.protocol.addresses import is_loopback
 
@@ -245,7 +245,7 @@ def check_outside(patient: Patient, least: Requirements) -> Iterator[Check]:
     yield from check_speed(reply, least)
 
 
-async def _self_test(patient: Patient, address: str) -> SelfTestReply:
+async def _self_test(patient: ExaminedNode, address: str) -> SelfTestReply:
     from dds.node.peers.dialback import ask_self_test
     from dds.storage.homes.home import parse_host_port
     from dds.transport.client import PeerClient
@@ -332,3 +332,6 @@ def _devnet_names(session: Session, files: NodeHome) -> dict[str, str]:
         if devnet.exists:
             return {member.id: member.name for member in devnet.members()}
     return {}
+
+
+Patient = ExaminedNode  # released name

@@ -9,20 +9,20 @@ from dds.primitives.text import counted
 from dds.storage.disk.clock import wall_clock_ms
 
 if TYPE_CHECKING:
-    from dds.storage.client_state.term_notes import Soon
+    from dds.storage.client_state.term_records import ExpirySummary
     from dds.storage.homes.home import Home
 
 
 def tell_ends(home: Home, renew: str) -> None:
     """Warn on standard error if an object of this home ends soon or has just ended. Reads only the catalog, and never fails."""
-    from dds.storage.client_state.term_notes import ends_soon
+    from dds.storage.client_state.term_records import ends_soon
 
     line = ends_text(ends_soon(home.catalog_file, wall_clock_ms()), renew)
     if line:
         print(line, file=sys.stderr, flush=True)
 
 
-def ends_text(soon: Soon, renew: str) -> str:
+def ends_text(soon: ExpirySummary, renew: str) -> str:
     """Return the warning, or "" if there is none. `renew` is the command to suggest."""
     from dds.runtime.dates import date_text
 

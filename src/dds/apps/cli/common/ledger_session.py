@@ -102,7 +102,7 @@ def ledger_home(session: Session) -> Home:
 
 
 @dataclass(frozen=True)
-class Desk:
+class LedgerSession:
     """One command's connection to the ledger."""
 
     session: Session
@@ -303,7 +303,7 @@ def node_id_of(home: Home, text: str) -> bytes:
 
 def with_ledger(
     session: Session,
-    use: Callable[[Desk], Coroutine[Any, Any, T]],
+    use: Callable[[LedgerSession], Coroutine[Any, Any, T]],
     *,
     wallet: str | None = None,
     node: NodeConfig | None = None,
@@ -318,7 +318,7 @@ def with_ledger(
 
     async def work() -> T:
         async with open_ledger(config.ledger_access, network=config.network, journal=home.root / JOURNAL_DIR) as client:
-            return await use(Desk(session, home, client, wallet))
+            return await use(LedgerSession(session, home, client, wallet))
 
     return run_async(work(), verbose=session.verbose)
 
@@ -363,3 +363,6 @@ def event_data(event: Event) -> dict[str, object]:
     """Convert an event to JSON, omitting fields that do not apply."""
     empty = {"account": "", "contract": "", "segment": "", "evidence": "", "detail": "", "node": -1, "index": -1}
     return {name: value for name, value in fields(event).items() if name not in empty or value != empty[name]}
+
+
+Desk = LedgerSession  # released name

@@ -49,13 +49,13 @@ def sync(
 def status(session: Session) -> None:
     """Show how many changes are not on the network yet."""
     from dds.storage.client_state.catalog import Catalog
-    from dds.storage.client_state.sync_notes import SyncNotes
+    from dds.storage.client_state.sync_state import SyncState
     from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
 
     home = session.open_home()
     mode, todo = catalog_mode(home), command_hint("catalog sync", session)
     with Catalog(home.catalog_file) as catalog:
-        pending = len(SyncNotes(catalog.database).pending())
+        pending = len(SyncState(catalog.database).pending())
     if not mode.is_on:
         text = f"this home does not keep its catalog on the network; to turn that on, run: {todo}"
     elif pending:

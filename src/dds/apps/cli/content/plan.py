@@ -152,11 +152,11 @@ def _market(session: Session) -> Market | str:
     """Read the current prices from the home's ledger, or the reason why they are unavailable."""
     import asyncio
 
-    from dds.apps.cli.common.ledger_session import Desk, with_ledger
+    from dds.apps.cli.common.ledger_session import LedgerSession, with_ledger
     from dds.apps.cli.money.market import offers_among
     from dds.ledger.records import NODES, number_key
 
-    async def work(desk: Desk) -> Market:
+    async def work(desk: LedgerSession) -> Market:
         async with asyncio.timeout(PRICE_WAIT_S):
             chain = await desk.chain()
             found = await desk.find_many(NODES, [number_key(number) for number in range(min(chain.nodes, NODES_LOOKED_AT_MAX))])

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from dds.client.maintenance.repair.results import ExplainedSegment
     from dds.client.session import ClientSession
     from dds.primitives.cid import CID
-    from dds.storage.node_state.repair_notes import Outcome, RepairNotes, Waiting
+    from dds.storage.node_state.repair_state import Outcome, RepairNotes, Waiting
 
 LINES_MAX: Final = 10  # of each kind; --json has more
 
@@ -25,7 +25,7 @@ LINES_MAX: Final = 10  # of each kind; --json has more
 def show_status(session: Session) -> None:
     """Show the last saved state of the home's daemon and node, without using the network."""
     from dds.apps.cli.common.node_home import node_home
-    from dds.storage.node_state.repair_notes import load_repair_notes
+    from dds.storage.node_state.repair_state import load_repair_notes
 
     home, node = session.open_home(), None
     with suppress(ConfigError):  # the home has no node

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from dds.apps.cli.common.ledger_session import Desk, WalletOption, YesOption, confirm, ledger_home, with_ledger
+from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, YesOption, confirm, ledger_home, with_ledger
 from dds.apps.cli.common.ledger_text import facts, span_text
 from dds.apps.cli.common.links import resolved
 from dds.apps.cli.common.session import Session, command, fields, with_client
@@ -60,7 +60,7 @@ def sponsor(
 
     found = None if units is None else with_client(session, lambda client: client.parts_of(cid))
 
-    async def work(desk: Desk) -> ReadSponsorship:
+    async def work(desk: LedgerSession) -> ReadSponsorship:
         if stop:
             return await patronage.stop(desk.client, desk.key.public, cid, desk.send)
         if found is not None and units is not None:

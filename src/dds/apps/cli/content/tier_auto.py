@@ -208,7 +208,7 @@ def log(
     from dds.ledger.records import MOVE_BUDGETS
     from dds.storage.client_state.catalog import Catalog
 
-    async def work(desk: ledger_session.Desk) -> tuple[MoveBudget | None, list[LedgerEvent]]:
+    async def work(desk: ledger_session.LedgerSession) -> tuple[MoveBudget | None, list[LedgerEvent]]:
         budget, moves = await desk.client.find(MOVE_BUDGETS, desk.key.public), []
         for contract in await desk.contract_ids(desk.key.public) if budget is not None and budget.moves else ():
             moves += [line async for line in desk.client.all_events(contract=contract) if line.event.name == "segment-moved"]

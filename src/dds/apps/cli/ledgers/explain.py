@@ -14,7 +14,15 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from dds.apps.cli.common.ledger_session import IDENTITY, Desk, account_named, event_data, has_wallet, node_id_of, with_ledger
+from dds.apps.cli.common.ledger_session import (
+    IDENTITY,
+    LedgerSession,
+    account_named,
+    event_data,
+    has_wallet,
+    node_id_of,
+    with_ledger,
+)
 from dds.apps.cli.common.ledger_text import Tokens, facts, signed_tokens, table
 from dds.apps.cli.common.session import Session, command, fields, plain
 from dds.apps.cli.common.standing_text import serving_text, vetting_text
@@ -107,7 +115,7 @@ def explain(
         with_ledger(session, lambda desk: _explain_slash(desk, what, source, epoch, evidence))
         return
 
-    async def work(desk: Desk) -> Story:
+    async def work(desk: LedgerSession) -> Story:
         return await tell(desk, await resolve(desk, what), source)
 
     story = with_ledger(session, work)
@@ -119,7 +127,7 @@ def explain(
         )
 
 
-async def _explain_slash(desk: Desk, what: str, archive: Path | None, epoch: int | None, file: Path | None) -> None:
+async def _explain_slash(desk: LedgerSession, what: str, archive: Path | None, epoch: int | None, file: Path | None) -> None:
     from dds.apps.cli.ledgers.evidence import show_verdict
     from dds.apps.cli.ledgers.ledger_case import case_of
     from dds.ledger.case import verify_case
@@ -147,7 +155,7 @@ def _slashes(story: Story) -> list[LedgerEvent]:
     return [line for line in story.lines if line.event.name in PURSES]
 
 
-async def resolve(desk: Desk, text: str) -> Subject:
+async def resolve(desk: LedgerSession, text: str) -> Subject:
     """Resolve `text`. An id that matches nothing else is taken as a transaction id.
 
     Raises:
@@ -178,7 +186,7 @@ async def resolve(desk: Desk, text: str) -> Subject:
     return Subject("transaction", identifier)
 
 
-async def tell(desk: Desk, subject: Subject, archive: Path | None = None) -> Story:
+async def tell(desk: LedgerSession, subject: Subject, archive: Path | None = None) -> Story:
     """Read all events of the subject, and check what can be checked.
 
     Raises:
@@ -212,11 +220,11 @@ async def tell(desk: Desk, subject: Subject, archive: Path | None = None) -> Sto
     return Story(subject, lines, explain.explain_tx(_events(lines)), None, since=since)
 
 
-async def _lines(desk: Desk, archive: Path | None, **filters: Any) -> tuple[LedgerEvent, ...]:
+async def _lines(desk: LedgerSession, archive: Path | None, **filters: Any) -> tuple[LedgerEvent, ...]:
     return tuple([line async for line in _all_events(desk, archive, **filters)])
 
 
-async def _all_events(desk: Desk, archive: Path | None, **filters: Any) -> AsyncIterator[LedgerEvent]:
+async def _all_events(desk: LedgerSession, archive: Path | None, **filters: Any) -> AsyncIterator[LedgerEvent]:
     """Read the archive's events, then the host's later ones.
 
     Raises:
@@ -242,7 +250,7 @@ def _events(lines: tuple[LedgerEvent, ...]) -> list[Event]:
     return [line.event for line in lines]
 
 
-async def _account(desk: Desk, account: bytes, archive: Path | None) -> tuple[tuple[LedgerEvent, ...], Check | None]:
+async def _account(desk: LedgerSession, account: bytes, archive: Path | None) -> tuple[tuple[LedgerEvent, ...], Check | None]:
     """Read an account's events and check their sum, retrying while its balance changes or the host prunes. There is no check if
     the account is unknown, never stayed unchanged for long enough, or an archive does not start at the genesis.
     """

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from dds.apps.cli.common.ledger_session import Desk, with_ledger
+from dds.apps.cli.common.ledger_session import LedgerSession, with_ledger
 from dds.apps.cli.common.ledger_text import duration_text, facts, table
 from dds.apps.cli.common.session import Session, command, command_hint, group
 from dds.apps.cli.common.witness_health import WitnessHealth, read_witness_health
@@ -59,7 +59,9 @@ def status(
 ) -> None:
     """Show the ledger's height, epoch, token supply and hosts."""
 
-    async def work(desk: Desk) -> tuple[Head, Chain, Upgrade, KeptReply, list[HostRow], Params, WitnessHealth, Replayed | None]:
+    async def work(
+        desk: LedgerSession,
+    ) -> tuple[Head, Chain, Upgrade, KeptReply, list[HostRow], Params, WitnessHealth, Replayed | None]:
         await desk.client.signed_networks()
         head, chain = await desk.client.head(), await desk.chain()
         hosts = await host_rows(desk.client, desk.home.client_config().ledger_access)
@@ -109,7 +111,7 @@ def verify(
         found = _replay_file(Archive(source))
     else:
 
-        async def work(desk: Desk) -> Replayed:
+        async def work(desk: LedgerSession) -> Replayed:
             return await _replay(desk, everything=everything, file=source)
 
         found = with_ledger(session, work)
@@ -117,7 +119,7 @@ def verify(
     _insist(found)
 
 
-async def _replay(desk: Desk, *, everything: bool = False, file: Path | None = None) -> Replayed:
+async def _replay(desk: LedgerSession, *, everything: bool = False, file: Path | None = None) -> Replayed:
     """Replay from the checkpoint `file`, or else the newest one. With `everything`, or without checkpoints, start from the
     oldest state that the host still has.
     """
@@ -175,7 +177,7 @@ def export(
     if target is not None and not force and os.path.lexists(target) and not takes_stream(target):
         raise InputError(f"{target} already exists", hint="choose another path, or replace it with --force")
 
-    async def work(desk: Desk) -> tuple[int, int]:
+    async def work(desk: LedgerSession) -> tuple[int, int]:
         from dds.ledger.genesis import genesis_bytes
 
         head, genesis = await desk.client.head(), genesis_bytes(await desk.client.genesis())

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from dds.apps.cli.common.ledger_session import Desk
+from dds.apps.cli.common.ledger_session import LedgerSession
 from dds.apps.cli.common.session import Session
 from dds.primitives.errors import NotFoundError
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 BLOCKS_AT_ONCE: Final = 8
 
 
-async def copy_before(desk: Desk, height: int | None, watch: Watch | None = None) -> Copy:
+async def copy_before(desk: LedgerSession, height: int | None, watch: Watch | None = None) -> Copy:
     """Load the ledger from its newest checkpoint at or below `height`, or from its genesis. With `height` None, load the oldest
     state that can still be replayed.
 
@@ -44,7 +44,7 @@ async def copy_before(desk: Desk, height: int | None, watch: Watch | None = None
     return Copy.at(genesis, found.head, found.checkpoint, [part async for part in found.buckets()], watch)
 
 
-async def copy_of_file(desk: Desk, path: Path) -> Copy:
+async def copy_of_file(desk: LedgerSession, path: Path) -> Copy:
     """Load the ledger from a checkpoint file.
 
     Raises:
@@ -76,7 +76,7 @@ def block_line(block: BlockReply, genesis: bytes = b"") -> str:
     return json.dumps({"height": block.height, "time_ms": block.time_ms, "root": block.root.hex(), "txs": txs, **began})
 
 
-async def blocks_to(desk: Desk, height: int, first_height: int = 1) -> AsyncIterator[BlockReply]:
+async def blocks_to(desk: LedgerSession, height: int, first_height: int = 1) -> AsyncIterator[BlockReply]:
     """Fetch blocks `first_height` to `height`, a few at a time."""
     import asyncio
 

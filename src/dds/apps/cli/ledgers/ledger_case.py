@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from dds.apps.cli.common.ledger_session import Desk
+from dds.apps.cli.common.ledger_session import LedgerSession
 from dds.apps.cli.ledgers.ledger_blocks import block_progress, blocks_to, copy_before
 from dds.ledger.case import cut_case, cut_challenges, loss_votes
 from dds.ledger_client.client import LedgerClient
@@ -18,7 +18,7 @@ from dds.wire.ledger_api import BlockReply
 from dds.wire.seal import seal
 
 
-async def case_of(desk: Desk, height: int) -> bytes:
+async def case_of(desk: LedgerSession, height: int) -> bytes:
     """
     Raises:
         NotFoundError: the host has pruned the block, or the state before it.

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from dds.apps.cli.common.ledger_session import Desk, with_ledger
+from dds.apps.cli.common.ledger_session import LedgerSession, with_ledger
 from dds.apps.cli.common.ledger_text import duration_text
 from dds.apps.cli.common.session import Session, command_hint, run_async
 from dds.primitives.errors import ConfigError, InputError, IntegrityError, NotFoundError
@@ -42,7 +42,7 @@ def checkpoint(
     if file.exists() and not force:
         raise InputError(f"{file} already exists", hint="choose another path, or replace it with --force")
 
-    async def work(desk: Desk) -> tuple[Head, Head]:
+    async def work(desk: LedgerSession) -> tuple[Head, Head]:
         from dds.ledger_client.checkpoints import fetch
 
         newest = await desk.client.head()
@@ -130,7 +130,7 @@ def archive(
     'dds explain' and 'dds ledger verify' read the archive with --from.
     """
 
-    async def work(desk: Desk) -> tuple[int, int]:
+    async def work(desk: LedgerSession) -> tuple[int, int]:
         from dds.apps.cli.ledgers.ledger_archive import Archive
 
         return await _extend(desk, Archive(file))
@@ -211,7 +211,7 @@ def _begin(made: LedgerHome, path: Path, signers: set[bytes]) -> Head:
 # -- archives ---------------------------------------------------------------------------------------------------------------
 
 
-async def _extend(desk: Desk, target: Archive) -> tuple[int, int]:
+async def _extend(desk: LedgerSession, target: Archive) -> tuple[int, int]:
     """Append the new blocks, and return the first height added and the last height in the file."""
     from dds.apps.cli.ledgers.ledger_archive import archived_line
     from dds.apps.cli.ledgers.ledger_blocks import block_progress, blocks_to

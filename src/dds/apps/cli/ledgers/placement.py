@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from dds.apps.cli.common.ledger_session import Desk, with_ledger
+from dds.apps.cli.common.ledger_session import LedgerSession, with_ledger
 from dds.apps.cli.common.ledger_text import facts, table
 from dds.apps.cli.common.links import resolved, whole_content
 from dds.apps.cli.common.session import Session, command, fields, group, with_client
@@ -105,7 +105,7 @@ def _derive_from_host(session: Session, segments: Sequence[bytes]) -> tuple[list
     from dds.apps.cli.ledgers.placement_replay import DrawWatch
     from dds.ledger.records import SEGMENTS
 
-    async def work(desk: Desk) -> list[Derived]:
+    async def work(desk: LedgerSession) -> list[Derived]:
         found = await desk.find_many(SEGMENTS, segments)
         wanted = {name: segment.reservation for name, segment in zip(segments, found, strict=True) if segment is not None}
         _insist_all(segments, wanted)
@@ -125,7 +125,7 @@ def _derive_from_host(session: Session, segments: Sequence[bytes]) -> tuple[list
     return with_ledger(session, work), _devnet_names(session)
 
 
-async def _height_before(desk: Desk, registered_epoch: int) -> int:
+async def _height_before(desk: LedgerSession, registered_epoch: int) -> int:
     """Return the height of the newest checkpoint from before a segment registered then was reserved; 0 if there is none."""
     params = await desk.params()
     reserved_epoch = registered_epoch - params.reservation_epochs

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from dds.apps.cli.common.ledger_session import Desk, WalletOption, YesOption, confirm, credited, told, with_ledger
+from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, YesOption, confirm, credited, told, with_ledger
 from dds.apps.cli.common.ledger_text import (
     Tokens,
     about_span,
@@ -65,7 +65,7 @@ def app() -> typer.Typer:
 def list_contracts(session: Session, wallet: WalletOption = None) -> None:
     """List your contracts."""
 
-    async def work(desk: Desk) -> tuple[list[ContractStanding], Params]:
+    async def work(desk: LedgerSession) -> tuple[list[ContractStanding], Params]:
         return await standings_of(desk, await desk.contracts(desk.key.public)), await desk.params()
 
     found, params = with_ledger(session, work, wallet=wallet)
@@ -101,7 +101,7 @@ def show(session: Session, contract: ContractArgument, wallet: WalletOption = No
     With --verbose, also lists the segments that it pays for.
     """
 
-    async def work(desk: Desk) -> tuple[ContractStanding, Params]:
+    async def work(desk: LedgerSession) -> tuple[ContractStanding, Params]:
         (standing,) = await standings_of(desk, [await desk.contract(contract)])
         return standing, await desk.params()
 
@@ -141,7 +141,7 @@ def open_contract(
         k, m = ARCHIVES[session.open_home().client_config().archive]
     geometry, units = class_geometry(class_name, k, m), parse_tokens(deposit)
 
-    async def work(desk: Desk) -> None:
+    async def work(desk: LedgerSession) -> None:
         params, chain = await desk.params(), await desk.chain()
         epochs = parse_span(term or "30d", params)
         price = parse_price(price_max, params) if price_max is not None else 2 * chain.lane(storage_role(class_name)).price
@@ -178,7 +178,7 @@ def set_contract(
     if term is None and price_max is None and renew is None:
         raise InputError("nothing to change", hint="give --term, --price-max, --renew or --no-renew")
 
-    async def work(desk: Desk) -> None:
+    async def work(desk: LedgerSession) -> None:
         identifier, record = await desk.contract(contract)
         params = await desk.params()
         if renew is not None:
@@ -215,7 +215,7 @@ def topup(
 
     units = positive_tokens(amount)
 
-    async def work(desk: Desk) -> None:
+    async def work(desk: LedgerSession) -> None:
         identifier, record = await desk.contract(contract)
         if record.publisher != desk.key.public:
             session.say(f"note: this contract belongs to {id_text(record.publisher)}; only that account can withdraw from it")
@@ -236,7 +236,7 @@ def topup(
     with_ledger(session, work, wallet=wallet)
 
 
-async def _tell_of_others(session: Session, desk: Desk, funded: bytes) -> None:
+async def _tell_of_others(session: Session, desk: LedgerSession, funded: bytes) -> None:
     """Each class has its own contract, and a home may have several without having chosen any."""
     from dds.placement.roles import storage_role
 
@@ -262,7 +262,7 @@ def withdraw(session: Session, contract: ContractArgument, amount: AmountArgumen
 
     asked = None if amount == "all" else positive_tokens(amount)
 
-    async def work(desk: Desk) -> None:
+    async def work(desk: LedgerSession) -> None:
         identifier, record = await desk.contract(contract)
         if record.reserved:  # expired reservations of interrupted puts are freed only on request
             left = await left_reservations(desk.client, identifier, record, (await desk.chain()).epoch, ())
@@ -292,7 +292,7 @@ def cancel(session: Session, contract: ContractArgument, wallet: WalletOption = 
     from dds.ledger.versions import Rules
     from dds.wire.ledger import BATCH_MAX, CancelContract, Settle
 
-    async def work(desk: Desk) -> None:
+    async def work(desk: LedgerSession) -> None:
         identifier, record = await desk.contract(contract)
         (standing,) = await standings_of(desk, [(identifier, record)])
         if _pays_for_buckets(desk, standing):
@@ -312,7 +312,7 @@ def cancel(session: Session, contract: ContractArgument, wallet: WalletOption = 
     with_ledger(session, work, wallet=wallet)
 
 
-def _pays_for_buckets(desk: Desk, standing: ContractStanding) -> bool:
+def _pays_for_buckets(desk: LedgerSession, standing: ContractStanding) -> bool:
     """Return whether the contract pays for buckets that this home knows."""
     from dds.client.objects.home_terms import all_contents
     from dds.client.sites.site_parts import is_of_buckets

@@ -15,7 +15,7 @@ from dds.primitives.money import MILLION, mul_div_ceil
 from dds.primitives.units import MIB
 
 if TYPE_CHECKING:
-    from dds.apps.cli.common.ledger_session import Desk
+    from dds.apps.cli.common.ledger_session import LedgerSession
     from dds.ledger.params import Params
     from dds.ledger.records import Contract, Segment, SponsorEntry
     from dds.protocol.renewal_forecast import Outlook
@@ -89,7 +89,7 @@ class ContractStanding:
         return self.free // cost if cost else None
 
 
-async def standings_of(desk: Desk, contracts: Sequence[tuple[bytes, Contract]]) -> list[ContractStanding]:
+async def standings_of(desk: LedgerSession, contracts: Sequence[tuple[bytes, Contract]]) -> list[ContractStanding]:
     """Read the contracts and their segments as of the ledger's epoch, or the clock's if the ledger has been idle since."""
     from dds.storage.disk.clock import wall_clock_ms
 
@@ -107,7 +107,7 @@ async def standings_of(desk: Desk, contracts: Sequence[tuple[bytes, Contract]]) 
     ]
 
 
-async def _noted_segments(desk: Desk, publishers: set[bytes]) -> dict[bytes, Segment]:
+async def _noted_segments(desk: LedgerSession, publishers: set[bytes]) -> dict[bytes, Segment]:
     """Read the ledger entries of the segments in the home's catalog. The home pays only from its own contracts."""
     import asyncio
 
@@ -123,7 +123,7 @@ async def _noted_segments(desk: Desk, publishers: set[bytes]) -> dict[bytes, Seg
     return await _find_segments(desk, await asyncio.to_thread(names))
 
 
-async def _find_segments(desk: Desk, names: Iterable[bytes]) -> dict[bytes, Segment]:
+async def _find_segments(desk: LedgerSession, names: Iterable[bytes]) -> dict[bytes, Segment]:
     from dds.client.payment.books import find_all
     from dds.ledger.records import SEGMENTS
 
@@ -133,7 +133,7 @@ async def _find_segments(desk: Desk, names: Iterable[bytes]) -> dict[bytes, Segm
 
 
 async def _standing(
-    desk: Desk, contract: bytes, record: Contract, noted: Mapping[bytes, Segment], epoch: int, now: int
+    desk: LedgerSession, contract: bytes, record: Contract, noted: Mapping[bytes, Segment], epoch: int, now: int
 ) -> ContractStanding:
     from dds.ledger import rent
     from dds.ledger.records import ENDOWMENTS

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from dds.apps.cli.common.ledger_session import Desk, WalletOption, YesOption, confirm, ledger_home, told, with_ledger
+from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, YesOption, confirm, ledger_home, told, with_ledger
 from dds.apps.cli.common.ledger_text import about_span, duration_text, facts, ppm_text, span_text
 from dds.apps.cli.common.session import Session, command, command_hint, with_client
 from dds.apps.cli.money.wallet import positive_tokens
@@ -146,7 +146,7 @@ def _for_content(session: Session, contents: Sequence[CID], units: int | None, w
     found = with_client(session, lambda client: client.parts_of(content))
     if units is None:
 
-        async def look(desk: Desk) -> tuple[list[Coverage], Params]:
+        async def look(desk: LedgerSession) -> tuple[list[Coverage], Params]:
             contracts = [await desk.contract(id_text(each)) for each in await patronage.endowments_of(desk.client, found)]
             return [await coverage_of(desk, *each) for each in contracts], await desk.params()
 
@@ -166,7 +166,7 @@ def _for_content(session: Session, contents: Sequence[CID], units: int | None, w
     def is_this_gift(left: object) -> bool:
         return isinstance(left, EndowContent) and left.content == content and gift.may_have_sent(left.amount)
 
-    async def give(desk: Desk) -> None:
+    async def give(desk: LedgerSession) -> None:
         done = await desk.left(is_this_gift) or await _send(desk, gift, body)
         contract = id_text(endowed_contract_id(content, body.parts))
         text = describe(await coverage_of(desk, *await desk.contract(contract)), await desk.params())
@@ -177,7 +177,7 @@ def _for_content(session: Session, contents: Sequence[CID], units: int | None, w
         with_client(session, prepay_replaceable)
 
 
-async def _send(desk: Desk, gift: Gift, body: AnyBody) -> TxDone:
+async def _send(desk: LedgerSession, gift: Gift, body: AnyBody) -> TxDone:
     for each in gift.anchors:
         await desk.send(each)
     if shares := sum(each.amount for each in gift.anchors):
@@ -199,7 +199,7 @@ def _give(session: Session, contract: str, units: int, wallet: str | None, *, ye
     def is_this_gift(left: object) -> bool:
         return isinstance(left, Endow) and left.contract == identifier and gift.may_have_sent(left.amount)
 
-    async def work(desk: Desk) -> None:
+    async def work(desk: LedgerSession) -> None:
         done = await desk.left(is_this_gift) or await _send(desk, gift, Endow(identifier, gift.rest))
         found = await coverage_of(desk, identifier, record)
         told(session, done, describe(found, await desk.params()), contract=id_text(identifier), amount=units)
@@ -210,7 +210,7 @@ def _give(session: Session, contract: str, units: int, wallet: str | None, *, ye
 
 
 def _spend(session: Session, contract: str, wallet: str | None) -> None:
-    async def work(desk: Desk) -> None:
+    async def work(desk: LedgerSession) -> None:
         from dds.ledger.records import UPGRADE
         from dds.ledger.versions import Rules
         from dds.wire.ledger import SpendEndowment
@@ -229,7 +229,7 @@ def _spend(session: Session, contract: str, wallet: str | None) -> None:
 
 
 def _show(session: Session, contract: str | None, wallet: str | None) -> None:
-    async def work(desk: Desk) -> tuple[list[Coverage], Params]:
+    async def work(desk: LedgerSession) -> tuple[list[Coverage], Params]:
         chosen = [await desk.contract(contract)] if contract is not None else await desk.contracts(desk.key.public)
         found = [await coverage_of(desk, *entry) for entry in chosen]
         return [item for item in found if item.given or contract is not None], await desk.params()
@@ -243,7 +243,7 @@ def _show(session: Session, contract: str | None, wallet: str | None) -> None:
         session.say(f"hint: {command_hint('endow standard AMOUNT', session)}")
 
 
-async def coverage_of(desk: Desk, contract: bytes, record: Contract) -> Coverage:
+async def coverage_of(desk: LedgerSession, contract: bytes, record: Contract) -> Coverage:
     from msgspec.structs import replace
 
     from dds.ledger.records import ENDOWMENTS, LANES, RENT, UPGRADE

@@ -8,7 +8,7 @@ from __future__ import annotations
 import secrets
 from typing import Final
 
-from dds.apps.cli.common.ledger_session import Desk, confirm, wallet_file, with_ledger
+from dds.apps.cli.common.ledger_session import LedgerSession, confirm, wallet_file, with_ledger
 from dds.apps.cli.common.session import Session
 from dds.ledger.records import ACCOUNTS
 from dds.primitives.errors import DDSError, InputError, LedgerRefused
@@ -38,7 +38,7 @@ def gift_balances(session: Session, accounts: dict[str, bytes]) -> dict[str, int
     if not accounts:
         return {}
 
-    async def work(desk: Desk) -> dict[str, int | None]:
+    async def work(desk: LedgerSession) -> dict[str, int | None]:
         found = await within(desk.find_many(ACCOUNTS, list(accounts.values())), LEDGER_TIMEOUT_S)
         return {name: entry.balance if entry else 0 for name, entry in zip(accounts, found, strict=True)}
 
@@ -54,7 +54,7 @@ def gift_text(balance: int | None) -> str:
     return "unknown" if balance is None else f"unclaimed: {format_tokens(balance)}" if balance else "claimed"
 
 
-async def fund_gifts(desk: Desk, amount: int, count: int, *, yes: bool) -> list[SigningKey]:
+async def fund_gifts(desk: LedgerSession, amount: int, count: int, *, yes: bool) -> list[SigningKey]:
     """
     Raises:
         InputError: the account has too little. LedgerRefused, RemoteError: what was paid stays in the gift wallets.
@@ -74,7 +74,7 @@ async def fund_gifts(desk: Desk, amount: int, count: int, *, yes: bool) -> list[
     return keys
 
 
-async def claim_gift(desk: Desk, seed: bytes) -> int:
+async def claim_gift(desk: LedgerSession, seed: bytes) -> int:
     """Move the gift to the home's account and return its amount; 0 if it was claimed before."""
     key = SigningKey(seed)
     amount = await balance_of(desk, key)
@@ -83,6 +83,6 @@ async def claim_gift(desk: Desk, seed: bytes) -> int:
     return amount
 
 
-async def balance_of(desk: Desk, key: SigningKey) -> int:
+async def balance_of(desk: LedgerSession, key: SigningKey) -> int:
     account = await desk.client.find(ACCOUNTS, key.public)
     return 0 if account is None else account.balance

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from dds.apps.cli.common.ledger_session import Desk, with_ledger
+from dds.apps.cli.common.ledger_session import LedgerSession, with_ledger
 from dds.apps.cli.common.ledger_text import (
     Tokens,
     duration_text,
@@ -75,7 +75,7 @@ def asks(
 ) -> None:
     """List the nodes' asking prices, cheapest first."""
 
-    async def work(desk: Desk) -> tuple[list[Node], list[str], int, int]:
+    async def work(desk: LedgerSession) -> tuple[list[Node], list[str], int, int]:
         from dds.ledger.records import NODES, STANDINGS, number_key
 
         chain, params = await desk.chain(), await desk.params()
@@ -100,7 +100,7 @@ def asks(
 def price(session: Session) -> None:
     """Show the current storage prices and demand."""
 
-    async def work(desk: Desk) -> tuple[Chain, Params]:
+    async def work(desk: LedgerSession) -> tuple[Chain, Params]:
         return await desk.chain(), await desk.params()
 
     chain, params = with_ledger(session, work)
@@ -152,7 +152,7 @@ def quote(
     if not 0 < wanted <= QUOTE_BYTES_MAX:
         raise InputError(f"SIZE must be between 1 byte and {human_bytes(QUOTE_BYTES_MAX)}")
 
-    async def work(desk: Desk) -> tuple[Estimate, Params]:
+    async def work(desk: LedgerSession) -> tuple[Estimate, Params]:
         chain, params = await desk.chain(), await desk.params()
         chosen = name, geometry
         if class_name is None and name != CUSTOM_CLASS and chain.nodes >= nodes_for_wide(WIDE_SHORT):
@@ -185,7 +185,7 @@ def is_offer(node: Node) -> bool:
     return stores and node.status == NodeStatus.ACTIVE and node.promised_bytes < node.capacity_bytes
 
 
-async def offers_among(desk: Desk, nodes: list[Node]) -> list[Node]:
+async def offers_among(desk: LedgerSession, nodes: list[Node]) -> list[Node]:
     """List the nodes that can be selected and are not offline."""
     from dds.ledger.records import STANDINGS, number_key
     from dds.ledger.rules.standing import is_offline

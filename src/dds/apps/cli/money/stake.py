@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from dds.apps.cli.common.ledger_session import Desk, WalletOption, YesOption, confirm, credited, told, with_ledger
+from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, YesOption, confirm, credited, told, with_ledger
 from dds.apps.cli.common.ledger_text import Tokens, facts, parse_price, parse_span, price_text, span_text, table
 from dds.apps.cli.common.session import Session, command, fields, group
 from dds.apps.cli.common.standing_text import HAND_OVER, vetting_text
@@ -75,7 +75,7 @@ def bond(
 
     units, named = parse_tokens(amount), sorted({checked(each, Label) for each in region or ()})
 
-    async def work(desk: Desk) -> None:
+    async def work(desk: LedgerSession) -> None:
         params, known = await desk.params(), await desk.client.find(OPERATORS, desk.key.public)
         have = known.bond if known else 0
         if have + units < params.bond_min:
@@ -103,7 +103,7 @@ def unbond(session: Session, amount: AmountArgument, wallet: WalletOption = None
 
     asked = None if amount == "all" else positive_tokens(amount)
 
-    async def work(desk: Desk) -> None:
+    async def work(desk: LedgerSession) -> None:
         params, units, done = await desk.params(), asked, None
         if units is None:
             found = await desk.client.find(OPERATORS, desk.key.public)
@@ -126,7 +126,7 @@ def release(session: Session, wallet: WalletOption = None) -> None:
     """Collect the tokens whose unbonding period has ended."""
     from dds.wire.ledger import ReleaseBond
 
-    async def work(desk: Desk) -> None:
+    async def work(desk: LedgerSession) -> None:
         done = await desk.send(ReleaseBond())
         amount = credited(done, desk.key.public)
         told(session, done, f"{format_tokens(amount)} released", amount=amount)
@@ -144,7 +144,7 @@ def show(
     """Show an operator's bond and nodes."""
     from dds.ledger.records import NODES, OPERATORS, STANDINGS, number_key
 
-    async def work(desk: Desk) -> None:
+    async def work(desk: LedgerSession) -> None:
         account = desk.key.public if operator is None else desk.account(operator)
         found = await desk.client.find(OPERATORS, account)
         if found is None:
@@ -194,7 +194,7 @@ def register(
     size = session.size(capacity) if capacity is not None else config.capacity_bytes
     roles = sorted(set(config.roles))
 
-    async def work(desk: Desk) -> None:
+    async def work(desk: LedgerSession) -> None:
         params, chain = await desk.params(), await desk.chain()
         price = parse_price(ask, params) if ask is not None else price_now(chain, roles)
         epochs = parse_span(term or TERM_DEFAULT, params)
@@ -239,7 +239,7 @@ def ask(
         raise InputError("nothing to change", hint="give --price, --term or --capacity")
     size = None if capacity is None else session.size(capacity)
 
-    async def work(desk: Desk) -> None:
+    async def work(desk: LedgerSession) -> None:
         found, params = await desk.node(node), await desk.params()
         asked = parse_price(price, params) if price is not None else found.ask_price
         epochs = parse_span(term, params) if term is not None else found.term_epochs_max
@@ -267,7 +267,7 @@ def fund(
 
     units = positive_tokens(amount)
 
-    async def work(desk: Desk) -> None:
+    async def work(desk: LedgerSession) -> None:
         found = await desk.node(node)
         confirm(session, f"Move {format_tokens(units)} into the pool of node {found.number}? It can be slashed", yes=yes)
         done = await desk.send(FundPool(found.number, units))
@@ -287,7 +287,7 @@ def drain(session: Session, node: NodeArgument, amount: AmountArgument, wallet: 
 
     asked = None if amount == "all" else positive_tokens(amount)
 
-    async def work(desk: Desk) -> None:
+    async def work(desk: LedgerSession) -> None:
         found = await desk.node(node)
         units, done = found.pool_free if asked is None else asked, None
         if units == 0:
@@ -309,7 +309,7 @@ def retire(session: Session, node: NodeArgument, wallet: WalletOption = None, ye
     """
     from dds.wire.ledger import RetireNode
 
-    async def work(desk: Desk) -> None:
+    async def work(desk: LedgerSession) -> None:
         found = await desk.node(node)
         confirm(
             session, f"Retire node {found.number} permanently? It will hand over {counted(found.assignments, 'share')}", yes=yes

@@ -11,7 +11,7 @@ import typer
 from dds.apps.cli.common.ledger_session import (
     IDENTITY,
     UNSEEN,
-    Desk,
+    LedgerSession,
     WalletOption,
     YesOption,
     confirm,
@@ -118,7 +118,7 @@ def show(
 ) -> None:
     """Show an account's balance, escrow, deposit and stake."""
 
-    async def work(desk: Desk) -> Holdings:
+    async def work(desk: LedgerSession) -> Holdings:
         from dds.client.objects.sponsoring import sponsorships
         from dds.ledger.records import MOVE_BUDGETS
 
@@ -152,7 +152,7 @@ def send(
 
     units = positive_tokens(amount)
 
-    async def work(desk: Desk) -> None:
+    async def work(desk: LedgerSession) -> None:
         target = desk.account(to)
         if target == desk.key.public:
             raise InputError("the sender and the recipient are the same account")
@@ -184,7 +184,7 @@ def deposit(
 
     units = positive_tokens(amount)
 
-    async def work(desk: Desk) -> None:
+    async def work(desk: LedgerSession) -> None:
         confirm(session, f"Move {format_tokens(units)} from {id_text(desk.key.public)} into its deposit?", yes=yes)
         done = await desk.send(Deposit(units))
         told(session, done, f"deposited {format_tokens(units)}", amount=units)
@@ -212,7 +212,7 @@ def withdraw(
 
     units = None if amount is None else positive_tokens(amount)
 
-    async def work(desk: Desk) -> None:
+    async def work(desk: LedgerSession) -> None:
         if units is None and (
             done := await desk.left(lambda body: isinstance(body, Withdraw))
         ):  # finish it; do not start the next step
@@ -270,7 +270,7 @@ def grant(
     if os.path.lexists(out):
         raise InputError(f"{out} already exists", hint="choose another file with -o")
 
-    async def work(desk: Desk) -> Grant:
+    async def work(desk: LedgerSession) -> Grant:
         last = (await desk.chain()).epoch + epochs
         network, *_ = await desk.client.signed_networks()
         return Grant(GRANT_VERSION, network, desk.key.public, desk.account(to), units, ANY_NODE, last, os.urandom(ID_BYTES))
@@ -299,7 +299,7 @@ def positive_tokens(text: str) -> int:
     return units
 
 
-async def holdings(desk: Desk, account: bytes) -> Holdings:
+async def holdings(desk: LedgerSession, account: bytes) -> Holdings:
     """Read everything that the ledger holds for this account."""
     from dds.ledger.records import ACCOUNTS, CONTRACTS, DEPOSITS, NODES, OPERATORS, number_key
 

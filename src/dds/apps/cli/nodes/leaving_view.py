@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from dds.apps.cli.common.ledger_session import Desk, with_ledger
+from dds.apps.cli.common.ledger_session import LedgerSession, with_ledger
 from dds.apps.cli.common.ledger_text import facts, span_text
 from dds.apps.cli.common.session import Session, command_hint
 from dds.primitives.money import short_tokens
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from dds.ledger.params import Params
     from dds.ledger.records import Node, Operator
     from dds.storage.homes.home import NodeConfig, NodeHome
-    from dds.storage.node_state.leaving_notes import LeavingNotes
+    from dds.storage.node_state.exit_state import ExitProgress
 
 ASKED_EPOCHS: Final = 3  # after the last handover, witnesses may still audit the share and reveal secrets
 
@@ -30,7 +30,7 @@ class LeavingView:
 
     is_leaving: bool
     is_running: bool
-    notes: LeavingNotes | None
+    notes: ExitProgress | None
     stake: Stake | None = None
     steps: list[str] = field(default_factory=list)
 
@@ -150,16 +150,16 @@ def look(session: Session, config: NodeConfig, files: NodeHome, *, is_running: b
     """
     from dds.primitives.ids import id_text
     from dds.storage.homes.keyfile import load_key
-    from dds.storage.node_state.leaving_notes import LeavingFiles
+    from dds.storage.node_state.exit_state import ExitFiles
 
-    wishes = LeavingFiles(files.root)
+    wishes = ExitFiles(files.root)
     view = LeavingView(wishes.is_wished(), is_running, wishes.notes())
     if not config.ledger:
         steps = ["shut the node down"] if view.is_empty else []
         return LeavingView(view.is_leaving, is_running, view.notes, steps=steps)
     node_id = id_text(load_key(files.key_file).public)
 
-    async def ask(desk: Desk) -> tuple[Stake, Callable[[str], str]]:
+    async def ask(desk: LedgerSession) -> tuple[Stake, Callable[[str], str]]:
         from dds.ledger.records import NODES, OPERATORS, number_key
 
         node, params, epoch = await desk.node(node_id), await desk.params(), (await desk.chain()).epoch
@@ -180,7 +180,7 @@ def look(session: Session, config: NodeConfig, files: NodeHome, *, is_running: b
     return LeavingView(view.is_leaving, is_running, view.notes, stake, steps)
 
 
-def _typed_by(desk: Desk, operator: bytes) -> Callable[[str], str]:
+def _typed_by(desk: LedgerSession, operator: bytes) -> Callable[[str], str]:
     """Return a formatter for the operator's commands: with the right wallet, or for another machine if this home lacks it."""
     from dds.apps.cli.common.ledger_session import wallet_file, wallets
     from dds.primitives.errors import DDSError

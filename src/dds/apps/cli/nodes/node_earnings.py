@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from dds.apps.cli.common.ledger_session import Desk, with_ledger
+from dds.apps.cli.common.ledger_session import LedgerSession, with_ledger
 from dds.apps.cli.common.ledger_text import facts
 from dds.apps.cli.common.node_home import load
 from dds.apps.cli.common.session import Session, command_hint, fields
@@ -41,7 +41,7 @@ def earnings(
     from dds.devnet.devnet import Devnet
     from dds.node.reads.meter import BOOK_FILE
     from dds.storage.homes.home import load_node_config
-    from dds.storage.node_state.reading_book import Earnings, ReadingBook
+    from dds.storage.node_state.reader_accounts import Earnings, ReaderAccountStore
 
     if node is None:
         files, config = load(session)
@@ -55,7 +55,7 @@ def earnings(
     path = files.root / BOOK_FILE
     found = Earnings(0, 0, 0, 0, 0, 0)
     if path.exists():
-        book = ReadingBook(path)
+        book = ReaderAccountStore(path)
         try:
             found = book.earnings()
         finally:
@@ -111,7 +111,7 @@ def _storing(session: Session, files: NodeHome, config: NodeConfig, *, collect: 
 
     key = load_key(files.key_file)
 
-    async def work(desk: Desk) -> Storing | None:
+    async def work(desk: LedgerSession) -> Storing | None:
         entry = await desk.client.find(NUMBERS, key.public)
         if entry is None:
             return None
@@ -133,7 +133,7 @@ def _storing(session: Session, files: NodeHome, config: NodeConfig, *, collect: 
     return found
 
 
-async def _collect(desk: Desk, key: SigningKey, number: int) -> None:
+async def _collect(desk: LedgerSession, key: SigningKey, number: int) -> None:
     """Have the ledger pay out all judged epochs. Under rules 1 this also pays the other holders of the node's segments."""
     from dds.ledger.records import EARNINGS, SEGMENTS, number_key
     from dds.wire.ledger import BATCH_MAX, CollectPay, Settle

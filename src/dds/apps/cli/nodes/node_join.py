@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from dds.apps.cli.common.ledger_session import Desk, WalletOption, YesOption, confirm, with_ledger
+from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, YesOption, confirm, with_ledger
 from dds.apps.cli.common.ledger_text import parse_price, parse_span, price_text
 from dds.apps.cli.common.node_home import load
 from dds.apps.cli.common.session import Session
@@ -100,7 +100,7 @@ def join_ledger(session: Session, terms: Terms) -> NodeStanding:
     if files.root == home.node.root:
         connect_home(home, config, key.public)
 
-    async def work(desk: Desk) -> NodeStanding:
+    async def work(desk: LedgerSession) -> NodeStanding:
         found = await read_standing(desk.client, config, key.public)
         if found.node is None:
             asking = await _with_asking_range(desk, config, terms)
@@ -113,7 +113,7 @@ def join_ledger(session: Session, terms: Terms) -> NodeStanding:
     return with_ledger(session, work, wallet=terms.wallet, node=config)
 
 
-async def _with_asking_range(desk: Desk, config: NodeConfig, terms: Terms) -> NodeConfig:
+async def _with_asking_range(desk: LedgerSession, config: NodeConfig, terms: Terms) -> NodeConfig:
     """Set the asking range: none for a fixed price, otherwise that of node.toml or the default."""
     from dds.ledger.records import NODES, NodeStatus, number_key
     from dds.protocol.ask_price import default_range
@@ -133,7 +133,7 @@ async def _with_asking_range(desk: Desk, config: NodeConfig, terms: Terms) -> No
     return replace(config, ask_price_min=lowest, ask_price_max=highest)
 
 
-async def _register(desk: Desk, config: NodeConfig, key: SigningKey, terms: Terms) -> None:
+async def _register(desk: LedgerSession, config: NodeConfig, key: SigningKey, terms: Terms) -> None:
     from dds.ledger.records import NODES, OPERATORS, number_key
     from dds.wire.ledger import CONSENT_TAG, REGIONS_MAX, Bond, RegisterNode
 
@@ -183,7 +183,7 @@ def pool_needed(params: Params, capacity_bytes: int, price: int) -> int:
     return -(-rent.collateral(params, capacity_bytes, price * params.price_ceiling_multiple) // POOL_STEP) * POOL_STEP
 
 
-async def _require_money(desk: Desk, bond: int, pool: int) -> None:
+async def _require_money(desk: LedgerSession, bond: int, pool: int) -> None:
     from dds.ledger.records import ACCOUNTS
 
     account = await desk.client.find(ACCOUNTS, desk.key.public)

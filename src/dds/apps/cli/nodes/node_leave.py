@@ -23,7 +23,7 @@ from dds.primitives.errors import InputError, UnavailableError
 
 if TYPE_CHECKING:
     from dds.storage.homes.home import NodeConfig, NodeHome
-    from dds.storage.node_state.leaving_notes import LeavingFiles
+    from dds.storage.node_state.exit_state import ExitFiles
 
 LOOK_S: Final = 1.0  # polling interval while the command waits
 
@@ -67,10 +67,10 @@ class _Leaving:
     config: NodeConfig
 
     @property
-    def files(self) -> LeavingFiles:
-        from dds.storage.node_state.leaving_notes import LeavingFiles
+    def files(self) -> ExitFiles:
+        from dds.storage.node_state.exit_state import ExitFiles
 
-        return LeavingFiles(self.node.root)
+        return ExitFiles(self.node.root)
 
     def look(self) -> LeavingView:
         from dds.runtime import processes

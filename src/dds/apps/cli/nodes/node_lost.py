@@ -46,7 +46,7 @@ def lost(
     """
     from dds.runtime import processes
     from dds.storage.fragments.store_identity import HINT, accept_next_store, check_store
-    from dds.storage.node_state.loss_decision import LostWord, read_lost_word, say_lost
+    from dds.storage.node_state.loss_decision import LossDecision, read_loss_decision, write_loss_decision
 
     if rebuild and report:
         raise InputError("--rebuild and --report cannot be combined", hint="give one of them")
@@ -58,20 +58,20 @@ def lost(
         absent = error.message
     if not config.ledger and not absent:
         raise InputError("this node has no ledger, so there are no paid shares to rebuild or report")
-    word = LostWord.REBUILD if rebuild else LostWord.REPORT if report else None
+    word = LossDecision.REBUILD if rebuild else LossDecision.REPORT if report else None
     if word is None and absent:
         session.result({"said": None}, f"the node cannot start: {absent}")
         session.say(f"hint: {HINT}")
         return
     if word is not None and config.ledger:
-        say_lost(node.root, word)
+        write_loss_decision(node.root, word)
     if absent:
         accept_next_store(node)
-    word = word or read_lost_word(node.root)
+    word = word or read_loss_decision(node.root)
     text = {
         None: "no decision recorded: the node rebuilds a few lost shares automatically, and waits for you if many are missing",
-        LostWord.REBUILD: "the node will rebuild the missing shares from other nodes",
-        LostWord.REPORT: "the node will report the missing shares as lost",
+        LossDecision.REBUILD: "the node will rebuild the missing shares from other nodes",
+        LossDecision.REPORT: "the node will report the missing shares as lost",
     }
     unpaid = "the node will continue with the current disk; without a ledger, the owners repair the lost data"
     session.result({"said": None if word is None else word.value}, text[word] if config.ledger else unpaid)
@@ -82,7 +82,7 @@ def lost(
 def check_store_of(files: NodeHome, config: NodeConfig, health: dict[str, Any] | None) -> Iterator[Check]:
     """Report only problems: a missing or swapped store, missing paid shares, or a declared loss that is not resolved yet."""
     from dds.storage.fragments.store_identity import HINT, check_store
-    from dds.storage.node_state.loss_decision import LostWord, read_lost_word
+    from dds.storage.node_state.loss_decision import LossDecision, read_loss_decision
 
     if STORAGE_ROLES.isdisjoint(config.roles):
         return
@@ -91,9 +91,9 @@ def check_store_of(files: NodeHome, config: NodeConfig, health: dict[str, Any] |
     except DDSError as error:
         yield Check("store", "fail", error.message, error.hint or HINT)
         return
-    word = read_lost_word(files.root) if config.ledger else None
+    word = read_loss_decision(files.root) if config.ledger else None
     missing, unchecked = (health or {}).get("missing"), (health or {}).get("unchecked_shares")
-    task, wait = "loss report" if word == LostWord.REPORT else "rebuild", "keep the node running until this is done"
+    task, wait = "loss report" if word == LossDecision.REPORT else "rebuild", "keep the node running until this is done"
     if missing and missing["waits_for_operator"]:
         yield Check("store", "fail", f"the store lacks {counted(missing['shares'], 'paid share')}", HINT)
     elif missing:

@@ -1,4 +1,4 @@
-"""`dds node refuse` and `dds gateway refuse`: edit the home's denylist (storage/node_state/refused.py).
+"""`dds node refuse` and `dds gateway refuse`: edit the home's denylist (storage/node_state/denylist.py).
 
 The command only writes the file. A running node or gateway notices the change by itself.
 """
@@ -29,13 +29,13 @@ def refuse(
     """
     from dds.runtime import processes
     from dds.storage.homes.home import NodeHome
+    from dds.storage.node_state.denylist import DenylistFile, item_text
     from dds.storage.node_state.home_cache import clear_cache
-    from dds.storage.node_state.refused import RefusedList, item_text
 
     if bool(items) == show or (remove and why) or (show and (remove or why)):
         raise InputError("give either ContentIDs or --list", hint="dds node refuse CONTENTID, or --remove CONTENTID")
     home = session.open_home()
-    refused = RefusedList.of_home(home)
+    refused = DenylistFile.of_home(home)
     has_node = NodeHome(refused.root).config_file.exists()
     if not has_node:
         home.client_config()  # fails with its hint if this is not a home

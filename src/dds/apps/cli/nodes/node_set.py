@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Final, cast
 
 import typer
 
-from dds.apps.cli.common.ledger_session import Desk, with_ledger
+from dds.apps.cli.common.ledger_session import LedgerSession, with_ledger
 from dds.apps.cli.common.ledger_text import parse_price, parse_span, price_text, span_text
 from dds.apps.cli.common.node_home import load
 from dds.apps.cli.common.session import Session, command_hint, parse_size
@@ -118,7 +118,7 @@ def _advertised(given: list[str]) -> tuple[str, ...]:
         raise InputError(error.message, hint=error.hint) from None
 
 
-async def _with_range(desk: Desk, config: NodeConfig, price_min: str, price_max: str) -> NodeConfig:
+async def _with_range(desk: LedgerSession, config: NodeConfig, price_min: str, price_max: str) -> NodeConfig:
     params = await desk.params()
     lowest, highest = parse_price(price_min, params), parse_price(price_max, params)
     if lowest >= highest:
@@ -126,7 +126,9 @@ async def _with_range(desk: Desk, config: NodeConfig, price_min: str, price_max:
     return replace(config, ask_price_min=lowest, ask_price_max=highest)
 
 
-async def _on_ledger(desk: Desk, key: SigningKey, config: NodeConfig, price: str | None, term: str | None) -> Node | None:
+async def _on_ledger(
+    desk: LedgerSession, key: SigningKey, config: NodeConfig, price: str | None, term: str | None
+) -> Node | None:
     """Update the ledger from `config` and the requested ask. Returns None if the ledger does not know the node."""
     from dds.ledger.records import NODES, NUMBERS, number_key
     from dds.protocol.ask_price import next_price

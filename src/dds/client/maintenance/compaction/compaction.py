@@ -38,7 +38,7 @@ from dds.protocol.compaction import CompactionResult
 from dds.protocol.terms import Books
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.client_state.term_notes import DAY_MS, Need
+from dds.storage.client_state.term_records import DAY_MS, Need
 from dds.storage.disk.database import damaged_copies
 from dds.storage.fragments.manifest_order import parse_stored
 from dds.wire.annotations import Purpose

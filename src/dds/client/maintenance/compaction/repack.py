@@ -41,8 +41,8 @@ from dds.protocol.compaction import moved_body
 from dds.protocol.fingerprints import hooks_of
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.client_state.compaction_notes import Switch
-from dds.storage.client_state.term_notes import Need
+from dds.storage.client_state.compaction_journal import Switch
+from dds.storage.client_state.term_records import Need
 from dds.storage.fragments.manifest_order import parse_stored
 from dds.wire.annotations import Purpose, pointer_key
 from dds.wire.manifest import INLINE_BODY_BYTES_MAX, Body, Manifest, Run, Section, SegmentRow, encode_body, section_cid

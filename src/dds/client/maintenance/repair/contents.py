@@ -38,8 +38,8 @@ from dds.protocol.fingerprints import hooks_of
 from dds.protocol.repair.policy import Urgency
 from dds.protocol.terms import PUT_AGAIN
 from dds.runtime.tasks import gather_all
-from dds.storage.client_state.care_notes import Look
 from dds.storage.client_state.catalog import CachedSegment, Catalog, ContentNote
+from dds.storage.client_state.daemon_records import HealthRecord
 from dds.wire.manifest import open_manifest
 from dds.wire.segment import decode_index
 
@@ -343,7 +343,7 @@ class Repair:
             states = [self._states[each] for each in subject.segments if each in self._states]
             if subject.note is not None and states and len(states) == len(subject.segments) and not self.only:
                 worst = min(states, key=lambda each: each.there - each.k)
-                found[subject.cid] = Look(now_ms, worst.there, worst.k, worst.width)
+                found[subject.cid] = HealthRecord(now_ms, worst.there, worst.k, worst.width)
         self.catalog.care.note_looks(found)
 
 

@@ -34,8 +34,8 @@ from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import ID_BYTES, NodeID
 from dds.protocol.terms import MONTH_MS
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.client_state.sync_notes import SyncNotes
-from dds.storage.client_state.term_notes import OWN_PREFIX, unpack_needs
+from dds.storage.client_state.sync_state import SyncState
+from dds.storage.client_state.term_records import OWN_PREFIX, unpack_needs
 from dds.storage.homes.home import Home
 from dds.wire.catalog import PACK_BYTES_MAX, Pack
 from dds.wire.heads import Anchor
@@ -48,7 +48,7 @@ FORECAST_MS_MAX: Final = 120 * MONTH_MS  # of an object's renewals from escrow, 
 
 
 class CatalogPacks:
-    def __init__(self, network: Network, catalog: Catalog, notes: SyncNotes, home: Home, storing: Storing) -> None:
+    def __init__(self, network: Network, catalog: Catalog, notes: SyncState, home: Home, storing: Storing) -> None:
         self._network, self._catalog, self._notes, self._home, self._storing = network, catalog, notes, home, storing
         self.spent = 0  # base units of rent and fees
 

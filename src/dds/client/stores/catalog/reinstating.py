@@ -20,7 +20,7 @@ from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
 from dds.protocol.terms import Books
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.client_state.term_notes import unpack_needs
+from dds.storage.client_state.term_records import unpack_needs
 from dds.wire.catalog import Entry
 
 RELEASED_EPOCHS_MAX: Final = 2  # that are left of a released segment's term

@@ -32,7 +32,7 @@ from dds.primitives.money import format_tokens
 from dds.protocol.catalog import next_root, overlay, packs_kept, unread_packs
 from dds.runtime.logs import TOLD
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.client_state.sync_notes import SyncNotes
+from dds.storage.client_state.sync_state import SyncState
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
 from dds.storage.homes.home import Home
 from dds.wire.catalog import CONTENT_KEY, SALT_BYTES, Changes, Pack, Root, decode_entry, open_pack, open_root, seal
@@ -64,7 +64,7 @@ class CatalogSync:
 
     def __init__(self, network: Network, catalog: Catalog, home: Home, heads: Heads, storing: Storing) -> None:
         self._network, self._catalog, self._home, self._heads = network, catalog, home, heads
-        self._key, self._notes = heads.key(LABEL), SyncNotes(catalog.database)
+        self._key, self._notes = heads.key(LABEL), SyncState(catalog.database)
         self._packs, self._received = CatalogPacks(network, catalog, self._notes, home, storing), 0
 
     async def is_on(self) -> bool:

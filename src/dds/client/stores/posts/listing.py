@@ -10,7 +10,7 @@ from dds.client.objects.listing import ContentRow, HomeList, end_order, list_row
 from dds.client.stores.posts.choice import noted_anchor
 from dds.runtime.dates import iso_text
 from dds.storage.client_state.catalog import Catalog, ContentNote
-from dds.storage.client_state.post_notes import PostRow
+from dds.storage.client_state.post_index import PostRow
 from dds.wire.log import LOGGED_CLASS
 
 

@@ -17,7 +17,7 @@ from dds.client.stores.posts.choice import LABEL, ROOM_BYTES
 from dds.primitives.cid import CID
 from dds.primitives.errors import LogBehind, LogFenced
 from dds.runtime.tasks import cancel_all
-from dds.storage.client_state.post_notes import PostRow
+from dds.storage.client_state.post_index import PostRow
 from dds.wire.log import Post
 from dds.wire.posts import SALT_BYTES, Entry, Note, open_note, seal_note
 

@@ -42,8 +42,8 @@ from dds.protocol.log_anchor import anchor_bytes
 from dds.protocol.nines import stated_nines
 from dds.protocol.quote import packed_bytes_max, segments_of
 from dds.protocol.terms import content_end, paid_until_ms
-from dds.storage.client_state.care_notes import Private
 from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.daemon_records import Private
 from dds.wire.log import LOGGED_CLASS, POST_BYTES_MAX, Record, record_bytes
 from dds.wire.posts import Entry
 

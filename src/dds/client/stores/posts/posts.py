@@ -36,9 +36,9 @@ from dds.primitives.errors import DDSError, InputError, LogFull, LogIncomplete, 
 from dds.primitives.hashing import tagged_hash
 from dds.runtime.logs import TOLD
 from dds.runtime.tasks import gather_all
-from dds.storage.client_state.care_notes import Private
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
-from dds.storage.client_state.post_notes import PostRow
+from dds.storage.client_state.daemon_records import Private
+from dds.storage.client_state.post_index import PostRow
 
 if TYPE_CHECKING:
     from dds.client.stores.catalog.sync import CatalogSync

@@ -32,7 +32,7 @@ from dds.node.home.lending import Lending
 from dds.runtime import http_server, loading, logs, ports, processes
 from dds.runtime.tasks import cancel_all
 from dds.storage.homes import age
-from dds.transport import connections, flow, incoming, interfaces, lines, listener, open_files, tls, tls_socket
+from dds.transport import connection_pool, connections, flow, incoming, interfaces, listener, open_files, tls, tls_socket
 from dds.transport.dht import DHTNode
 
 T = TypeVar("T")
@@ -110,7 +110,7 @@ def _randomness(scheduler: Scheduler, seed: int) -> None:
     _patch(os, urandom=source.randbytes)
     _patch(random, _urandom=source.randbytes)
     _patch(random.Random, seed=seeded)
-    for kind in (lines.Line, incoming.Incoming, flow.Flow):  # kept in sets
+    for kind in (connection_pool.PooledConnection, incoming.Incoming, flow.Flow):  # kept in sets
         _patch(kind, __hash__=by_age)
     _patch(connections.Connection, __hash__=lambda self: hash(self.address))
 

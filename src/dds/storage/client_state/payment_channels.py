@@ -50,7 +50,7 @@ class ReadLimit:
     now_ms: Callable[[], int]
 
 
-class PurseBook:
+class ChannelStore:
     """`payer` is an account, followed by a grant's name if a sponsor pays. Thread-safe."""
 
     def __init__(self, path: Path, network: str, payer: bytes) -> None:

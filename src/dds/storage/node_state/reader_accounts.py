@@ -68,7 +68,7 @@ def _account_row(reader: bytes, account: ReaderAccount) -> tuple[bytes, int, int
     return reader, account.at_ms, account.free_bytes, account.rest, account.read_bytes, owed
 
 
-class ReadingBook:
+class ReaderAccountStore:
     """Safe to use from several threads; one process writes."""
 
     def __init__(self, path: Path) -> None:

@@ -66,7 +66,7 @@ def load_repair_notes(path: Path) -> RepairNotes | None:
     return found if found.version == FILE_VERSION else None
 
 
-class RepairBook:
+class RepairRecorder:
     """The repairer's running record of its queue and results."""
 
     def __init__(self, path: Path) -> None:

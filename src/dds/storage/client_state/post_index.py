@@ -31,7 +31,7 @@ class PostRow(NamedTuple):
     m: int | None
 
 
-class PostNotes:
+class PostIndex:
     def __init__(self, db: Database) -> None:
         self._db = db
 

@@ -61,7 +61,7 @@ class End:
     since_ms: int  # when this end was first recorded: roughly the start of the term
 
 
-class Ahead(IntEnum):
+class RenewalState(IntEnum):
     """The state of an object that the ledger renews from escrow, at the last query."""
 
     PAID = 0
@@ -74,7 +74,7 @@ class Kept:
     """Roughly how long an object lasts without further action, and its state at the time of that forecast."""
 
     kept_ms: int
-    state: Ahead = Ahead.PAID
+    state: RenewalState = RenewalState.PAID
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +87,7 @@ class Need:
 
 
 @dataclass(frozen=True, slots=True)
-class Soon:
+class ExpirySummary:
     """Counts of a home's objects that end soon or have just ended."""
 
     ending: int = 0
@@ -101,7 +101,7 @@ class Soon:
     unsure_ms: int = 0  # the earliest expected end among `unsure`
 
 
-class TermNotes:
+class TermRecords:
     """Owned by the catalog, which passes in `run` for database access."""
 
     def __init__(self, db: Database, run: Run) -> None:
@@ -150,7 +150,7 @@ class TermNotes:
         """Return the forecasts of the objects that the ledger renews from escrow."""
         query = "SELECT cid, kept_ms, state FROM aheads JOIN ends USING(cid) WHERE aheads.ends_ms = ends.ends_ms"
         rows = self._run("looking up renewal forecasts", lambda: self._db.execute(query).fetchall())
-        return {CID(cid): Kept(kept_ms, Ahead(state)) for cid, kept_ms, state in rows}
+        return {CID(cid): Kept(kept_ms, RenewalState(state)) for cid, kept_ms, state in rows}
 
     def unregistered(self) -> set[CID]:
         rows = self._run("looking up terms", lambda: self._db.execute("SELECT cid FROM unregistered").fetchall())
@@ -222,10 +222,10 @@ def unpack_needs(packed: bytes) -> dict[SegmentID, Need]:
     return {SegmentID(segment): Need(stripes, k, n) for segment, stripes, k, n in _NEED.iter_unpack(packed)}
 
 
-def ends_soon(catalog_file: Path, now_ms: int) -> Soon:
+def ends_soon(catalog_file: Path, now_ms: int) -> ExpirySummary:
     """Summarize the terms to warn about. The result is empty if the catalog is missing or locked."""
     if not catalog_file.exists():
-        return Soon()
+        return ExpirySummary()
     try:
         db = connect_read_only(catalog_file, patience_s=WARNING_PATIENCE_S)
         try:
@@ -236,16 +236,16 @@ def ends_soon(catalog_file: Path, now_ms: int) -> Soon:
             query += f" WHERE name NOT GLOB '{OWN_PREFIX}*'"
             rows = db.execute(query + " AND ends_ms <= ?", (now_ms + SOON_MS,)).fetchall()
             if "aheads" in tables:  # a grace period is always reported, however long it is
-                rows += db.execute(query + " AND state = ? AND +ends_ms > ?", (Ahead.GRACE, now_ms + SOON_MS)).fetchall()
+                rows += db.execute(query + " AND state = ? AND +ends_ms > ?", (RenewalState.GRACE, now_ms + SOON_MS)).fetchall()
             failed = db.execute("SELECT count(*) FROM keeps WHERE problem > ''").fetchone()[0] if "keeps" in tables else 0
         finally:
             db.close()
     except sqlite3.Error:
-        return Soon()
+        return ExpirySummary()
     return _soon(rows, failed, now_ms)
 
 
-def _soon(rows: Iterable[tuple[int, int, int | None, int | None]], failed: int, now_ms: int) -> Soon:
+def _soon(rows: Iterable[tuple[int, int, int | None, int | None]], failed: int, now_ms: int) -> ExpirySummary:
     """An object that renews from escrow is reported before its money runs out. After that time it counts as unsure, not as
     ended, until the ledger is queried.
     """
@@ -254,18 +254,18 @@ def _soon(rows: Iterable[tuple[int, int, int | None, int | None]], failed: int, 
     grace: list[int] = []
     unsure: list[int] = []
     for ends_ms, since_ms, kept_ms, state in rows:
-        is_renewing = state in (Ahead.PAID, Ahead.GRACE)
+        is_renewing = state in (RenewalState.PAID, RenewalState.GRACE)
         last_ms = max(ends_ms, kept_ms or 0) if is_renewing else ends_ms
         if last_ms <= now_ms:
             if is_renewing:
                 unsure.append(last_ms)
             elif now_ms - last_ms <= ENDED_TOLD_MS:
                 ended.append(last_ms)
-        elif state == Ahead.GRACE and last_ms == ends_ms:
+        elif state == RenewalState.GRACE and last_ms == ends_ms:
             grace.append(ends_ms)
         elif last_ms - now_ms <= soon_ms(ends_ms - since_ms):
             ending.append(last_ms)
-    return Soon(
+    return ExpirySummary(
         len(ending),
         min(ending, default=0),
         len(ended),

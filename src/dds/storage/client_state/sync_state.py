@@ -17,7 +17,7 @@ from typing import Any, Final
 from dds.primitives.cid import CID
 from dds.primitives.ids import ID_BYTES
 from dds.protocol.catalog import descends, is_changed, is_stored_again, merge
-from dds.storage.client_state.term_notes import OWN_PREFIX, unpack_needs
+from dds.storage.client_state.term_records import OWN_PREFIX, unpack_needs
 from dds.storage.disk.database import Database
 from dds.wire.catalog import CONTENT_KEY, PRIVATE_NAME_KEY, Changes, Entry, Root, decode_entry, decode_root, encode
 
@@ -47,7 +47,7 @@ _ROWS: Final = ("contents", "tiers", "moves", "needs", "ends", "privates", "part
 _FINDINGS: Final = ("aheads", "begun", "unregistered", "looks", "keeps", "manifests", "unfindable")
 
 
-class SyncNotes:
+class SyncState:
     """Callers hold the home's synchronization lock for `apply`, `begin` and `commit`."""
 
     def __init__(self, db: Database) -> None:

@@ -23,7 +23,7 @@ NOTES_BYTES_MAX: Final = 64 << 10
 REASONS_MAX: Final = 16
 
 
-class LeavingNotes(Message, frozen=True):
+class ExitProgress(Message, frozen=True):
     """The progress of a graceful exit at `at_ms`. `left` and `left_bytes` count the shares still assigned to this node."""
 
     version: int
@@ -39,7 +39,7 @@ class LeavingNotes(Message, frozen=True):
     problem: str = ""  # why the exit is stalled
 
 
-class LeavingFiles:
+class ExitFiles:
     """The graceful-exit files of one node."""
 
     def __init__(self, root: Path) -> None:
@@ -67,15 +67,15 @@ class LeavingFiles:
             raise ConfigError(f"cannot remove {self._wish}: {error.strerror}") from None
         return True
 
-    def notes(self) -> LeavingNotes | None:
+    def notes(self) -> ExitProgress | None:
         """Return None if the file is missing or cannot be parsed."""
         try:
-            found = decode(self._notes.read_bytes(), LeavingNotes, max_bytes=NOTES_BYTES_MAX)
+            found = decode(self._notes.read_bytes(), ExitProgress, max_bytes=NOTES_BYTES_MAX)
         except (OSError, FormatError):
             return None
         return found if found.version == NOTES_VERSION else None
 
-    def note(self, notes: LeavingNotes) -> None:
+    def note(self, notes: ExitProgress) -> None:
         """
         Raises:
             ConfigError: it cannot be written.

@@ -25,7 +25,7 @@ from typing import Final
 from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
 from dds.primitives.text import valid_name
-from dds.storage.client_state.term_notes import Run
+from dds.storage.client_state.term_records import Run
 from dds.storage.disk.database import Database
 from dds.storage.disk.sqlite_file import in_transaction
 
@@ -46,7 +46,7 @@ TABLES: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class HealthRecord:
     """A health check of an object's worst segment: `live` of its `n` fragments were found, and any `k` rebuild it."""
 
     looked_ms: int
@@ -56,7 +56,7 @@ class Look:
 
 
 @dataclass(frozen=True, slots=True)
-class Keep:
+class RenewalSetting:
     """The setting to renew an object whenever its term nears its end."""
 
     term: str  # as for 'dds renew --term'
@@ -74,7 +74,7 @@ class Private:
     size_bytes: int
 
 
-class CareNotes:
+class DaemonRecords:
     """Owned by the catalog, which passes in `run` for database access."""
 
     def __init__(self, db: Database, run: Run) -> None:
@@ -82,14 +82,14 @@ class CareNotes:
 
     # Health checks
 
-    def note_looks(self, found: Mapping[CID, Look]) -> None:
+    def note_looks(self, found: Mapping[CID, HealthRecord]) -> None:
         rows = [(cid, look.looked_ms, look.live, look.k, look.n) for cid, look in found.items()]
         statement = "INSERT OR REPLACE INTO looks VALUES (?, ?, ?, ?, ?)"
         self._run("recording content health", lambda: self._db.executemany(statement, rows))
 
-    def looks(self) -> dict[CID, Look]:
+    def looks(self) -> dict[CID, HealthRecord]:
         rows = self._run("looking up content health", lambda: self._db.execute("SELECT * FROM looks").fetchall())
-        return {CID(cid): Look(*row) for cid, *row in rows}
+        return {CID(cid): HealthRecord(*row) for cid, *row in rows}
 
     # Automatic renewal
 
@@ -106,9 +106,9 @@ class CareNotes:
         rows = [(cid,) for cid in cids]
         self._run("recording renewal settings", lambda: self._db.executemany("DELETE FROM keeps WHERE cid = ?", rows))
 
-    def kept(self) -> dict[CID, Keep]:
+    def kept(self) -> dict[CID, RenewalSetting]:
         rows = self._run("looking up renewal settings", lambda: self._db.execute("SELECT * FROM keeps").fetchall())
-        return {CID(cid): Keep(*row) for cid, *row in rows}
+        return {CID(cid): RenewalSetting(*row) for cid, *row in rows}
 
     def note_paying(self, cids: Iterable[CID], now_ms: int) -> None:
         """Record the start of a payment; if the record is still there later, the outcome is unknown. A power loss may undo it,

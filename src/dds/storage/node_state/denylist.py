@@ -121,7 +121,7 @@ class _Known(Message, frozen=True):
 
 
 @dataclass(slots=True)
-class RefusedList:
+class DenylistFile:
     """The denylist in the node directory `root`. Thread-safe. While the file is unchanged, a check costs one stat."""
 
     root: Path
@@ -137,7 +137,7 @@ class RefusedList:
         self.path = self.root / LIST_NAME  # joining a path takes longer than the stat
 
     @classmethod
-    def of_home(cls, home: Home) -> RefusedList:
+    def of_home(cls, home: Home) -> DenylistFile:
         """The list that a home's node and gateway share, whether or not it has a node yet."""
         return cls(home.root if NodeHome(home.root).config_file.exists() else home.node.root)
 

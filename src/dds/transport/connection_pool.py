@@ -31,7 +31,7 @@ def _scratch() -> memoryview:
     return cast("memoryview", _threads.scratch)
 
 
-class Line:
+class PooledConnection:
     """One connection. It is closed after an exchange unless it can be reused."""
 
     def __init__(self) -> None:
@@ -146,17 +146,17 @@ class Line:
         self.close()
 
 
-class Lines:
+class ConnectionPool:
     """One client's connections. Pair `take` with `give_back`."""
 
-    def __init__(self, dial: Callable[[NodeID], Awaitable[Line]], limits: ClientLimits) -> None:
+    def __init__(self, dial: Callable[[NodeID], Awaitable[PooledConnection]], limits: ClientLimits) -> None:
         self._dial, self._limits = dial, limits
-        self._idle: dict[NodeID, list[Line]] = {}  # the latest last
-        self._taken: set[Line] = set()
+        self._idle: dict[NodeID, list[PooledConnection]] = {}  # the latest last
+        self._taken: set[PooledConnection] = set()
         self._sweeping: asyncio.TimerHandle | None = None
         self._is_closed = False
 
-    async def take(self, node: NodeID, *, fresh: bool = False) -> Line:
+    async def take(self, node: NodeID, *, fresh: bool = False) -> PooledConnection:
         """Return an idle or new connection. Raises dialling's errors, and ConnectionError after `close`."""
         idle, line = self._idle.get(node, []), None
         while idle and not fresh and (line is None or not line.is_open):
@@ -170,7 +170,7 @@ class Lines:
         self._taken.add(line)
         return line
 
-    def give_back(self, node: NodeID, line: Line) -> None:
+    def give_back(self, node: NodeID, line: PooledConnection) -> None:
         self._taken.discard(line)
         if line.is_open:
             loop = asyncio.get_running_loop()

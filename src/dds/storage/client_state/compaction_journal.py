@@ -22,7 +22,7 @@ from typing import Final, TypeVar
 
 from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
-from dds.storage.client_state.term_notes import Need, Run, pack_needs
+from dds.storage.client_state.term_records import Need, Run, pack_needs
 from dds.storage.disk.database import Database
 from dds.storage.disk.fileops import FILE_MODE, disk_errors
 from dds.storage.disk.sqlite_file import Durability, in_transaction
@@ -47,7 +47,7 @@ class Switch:
     after: Mapping[SegmentID, Need]
 
 
-class CompactionNotes:
+class CompactionJournal:
     """Owned by the catalog, which passes in `run` for database access."""
 
     def __init__(self, db: Database, run: Run) -> None:

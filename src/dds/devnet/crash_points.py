@@ -18,7 +18,7 @@ from dds.client.maintenance.repair.segment import _SegmentRepair
 from dds.node import daemon
 from dds.node.exit.handover import HandingOver
 
-MODULE: Final = "dds.devnet.doomed"
+MODULE: Final = "dds.devnet.crash_points"
 PHASES: Final = ("drawn", "read", "staged", "committed", "told")
 DEVNET: Final = Path("../..")  # a node works in its own directory
 
