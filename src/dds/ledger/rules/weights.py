@@ -1,6 +1,6 @@
 """The candidates for an assignment, their weights, and the reason why each other node is excluded.
 
-`placement/selection.py` makes the selection under the spread rules. This loops over all nodes once per reservation. Explanations
+`placement/selection.py` selects from them under the spread rules. This loops over all nodes once per reservation. Explanations
 run the same code, so they give the reason that was actually used.
 Source: docs/spec/ledger.md, "Reputation, weights, the draw".
 """
