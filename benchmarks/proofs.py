@@ -25,7 +25,7 @@ from dds.proofs.audit import Outcome
 from dds.proofs.fold import Fold
 from dds.proofs.possession import agreeing
 from dds.proofs.scan import salted_hashes
-from dds.protocol.audit_round import MessageCame
+from dds.protocol.audit_round import MessageReceived
 from dds.runtime.metrics import Registry
 from dds.storage.fragments.fragment_store import FragmentStore, StoreConfig
 from dds.wire.segment import ENCODING_TAG, leaf_count_of
@@ -91,7 +91,7 @@ def witnessing(directory: Path) -> Row:
 
     def hear() -> None:
         machine = watching(asked)
-        machine.step(MessageCame(1, asked.node_id, leaves))
+        machine.step(MessageReceived(1, asked.node_id, leaves))
         tell(machine, root, [])
         tell(machine, root, openings)
         assert machine.outcome(asked.node_id) is Outcome.PASS

@@ -22,10 +22,10 @@ from dds.protocol.audit_round import (
     Derived,
     Keep,
     LeafOutcome,
-    LookAgain,
-    LookedAgain,
-    MessageCame,
+    MessageReceived,
     Recheck,
+    RecheckDue,
+    Rechecked,
     Refuse,
 )
 from dds.wire.codec import encode
@@ -59,12 +59,12 @@ class _Witness:
                     self.knows = True
                     self.step(Derived(HOLDER.public, ASKED))
                 case Recheck():  # a slow disk answers too late
-                    self.step(LookedAgain(HOLDER.public, ((effect.targets[0], LeafOutcome.OFFLINE),)))
+                    self.step(Rechecked(HOLDER.public, ((effect.targets[0], LeafOutcome.OFFLINE),)))
                 case Keep():
                     self.kept = effect
             self.against += isinstance(effect, Refuse | Accuse) + len(getattr(effect, "losses", ()))
 
-    def hears(self, came: MessageCame, now: float, rng: Random) -> bool:
+    def hears(self, came: MessageReceived, now: float, rng: Random) -> bool:
         if rng.random() < RESTARTED:
             self.restart()
         if rng.random() < LOST or (now >= 1 and not self.knows):  # a past epoch's challenge cannot be derived
@@ -72,7 +72,7 @@ class _Witness:
         self.step(came)
         return rng.random() >= LOST
 
-    def is_told(self, talk: list[MessageCame], now: float, rng: Random, *, again: bool) -> None:
+    def is_told(self, talk: list[MessageReceived], now: float, rng: Random, *, again: bool) -> None:
         for attempt in count():
             if now >= 1 + GRACE_PART or all(self.hears(came, now, rng) for came in talk):
                 return
@@ -91,7 +91,8 @@ def losses(directory: Path, rng: Random, epochs: int, *, late_again: bool = True
         scan = scanned(store)
         openings = scan.open(tell(watching(), scan.root(), [])[0].reply.draw)
     scans = [
-        MessageCame(1, HOLDER.public, encode(ScanMessage(1, EPOCH, scan.root(), each)), b"secret") for each in ([], openings)
+        MessageReceived(1, HOLDER.public, encode(ScanMessage(1, EPOCH, scan.root(), each)), b"secret")
+        for each in ([], openings)
     ]
     judged, opened = verify(ANSWER, ASKED), cache(lambda root, draw: is_opened(ASKED, root, draw, openings))
     against = unpaid = 0
@@ -101,8 +102,8 @@ def losses(directory: Path, rng: Random, epochs: int, *, late_again: bool = True
             ready = rng.uniform(LOOK_AGAIN_PART, 1) if is_slow else rng.uniform(0, SPREAD_PART)
             for witness in (_Witness() for _ in range(WITNESSES)):
                 if is_slow:
-                    witness.step(LookAgain())
-                for talk in rng.sample([[MessageCame(1, HOLDER.public, ANSWER)], scans], 2):
+                    witness.step(RecheckDue())
+                for talk in rng.sample([[MessageReceived(1, HOLDER.public, ANSWER)], scans], 2):
                     witness.is_told(talk, ready, rng, again=late_again or not is_slow)
                 witness.step(Close())
                 passes += witness.round.outcome(HOLDER.public) is Outcome.PASS

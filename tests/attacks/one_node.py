@@ -21,7 +21,7 @@ from dds.proofs.audit import Asked, Outcome, target_named
 from dds.proofs.challenge import SegmentFacts, audit_seed, drawn_leaves, target_of
 from dds.proofs.fold import Fold
 from dds.proofs.sealing import PRIME, seal_key, seal_leaves, unseal_leaves
-from dds.protocol.audit_round import Close, Event, Keep, MessageCame
+from dds.protocol.audit_round import Close, Event, Keep, MessageReceived
 from dds.storage.fragments.fragment_store import FragmentStore, StoreConfig
 from dds.wire.audit import LeafStatement
 from dds.wire.scan import OPENED_LEAVES, Opening
@@ -43,8 +43,8 @@ def passes(asked: Asked, *events: Event) -> bool:
     return machine.outcome(HOLDER.public) is Outcome.PASS
 
 
-def saying(asked: Asked, statements: list[LeafStatement], **otherwise: object) -> MessageCame:
-    return MessageCame(1, HOLDER.public, answer(statements, **{"beacon": asked.beacon, **otherwise}))
+def saying(asked: Asked, statements: list[LeafStatement], **otherwise: object) -> MessageReceived:
+    return MessageReceived(1, HOLDER.public, answer(statements, **{"beacon": asked.beacon, **otherwise}))
 
 
 def opens(asked: Asked, scan: Scan, rng: Random, forge: Callable[[list[Opening]], list[Opening]] = list) -> bool:

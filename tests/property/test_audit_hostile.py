@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from dds.proofs.audit import Asked, verify
 from dds.proofs.challenge import SegmentFacts, Target
 from dds.proofs.evidence import verify_evidence
-from dds.protocol.audit_round import AuditRound, Close, Derived, LookAgain, MessageCame, Vote
+from dds.protocol.audit_round import AuditRound, Close, Derived, MessageReceived, RecheckDue, Vote
 from dds.wire.audit import STATEMENT_BYTES_MAX, LeafStatement, sign_answer
 from tests.support.network.audit_kit import BEACON, EPOCH, HOLDER, NETWORK, answer, sample
 from tests.vectors.audit_samples import samples
@@ -109,10 +109,10 @@ def test_the_vote_is_earned_by_the_union_of_true_answers_to_this_epoch(
     for at, (targets, epoch) in enumerate(zip(chosen, epochs, strict=False)):
         if at == derived_at:
             machine.step(Derived(HOLDER.public, asked))
-        machine.step(MessageCame(at, HOLDER.public, answer(map(ONE.statement, targets), epoch=epoch)))
+        machine.step(MessageReceived(at, HOLDER.public, answer(map(ONE.statement, targets), epoch=epoch)))
         if epoch == EPOCH:
             earned.update(targets)
-    machine.step(LookAgain())
+    machine.step(RecheckDue())
     machine.step(Derived(HOLDER.public, asked))
     (vote,) = [effect for effect in machine.step(Close()) if isinstance(effect, Vote)]
     assert vote.passed == (b"\x08" if earned >= set(asked.targets) else b"")

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from dds.primitives.errors import DDSError, PaymentRequired
 from dds.primitives.units import KIB, MIB
-from dds.protocol.payment_channel import Tab, next_promise
+from dds.protocol.payment_channel import NodeBalance, next_promise
 from dds.protocol.reading_account import DAY_MS, ReaderAccount, ReaderAccounts, ReadingPolicy
 from dds.wire.retrieval import ReadingTerms
 
@@ -90,10 +90,10 @@ terms = st.builds(
 def test_a_reader_never_promises_more_than_it_read_for_whatever_the_node_says(
     price_max: int, rounds: list[tuple[int, ReadingTerms, int]]
 ) -> None:
-    tab, read = Tab(), 0
+    tab, read = NodeBalance(), 0
     for byte_count, said, at_hand in rounds:
         read += byte_count
-        tab = Tab(tab.promised, tab.bytes + byte_count)
+        tab = NodeBalance(tab.promised, tab.bytes + byte_count)
         try:
             step = next_promise(tab, said, price_max=price_max, at_hand=at_hand)
         except PaymentRequired:
@@ -108,7 +108,7 @@ def test_a_reader_never_promises_more_than_it_read_for_whatever_the_node_says(
 @given(policies.filter(lambda p: p.debt_bytes_max >= REPLY_BYTES_MAX), st.lists(st.integers(1, REPLY_BYTES_MAX), max_size=40))
 def test_a_reader_that_pays_what_it_can_is_always_served(policy: ReadingPolicy, reads: list[int]) -> None:
     """Rounding on both sides leaves less open than the debt limit, for ever."""
-    accounts, tab = ReaderAccounts(policy), Tab()
+    accounts, tab = ReaderAccounts(policy), NodeBalance()
     for byte_count in reads:
         if not accounts.admits(b"reader", 0):
             account = accounts.of(b"reader", 0)
@@ -117,7 +117,7 @@ def test_a_reader_that_pays_what_it_can_is_always_served(policy: ReadingPolicy, 
             accounts.promise(b"reader", PAYER, tab.promised, 0, covered=tab.promised, base=0)
             assert accounts.admits(b"reader", 0)
         accounts.charge(b"reader", byte_count, 0)
-        tab = Tab(tab.promised, tab.bytes + byte_count)
+        tab = NodeBalance(tab.promised, tab.bytes + byte_count)
 
 
 def test_promises_without_money_displace_no_reader_that_pays() -> None:

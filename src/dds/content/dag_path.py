@@ -19,26 +19,26 @@ _BYTES, _TEXT, _LIST, _MAP, _TAG = range(2, 7)  # major types of CBOR
 _WIDTHS: Final = {24: 1, 25: 2, 26: 4, 27: 8}
 
 
-class Led(NamedTuple):
+class FirstLink(NamedTuple):
     """The first link on a path (a binary CID) and the names after it. `link` is None if the path ends inside the block."""
 
     link: bytes | None
     rest: tuple[bytes, ...]
 
 
-def follow(block: bytes, names: Sequence[bytes]) -> Led:
+def follow(block: bytes, names: Sequence[bytes]) -> FirstLink:
     """Follow `names`; raises NoEntryError if the path does not exist, FormatError if the block is malformed."""
     return _in_json(block, names) if is_json(block) else _in_cbor(block, names)
 
 
-def _in_json(block: bytes, names: Sequence[bytes]) -> Led:
+def _in_json(block: bytes, names: Sequence[bytes]) -> FirstLink:
     try:
         value: Any = json.loads(block)
     except (ValueError, RecursionError) as error:
         raise FormatError(f"not dag-json: {error}") from None
     for at, name in enumerate(names):
         if (link := _json_link(value)) is not None:
-            return Led(link, tuple(names[at:]))
+            return FirstLink(link, tuple(names[at:]))
         text = name.decode("utf-8", "replace")
         if isinstance(value, dict) and text in value:
             value = value[text]
@@ -46,7 +46,7 @@ def _in_json(block: bytes, names: Sequence[bytes]) -> Led:
             value = value[int(name)]
         else:
             raise _none(name)
-    return Led(_json_link(value), ())
+    return FirstLink(_json_link(value), ())
 
 
 def _json_link(value: Any) -> bytes | None:
@@ -63,15 +63,15 @@ def _json_link(value: Any) -> bytes | None:
     raise FormatError("a dag-json link is not a valid CID")
 
 
-def _in_cbor(block: bytes, names: Sequence[bytes]) -> Led:
+def _in_cbor(block: bytes, names: Sequence[bytes]) -> FirstLink:
     at, rest = 0, tuple(names)
     while True:
         major, number, start = _head(block, at)
         if major == _TAG and number == _LINK_TAG:
             _, length, start = _head(block, start)
-            return Led(block[start + 1 : start + length], rest)
+            return FirstLink(block[start + 1 : start + length], rest)
         if not rest:
-            return Led(None, ())
+            return FirstLink(None, ())
         name, rest = rest[0], rest[1:]
         if major == _MAP:
             at = _in_map(block, start, number, name)
@@ -126,3 +126,6 @@ def _is_place(name: bytes) -> bool:
 
 def _none(name: bytes) -> NoEntryError:
     return NoEntryError(f"there is no entry {name.decode('utf-8', 'backslashreplace')!r}")
+
+
+Led = FirstLink  # released name

@@ -16,7 +16,7 @@ from typing import Final
 from msgspec import MsgspecError
 
 from dds.ledger.events import Event
-from dds.ledger.excerpt import Noting, Shown
+from dds.ledger.excerpt import RecordingBackend, Shown
 from dds.ledger.facts import asked_of
 from dds.ledger.faults import Refused
 from dds.ledger.machine import MISTAKES, Context, apply_block
@@ -101,7 +101,7 @@ def verify_case(raw: bytes, hosts: Collection[bytes]) -> Verdict:
 
 def cut_case(tree: BucketTree, network: str, before: bytes, txs: Sequence[bytes], after: bytes) -> Case:
     """Build the case for the block after the state in `tree`, without votes and challenges. `before`, `after`: signed heads."""
-    base = Noting(tree)
+    base = RecordingBackend(tree)
     state = State(base)
     _apply(state, txs, open_head(after, network)[0], (), {})
     return Case(CASE_VERSION, network, base.excerpt(before, state.changes()), tuple(txs), after, (), ())
@@ -109,7 +109,7 @@ def cut_case(tree: BucketTree, network: str, before: bytes, txs: Sequence[bytes]
 
 def cut_challenges(tree: BucketTree, head: bytes, nodes: Iterable[int]) -> Excerpt:
     """The excerpt that proves these nodes' challenges in the epoch of the state in `tree`."""
-    base = Noting(tree)
+    base = RecordingBackend(tree)
     state = State(base)
     for number in nodes:
         asked_of(state, number, state.epoch)

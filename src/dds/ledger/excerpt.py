@@ -16,7 +16,7 @@ from dds.wire.case import Bucket, Excerpt
 from dds.wire.ledger_api import BUCKET_COUNT, PROOF_DEPTH, Listed
 
 
-class Noting:
+class RecordingBackend:
     """A state backend that records which entries are read."""
 
     def __init__(self, tree: BucketTree) -> None:
@@ -88,3 +88,6 @@ def _siblings_of(buckets: Collection[int]) -> Iterator[int]:
     for _ in range(PROOF_DEPTH):
         yield from sorted({at ^ 1 for at in level} - level)
         level = {at >> 1 for at in level}
+
+
+Noting = RecordingBackend  # released name

@@ -30,7 +30,7 @@ class Obstacle(NamedTuple):
     message: str
 
 
-class Means(NamedTuple):
+class WideningFunds(NamedTuple):
     """The funds that a contract's publisher has for widening."""
 
     budget: RenewalBudget | None
@@ -100,9 +100,14 @@ def sponsorship_obstacle(segment: Segment, contract: bytes) -> Obstacle | None:
 
 
 def obstacle(
-    segment: Segment, tiering: Tiering, contract: Contract, budget: MoveBudget | Means | None, chain: Chain, params: Params
+    segment: Segment,
+    tiering: Tiering,
+    contract: Contract,
+    budget: MoveBudget | WideningFunds | None,
+    chain: Chain,
+    params: Params,
 ) -> Obstacle | None:
-    """Check everything except the votes and any missing rent. `budget` is a Means if the consent is to widen."""
+    """Check everything except the votes and any missing rent. `budget` is `WideningFunds` if the consent is to widen."""
     if contract.cancelled_epoch >= 0:
         return Obstacle("contract-cancelled", "the contract is cancelled")
     if budget is None or (isinstance(budget, MoveBudget) and not budget.pool):
@@ -114,7 +119,7 @@ def obstacle(
     role = storage_role(tiering.other.class_name)
     if (price := chain.lane(role).price) > contract.price_max:
         return Obstacle("price-above-limit", f"the price is {price} per MiB-epoch, above the limit of {contract.price_max}")
-    if isinstance(budget, Means):
+    if isinstance(budget, WideningFunds):
         return widening_obstacle(segment, tiering, contract, budget, move_pay(params, tiering.other.stripes), chain, params)
     now, then = total_bytes(segment.stripes) * chain.lane(segment.role).price, total_bytes(tiering.other.stripes) * price
     if role == ASN and then * MILLION > now * budget.archive_rent_ppm:
@@ -130,7 +135,7 @@ def budget_obstacle(budget: MoveBudget, cost: int) -> Obstacle | None:
 
 
 def widening_obstacle(
-    segment: Segment, tiering: Tiering, contract: Contract, means: Means, cost: int, chain: Chain, params: Params
+    segment: Segment, tiering: Tiering, contract: Contract, means: WideningFunds, cost: int, chain: Chain, params: Params
 ) -> Obstacle | None:
     """An obstacle unless the renewal budget can pay `cost`. Renewals come first: a wider segment that expires is no safer."""
     if means.budget is None or not means.budget.limit or not contract.renews:

@@ -139,13 +139,15 @@ class NodeTiering(Part):
             self._counted = chain.epoch, enough, await count_established(self._ledger, chain, params, enough)
         return self._counted[2] if enough else 0
 
-    async def _budget(self, name: bytes, contract: Contract, *, widens: bool) -> MoveBudget | tiering.Means | None:
+    async def _budget(self, name: bytes, contract: Contract, *, widens: bool) -> MoveBudget | tiering.WideningFunds | None:
         if not widens:
             return await self._ledger.find(MOVE_BUDGETS, contract.publisher)
         budget, account, endowment = await self._ledger.find_many(
             [(RENEWAL_BUDGETS, contract.publisher), (ACCOUNTS, contract.publisher), (ENDOWMENTS, name)]
         )
-        return tiering.Means(budget, 0 if account is None else account.balance, endowment is not None and endowment.pool > 0)
+        return tiering.WideningFunds(
+            budget, 0 if account is None else account.balance, endowment is not None and endowment.pool > 0
+        )
 
     async def _free(self, entries: Mapping[SegmentID, Segment], chain: Chain, params: Params) -> set[SegmentID]:
         """Those whose move their publishers' terms allow now."""

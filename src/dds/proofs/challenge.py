@@ -46,7 +46,7 @@ class SegmentFacts:
 
 
 @dataclass(frozen=True, slots=True)
-class Spot:
+class RecordPosition:
     """The position of a fragment's record among its segment's records, and the record's fields except the root."""
 
     position: int
@@ -87,14 +87,14 @@ def target_of(stripes: Sequence[StripeRun], segment_id: bytes, index: int, leaf:
     return None
 
 
-def spot_of(stripes: Sequence[StripeRun], stripe: int, index: int) -> Spot | None:
+def spot_of(stripes: Sequence[StripeRun], stripe: int, index: int) -> RecordPosition | None:
     """Locate the record of fragment `index` of `stripe`; None if there is no such fragment."""
     position, records, size = -1, 0, 0
     for number, run in _shapes(stripes):
         if number == stripe and index < run.k + run.m:
             position, size = records + index, run.slot_bytes
         records += run.k + run.m
-    return None if position < 0 else Spot(position, records, size, index)
+    return None if position < 0 else RecordPosition(position, records, size, index)
 
 
 def _shapes(stripes: Sequence[StripeRun]) -> Iterator[tuple[int, StripeRun]]:
@@ -104,3 +104,6 @@ def _shapes(stripes: Sequence[StripeRun]) -> Iterator[tuple[int, StripeRun]]:
         for _ in range(run.count):
             yield number, run
             number += 1
+
+
+Spot = RecordPosition  # released name

@@ -53,7 +53,7 @@ class LeafOutcome(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class MessageCame:
+class MessageReceived:
     """An authenticated node sent `raw`; `request` identifies the pending reply."""
 
     request: int
@@ -71,12 +71,12 @@ class Derived:
 
 
 @dataclass(frozen=True, slots=True)
-class LookAgain:
+class RecheckDue:
     """It is late in the epoch: recheck the nodes that have not passed."""
 
 
 @dataclass(frozen=True, slots=True)
-class LookedAgain:
+class Rechecked:
     node_id: bytes
     found: tuple[tuple[Target, LeafOutcome], ...]
 
@@ -101,7 +101,7 @@ class Close:
     """End the round; later messages are refused."""
 
 
-Event = MessageCame | Derived | LookAgain | LookedAgain | FoundLost | Unproven | Close
+Event = MessageReceived | Derived | RecheckDue | Rechecked | FoundLost | Unproven | Close
 
 
 # -- effects ----------------------------------------------------------------------------------------------------------------
@@ -220,7 +220,7 @@ class AuditRound:
         self.scanned: set[bytes] = set()  # the segments of all scans known to be due
         self._beacon = beacon
         self._nodes = {node_id: _Node(number) for node_id, number in nodes.items()}
-        self._waiting: list[MessageCame] = []
+        self._waiting: list[MessageReceived] = []
         self._accused: set[bytes] = set()
         self._late = self._closed = False
 
@@ -232,13 +232,13 @@ class AuditRound:
 
     def step(self, event: Event) -> tuple[Effect, ...]:
         match event:
-            case MessageCame():
+            case MessageReceived():
                 return tuple(self._message(event))
             case Derived():
                 return tuple(self._derived(event))
-            case LookAgain():
+            case RecheckDue():
                 return tuple(self._look_again())
-            case LookedAgain():
+            case Rechecked():
                 return tuple(self._looked_again(event))
             case FoundLost():
                 return tuple(self._found_lost(event))
@@ -269,7 +269,7 @@ class AuditRound:
 
     # -- answers
 
-    def _message(self, came: MessageCame) -> Iterator[Effect]:
+    def _message(self, came: MessageReceived) -> Iterator[Effect]:
         node = self._nodes.get(came.node_id)
         if node is None or self._closed:
             yield Refuse(came.request, f"this node has no challenge in epoch {self.epoch}, or the epoch has ended")
@@ -313,7 +313,7 @@ class AuditRound:
         if self._late:
             yield from self._recheck(node)
 
-    def _judge(self, node: _Node, asked: Asked, came: MessageCame) -> Iterator[Effect]:
+    def _judge(self, node: _Node, asked: Asked, came: MessageReceived) -> Iterator[Effect]:
         if self._closed:
             yield Refuse(came.request, f"epoch {self.epoch} is over")
             return
@@ -321,7 +321,7 @@ class AuditRound:
         if node.has_passed:  # the challenge is no longer needed: free its memory
             node.known_count, node.asked = asked.proofs, None
 
-    def _scan(self, node: _Node, asked: Asked, came: MessageCame) -> Iterator[Effect]:
+    def _scan(self, node: _Node, asked: Asked, came: MessageReceived) -> Iterator[Effect]:
         """Accept one root per epoch: with several, a node could retry until only leaves that it has are sampled."""
         try:
             message = open_scan(came.raw)
@@ -344,7 +344,7 @@ class AuditRound:
             node.wrong = True
             yield Refuse(came.request, "the sealed leaves do not match the root of this node's scan")
 
-    def _answer(self, node: _Node, asked: Asked, came: MessageCame) -> Iterator[Effect]:
+    def _answer(self, node: _Node, asked: Asked, came: MessageReceived) -> Iterator[Effect]:
         judged = verify(came.raw, asked)
         if judged.problem:
             yield Refuse(came.request, judged.problem)
@@ -392,7 +392,7 @@ class AuditRound:
         if node.asked is not None and (missing := node.missing()):
             yield Recheck(node.asked, missing[:RECHECKED_LEAVES_MAX])
 
-    def _looked_again(self, event: LookedAgain) -> Iterator[Effect]:
+    def _looked_again(self, event: Rechecked) -> Iterator[Effect]:
         if not self._closed:
             self._nodes[event.node_id].looked.update(event.found)
         return iter(())
@@ -429,3 +429,12 @@ def _losses(node: _Node) -> Iterator[tuple[int, bytes, int]]:
 
 
 Held = LeafOutcome  # released name
+
+
+LookAgain = RecheckDue  # released name
+
+
+LookedAgain = Rechecked  # released name
+
+
+MessageCame = MessageReceived  # released name

@@ -19,7 +19,7 @@ SETTLED_BYTES_MIN: Final = MIB  # a smaller debt waits for the next session
 
 
 @dataclass(frozen=True, slots=True)
-class Tab:
+class NodeBalance:
     """The balance with one node: `promised` is cumulative, and `bytes` were read but not yet paid for."""
 
     promised: int = 0
@@ -30,12 +30,12 @@ class Tab:
 class Step:
     """The balance after the next voucher, the `amount` that it adds, and the part that the funds were `short` of."""
 
-    tab: Tab
+    tab: NodeBalance
     amount: int
     short: int
 
 
-def next_promise(tab: Tab, terms: ReadingTerms, *, price_max: int, at_hand: int, by_others: int = 0) -> Step:
+def next_promise(tab: NodeBalance, terms: ReadingTerms, *, price_max: int, at_hand: int, by_others: int = 0) -> Step:
     """Compute the next voucher.
 
     `at_hand` is money that backs no other promise; `by_others` is what the reader's other payers have promised this node.
@@ -52,7 +52,7 @@ def next_promise(tab: Tab, terms: ReadingTerms, *, price_max: int, at_hand: int,
     wanted = min(asked, tab.bytes * terms.price // KIB)
     amount = min(wanted, max(0, at_hand))
     bytes_paid = -(-amount * KIB // terms.price) if amount else 0
-    return Step(Tab(tab.promised + amount, tab.bytes - bytes_paid), amount, wanted - amount)
+    return Step(NodeBalance(tab.promised + amount, tab.bytes - bytes_paid), amount, wanted - amount)
 
 
 def is_worth_settling(terms: ReadingTerms) -> bool:

@@ -24,7 +24,7 @@ from dds.ledger.rules.rates import is_rated
 from dds.ledger.rules.renewal import SPREAD, renewal_epochs
 from dds.placement.roles import storage_role
 from dds.primitives.ids import SegmentID
-from dds.protocol.terms import Books, Budget
+from dds.protocol.terms import Budget, LedgerSnapshot
 from dds.wire.ledger import EPOCH_MAX
 
 ROUNDING_UNITS: Final = 4  # the most by which rounding raises one renewal's cost
@@ -155,7 +155,7 @@ class BudgetOutlook:
     ends: Mapping[bytes, Mapping[bytes, int]]  # by contract and segment, as in Outlook
 
 
-def budget_outlook(books: Books, budget: Budget) -> BudgetOutlook:
+def budget_outlook(books: LedgerSnapshot, budget: Budget) -> BudgetOutlook:
     params, chain, window = books.params, books.chain, renewal_budget.window_epochs(books.params)
     bills = {
         name: _bill(
@@ -177,7 +177,7 @@ def budget_outlook(books: Books, budget: Budget) -> BudgetOutlook:
 # -- objects ----------------------------------------------------------------------------------------------------------------
 
 
-def looking_ahead(books: Books) -> Books:
+def after_renewals(books: LedgerSnapshot) -> LedgerSnapshot:
     """The ledger state after all affordable renewals; its `content_end` estimates how long an object is kept.
 
     An object's endowment counts like the publisher's own contracts, since nobody can cancel it.
@@ -196,7 +196,7 @@ def looking_ahead(books: Books) -> Books:
     return books if books.budget is None else _with_ends(books, budget_outlook(books, books.budget).ends)
 
 
-def _with_ends(books: Books, ends: Mapping[bytes, Mapping[bytes, int]]) -> Books:
+def _with_ends(books: LedgerSnapshot, ends: Mapping[bytes, Mapping[bytes, int]]) -> LedgerSnapshot:
     segments = dict(books.segments)
     for contract, by_segment in ends.items():
         for segment_id, end in by_segment.items():
@@ -207,7 +207,7 @@ def _with_ends(books: Books, ends: Mapping[bytes, Mapping[bytes, int]]) -> Books
     return replace(books, segments=segments)
 
 
-def in_grace(books: Books, needs: Mapping[SegmentID, int]) -> bool:
+def in_grace(books: LedgerSnapshot, needs: Mapping[SegmentID, int]) -> bool:
     """Whether part of an object is now paid only from its repair reserve."""
     return any(
         entry.course == Course.GRACE and entry.contract in books.contracts and entry.stripes & stripes

@@ -45,7 +45,7 @@ class Budget:
 
 
 @dataclass(frozen=True, slots=True)
-class Books:
+class LedgerSnapshot:
     """A snapshot of the ledger's entries for some segments, read at about the same time.
 
     `contracts` are the publisher's own. `epoch` is that of the next block, even if the last block is old. `endowments` has each
@@ -96,7 +96,7 @@ def paid_until_ms(params: Params, end_epoch: int) -> int:
 # -- ends of terms ----------------------------------------------------------------------------------------------------------
 
 
-def end_of(books: Books, entry: SponsorEntry) -> int:
+def end_of(books: LedgerSnapshot, entry: SponsorEntry) -> int:
     """A sponsor's first unpaid epoch. Cancelling a contract ends its sponsorships, unless its endowment continues them."""
     contract = books.contracts.get(entry.contract)
     if contract is None or contract.cancelled_epoch < 0 or books.endowments.get(entry.contract):
@@ -104,21 +104,21 @@ def end_of(books: Books, entry: SponsorEntry) -> int:
     return min(entry.end_epoch, max(entry.start_epoch, contract.cancelled_epoch) + 1)
 
 
-def content_end(books: Books, needs: Needs) -> int | None:
+def content_end(books: LedgerSnapshot, needs: Needs) -> int | None:
     """The first epoch in which an object is not fully paid; None if part of it is no longer on the ledger."""
     ends = [_segment_end(books, books.segments.get(segment_id), stripes) for segment_id, stripes in needs.items()]
     known = [end for end in ends if end is not None]
     return min(known) if known and len(known) == len(ends) else None
 
 
-def own_end(books: Books, needs: Needs) -> int | None:
+def own_end(books: LedgerSnapshot, needs: Needs) -> int | None:
     """Like `content_end`, but counting only the publisher's payments; None if only others pay for some part."""
     ends = [_segment_end(books, books.segments.get(segment_id), stripes, others=False) for segment_id, stripes in needs.items()]
     known = [end for end in ends if end is not None]
     return min(known) if known and len(known) == len(ends) else None
 
 
-def _segment_end(books: Books, segment: Segment | None, stripes: int, *, others: bool = True) -> int | None:
+def _segment_end(books: LedgerSnapshot, segment: Segment | None, stripes: int, *, others: bool = True) -> int | None:
     """The earliest end among these stripes.
 
     The publisher's own sponsorships take precedence, since others may leave. Ended ones count last, and only with `others`.
@@ -134,13 +134,13 @@ def _segment_end(books: Books, segment: Segment | None, stripes: int, *, others:
     return None if stripes or not ends else min(ends)
 
 
-def is_unpaid(books: Books, segment_id: SegmentID) -> bool:
+def is_unpaid(books: LedgerSnapshot, segment_id: SegmentID) -> bool:
     """Whether no sponsor pays for the segment any more."""
     segment = books.segments.get(segment_id)
     return segment is None or all(end_of(books, entry) <= books.epoch for entry in segment.sponsors)
 
 
-def is_released(books: Books, needs: Needs) -> bool:
+def is_released(books: LedgerSnapshot, needs: Needs) -> bool:
     """Whether the publisher has stopped paying for any of these segments."""
     return any(
         entry.course == Course.LEAVING and entry.contract in books.contracts
@@ -150,7 +150,7 @@ def is_released(books: Books, needs: Needs) -> bool:
     )
 
 
-def _is_living(books: Books, entry: SponsorEntry) -> bool:
+def _is_living(books: LedgerSnapshot, entry: SponsorEntry) -> bool:
     """Whether the sponsorship can still be extended: the ledger ends it when the epoch after its last is closed."""
     return end_of(books, entry) >= books.epoch
 
@@ -158,7 +158,7 @@ def _is_living(books: Books, entry: SponsorEntry) -> bool:
 # -- extending terms --------------------------------------------------------------------------------------------------------
 
 
-def plan_segment(books: Books, segment_id: SegmentID, wish: Wish) -> Step | None:
+def plan_segment(books: LedgerSnapshot, segment_id: SegmentID, wish: Wish) -> Step | None:
     """The step that pays for a segment as wished; None if it is already paid.
 
     Raises:
@@ -183,12 +183,12 @@ def plan_segment(books: Books, segment_id: SegmentID, wish: Wish) -> Step | None
     return _joining(books, segment_id, segment, own, wish)
 
 
-def _pays(books: Books, contract_id: bytes) -> bool:
+def _pays(books: LedgerSnapshot, contract_id: bytes) -> bool:
     contract = books.contracts.get(contract_id)
     return contract is not None and contract.cancelled_epoch < 0
 
 
-def _joining(books: Books, segment_id: SegmentID, segment: Segment, own: Sequence[SponsorEntry], wish: Wish) -> Step:
+def _joining(books: LedgerSnapshot, segment_id: SegmentID, segment: Segment, own: Sequence[SponsorEntry], wish: Wish) -> Step:
     """Join as a sponsor of stripes that the publisher does not pay for yet.
 
     A joining contract pays for its current term, so that term is shortened temporarily if less is wanted.
@@ -206,7 +206,7 @@ def _joining(books: Books, segment_id: SegmentID, segment: Segment, own: Sequenc
     return Step(segment_id, contract_id, 0, wish.stripes, cost, wanted if wanted < usual else 0)
 
 
-def _cost(books: Books, segment: Segment, entry: SponsorEntry, stripes: int, end: int) -> Quote:
+def _cost(books: LedgerSnapshot, segment: Segment, entry: SponsorEntry, stripes: int, end: int) -> Quote:
     """The most that the ledger charges to pay `stripes` until `end`, assuming holders earned every unsettled epoch.
 
     Raises:
@@ -249,7 +249,7 @@ def wishes(contents: Iterable[tuple[Needs, int, bytes]]) -> dict[SegmentID, Wish
 # -- costs and refunds ------------------------------------------------------------------------------------------------------
 
 
-def month_rents(books: Books, contents: Sequence[Needs]) -> list[int]:
+def month_rents(books: LedgerSnapshot, contents: Sequence[Needs]) -> list[int]:
     """Each object's cost for 30 days, in base units and including the fee.
 
     A shared stripe is split among its objects. A paid stripe that none needs (a sponsorship never shrinks) is split among all
@@ -276,13 +276,16 @@ def month_rents(books: Books, contents: Sequence[Needs]) -> list[int]:
     return [mul_div_ceil(cost, MILLION + books.params.fee_ppm, MILLION) for cost in costs]
 
 
-def last_epoch_end(books: Books, entry: SponsorEntry) -> int:
+def last_epoch_end(books: LedgerSnapshot, entry: SponsorEntry) -> int:
     """The end epoch of a sponsorship that is cancelled now: it still pays for the present epoch, or for its first one."""
     return min(entry.end_epoch, max(entry.start_epoch, books.epoch) + 1)
 
 
-def refund(books: Books, segment: Segment, entry: SponsorEntry) -> int:
+def refund(books: LedgerSnapshot, segment: Segment, entry: SponsorEntry) -> int:
     """The estimated refund for cancelling a sponsorship now, in base units; its last epochs are charged in full."""
     size = rent.sponsored_bytes(segment.stripes, entry.stripes)
     due = rent.rent(size, entry.price, max(0, last_epoch_end(books, entry) - settled_before(segment, entry)))
     return max(0, entry.prepaid - due) + entry.reserve
+
+
+Books = LedgerSnapshot  # released name

@@ -34,18 +34,18 @@ STANDARD: Final = Tier("standard")
 
 
 @dataclass(frozen=True, slots=True)
-class Patience:
+class ArchiveDelay:
     """How long content may stay unread before it is archived."""
 
     days: int  # 0: never archived
     by: str  # the source of this setting
 
 
-def patience(rule_days: int | None, home_days: int) -> Patience:
+def patience(rule_days: int | None, home_days: int) -> ArchiveDelay:
     """A rule of the class policy is specific to the content, so it overrides the home's setting."""
     if rule_days is not None:
-        return Patience(rule_days, "its policy rule")
-    return Patience(home_days, "config.toml")
+        return ArchiveDelay(rule_days, "its policy rule")
+    return ArchiveDelay(home_days, "config.toml")
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +72,7 @@ def wants_move(reads: int, held_ms: int, after_ms: int, *, is_archived: bool) ->
 
 
 def recommend(
-    class_name: str, size_bytes: int, reads: int | None, idle: int, wait: Patience, before: Tier | None = None
+    class_name: str, size_bytes: int, reads: int | None, idle: int, wait: ArchiveDelay, before: Tier | None = None
 ) -> Recommendation:
     """Recommend a class.
 
@@ -104,3 +104,6 @@ def _archived(reads: int, before: Tier | None) -> Recommendation:
 
 def _times(reads: int) -> str:
     return f"{reads / READ:.1f} times in recent weeks"
+
+
+Patience = ArchiveDelay  # released name

@@ -30,7 +30,7 @@ from dds.primitives.cid import CID, cid_of, cid_text
 from dds.primitives.errors import PeerUnreachable
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID, id_text
-from dds.protocol.terms import Books, is_unpaid, paid_until_ms
+from dds.protocol.terms import LedgerSnapshot, is_unpaid, paid_until_ms
 from dds.runtime.dates import date_text, iso_text
 from dds.runtime.ports import free_ports
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
@@ -167,7 +167,7 @@ def test_a_segment_is_unpaid_when_its_last_sponsor_has_ended(desk: LedgerDesk) -
     wanted = [segment("a"), segment("never")]
 
     def unpaid() -> list[bool]:
-        async def ask() -> Books:
+        async def ask() -> LedgerSnapshot:
             async with open_ledger(desk.home.client_config().ledger, network=NETWORK) as ledger:
                 return await read_books(ledger, OPERATOR.public, wanted)
 

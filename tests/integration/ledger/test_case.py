@@ -18,7 +18,7 @@ from dds.apps.cli.common import exits
 from dds.apps.cli.ledgers.ledger_replay import Copy
 from dds.apps.cli.main import run
 from dds.ledger.case import PURSES, Slash, cut_case, verify_case
-from dds.ledger.excerpt import Noting, Shown
+from dds.ledger.excerpt import RecordingBackend, Shown
 from dds.ledger.facts import asked_of
 from dds.ledger.genesis import GenesisOperator, hash_of
 from dds.ledger.machine import Context, apply_block
@@ -187,4 +187,4 @@ def test_an_excerpt_gives_the_root_of_the_whole_state_also_where_buckets_deepen(
     assert len({bucket_of(key) for key in keys}) < len(keys)
     tree.update(dict.fromkeys(keys[:900], b"old"))
     changes = dict.fromkeys(keys[:300]) | dict.fromkeys(keys[600:], b"new")
-    assert Shown(Noting(tree).excerpt(b"", changes), tree.root).root_after(changes) == tree.stage(changes).root
+    assert Shown(RecordingBackend(tree).excerpt(b"", changes), tree.root).root_after(changes) == tree.stage(changes).root

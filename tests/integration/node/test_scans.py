@@ -29,7 +29,7 @@ from dds.primitives.units import LEAF_BYTES
 from dds.proofs.audit import Outcome
 from dds.proofs.scan import fragments_of, is_opened
 from dds.proofs.sealing import seal_key, seal_leaves
-from dds.protocol.audit_round import AuditRound, Close, Derived, MessageCame, Refuse, Vote
+from dds.protocol.audit_round import AuditRound, Close, Derived, MessageReceived, Refuse, Vote
 from dds.runtime.metrics import Registry
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.upkeep import Upkeep
@@ -60,7 +60,7 @@ def message(store: FragmentStore) -> ScanMessage:
 
 
 def answered(machine: AuditRound) -> Outcome:
-    machine.step(MessageCame(1, HOLDER.public, ANSWER))
+    machine.step(MessageReceived(1, HOLDER.public, ANSWER))
     return machine.outcome(HOLDER.public)
 
 
@@ -131,7 +131,7 @@ def test_a_scan_holds_for_its_own_epoch_node_and_root_alone(store: FragmentStore
 def test_foreign_bytes_get_an_answer_and_no_pass(message: ScanMessage, at: int, put: bytes, cut: int) -> None:
     machine, raw = watching(), encode(message)
     hostile = raw[:at] + put + raw[at + cut :]
-    assert machine.step(MessageCame(1, HOLDER.public, hostile, b"secret"))
+    assert machine.step(MessageReceived(1, HOLDER.public, hostile, b"secret"))
     if answered(machine) is Outcome.PASS:
         assert msgspec.msgpack.decode(hostile, type=ScanMessage).openings == message.openings
 

@@ -22,7 +22,7 @@ from dds.node.reads.port import OwedRead
 from dds.primitives.errors import LimitError
 from dds.primitives.ids import NodeID
 from dds.primitives.units import MIB
-from dds.protocol.audit_round import Close, FoundLost, MessageCame, Unproven
+from dds.protocol.audit_round import Close, FoundLost, MessageReceived, Unproven
 from dds.protocol.possession_round import doubted, drawn_segments, folding_of, has_folds
 from dds.runtime.metrics import Registry
 from dds.storage.fragments.fragment_store import FragmentStore
@@ -175,7 +175,7 @@ def test_an_unproven_holder_gets_no_vote_and_no_loss() -> None:
     votes = []
     for events in ([], [Unproven(HOLDER.public)]):
         machine = watching(ONE.asked(ASKED.targets))
-        for event in (MessageCame(1, HOLDER.public, ANSWER), *events):
+        for event in (MessageReceived(1, HOLDER.public, ANSWER), *events):
             machine.step(event)
         votes += machine.step(Close())
     assert [(bool(vote.passed), vote.losses) for vote in votes] == [(True, ()), (False, ())]
@@ -192,7 +192,7 @@ async def test_nor_by_a_wrong_encoding(tmp_path: Path) -> None:
 def test_a_round_knows_what_is_scanned_and_votes_for_what_was_found() -> None:
     machine = watching(ONE.asked(ASKED.targets))
     assert not machine.scanned and watching().scanned == {ONE.segment_id}
-    machine.step(MessageCame(1, HOLDER.public, ANSWER))
+    machine.step(MessageReceived(1, HOLDER.public, ANSWER))
     for node_id in (HOLDER.public, bytes(32)):
         machine.step(FoundLost(node_id, ONE.target(1, 1, 1)))
     assert machine.step(Close())[0].losses == (LossFound(ASKED.number, ONE.segment_id, 1),)

@@ -94,7 +94,7 @@ def _movable(w: World) -> Iterator[tuple[bytes, Segment, Tiering]]:
             continue
         budget = w.get(MOVE_BUDGETS, contract.publisher)
         if segment.tiering.widens:
-            budget = tiering.Means(w.get(RENEWAL_BUDGETS, contract.publisher), w.balance(contract.publisher), False)
+            budget = tiering.WideningFunds(w.get(RENEWAL_BUDGETS, contract.publisher), w.balance(contract.publisher), False)
         is_free = tiering.obstacle(segment, segment.tiering, contract, budget, w.chain, w.params) is None
         if is_free and segment.sponsors[0].end_epoch > segment.charged + 1:
             yield name, segment, segment.tiering

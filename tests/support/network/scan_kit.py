@@ -8,7 +8,7 @@ from pathlib import Path
 from dds.node.audit.scanning import Scan
 from dds.primitives.units import GIB
 from dds.proofs.audit import Asked
-from dds.protocol.audit_round import AuditRound, Derived, Effect, MessageCame
+from dds.protocol.audit_round import AuditRound, Derived, Effect, MessageReceived
 from dds.storage.fragments.fragment_store import FragmentStore, StoreConfig
 from dds.wire.codec import encode
 from dds.wire.scan import SCAN_VERSION, Opening, ScanMessage
@@ -54,4 +54,4 @@ def watching(asked: Asked = ASKED) -> AuditRound:
 
 
 def tell(machine: AuditRound, root: bytes, openings: list[Opening], secret: bytes = b"secret") -> tuple[Effect, ...]:
-    return machine.step(MessageCame(1, HOLDER.public, encode(ScanMessage(SCAN_VERSION, EPOCH, root, openings)), secret))
+    return machine.step(MessageReceived(1, HOLDER.public, encode(ScanMessage(SCAN_VERSION, EPOCH, root, openings)), secret))

@@ -14,7 +14,7 @@ from dds.node.audit.witness import Witness, _Watch
 from dds.primitives.keys import SigningKey
 from dds.proofs.audit import Asked
 from dds.proofs.challenge import Target
-from dds.protocol.audit_round import AuditRound, Effect, Event, Keep, LeafOutcome, LookAgain, Reply
+from dds.protocol.audit_round import AuditRound, Effect, Event, Keep, LeafOutcome, RecheckDue, Reply
 from dds.runtime.metrics import Registry
 from dds.storage.node_state.witness_log import WitnessLog
 from dds.wire.audit import AuditReply
@@ -47,5 +47,5 @@ async def test_a_node_is_answered_although_the_witness_cannot_write_it_down(tmp_
         witness = Witness(SigningKey(bytes(32)), "desk", NoLedger(), log, pool, looks_at_nothing, Registry())
         watch = _Watch(HeardOne(1, bytes(32), {}), Challenges(NoLedger(), 1, bytes(32), {}))
         reply = watch.replies[1] = asyncio.get_running_loop().create_future()
-        await witness._happen(watch, LookAgain())
+        await witness._happen(watch, RecheckDue())
         assert (await reply).passed == 8

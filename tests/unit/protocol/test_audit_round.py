@@ -22,10 +22,10 @@ from dds.protocol.audit_round import (
     Effect,
     Keep,
     LeafOutcome,
-    LookAgain,
-    LookedAgain,
-    MessageCame,
+    MessageReceived,
     Recheck,
+    RecheckDue,
+    Rechecked,
     Refuse,
     Reply,
     Vote,
@@ -51,8 +51,8 @@ def a_round(*, derived: bool = True, heard_all: bool = True) -> AuditRound:
     return machine
 
 
-def came(raw: bytes, request: int = 1, node_id: bytes = HOLDER.public) -> MessageCame:
-    return MessageCame(request, node_id, raw)
+def came(raw: bytes, request: int = 1, node_id: bytes = HOLDER.public) -> MessageReceived:
+    return MessageReceived(request, node_id, raw)
 
 
 def vote(machine: AuditRound) -> Vote:
@@ -64,8 +64,8 @@ def kinds(effects: tuple[Effect, ...]) -> list[type]:
     return [type(effect) for effect in effects]
 
 
-def looked(held: LeafOutcome, *targets: Target) -> LookedAgain:
-    return LookedAgain(HOLDER.public, tuple((target, held) for target in targets or TARGETS))
+def looked(held: LeafOutcome, *targets: Target) -> Rechecked:
+    return Rechecked(HOLDER.public, tuple((target, held) for target in targets or TARGETS))
 
 
 def test_a_node_that_proves_everything_gets_the_vote() -> None:
@@ -176,20 +176,20 @@ def test_what_was_not_asked_is_told_to_the_node_and_is_no_lie() -> None:
 def test_only_what_is_missing_is_asked_for_again() -> None:
     machine = a_round()
     machine.step(came(answer([ONE.statement(TARGETS[1])])))
-    effects = machine.step(LookAgain())
+    effects = machine.step(RecheckDue())
     assert [e.targets for e in effects if isinstance(e, Recheck)] == [(TARGETS[0], TARGETS[2])]
     assert [e.node_id for e in effects if isinstance(e, Derive)] == [OTHER.public]
 
 
 def test_a_node_of_which_nothing_was_heard_is_asked_as_soon_as_its_challenge_is_known() -> None:
     machine = a_round(derived=False)
-    machine.step(LookAgain())
+    machine.step(RecheckDue())
     assert machine.step(Derived(HOLDER.public, ASKED)) == (Recheck(ASKED, TARGETS),)
 
 
 def test_a_loss_is_voted_for_when_the_node_was_asked_and_had_it_not() -> None:
     machine = a_round()
-    machine.step(LookAgain())
+    machine.step(RecheckDue())
     machine.step(looked(LeafOutcome.LOST, TARGETS[0], TARGETS[1]))
     assert machine.outcome(HOLDER.public) is Outcome.FAIL
     assert vote(machine) == Vote(b"", (LossFound(3, ONE.segment_id, 1),))  # two leaves, one assignment
@@ -201,14 +201,14 @@ def test_a_loss_is_voted_for_when_the_node_was_asked_and_had_it_not() -> None:
 )
 def test_anything_but_a_loss_seen_is_no_loss(held: LeafOutcome, outcome: Outcome) -> None:
     machine = a_round()
-    machine.step(LookAgain())
+    machine.step(RecheckDue())
     machine.step(looked(held))
     assert machine.outcome(HOLDER.public) is outcome and vote(machine) == Vote(b"", ())
 
 
 def test_an_answer_within_the_grace_voids_the_loss() -> None:
     machine = a_round()
-    machine.step(LookAgain())
+    machine.step(RecheckDue())
     machine.step(looked(LeafOutcome.LOST))
     machine.step(came(WHOLE))
     assert vote(machine) == Vote(b"\x08", ())
@@ -217,12 +217,12 @@ def test_an_answer_within_the_grace_voids_the_loss() -> None:
 def test_looking_again_is_bounded_and_all_witnesses_look_at_the_same_nodes() -> None:
     nodes = {number.to_bytes(32, "big"): number for number in range(RECHECKED_NODES_MAX + 50)}
     backwards = dict(reversed(nodes.items()))
-    one, other = (AuditRound(EPOCH, BEACON, each).step(LookAgain()) for each in (nodes, backwards))
+    one, other = (AuditRound(EPOCH, BEACON, each).step(RecheckDue()) for each in (nodes, backwards))
     assert one == other and len(one) == RECHECKED_NODES_MAX
     many = tuple(sorted(ONE.target(1, stripe, leaf) for stripe in (0, 1) for leaf in range(6)))
     machine = AuditRound(EPOCH, BEACON, NUMBERS)
     machine.step(Derived(HOLDER.public, ONE.asked(many)))
-    (recheck,) = [effect for effect in machine.step(LookAgain()) if isinstance(effect, Recheck)]
+    (recheck,) = [effect for effect in machine.step(RecheckDue()) if isinstance(effect, Recheck)]
     assert len(recheck.targets) == RECHECKED_LEAVES_MAX
 
 
@@ -231,7 +231,7 @@ def test_looking_again_is_bounded_and_all_witnesses_look_at_the_same_nodes() -> 
 
 def test_nothing_counts_after_the_close() -> None:
     machine = a_round()
-    machine.step(LookAgain())
+    machine.step(RecheckDue())
     assert vote(machine) == Vote(b"", ())
     assert kinds(machine.step(came(WHOLE))) == [Refuse]
     assert machine.step(looked(LeafOutcome.LOST)) == () and machine.step(Close()) == ()

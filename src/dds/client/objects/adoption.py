@@ -35,7 +35,7 @@ from dds.primitives.ids import NodeID, PublisherID, SegmentID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import N_MAX
 from dds.protocol.quote import parse_term
-from dds.protocol.terms import Books, content_end, paid_until_ms
+from dds.protocol.terms import LedgerSnapshot, content_end, paid_until_ms
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
 from dds.storage.client_state.term_records import Need
 from dds.wire.api import ManifestReply, ManifestRequest
@@ -155,7 +155,7 @@ class Adoption:
         notes = {note.cid: note for note in (*found.notes, *(each.note for each in self.contents))}
         return HomeTerms(list(notes.values()), needs, books, terms)
 
-    async def _contract_for(self, adopted: Adopted, books: Books) -> OpenContract:
+    async def _contract_for(self, adopted: Adopted, books: LedgerSnapshot) -> OpenContract:
         """Return a contract like the one that pays for the object now."""
         segments = [books.segments.get(segment_id) for segment_id in adopted.needs]
         payers = [entry.contract for segment in segments if segment is not None for entry in segment.sponsors]

@@ -36,8 +36,8 @@ from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import SegmentID
-from dds.protocol.renewal_forecast import in_grace, looking_ahead
-from dds.protocol.terms import Books, content_end, paid_until_ms
+from dds.protocol.renewal_forecast import after_renewals, in_grace
+from dds.protocol.terms import LedgerSnapshot, content_end, paid_until_ms
 from dds.runtime.tasks import cancel_all
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.daemon_records import HealthRecord, Private, RenewalSetting
@@ -191,7 +191,7 @@ def contract_of(catalog: Catalog, publisher: bytes, note: ContentNote) -> bytes:
 
 
 async def note_unregistered(
-    ledger: LedgerClient, catalog: Catalog, publisher: bytes, needs: Mapping[CID, Collection[SegmentID]], books: Books
+    ledger: LedgerClient, catalog: Catalog, publisher: bytes, needs: Mapping[CID, Collection[SegmentID]], books: LedgerSnapshot
 ) -> set[CID]:
     """Find and record the objects that are still paid for but lack a segment on the ledger, unless a cancelled contract
     explains it. Queries the ledger only if a segment is missing.
@@ -256,7 +256,7 @@ class HomeTerms:
 
     notes: Sequence[ContentNote]
     needs: HomeNeeds
-    books: Books | None  # None if storage on this network is unpaid or the ledger is unreachable
+    books: LedgerSnapshot | None  # None if storage on this network is unpaid or the ledger is unreachable
     terms: dict[CID, Term] = field(default_factory=dict)
     looks: Mapping[CID, HealthRecord] = field(default_factory=dict)  # the last health check of each object
     keeps: Mapping[CID, RenewalSetting] = field(default_factory=dict)  # objects that the home's daemon renews
@@ -293,7 +293,7 @@ async def terms_of(
     return await asyncio.to_thread(_with_terms, catalog, found, clock_ms())
 
 
-def _following_moves(catalog: Catalog, needs: HomeNeeds, books: Books) -> HomeNeeds:
+def _following_moves(catalog: Catalog, needs: HomeNeeds, books: LedgerSnapshot) -> HomeNeeds:
     """Update the needs of segments that their holders have re-encoded since the needs were recorded."""
     present = {cid: {at: present_need(need, books.segments[at]) for at, need in each.items()} for cid, each in needs.items()}
     for cid in [cid for cid in needs if present[cid] != needs[cid]]:
@@ -320,7 +320,7 @@ def _with_terms(catalog: Catalog, found: HomeTerms, now_ms: int) -> HomeTerms:
     found.looks, found.keeps, found.privates = catalog.care.looks(), catalog.care.kept(), catalog.care.privates()
     found.partials, found.unfindable = catalog.care.partials(), catalog.care.unfindable()
     noted, kept, unregistered = catalog.terms.ends(), catalog.terms.kept(), catalog.terms.unregistered()
-    ahead = None if found.books is None else looking_ahead(found.books)
+    ahead = None if found.books is None else after_renewals(found.books)
     fresh: dict[CID, int] = {}
     for note in found.notes:
         needs, last = found.needs.get(note.cid), noted.get(note.cid)
@@ -371,7 +371,7 @@ def _kept_of(terms: Mapping[CID, Term], before: Mapping[CID, Kept]) -> Iterator[
             yield cid, Kept(term.kept_ms, RenewalState.GRACE if term.in_grace else RenewalState.PAID)
 
 
-def kept_until_ms(books: Books, ahead: Books, stripes: Mapping[SegmentID, int]) -> int | None:
+def kept_until_ms(books: LedgerSnapshot, ahead: LedgerSnapshot, stripes: Mapping[SegmentID, int]) -> int | None:
     """Estimate until when an object lasts with automatic renewals; None if the ledger does not renew it."""
     segments = [books.segments.get(segment_id) for segment_id in stripes]
     end = content_end(ahead, stripes) if all(each is not None and is_rated(each) for each in segments) else None

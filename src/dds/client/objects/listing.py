@@ -29,7 +29,7 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.money import format_tokens
 from dds.protocol.repair.policy import live_count
-from dds.protocol.terms import Books, month_rents
+from dds.protocol.terms import LedgerSnapshot, month_rents
 from dds.runtime.dates import date_text, iso_text
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog, ContentNote
@@ -281,7 +281,7 @@ async def live_fragments(
     }
 
 
-async def assigned_nodes(ledger: LedgerClient, books: Books) -> list[tuple[SegmentID, NodeID]]:
+async def assigned_nodes(ledger: LedgerClient, books: LedgerSnapshot) -> list[tuple[SegmentID, NodeID]]:
     """Return the holders according to the ledger. Some may have been replaced since the put."""
     held = [
         (segment_id, assignment.node)

@@ -19,7 +19,7 @@ from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
-from dds.protocol.renewal_forecast import looking_ahead
+from dds.protocol.renewal_forecast import after_renewals
 from dds.protocol.terms import MONTH_MS, own_end, paid_until_ms
 from dds.storage.client_state.catalog import Catalog
 
@@ -34,7 +34,7 @@ async def anchor_ends_ms(network: Network, ledger: LedgerClient, anchor: Segment
         RemoteError, UnavailableError: the ledger is unreachable.
     """
     books, needs = await read_books(ledger, network.key.public, [anchor], network.now_ms), {anchor: FIRST_STRIPE}
-    prepaid, endowed = own_end(books, needs), own_end(looking_ahead(replace(books, contracts={}, budget=None)), needs)
+    prepaid, endowed = own_end(books, needs), own_end(after_renewals(replace(books, contracts={}, budget=None)), needs)
     return (
         paid_until_ms(books.params, prepaid) if prepaid else 0,
         paid_until_ms(books.params, min(endowed, books.epoch + ENDOWED_EPOCHS_MAX)) if endowed else 0,

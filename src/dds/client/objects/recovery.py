@@ -51,7 +51,7 @@ from dds.primitives.errors import DDSError, InputError, LedgerRefused, Unavailab
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.money import share_ppm
 from dds.protocol.quote import parse_term
-from dds.protocol.terms import PRICE_SLACK_PPM, Books, Wish, paid_until_ms, plan_segment, wishes
+from dds.protocol.terms import PRICE_SLACK_PPM, LedgerSnapshot, Wish, paid_until_ms, plan_segment, wishes
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.term_records import Need
 from dds.wire.ledger import OpenContract, RegisterHeld, ReviveSegment, TopUp
@@ -128,7 +128,9 @@ class Recovering:
             await self._recover(books, lost)
         return await self._result(notes, [each for each in lost if each.note.cid not in self._problems])
 
-    def _lost(self, note: ContentNote, needs: Mapping[SegmentID, Need], books: Books, adopted: Adopted | None) -> _Lost:
+    def _lost(
+        self, note: ContentNote, needs: Mapping[SegmentID, Need], books: LedgerSnapshot, adopted: Adopted | None
+    ) -> _Lost:
         params, noted, tier = books.params, self.catalog.terms.end(note.cid), self.catalog.tier(note.cid)
         end = 0 if noted is None or self.term else params.epoch_of(noted.ends_ms - 1) + 1
         if end <= books.epoch:
@@ -140,11 +142,11 @@ class Recovering:
         missing = {segment: need for segment, need in needs.items() if self._is_missing(books, segment, need)}
         return _Lost(note, needs, missing, OpenContract(name, k, m, parse_term(TERM, params.epoch_ms), limit, 0), end, adopted)
 
-    def _is_missing(self, books: Books, segment: SegmentID, need: Need) -> bool:
+    def _is_missing(self, books: LedgerSnapshot, segment: SegmentID, need: Need) -> bool:
         entry = books.segments.get(segment)
         return entry is None or (segment in self._ended and bool(need.stripes & entry.released))
 
-    async def _require_open(self, books: Books) -> None:
+    async def _require_open(self, books: LedgerSnapshot) -> None:
         upgrade, until = await self.ledger.find_many([(UPGRADE, b""), (ROLLBACKS, b"")])
         if (version := (upgrade or Upgrade()).version) < Rules.V7:
             message = f"the ledger uses rules {version}; registering content again requires rules {Rules.V7} or later"
@@ -153,7 +155,7 @@ class Recovering:
             hint = f"nodes report a restore within five minutes, so try again. If there was no recent restore, {INSTEAD}"
             raise UnavailableError("too few nodes have reported that the ledger was restored or replaced", hint=hint)
 
-    async def _recover(self, books: Books, lost: Sequence[_Lost]) -> None:
+    async def _recover(self, books: LedgerSnapshot, lost: Sequence[_Lost]) -> None:
         bodies = await self._bodies(books, lost)
         for each in lost:
             if count := len(each.missing.keys() - bodies.keys()):
@@ -187,7 +189,7 @@ class Recovering:
             return body
         return ReviveSegment(body.contract, body.epoch, body.term_epochs, body.segment, wish.stripes.to_bytes(8, "little"))
 
-    async def _with_contracts(self, books: Books, lost: Sequence[_Lost]) -> Books:
+    async def _with_contracts(self, books: LedgerSnapshot, lost: Sequence[_Lost]) -> LedgerSnapshot:
         """Add every contract that may pay, including those still to be opened."""
         wanted = self._contracts | {self._contract_id(each.contract): each.contract for each in lost}
         contracts = dict(books.contracts)
@@ -198,7 +200,7 @@ class Recovering:
             contracts[identifier] = there
         return replace(books, contracts=contracts)
 
-    def _cost(self, books: Books, body: Body, wish: Wish) -> rent.Quote:
+    def _cost(self, books: LedgerSnapshot, body: Body, wish: Wish) -> rent.Quote:
         """Return the maximum cost, allowing for a small price rise.
 
         Raises:
@@ -223,14 +225,14 @@ class Recovering:
     def _contract_id(self, body: OpenContract) -> bytes:
         return contract_id(self.network.key.public, body.class_name)
 
-    async def _bodies(self, books: Books, lost: Sequence[_Lost]) -> dict[SegmentID, RegisterHeld]:
+    async def _bodies(self, books: LedgerSnapshot, lost: Sequence[_Lost]) -> dict[SegmentID, RegisterHeld]:
         """A segment that several objects need is paid by the contract of the one that ends last."""
         payers = {segment: each for each in sorted(lost, key=lambda each: each.end_epoch) for segment in each.missing}
         bodies = await self._collect(books, payers)
         moved = {segment: await self._where_held(books, payers[segment], body) for segment, body in bodies.items()}
         return bodies | await self._collect(books, {segment: each for segment, each in moved.items() if each is not None})
 
-    async def _where_held(self, books: Books, lost: _Lost, body: RegisterHeld) -> _Lost | None:
+    async def _where_held(self, books: LedgerSnapshot, lost: _Lost, body: RegisterHeld) -> _Lost | None:
         """If automatic tiering moved the segment to the other lane, return `lost` with a contract for that lane."""
         role = storage_role(lost.contract.class_name)
         signers = [open_receipt(raw, self.network.name).node_id for raw in body.segment.receipts]
@@ -243,7 +245,7 @@ class Recovering:
         limit = books.chain.lane(storage_role(name)).price * PRICE_HEADROOM
         return replace(lost, contract=replace_fields(lost.contract, class_name=name, k=k, m=m, price_max=limit))
 
-    async def _collect(self, books: Books, payers: Mapping[SegmentID, _Lost]) -> dict[SegmentID, RegisterHeld]:
+    async def _collect(self, books: LedgerSnapshot, payers: Mapping[SegmentID, _Lost]) -> dict[SegmentID, RegisterHeld]:
         needs: dict[bytes, dict[SegmentID, Need]] = {}
         for segment, each in payers.items():
             needs.setdefault(self._contract_id(each.contract), {})[segment] = each.missing[segment]
@@ -270,7 +272,11 @@ class Recovering:
         return {at: {NodeID(nodes[number].node_id): index for number, index in each.items()} for at, each in active.items()}
 
     async def _agree(
-        self, books: Books, lost: Sequence[_Lost], payments: Sequence[tuple[bytes, rent.Quote]], renewals: Sequence[rent.Quote]
+        self,
+        books: LedgerSnapshot,
+        lost: Sequence[_Lost],
+        payments: Sequence[tuple[bytes, rent.Quote]],
+        renewals: Sequence[rent.Quote],
     ) -> list[OpenContract | TopUp]:
         """Have the quote confirmed, and return the transactions that fund the escrows for `payments` (contract, cost)."""
         funding: list[OpenContract | TopUp] = []
@@ -336,7 +342,7 @@ class Recovering:
         )
 
 
-def _renewal_costs(books: Books, asked: Mapping[SegmentID, Wish]) -> list[rent.Quote]:
+def _renewal_costs(books: LedgerSnapshot, asked: Mapping[SegmentID, Wish]) -> list[rent.Quote]:
     costs = []
     for segment, wish in asked.items():
         with suppress(UnavailableError):  # the renewal reports it

@@ -19,7 +19,7 @@ from dds.primitives.errors import InputError, LedgerRefused, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.protocol.compaction import CompactionResult
-from dds.protocol.terms import Books, epoch_begins_ms, last_epoch_end, refund
+from dds.protocol.terms import LedgerSnapshot, epoch_begins_ms, last_epoch_end, refund
 from dds.runtime.dates import iso_text
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.wire.ledger import BATCH_MAX, Unsponsor
@@ -81,7 +81,7 @@ class Removal:
         await asyncio.to_thread(self._forget, own - needed)
         return plan
 
-    def _plan(self, books: Books | None, paid: Sequence[tuple[SegmentID, SponsorEntry]], shared: int) -> RemovalPlan:
+    def _plan(self, books: LedgerSnapshot | None, paid: Sequence[tuple[SegmentID, SponsorEntry]], shared: int) -> RemovalPlan:
         if books is None:
             return RemovalPlan(list(self.chosen), 0, shared, 0, 0, None, [], [])
         back = others = 0
@@ -121,7 +121,7 @@ def needed_segments(found: HomeTerms, staying: Sequence[ContentNote], now_ms: in
     return {segment for note in staying for segment in found.needs.get(note.cid, ())}
 
 
-def sponsorships(books: Books, segments: Iterable[SegmentID]) -> list[tuple[SegmentID, SponsorEntry]]:
+def sponsorships(books: LedgerSnapshot, segments: Iterable[SegmentID]) -> list[tuple[SegmentID, SponsorEntry]]:
     """Return this publisher's sponsorships of these segments that last beyond the current epoch."""
     return [
         (segment_id, entry)

@@ -32,7 +32,18 @@ from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import format_tokens
 from dds.protocol.quote import parse_term
-from dds.protocol.terms import PUT_AGAIN, Books, Step, TermOver, Wish, is_released, own_end, paid_until_ms, plan_segment, wishes
+from dds.protocol.terms import (
+    PUT_AGAIN,
+    LedgerSnapshot,
+    Step,
+    TermOver,
+    Wish,
+    is_released,
+    own_end,
+    paid_until_ms,
+    plan_segment,
+    wishes,
+)
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.ledger import BATCH_MAX, AnyBody, ExtendSegments, OpenContract, SetContract, Sponsor, TopUp
@@ -152,7 +163,7 @@ class Renewal:
             return contract_id(self.key.public, self.contracts[note.cid].class_name)
         return contract_of(self.catalog, self.key.public, note)
 
-    def _ends(self, books: Books, epochs: int) -> tuple[dict[CID, int], dict[CID, DDSError]]:
+    def _ends(self, books: LedgerSnapshot, epochs: int) -> tuple[dict[CID, int], dict[CID, DDSError]]:
         """Return each object's new end epoch, and the errors of those that cannot be renewed. No object is paid in part."""
         ends: dict[CID, int] = {}
         refused: dict[CID, DDSError] = {}
@@ -164,7 +175,7 @@ class Renewal:
                 refused[note.cid] = error
         return ends, refused
 
-    def _end(self, books: Books, note: ContentNote, epochs: int, least: int) -> int:
+    def _end(self, books: LedgerSnapshot, note: ContentNote, epochs: int, least: int) -> int:
         """Return the object's new end epoch. Raises UnavailableError if it cannot be renewed now."""
         term = self.found.terms[note.cid]
         if note.cid not in self.found.needs:
@@ -187,7 +198,7 @@ class Renewal:
             raise over(books.params, term.ends_ms, self.clock_ms()) from None
         return end
 
-    async def _default_contracts(self, books: Books) -> dict[bytes, Contract]:
+    async def _default_contracts(self, books: LedgerSnapshot) -> dict[bytes, Contract]:
         """Load the contracts that the objects were put under but that sponsor none of their segments now. They may have to
         join.
         """
@@ -205,7 +216,7 @@ class Renewal:
                 )
         return known
 
-    def _plan(self, books: Books, asked: Mapping[SegmentID, Wish]) -> list[Step]:
+    def _plan(self, books: LedgerSnapshot, asked: Mapping[SegmentID, Wish]) -> list[Step]:
         """Return the remaining steps, and record a problem for each segment that cannot be renewed."""
         steps = []
         for segment_id, wish in asked.items():
@@ -217,7 +228,9 @@ class Renewal:
                 steps += [step] if step is not None else []
         return steps
 
-    def _row(self, note: ContentNote, books: Books, ends: Mapping[CID, int], refused: Mapping[CID, DDSError]) -> Renewed:
+    def _row(
+        self, note: ContentNote, books: LedgerSnapshot, ends: Mapping[CID, int], refused: Mapping[CID, DDSError]
+    ) -> Renewed:
         before = self.found.terms[note.cid].ends_ms
         needs = self.found.needs.get(note.cid, {})
         error = refused.get(note.cid) or next((self._problems[each] for each in needs if each in self._problems), None)
@@ -228,7 +241,7 @@ class Renewal:
         is_adopted, is_repeated = note.cid in self.contracts, note.cid in self._begun
         return Renewed(note.cid, note.name, before, after, adopted=is_adopted, repeated=is_repeated, beside=is_beside)
 
-    async def _offer(self, books: Books, rows: list[Renewed], steps: Sequence[Step], epochs: int) -> RenewalOffer:
+    async def _offer(self, books: LedgerSnapshot, rows: list[Renewed], steps: Sequence[Step], epochs: int) -> RenewalOffer:
         """Build the quote. Raises InputError if the account has too little."""
         deposit = sum(_missing(books, steps).values())
         balance = await require_balance(self.ledger, self.key, deposit)
@@ -245,13 +258,13 @@ class Renewal:
 
     # -- paying -----------------------------------------------------------------------------------------------------------
 
-    async def _fund(self, books: Books, steps: Sequence[Step]) -> None:
+    async def _fund(self, books: LedgerSnapshot, steps: Sequence[Step]) -> None:
         for contract, amount in _missing(books, steps).items():
             new = self._new.get(contract)
             deposit = TopUp(contract, amount) if new is None else replace_fields(new, deposit=amount)
             await self.ledger.submit(self.key, deposit)
 
-    async def _execute(self, books: Books, asked: Mapping[SegmentID, Wish], steps: Sequence[Step]) -> None:
+    async def _execute(self, books: LedgerSnapshot, asked: Mapping[SegmentID, Wish], steps: Sequence[Step]) -> None:
         joins = [step for step in steps if step.join]
         for step in joins:
             body = Sponsor(step.contract, step.segment_id, step.join.to_bytes(8, "little"))
@@ -336,7 +349,7 @@ async def require_balance(ledger: LedgerClient, key: SigningKey, deposit: int) -
     return balance
 
 
-def _missing(books: Books, steps: Sequence[Step]) -> dict[bytes, int]:
+def _missing(books: LedgerSnapshot, steps: Sequence[Step]) -> dict[bytes, int]:
     """Return each contract's escrow shortfall for these steps."""
     costs: dict[bytes, int] = {}
     for step in steps:

@@ -26,8 +26,8 @@ from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import SegmentID, id_text
-from dds.protocol.renewal_forecast import in_grace, looking_ahead
-from dds.protocol.terms import PUT_AGAIN, Books, content_end, is_unpaid, paid_until_ms
+from dds.protocol.renewal_forecast import after_renewals, in_grace
+from dds.protocol.terms import PUT_AGAIN, LedgerSnapshot, content_end, is_unpaid, paid_until_ms
 from dds.runtime.dates import date_text, iso_text
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.term_records import End
@@ -83,7 +83,7 @@ def with_dates_of(stat: ContentStat, row: ContentRow | None) -> ContentStat:
     return replace(stat, stored_until=row.stored_until, stored_until_ms=row.stored_until_ms)
 
 
-def _class_now(stat: ContentStat, books: Books) -> str:
+def _class_now(stat: ContentStat, books: LedgerSnapshot) -> str:
     """A manifest keeps the class of the put. Once a segment has moved, the class is that of the weakest paying contract."""
     segments = [each for each in books.segments.values() if each is not None]
     paying = [books.contracts.get(each.contract) for segment in segments for each in segment.sponsors]
@@ -93,21 +93,21 @@ def _class_now(stat: ContentStat, books: Books) -> str:
     return weakest.class_name.partition("-")[0]
 
 
-async def _sealed(ledger: LedgerClient, books: Books, needs: Mapping[SegmentID, int]) -> str | None:
+async def _sealed(ledger: LedgerClient, books: LedgerSnapshot, needs: Mapping[SegmentID, int]) -> str | None:
     found = {each: sealed_stripes(segment) & needs[each] for each in needs if (segment := books.segments.get(each))}
     if not any(found.values()) or (await ledger.find(UPGRADE) or Upgrade()).version < Rules.V5:
         return None
     return "all" if found == needs else "partly"
 
 
-def _ahead(stat: ContentStat, books: Books, needs: Mapping[SegmentID, int], ends_ms: int | None) -> ContentStat:
+def _ahead(stat: ContentStat, books: LedgerSnapshot, needs: Mapping[SegmentID, int], ends_ms: int | None) -> ContentStat:
     """Add the publisher's contracts and their automatic renewals to `stat`."""
     segments = [segment for segment_id in needs if (segment := books.segments.get(segment_id)) is not None]
     payers = dict.fromkeys(
         each.contract for segment in segments for each in segment.sponsors if each.contract in books.contracts
     )
     stat = replace(stat, contracts=[id_text(each) for each in payers])
-    kept_ms = kept_until_ms(books, looking_ahead(books), needs)
+    kept_ms = kept_until_ms(books, after_renewals(books), needs)
     if kept_ms is None or ends_ms is None:
         return stat
     if kept_ms <= ends_ms:

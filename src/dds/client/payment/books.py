@@ -26,7 +26,7 @@ from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
-from dds.protocol.terms import Books, Budget
+from dds.protocol.terms import Budget, LedgerSnapshot
 from dds.runtime.tasks import gather_all
 from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.ledger_api import ENTRIES_PER_QUERY_MAX
@@ -50,7 +50,7 @@ async def find_all(ledger: LedgerClient, table: Table[Any], identifiers: Sequenc
 
 async def read_books(
     ledger: LedgerClient, publisher: bytes, segments: Iterable[SegmentID], clock_ms: Callable[[], int] = wall_clock_ms
-) -> Books:
+) -> LedgerSnapshot:
     """Read these segments from the ledger, and every contract of `publisher` that pays for any of them.
 
     Raises:
@@ -76,7 +76,7 @@ async def read_books(
     # Where rent is paid by rate, epochs without a block are not charged, so they postpone the end dates.
     later = [None if each is None else told_in_epochs(each, epoch, chain.epoch) for each in found]
     budget = await read_budget(ledger, publisher, own) if has_budgets(upgrade) else None
-    return Books(params, chain, epoch, own, dict(zip(wanted, later, strict=True)), endowments, endowed, budget)
+    return LedgerSnapshot(params, chain, epoch, own, dict(zip(wanted, later, strict=True)), endowments, endowed, budget)
 
 
 def has_budgets(upgrade: Upgrade | None) -> bool:

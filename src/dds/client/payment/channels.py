@@ -26,7 +26,7 @@ from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN, format_tokens
 from dds.primitives.units import KIB, MIB
-from dds.protocol.payment_channel import SETTLED_BYTES_MIN, Step, Tab, is_worth_settling, next_promise
+from dds.protocol.payment_channel import SETTLED_BYTES_MIN, NodeBalance, Step, is_worth_settling, next_promise
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.payment_channels import ChannelStore, ReadLimit
 from dds.storage.homes.addresses import LedgerAccess
@@ -180,7 +180,7 @@ class Purse:
         if self.is_willing:
             self._save_usage()
             tabs = await asyncio.to_thread(self._book.tabs)
-            asked = [node for node, count in self._to_settle.items() if count and _is_due(tabs.get(node, Tab()), count)]
+            asked = [node for node, count in self._to_settle.items() if count and _is_due(tabs.get(node, NodeBalance()), count)]
             now = asyncio.get_running_loop().time()
             await self._settle_all([node for node in asked if self._unsettled_until.get(node, now) <= now])
         return self.paid
@@ -286,7 +286,7 @@ class Purse:
             hint="this node will not be paid; reading continues from other nodes",
         )
 
-    def _decide(self, terms: ReadingTerms) -> Callable[[Tab, int, int], Step]:
+    def _decide(self, terms: ReadingTerms) -> Callable[[NodeBalance, int, int], Step]:
         return lambda tab, at_hand, others: next_promise(
             tab, terms, price_max=self._terms.price_max, at_hand=at_hand, by_others=others
         )
@@ -390,7 +390,7 @@ class Purse:
         return await asyncio.to_thread(self._book.set_cover, available, chain.epoch, paid, chain.network)
 
 
-def _is_due(tab: Tab, count: int) -> bool:
+def _is_due(tab: NodeBalance, count: int) -> bool:
     """Whether the last `count` bytes took the unpaid usage past another multiple of SETTLED_BYTES_MIN. The reads may have been
     free, so this avoids querying the node after every small read.
     """

@@ -20,7 +20,7 @@ from dds.primitives.keys import SigningKey
 from dds.primitives.money import AMOUNT_MAX, format_tokens, short_tokens
 from dds.primitives.units import GIB
 from dds.protocol.renewal_forecast import budget_outlook
-from dds.protocol.terms import MONTH_MS, Books, Budget
+from dds.protocol.terms import MONTH_MS, Budget, LedgerSnapshot
 from dds.storage.client_state.catalog import Catalog
 from dds.wire.ledger import SetRenewalBudget
 
@@ -80,14 +80,14 @@ async def budget_limit(ledger: LedgerClient, key: SigningKey) -> int | None:
     return None if found is None else found.limit
 
 
-def _ample_limit(books: Books) -> int:
+def _ample_limit(books: LedgerSnapshot) -> int:
     """Return a default limit, rounded up to a power of ten."""
     least = month_price(max(lane.price for lane in books.chain.lanes), AMPLE_BYTES_MIN, books.params)
     needed = max(least, AMPLE_FACTOR * budget_outlook(books, books.budget).limit_needed if books.budget else 0)
     return min(AMOUNT_MAX, int(10 ** len(str(needed))))
 
 
-async def read_budget_books(ledger: LedgerClient, key: SigningKey, catalog: Catalog) -> Books:
+async def read_budget_books(ledger: LedgerClient, key: SigningKey, catalog: Catalog) -> LedgerSnapshot:
     """Read the budget and the contracts, including those of the home's custom geometries, but no segments."""
     books = await read_books(ledger, key.public, ())
     if books.budget is None:
@@ -100,7 +100,7 @@ async def read_budget_books(ledger: LedgerClient, key: SigningKey, catalog: Cata
     return replace(books, budget=replace(books.budget, contracts={**books.budget.contracts, **custom}))
 
 
-def budget_state(books: Books) -> Funded:
+def budget_state(books: LedgerSnapshot) -> Funded:
     budget = books.budget or Budget(0, 0, {})
     used = [each for each in budget.contracts.values() if each.cancelled_epoch < 0 and each.rent_bytes]
     cost = _month_cost(books, budget)
@@ -109,7 +109,7 @@ def budget_state(books: Books) -> Funded:
     return Funded(cost, 0, covered, skipped, budget_problem(books, budget), budget.limit)
 
 
-def budget_problem(books: Books, budget: Budget) -> str:
+def budget_problem(books: LedgerSnapshot, budget: Budget) -> str:
     """Explain why an enabled budget cannot renew everything; empty if it can."""
     if not budget.limit or not (cost := _month_cost(books, budget)):
         return ""
@@ -124,7 +124,7 @@ def budget_problem(books: Books, budget: Budget) -> str:
     return ""
 
 
-def _month_cost(books: Books, budget: Budget) -> int:
+def _month_cost(books: LedgerSnapshot, budget: Budget) -> int:
     rent = sum(
         month_price(books.chain.lane(storage_role(each.class_name)).price, each.rent_bytes, books.params)
         for each in budget.contracts.values()

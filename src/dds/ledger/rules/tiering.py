@@ -46,8 +46,8 @@ from dds.ledger.rules.segments import assign
 from dds.ledger.rules.weights import Wanted
 from dds.ledger.state import State
 from dds.ledger.tiering import (
-    Means,
     Obstacle,
+    WideningFunds,
     budget_obstacle,
     lacking_rent,
     loss_tolerance,
@@ -241,7 +241,7 @@ def finish_move(state: State, tx: Tx, body: FinishMove) -> None:
     state.emit("segment-moved", amount=cost, detail=detail, **about)
 
 
-def _movable(state: State, segment_id: bytes) -> tuple[Segment, Tiering, MoveBudget | Means]:
+def _movable(state: State, segment_id: bytes) -> tuple[Segment, Tiering, MoveBudget | WideningFunds]:
     segment = touch_living(state, segment_id)
     if segment.tiering is None:
         raise Refused("no-consent", "the publisher has not allowed moves of the segment")
@@ -252,25 +252,27 @@ def _movable(state: State, segment_id: bytes) -> tuple[Segment, Tiering, MoveBud
     return segment, segment.tiering, budget
 
 
-def _budget(state: State, tiering: Tiering, contract: Contract) -> MoveBudget | Means:
+def _budget(state: State, tiering: Tiering, contract: Contract) -> MoveBudget | WideningFunds:
     if not tiering.widens:
         return state.find(MOVE_BUDGETS, contract.publisher) or MoveBudget()
     endowment = state.find(ENDOWMENTS, tiering.contract)
     is_endowed = endowment is not None and endowment.pool > 0
-    return Means(state.find(RENEWAL_BUDGETS, contract.publisher), money.balance(state, contract.publisher), is_endowed)
+    return WideningFunds(state.find(RENEWAL_BUDGETS, contract.publisher), money.balance(state, contract.publisher), is_endowed)
 
 
-def _check_cost(state: State, segment: Segment, tiering: Tiering, budget: MoveBudget | Means, cost: int) -> None:
-    if isinstance(budget, Means):
+def _check_cost(state: State, segment: Segment, tiering: Tiering, budget: MoveBudget | WideningFunds, cost: int) -> None:
+    if isinstance(budget, WideningFunds):
         contract = find_contract(state, tiering.contract)
         _refuse(widening_obstacle(segment, tiering, contract, budget, cost, state.chain, state.params))
     else:
         _refuse(budget_obstacle(budget, cost))
 
 
-def _spend(state: State, segment_id: bytes, segment: Segment, tiering: Tiering, budget: MoveBudget | Means, cost: int) -> None:
+def _spend(
+    state: State, segment_id: bytes, segment: Segment, tiering: Tiering, budget: MoveBudget | WideningFunds, cost: int
+) -> None:
     publisher, about = find_contract(state, tiering.contract).publisher, {"contract": tiering.contract, "segment": segment_id}
-    if isinstance(budget, Means):
+    if isinstance(budget, WideningFunds):
         is_paid = renewal_budget.draw(state, publisher, cost, segment, segment.sponsors[0].stripes, **about)
         require(is_paid, "over-budget", "the rest of the renewal budget is kept for heads, logs and indexes")
     else:

@@ -47,10 +47,10 @@ from dds.protocol.audit_round import (
     Event,
     Keep,
     LeafOutcome,
-    LookAgain,
-    LookedAgain,
-    MessageCame,
+    MessageReceived,
     Recheck,
+    RecheckDue,
+    Rechecked,
     Refuse,
     Reply,
     Vote,
@@ -141,7 +141,7 @@ class Witness:
                 f"this node is not currently a witness for epoch {epoch}", hint="try again, or check the epoch's committee"
             )
         self._requests += 1
-        came = MessageCame(self._requests, request.peer, request.body, scan_secret)
+        came = MessageReceived(self._requests, request.peer, request.body, scan_secret)
         reply = watch.replies[came.request] = asyncio.get_running_loop().create_future()
         try:
             self._begin(watch, self._happen(watch, came))  # a task of its own: who hangs up must not stop it half-way
@@ -188,7 +188,7 @@ class Witness:
             if watch is not None:
                 self._watches[epoch] = watch
                 await self._clock.until(epoch, LOOK_AGAIN_PART)
-                await self._happen(watch, LookAgain())
+                await self._happen(watch, RecheckDue())
             await self._clock.until(epoch + 1, GRACE_PART)
             if watch is not None:
                 await self._happen(watch, Close())
@@ -281,7 +281,7 @@ class Witness:
     async def _recheck(self, watch: _Watch, asked: Asked, targets: tuple[Target, ...]) -> None:
         async with self._questions:
             found = await self._look_at(asked, targets)
-        await self._happen(watch, LookedAgain(asked.node_id, found))
+        await self._happen(watch, Rechecked(asked.node_id, found))
 
     async def _accuse(self, evidence: bytes) -> None:
         try:

@@ -43,7 +43,7 @@ def member_of(node: Node, standing: Standing | None, params: Params, rules: int 
 
 
 @dataclass(frozen=True, slots=True)
-class Lack:
+class SegmentHealth:
     """A segment's health. `there` counts the fragments, out of `width`, whose holders are not gone."""
 
     segment_id: SegmentID
@@ -56,7 +56,7 @@ class Lack:
     until_epoch: int  # the start of the next turn
 
 
-def judge(row: Row, members: Mapping[int, Member], epoch: int, turn_epochs: int) -> Lack:
+def judge(row: Row, members: Mapping[int, Member], epoch: int, turn_epochs: int) -> SegmentHealth:
     """`members` must cover every node in the row. `turn_epochs` is the ledger's `repair_turn_epochs`."""
     holders = [members[number] for number in row.holders if number != NOBODY]
     left = [each for each in holders if not each.is_gone]
@@ -69,7 +69,7 @@ def judge(row: Row, members: Mapping[int, Member], epoch: int, turn_epochs: int)
     unpaid |= {each.operator for each in holders if is_hurried and each.is_silent}  # they are about to get successors
     paid = [each.node_id for each in left if each.operator not in unpaid]  # as in ledger/turns.py
     places = [place for each in left for place in ((0, each.region), (1, each.operator), (2, each.subnet))]
-    return Lack(
+    return SegmentHealth(
         segment_id=row.segment_id,
         k=row.k,
         width=len(row.holders),
@@ -79,3 +79,6 @@ def judge(row: Row, members: Mapping[int, Member], epoch: int, turn_epochs: int)
         repairer=whose_turn(row.segment_id, 0, paid or able, epoch, turn_epochs),
         until_epoch=(epoch // turn_epochs + 1) * turn_epochs,
     )
+
+
+Lack = SegmentHealth  # released name

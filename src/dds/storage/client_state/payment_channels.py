@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from dds.protocol.payment_channel import Step, Tab
+from dds.protocol.payment_channel import NodeBalance, Step
 from dds.storage.client_state.catalog import AFTER_SALVAGE
 from dds.storage.disk.database import Database, Layout
 from dds.storage.disk.sqlite_file import connect_scratch
@@ -70,17 +70,17 @@ class ChannelStore:
     def close(self) -> None:
         self._db.close()
 
-    def tab(self, node: bytes) -> Tab:
+    def tab(self, node: bytes) -> NodeBalance:
         """Return this payer's balance with one node."""
         return self._db.run("reading the payment channels", lambda: self._tab(node))
 
-    def tabs(self) -> dict[bytes, Tab]:
+    def tabs(self) -> dict[bytes, NodeBalance]:
         """Return this payer's balances by node."""
         query = "SELECT node, promised, bytes FROM reading_tabs WHERE network = ? AND payer = ? ORDER BY node"
         rows = self._db.run(
             "reading the payment channels", lambda: self._db.execute(query, (self._network, self._payer)).fetchall()
         )
-        return {node: Tab(promised, count) for node, promised, count in rows}
+        return {node: NodeBalance(promised, count) for node, promised, count in rows}
 
     def add_bytes(self, read: Mapping[bytes, int]) -> None:
         """Add to the bytes read from each of these nodes."""
@@ -88,7 +88,7 @@ class ChannelStore:
         rows = [(self._network, self._payer, node, count) for node, count in sorted(read.items())]
         self._db.write("recording reads", lambda: self._db.executemany(statement, rows))
 
-    def promise(self, node: bytes, decide: Callable[[Tab, int, int], Step], limit: ReadLimit | None = None) -> Step:
+    def promise(self, node: bytes, decide: Callable[[NodeBalance, int, int], Step], limit: ReadLimit | None = None) -> Step:
         """Record the promise that `decide(tab, available money, other payers' promises to this node)` returns. A `limit` caps
         the available money. If `decide` raises, nothing changes.
         """
@@ -161,10 +161,10 @@ class ChannelStore:
 
         return self._db.write("counting the deposit", act)
 
-    def _tab(self, node: bytes) -> Tab:
+    def _tab(self, node: bytes) -> NodeBalance:
         query = "SELECT promised, bytes FROM reading_tabs WHERE network = ? AND payer = ? AND node = ?"
         row = self._db.execute(query, (self._network, self._payer, node)).fetchone()
-        return Tab() if row is None else Tab(*row)
+        return NodeBalance() if row is None else NodeBalance(*row)
 
     def _cover(self) -> tuple[int, int]:
         query = "SELECT cover, epoch FROM reading_cover WHERE network = ? AND payer = ?"

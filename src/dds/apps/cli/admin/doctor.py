@@ -24,7 +24,7 @@ from dds.primitives.units import GIB, human_bytes
 if TYPE_CHECKING:
     from dds.client.objects.listing import ContentRow
     from dds.primitives.ids import NodeID
-    from dds.protocol.terms import Books
+    from dds.protocol.terms import LedgerSnapshot
     from dds.storage.client_state.catalog import Catalog
     from dds.storage.homes.home import ClientConfig, Home
 
@@ -187,7 +187,7 @@ def check_contents(home: Home) -> Iterator[Check]:
     yield Check("contents", grade, f"{printable(first.name)}: {first.says}{others}", first.todo)
 
 
-def _renewal_problem(paid: list[ContentRow], books: Books | None) -> tuple[str, str] | None:
+def _renewal_problem(paid: list[ContentRow], books: LedgerSnapshot | None) -> tuple[str, str] | None:
     """Explain why renewal will not keep these objects, and what to do."""
     from dds.client.payment.renewal_budget import budget_problem
 
@@ -206,7 +206,7 @@ def _renewal_problem(paid: list[ContentRow], books: Books | None) -> tuple[str, 
     return f"automatic renewal is off for {counted(count, 'object')}", "turn it on: dds renew --auto AMOUNT"
 
 
-async def note_lost_contents(home: Home, catalog: Catalog) -> Books | None:
+async def note_lost_contents(home: Home, catalog: Catalog) -> LedgerSnapshot | None:
     """Record the current terms, and which objects the ledger has lost. None if it does not answer: another check says so."""
     import asyncio
     from contextlib import suppress

@@ -35,7 +35,7 @@ from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import counted
 from dds.primitives.units import GIB, MIB
 from dds.protocol.compaction import CompactionResult
-from dds.protocol.terms import Books
+from dds.protocol.terms import LedgerSnapshot
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.term_records import DAY_MS, Need
@@ -118,7 +118,7 @@ class Compaction:
             self._needed(found)  # fail before anything is paid
         return found, jobs
 
-    async def _claimed(self, books: Books, segments: Collection[SegmentID]) -> set[SegmentID]:
+    async def _claimed(self, books: LedgerSnapshot, segments: Collection[SegmentID]) -> set[SegmentID]:
         """Return the segments that another home of this identity relies on, or whose holders do not answer."""
         if self.only_home or not segments:
             return set()
@@ -127,7 +127,7 @@ class Compaction:
             self._problems.append(f"no holder of {counted(silent, 'segment')} says whether another home needs it")
         return {each for each in segments if found.get(each, True)}
 
-    async def _holders(self, books: Books, segments: Iterable[SegmentID]) -> dict[SegmentID, list[NodeID]]:
+    async def _holders(self, books: LedgerSnapshot, segments: Iterable[SegmentID]) -> dict[SegmentID, list[NodeID]]:
         """Return each segment's holders according to the ledger."""
         holders = {}
         for segment_id in segments:
@@ -160,7 +160,7 @@ class Compaction:
                 hint="if no other home stores with this key: dds compact --only-home",
             )
 
-    async def _count_unknown(self, books: Books) -> int:
+    async def _count_unknown(self, books: LedgerSnapshot) -> int:
         """Count the key's sponsorships of segments that this home has never used. A released segment is not looked up again
         before its last epoch ends, so the cost does not grow with the number of versions.
         """
@@ -294,7 +294,7 @@ class Compaction:
         return len({segment for segment, _ in paid})
 
 
-def _paid_end(books: Books, segment_id: SegmentID, contract: bytes) -> int:
+def _paid_end(books: LedgerSnapshot, segment_id: SegmentID, contract: bytes) -> int:
     """Return the contract's end epoch for the segment, or 0 if it does not pay for it or is leaving."""
     segment = books.segments[segment_id]
     sponsors = () if segment is None else segment.sponsors

@@ -32,7 +32,7 @@ from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.money import share_ppm
 from dds.protocol.compaction import Candidate, Repack, Terms, plan_repacks
 from dds.protocol.quote import put_quote
-from dds.protocol.terms import Books
+from dds.protocol.terms import LedgerSnapshot
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.fragments.manifest_order import parse_stored
 from dds.wire.api import ContentReply
@@ -134,7 +134,7 @@ def _measure(catalog: Catalog, network: str, bits: Mapping[SegmentID, int]) -> I
             yield segment_id, Live(size, len(rows), segment.record.root())
 
 
-def _live_and_paid(books: Books, seen: Survey) -> dict[SegmentID, tuple[int, int]]:
+def _live_and_paid(books: LedgerSnapshot, seen: Survey) -> dict[SegmentID, tuple[int, int]]:
     """Return each segment's live bytes and the bytes that this publisher pays for, both without parity."""
     sizes = {}
     for segment_id in seen.users:
@@ -194,7 +194,7 @@ def _cost_max(repack: Repack, terms: Terms, manifest_bytes: Sequence[int]) -> in
     return sum(put_quote(terms.params, terms.geometry, size, price, repack.epochs).total for size in sizes)
 
 
-def _candidate(books: Books, seen: Survey, segment_id: SegmentID) -> Candidate | None:
+def _candidate(books: LedgerSnapshot, seen: Survey, segment_id: SegmentID) -> Candidate | None:
     """A segment qualifies if one active contract alone pays for it, all its objects use that one, and none is an anchor."""
     entry, live = books.segments.get(segment_id), seen.live.get(segment_id)
     if entry is None or live is None or live.root != entry.segment_root:

@@ -18,7 +18,7 @@ from dds.ledger_client.node_entries import node_entries
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.neighbours import row_of
-from dds.protocol.repair.health import Lack, judge, member_of
+from dds.protocol.repair.health import SegmentHealth, judge, member_of
 from dds.protocol.repair.policy import Urgency, is_worth_it, levels
 
 BY_HOME: Final = "its storage is unpaid, so only the publisher's daemon or 'dds repair' repairs it"
@@ -52,7 +52,7 @@ async def explain(
     )
 
 
-async def _turn(ledger: LedgerClient, segment_id: SegmentID) -> tuple[Lack, int] | None:
+async def _turn(ledger: LedgerClient, segment_id: SegmentID) -> tuple[SegmentHealth, int] | None:
     """Return the segment's health according to the ledger, and when the current repairer's turn ends."""
     entry, chain, params, upgrade = await ledger.find_many(
         [(SEGMENTS, segment_id), (CHAIN, b""), (PARAMS, b""), (UPGRADE, b"")]
@@ -66,7 +66,7 @@ async def _turn(ledger: LedgerClient, segment_id: SegmentID) -> tuple[Lack, int]
     return lack, params.genesis_ms + lack.until_epoch * params.epoch_ms
 
 
-def _why(found: SegmentReport, lack: Lack) -> str:
+def _why(found: SegmentReport, lack: SegmentHealth) -> str:
     if found.there == found.width:
         return "nothing is missing"
     if found.is_hopeless:

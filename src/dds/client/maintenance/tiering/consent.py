@@ -31,7 +31,7 @@ from dds.primitives.errors import DDSError, InputError, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.primitives.money import MILLION
 from dds.protocol.popularity import DAY_MS
-from dds.protocol.terms import Books
+from dds.protocol.terms import LedgerSnapshot
 from dds.protocol.tiering import ARCHIVED_BYTES_MIN, patience
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.wire.ledger import BATCH_MAX, AllowMoves, ForbidMoves, SetMoveBudget
@@ -145,7 +145,7 @@ class AutoTiering:
             for content, note in notes.items()
         }
 
-    async def _allow(self, segment_id: SegmentID, books: Books, after_epochs: int, done: Consents) -> str:
+    async def _allow(self, segment_id: SegmentID, books: LedgerSnapshot, after_epochs: int, done: Consents) -> str:
         """Give consent for one segment. Returns the reason if that is impossible, otherwise an empty string."""
         entry = books.segments[segment_id]
         own = [each.contract for each in entry.sponsors if each.contract in books.contracts] if entry is not None else []
@@ -170,7 +170,7 @@ class AutoTiering:
         return ""
 
 
-def _has_consent(entry: Segment | None, books: Books) -> bool:
+def _has_consent(entry: Segment | None, books: LedgerSnapshot) -> bool:
     """Whether this identity has consented to archiving the segment."""
     consent = None if entry is None else entry.tiering
     return consent is not None and not consent.widens and consent.contract in books.contracts

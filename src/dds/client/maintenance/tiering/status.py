@@ -30,7 +30,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.popularity import content_reads, edge_reads, segment_reads
-from dds.protocol.terms import Books
+from dds.protocol.terms import LedgerSnapshot
 from dds.protocol.tiering import STANDARD, Recommendation, Tier, idle_days, patience, recommend
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
@@ -204,7 +204,7 @@ class TierReporter:
         return reply if fits else None
 
 
-def _automatic_of(books: Books, budget: MoveBudget, segments: Collection[SegmentID]) -> Automatic | None:
+def _automatic_of(books: LedgerSnapshot, budget: MoveBudget, segments: Collection[SegmentID]) -> Automatic | None:
     entries = [entry for each in segments if (entry := books.segments[each]) is not None]
     allowed = [
         (each, each.tiering)

@@ -19,7 +19,7 @@ from dds.placement.policy import FALLBACK_CLASS
 from dds.placement.roles import SSN
 from dds.placement.sizing import WIDE_BYTES_MIN, DefaultClass, default_class, nodes_to_move, upgrade_class, widest_geometry
 from dds.primitives.ids import SegmentID
-from dds.protocol.terms import Books
+from dds.protocol.terms import LedgerSnapshot
 from dds.storage.client_state.catalog import ContentNote
 
 NODES_ENOUGH: Final = nodes_to_move(WIDE_LADDER[-2].n, WIDE_LADDER[-1].n)  # enough for any upgrade
@@ -124,7 +124,7 @@ def plan_upgrades(found: HomeTerms, nodes: int, *, more_spares: bool = False) ->
     return plan
 
 
-def _step(books: Books, narrow: Narrow, nodes: int, more_spares: bool) -> Step | str:
+def _step(books: LedgerSnapshot, narrow: Narrow, nodes: int, more_spares: bool) -> Step | str:
     entry = narrow.entry
 
     def best(count: int) -> DefaultClass | None:
@@ -148,7 +148,7 @@ def _step(books: Books, narrow: Narrow, nodes: int, more_spares: bool) -> Step |
     )
 
 
-def obstacle(books: Books, entry: Segment) -> str:
+def obstacle(books: LedgerSnapshot, entry: Segment) -> str:
     """Explain why the ledger would refuse to re-encode a segment, or why that would change its payers; empty if neither."""
     contract = books.contracts.get(entry.sponsors[0].contract) if len(entry.sponsors) == 1 else None
     if contract is None or contract.class_name.partition("-")[0] not in (*SIZED_CLASSES, FALLBACK_CLASS):

@@ -18,7 +18,7 @@ from dds.ledger.records import Course
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
-from dds.protocol.terms import Books
+from dds.protocol.terms import LedgerSnapshot
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.term_records import unpack_needs
 from dds.wire.catalog import Entry
@@ -40,7 +40,7 @@ async def reinstate(network: Network, catalog: Catalog, ledger: LedgerClient, en
     return await Renewal(ledger, network.key, catalog, found, clock_ms=network.now_ms, until=far).run()
 
 
-def _is_released(books: Books, segment_id: SegmentID, *, is_far: bool) -> bool:
+def _is_released(books: LedgerSnapshot, segment_id: SegmentID, *, is_far: bool) -> bool:
     """`is_far`: the object is to outlast a released segment. Older ledger rules show a release in no other way."""
     segment = books.segments[segment_id]
     own = [each for each in (segment.sponsors if segment else ()) if each.contract in books.contracts]
