@@ -12,15 +12,15 @@ replace the ContentID. This module is a thin layer over client/session.py; sync.
 from __future__ import annotations
 
 import os
-import warnings
-from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Sequence
+from collections.abc import AsyncGenerator, Callable, Generator, Sequence
 from contextlib import AsyncExitStack, aclosing, suppress
-from numbers import Integral
 from os import PathLike
 from pathlib import Path
-from typing import Any, Final, Self, TypedDict, Unpack
+from typing import Any, Final, Self, Unpack
 
 from dds.api import patrons
+from dds.api.arguments import Options as Options
+from dds.api.arguments import checked_term, content_id, put_options, site_or_content
 from dds.api.costs import accepting
 from dds.api.file import File
 from dds.api.incoming import Source, as_path, local_path
@@ -50,42 +50,16 @@ from dds.api.results import (
 from dds.api.shutdown import abandon
 from dds.client import session as core
 from dds.client.links import link_text, parse_path
-from dds.client.named_links import find_address, find_name
+from dds.client.named_links import find_name
 from dds.client.read.opened import OpenedContent
-from dds.client.results import Progress, PutOptions
+from dds.client.results import Progress
 from dds.content.names import default_name
-from dds.primitives.amounts import minutes_warning, parse_rate
-from dds.primitives.cid import CID, cid_text
+from dds.primitives.amounts import parse_rate
+from dds.primitives.cid import CID
 from dds.primitives.errors import ConfigError, InputError, PrivateError
 from dds.storage.homes.home import Home, home_path, setup_hint
 
 CONNECT_HINT: Final = "run 'dds network join INVITATION' or 'dds devnet up', or name another home: Client(home) or DDS_HOME"
-
-
-class Options(TypedDict, total=False):
-    """Keyword options of `put` and `quote`; they match those of `dds put`."""
-
-    class_name: str
-    k: int | None
-    m: int | None
-    chunker: str
-    hidden: bool
-    follow_symlinks: bool
-    ack: str
-    dedup: str
-    term: str
-    exclude: Sequence[str]
-    sealed: bool
-    segment: bool
-    private: bool
-    key_of: str | None
-
-
-_OPTION_TYPES: Final[dict[str, tuple[type, str]]] = {
-    **dict.fromkeys(("class_name", "chunker", "ack", "dedup", "key_of"), (str, "a string")),
-    **dict.fromkeys(("k", "m"), (Integral, "an integer")),
-    "exclude": (Iterable, "a list of patterns"),
-}
 
 
 def _silent(progress: Progress) -> None:
@@ -174,7 +148,7 @@ class Client:
             options.setdefault("ack", home.client_config().ack)
         elif not name:  # unnamed data cannot be a new version of private content
             options.setdefault("private", False)
-        chosen = _put_options(options)
+        chosen = put_options(options)
         async with as_path(source, home.spool_dir, name) as path:
             with accepting(home, max_cost, "storing") as confirm:
                 return stored_of(await client.put(path, chosen, progress, confirm=confirm))
@@ -204,7 +178,7 @@ class Client:
         from dds.client.sites.sites import publish
 
         client, home = self._opened()
-        chosen, path = _put_options({**options, "segment": True}), local_path(source)
+        chosen, path = put_options({**options, "segment": True}), local_path(source)
         with accepting(home, max_cost, "publishing") as confirm:
             done = await publish(
                 client, path, name, chosen, progress, keep=keep, ttl_s=ttl_s, confirm=confirm, allow_empty=allow_empty
@@ -219,7 +193,7 @@ class Client:
         """
         client, home = self._opened()
         async with as_path(source, home.spool_dir, "") as path:
-            found = await client.explain(path, _put_options(options))
+            found = await client.explain(path, put_options(options))
         if found.no_offer:
             raise InputError(found.no_offer)
         return quote_of(found)
@@ -233,7 +207,7 @@ class Client:
         """
         client, home = self._opened()
         with accepting(home, max_cost, "renewing") as confirm:
-            result = await patrons.renew(client, [*map(_site_or_whole, contents)], _term(term), confirm)
+            result = await patrons.renew(client, [*map(site_or_content, contents)], checked_term(term), confirm)
         return [renewed_of(row) for row in result.contents]
 
     async def remove(self, *contents: str, force: bool = False) -> None:
@@ -245,7 +219,7 @@ class Client:
         from dds.client.sites.site_parts import removal_harm
 
         client, _ = self._opened()
-        chosen = [_whole(text) for text in contents]
+        chosen = [content_id(text) for text in contents]
         if not force and (harm := await removal_harm(client, chosen)):
             raise InputError(f"{'; '.join(harm)}; nothing was removed", hint="to remove it anyway, pass force=True")
         await client.remove(chosen)
@@ -272,19 +246,21 @@ class Client:
         Raises:
             InputError: the network is unpaid, or an argument is invalid. LedgerRefused: the account cannot pay.
         """
-        return await patrons.sponsor(self._opened()[0], _whole(content), amount, _term(over), max_price, edges, edge_share)
+        return await patrons.sponsor(
+            self._opened()[0], content_id(content), amount, checked_term(over), max_price, edges, edge_share
+        )
 
     async def sponsorship(self, content: str) -> Sponsorship:
         """What this account's sponsorship has spent. Raises NotFoundError if there is none."""
-        return await patrons.sponsorship(self._opened()[0], _whole(content))
+        return await patrons.sponsorship(self._opened()[0], content_id(content))
 
     async def stop_sponsoring(self, content: str) -> Sponsorship:
         """Stop paying for reads. Called again from `refund_epoch` on, it takes the rest back; the state is then "closed"."""
-        return await patrons.stop_sponsoring(self._opened()[0], _whole(content))
+        return await patrons.stop_sponsoring(self._opened()[0], content_id(content))
 
     async def endow(self, content: str, amount: str | int) -> Endowed:
         """Give money that pays for good the rent of an object or a site, and of what leads to it. Raises as `sponsor`."""
-        return await patrons.endow(self._opened()[0], _site_or_whole(content), amount)
+        return await patrons.endow(self._opened()[0], site_or_content(content), amount)
 
     # -- maintenance ------------------------------------------------------------------------------------------------------
 
@@ -297,7 +273,7 @@ class Client:
             RemoteError: the ledger is unreachable.
         """
         client, _ = self._opened()
-        return audited_of(await client.audit(_whole(content), read=read, progress=progress))
+        return audited_of(await client.audit(content_id(content), read=read, progress=progress))
 
     async def repair(self, *contents: str, progress: Callable[[Progress], None] = _silent) -> list[Repaired]:
         """Rebuild lost fragments on other nodes. Anyone may repair any content. Each result says what is still wrong.
@@ -306,7 +282,7 @@ class Client:
             RemoteError: the ledger is unreachable.
         """
         client, _ = self._opened()
-        return [repaired_of(row) for row in (await client.repair([_whole(text) for text in contents], progress)).contents]
+        return [repaired_of(row) for row in (await client.repair([content_id(text) for text in contents], progress)).contents]
 
     async def move(
         self,
@@ -326,7 +302,7 @@ class Client:
             InputError: this home did not store it, others also pay for it, or the price is not accepted.
             UnavailableError: nodes or the ledger failed. The content is intact; repeat the move to resume it.
         """
-        (client, home), cid, term = self._opened(), _whole(content), _term(term)
+        (client, home), cid, term = self._opened(), content_id(content), checked_term(term)
         with accepting(home, max_cost, "moving") as confirm:
             return moved_of(await client.move(cid, class_name, k=k, m=m, term=term, confirm=confirm, progress=progress))
 
@@ -408,17 +384,17 @@ class Client:
         """One raw block. `within` names the content that has it; omit it for a root, or for a block that an earlier one
         links to."""
         client, _ = self._opened()
-        return await client.block(_whole(cid), within=None if within is None else _whole(within))
+        return await client.block(content_id(cid), within=None if within is None else content_id(within))
 
     async def stat(self, content: str) -> Stat:
         """Size and redundancy of the content, and until when it is stored."""
         client, _ = self._opened()
-        return stat_of(await client.stat(_whole(await self._follow(content)), as_listed=True))
+        return stat_of(await client.stat(content_id(await self._follow(content)), as_listed=True))
 
     async def link(self, content: str) -> str:
         """The link, including the key, of private content stored with this home's identity."""
         client, _ = self._opened()
-        return await client.link(_whole(content))
+        return await client.link(content_id(content))
 
     async def list(self) -> list[HomeContent]:
         """Everything stored from this home, earliest expiry first."""
@@ -471,53 +447,3 @@ class Opening:
     async def __aexit__(self, *_: object) -> None:
         if self._file is not None:
             await self._file.close()
-
-
-def _put_options(options: Options) -> PutOptions:
-    """
-    Raises:
-        InputError: an option is unknown, or of the wrong type.
-    """
-    unknown = sorted(set(options) - set(Options.__annotations__))
-    if unknown:
-        raise InputError(f"no such option: {', '.join(unknown)}", hint="valid options: " + ", ".join(Options.__annotations__))
-    for name, value in options.items():
-        kind, what = _OPTION_TYPES.get(name, (object, ""))
-        if value is not None and not isinstance(value, kind):
-            raise InputError(f"{name} must be {what}, not {value!r:.40}")
-    exclude = options.get("exclude") or ()
-    given: dict[str, Any] = {**options, "exclude": (exclude,) if isinstance(exclude, str) else tuple(exclude)}
-    given["term"] = _term(options.get("term", ""))
-    if (other := options.get("key_of")) is not None:
-        given["key_of"] = _whole(other)
-    given["log"] = False if (segment := given.pop("segment", None)) else None if segment is None else True
-    return PutOptions(**given)
-
-
-def _term(term: object) -> str:
-    """
-    Raises:
-        InputError: not a string.
-    """
-    if term is None:
-        return ""
-    if not isinstance(term, str):
-        raise InputError(f"term must be a string, not {term!r:.40}", hint='for example term="30d", "6 months" or "1y"')
-    if warning := minutes_warning(term):
-        warnings.warn(warning, stacklevel=2)
-    return term
-
-
-def _site_or_whole(text: str) -> CID | str:
-    return (isinstance(text, str) and find_address(text)) or _whole(text)
-
-
-def _whole(text: str) -> CID:
-    """
-    Raises:
-        InputError: not a ContentID, or it has a path.
-    """
-    link = parse_path(text)
-    if link.path:
-        raise InputError("expected a ContentID without a path", hint=f"the whole content is {cid_text(link.cid)}")
-    return link.cid

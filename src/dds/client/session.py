@@ -4,311 +4,54 @@ async with open_client(Home.open()) as client:
     result = await client.put(Path("site"), PutOptions())
     await client.get(result.content, Path("copy"))
 
-Reading is in reader.py; here is what stores content, and what manages the contents of the home.
-An operation imports what it alone needs: loading all of them takes longer than reading a post.
+reader.py reads and writer.py stores; this module lists, maintains and removes the home's content.
+Each operation imports its own modules, because loading all of them takes longer than reading a post.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
-from contextlib import aclosing, asynccontextmanager, nullcontext, suppress
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager, nullcontext
 from dataclasses import replace
-from functools import cached_property
-from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO, TypeVar
+from typing import TYPE_CHECKING
 
-from dds.client.discovery.network import Network
 from dds.client.discovery.upkeep import upkeep
-from dds.client.links import link_text
-from dds.client.payment.escrow_claims import EscrowClaims
 from dds.client.payment.offers import Confirm, accept
-from dds.client.read.private import find_envelope
-from dds.client.reader import Reader, silent
+from dds.client.reader import silent
 from dds.client.resources import open_purse as open_purse
 from dds.client.resources import open_session
 from dds.client.results import ContentStat as ContentStat
 from dds.client.results import Entry as Entry
 from dds.client.results import GetResult as GetResult
-from dds.client.results import HomeStat, Progress, PutOptions, PutResult, on_network
-from dds.client.stores.catalog.schedule import Batching
-from dds.content.private import Envelope, Keys
+from dds.client.results import HomeStat, Progress, PutOptions, on_network
+from dds.client.results import PutResult as PutResult
+from dds.client.writer import ContentWriter
 from dds.erasure.geometry import class_geometry
 from dds.ledger_client.spending import quoted
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError, InputError, PrivateError
+from dds.primitives.errors import InputError
 from dds.primitives.ids import NodeID, SegmentID, parse_id
 from dds.primitives.text import counted
-from dds.storage.client_state.catalog import Catalog
-from dds.storage.client_state.daemon_records import Private
-from dds.storage.client_state.standing_terms import StandingTerms
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
 from dds.storage.homes.home import Home
-from dds.storage.trees.named_path import readable
 
 if TYPE_CHECKING:
     from dds.client.maintenance.audit.content import AuditResult
     from dds.client.maintenance.repair.results import ExplainedSegment, RepairResult
     from dds.client.maintenance.tiering.move import MovePlan, MoveResult
     from dds.client.maintenance.tiering.status import TierStatus
-    from dds.client.objects.adoption import Adopted
     from dds.client.objects.health import Seen
     from dds.client.objects.listing import ContentRow, HomeList
     from dds.client.objects.recovery import RecoveryResult
     from dds.client.objects.removal import RemovalPlan
-    from dds.client.objects.renewal import RenewalOffer, RenewalResult
+    from dds.client.objects.renewal import RenewalOffer
     from dds.client.payment.auto_renewal import Funded
-    from dds.client.replicated.heads.heads import Heads
-    from dds.client.replicated.log.logs import Logs
-    from dds.client.stores.catalog.sync import CatalogSync
-    from dds.client.stores.posts.posts import Posts
-    from dds.client.stores.posts.routing import PostRouting
-    from dds.client.write.class_choice import Explanation
-    from dds.client.write.importing import CarSources, ImportedRoot
-    from dds.client.write.storing import Storing
     from dds.protocol.compaction import CompactionResult
-    from dds.wire.rooms import Room
-
-T = TypeVar("T")
 
 
-class ClientSession(Reader):
+class ClientSession(ContentWriter):
     """One session: connections, known nodes and the home's catalog are shared by all operations."""
-
-    def __init__(self, network: Network, catalog: Catalog, home: Home) -> None:
-        super().__init__(network, catalog, home)
-        self._claims, self._standing = EscrowClaims(), StandingTerms(home.terms_dir)
-        self.batching = Batching(lambda: self.catalog_sync.sync_unattended())
-
-    @cached_property
-    def _log(self) -> PostRouting:
-        from dds.client.stores.posts.routing import PostRouting
-
-        return PostRouting(self.network, self._catalog, self._home, lambda: self.posts)
-
-    @cached_property
-    def storing(self) -> Storing:
-        from dds.client.maintenance.repair.segment import repair_for_put
-        from dds.client.write.storing import Storing
-
-        return Storing(self.network, self._catalog, self._home, self._claims, self._standing, repair_for_put)
-
-    @property
-    def catalog(self) -> Catalog:
-        return self._catalog
-
-    @property
-    def home(self) -> Home:
-        return self._home
-
-    @cached_property
-    def logs(self) -> Logs:
-        """The append logs of this identity."""
-        from dds.client.replicated.log.logs import Logs
-
-        return Logs(self.network, self.heads.anchors, self.storing)
-
-    @cached_property
-    def posts(self) -> Posts:
-        """The small objects that are still in the log."""
-        from dds.client.stores.posts.posts import Posts
-
-        return Posts(self.network, self._catalog, self.logs, self.catalog_sync, self.storing, lambda: self._changed(None))
-
-    async def pack(self, contents: Sequence[CID] | None = None) -> None:
-        """Move the objects that are in the log into a segment; with `contents`, only if one of these is among them.
-
-        Raises:
-            NotFoundError: the log has expired. As `put`.
-        """
-        await self._log.pack(contents)
-
-    async def parts_of(self, content: CID) -> Adopted:
-        """Where anybody's object lies, to sponsor or endow it. One of this home's that is in the log gets a segment first.
-
-        Raises:
-            InputError: it has too many segments. DDSError: nobody has it.
-        """
-        from dds.client.objects.sponsoring import locate
-
-        await self.pack([content])
-        return await locate(self.network, self._catalog, content)
-
-    @cached_property
-    def heads(self) -> Heads:
-        """Signed mutable heads: resolving anybody's, and updating those of this identity."""
-        from dds.client.replicated.heads.heads import Heads
-
-        return Heads(self.network, self._catalog, self._home, self)
-
-    @cached_property
-    def catalog_sync(self) -> CatalogSync:
-        """The catalog on the network."""
-        from dds.client.stores.catalog.sync import CatalogSync
-
-        return CatalogSync(self.network, self._catalog, self._home, self.heads, self.storing)
-
-    def _changed(self, result: T) -> T:
-        if catalog_mode(self._home).is_on:
-            self.batching.changed()
-        return result
-
-    async def refresh_catalog(self, *, to_list: bool = False) -> list[str]:
-        """Merge other homes' changes, if the catalog is on the network. Returns notes for the user if that fails.
-
-        Raises:
-            DDSError: with `to_list`, no holder answers a restored home that has never read it: an empty list would be a lie.
-        """
-        notes = await self._log.refresh() if to_list else []  # first: what has left the log is in the catalog by then
-        try:
-            if catalog_mode(self._home).is_on and not self._catalog.refusal:
-                await self.catalog_sync.pull()
-                if to_list:
-                    notes += await self._log.forget_abandoned()
-        except DDSError as error:
-            is_unread = to_list and catalog_mode(self._home) == CatalogMode.RESTORING
-            if is_unread:
-                with suppress(DDSError):
-                    await self.catalog_sync.glimpse()
-                if not await asyncio.to_thread(self._catalog.contents, limit=1):
-                    raise
-            return [f"changes from other homes may be missing: {error.message}"]
-        return notes
-
-    async def close(self) -> None:
-        await self.batching.cancel()
-        if "logs" in vars(self):
-            await self.logs.close()
-        if "heads" in vars(self):
-            await self.heads.close()
-        await super().close()
-
-    async def put(
-        self,
-        source: Path | BinaryIO,
-        options: PutOptions | None = None,
-        progress: Callable[[Progress], None] = silent,
-        *,
-        total_bytes: int | None = None,
-        confirm: Confirm = accept,
-    ) -> PutResult:
-        """Store a file, directory or stream; returns when every fragment has a durable receipt, or with ack "fast" when so
-        many have that this home's origin daemon, which it is handed over to, may be left alone with the rest. With ack "local"
-        it returns once the daemon has a durable copy: `on_network` is False then, and small ones are sent together, which
-        costs the ledger no more than one (`send_held` has them sent now, and waits). A path that is a symbolic link is
-        followed, and one to a pipe is read as a stream.
-
-        Where the network is paid, `confirm` is asked with the quote before anything is sent.
-
-        Raises:
-            InputError, SourceChangedError: about the source or the options, or the quote was declined.
-            ConfigError: the home's rule file of class policy does not hold.
-            NotEnoughNodes: too few nodes took their fragments; running it again resumes where it stopped.
-        """
-        from dds.client.write.slow_paths import warn_if_chunking_is_slow
-        from dds.content.chunking import FASTCDC
-        from dds.wire.log import LOGGED_CLASS
-
-        options = options or PutOptions()
-        if options.chunker == FASTCDC:
-            warn_if_chunking_is_slow()
-        salt = b"" if options.key_of is None else await self._own_salt(options.key_of)
-        post = await self._log.putting(options)
-        with readable(source) as opened:
-            result = await self.storing.put(opened, options, progress, total_bytes, confirm, salt, post)
-        return self._changed(result) if result.on_network and result.class_name != LOGGED_CLASS else result
-
-    async def put_anchor(self, name: str, room: Room, options: PutOptions) -> PutResult:
-        """For `heads.keep`. Raises as `put`."""
-        return self._changed(await self.storing.put_anchor(name, room, options))
-
-    @property
-    def keys(self) -> Keys:
-        """Of this home's private contents. No read uses them unasked: a program may read what strangers name."""
-        return Keys(self.network.key.seed)
-
-    async def link(self, content: CID) -> str:
-        """The link of a private content that was put with this home's identity, here or elsewhere.
-
-        Raises:
-            InputError: it is public, or another's. NotFoundError, UnavailableError: as of `open`.
-        """
-        return link_text(content, self.keys.key_of(await self._own_salt(content)))
-
-    async def was_private(self, name: str) -> bool:
-        """Whether this home has put something of this name privately."""
-        return await asyncio.to_thread(self._catalog.care.is_guarded, name)
-
-    async def _own_salt(self, content: CID) -> bytes:
-        found: Private | Envelope | None = (await asyncio.to_thread(self._catalog.care.privates)).get(content)
-        if found is None:
-            async with self.reading(content) as (held, root):
-                found = await find_envelope(root, held.fetch)
-        if found is None:
-            raise InputError(f"{cid_text(content)} is public: it has no key")
-        if not self.keys.key_of(found.salt):
-            raise PrivateError(
-                f"{cid_text(content)} was encrypted with a different identity than this home's",
-                hint="ask its owner for the link; if it is yours, restore your identity: dds key restore FILE",
-            )
-        return found.salt
-
-    async def send_held(self, progress: Callable[[Progress], None] = silent) -> list[CID]:
-        """Have this home's daemon send now what was put with ack "local", and wait until it is on the network.
-
-        Raises:
-            InputError: no daemon runs. UnavailableError: a try has failed; the daemon goes on trying.
-        """
-        from dds.client.write.local_puts import send_held
-
-        return self._changed(await send_held(self._home, self.network, progress))
-
-    async def explain(self, source: Path | BinaryIO, options: PutOptions | None = None) -> Explanation:
-        """What a put of `source` would be: its class and why, how safe, how large, what it costs. Stores nothing.
-
-        Raises:
-            InputError, SourceChangedError: about the source or the options.
-            ConfigError: the home's rule file does not hold.
-        """
-        options = options or PutOptions()
-        return await self.storing.explain(source, options, await self._log.explaining(options))
-
-    async def import_car(
-        self,
-        source: CarSources,
-        options: PutOptions | None = None,
-        progress: Callable[[Progress], None] = silent,
-        *,
-        confirm: Confirm = accept,
-        partial: bool = False,
-    ) -> AsyncGenerator[ImportedRoot, None]:
-        """Store the DAG of each root that one or more CAR files name; a DAG may be split across the files. Nothing is stored
-        before every DAG is known to be complete, unless `partial` is set.
-
-        Raises:
-            InputError: blocks are missing, or nothing in it says where a DAG begins. FormatError: it is no CAR, or damaged.
-            As `put` does.
-        """
-        roots = self.storing.import_car(source, options or PutOptions(), progress, confirm, gaps=partial)
-        async with aclosing(roots):
-            async for root in roots:
-                yield self._changed(root)
-
-    @upkeep
-    async def index(self, content: CID, *, again: bool = False) -> int:
-        """Let any home read each file, directory and chunk of this home's content by its own CID. Returns how many blocks it
-        has. `again`: also send what this home has sent before.
-
-        Raises:
-            InputError: it is not this home's, or is private.
-            UnavailableError: too many holders are unreachable; running it again is safe.
-        """
-        from dds.client.write.indexing import index_content
-
-        self._catalog.check_writable()
-        await self.network.keep_current()
-        await self.pack([content])
-        return await index_content(self.network, self._catalog, content, again=again)
 
     @upkeep
     async def home_stat(self, progress: Callable[[Progress], None] = silent) -> HomeStat:
@@ -466,40 +209,6 @@ class ClientSession(Reader):
         live, is_paid = None if seen.is_offline else seen.live, self._paying_ledger() is not None
         rows = await asyncio.to_thread(list_rows, seen.terms, live, self.network.now_ms(), is_paid=is_paid)
         return replace(rows, notes=[*seen.notes, *rows.notes, *await upgrade_notes(self._paying_ledger(), seen.terms)])
-
-    @upkeep
-    async def renew(
-        self,
-        contents: Sequence[CID],
-        term: str = "",
-        *,
-        confirm: Callable[[RenewalOffer], bool] = lambda offer: True,
-        adopt: bool = False,
-    ) -> RenewalResult:
-        """Pay for contents `term` longer ("30d", the default, "5y", or a number of epochs), each from its present end. With
-        `adopt` others' contents too: from then on they are of this home like its own. What has ended is revived for `term`
-        from now, if nodes still hold it.
-
-        Raises:
-            InputError: not this home's, no such term, too little money, a quote that was declined, or nobody pays here.
-            RemoteError: the ledger does not answer; running it again goes on where it stopped.
-        """
-        from dds.client.objects.revival import Reviver
-
-        self._catalog.check_writable()
-
-        async def renew(wanted: Sequence[CID], confirm: Callable[[RenewalOffer], bool]) -> RenewalResult:
-            failed = await self._log.pack_to_renew(wanted, self.refresh_catalog)
-            unpacked = {row.content for row in failed}
-            result = await self._own_terms().renew([cid for cid in wanted if cid not in unpacked], term, confirm, adopt=adopt)
-            return replace(result, contents=[*result.contents, *failed])
-
-        if (ledger := self._paying_ledger()) is None:
-            return self._changed(await renew(contents, confirm))
-        logged = await self._log.logged(contents)
-        anchors = dict.fromkeys(logged, await self.posts.anchor()) if logged else {}
-        reviver = Reviver(self.network, self._catalog, ledger)
-        return self._changed(await reviver.renew(contents, term, confirm, renew, anchors=anchors, adopt=adopt))
 
     @upkeep
     async def recover(

@@ -1,5 +1,5 @@
 """Prepares a put: chooses its class, encryption and quote, and whether this process or the home's daemon uploads it. The
-methods of the same names in session.py document the behaviour; write/put.py uploads.
+methods of the same names in writer.py document the behaviour; write/put.py uploads.
 """
 
 from __future__ import annotations
@@ -7,8 +7,8 @@ from __future__ import annotations
 import asyncio
 import io
 import os
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -54,7 +54,6 @@ from dds.storage.homes.home import Home
 from dds.storage.homes.policy_file import load_policy
 from dds.storage.trees.car_file import CarDag
 from dds.storage.trees.source import BuiltTree, SourceOptions, build_stream, measure_dag
-from dds.wire.log import POST_BYTES_MAX
 from dds.wire.rooms import Room
 
 OUTAGE_HINT: Final = (
@@ -65,17 +64,30 @@ OUTAGE_HINT: Final = (
 WIDE_HINT: Final = "repeat the put when more nodes are online, or use fewer of them: --class standard"
 
 T = TypeVar("T")
-PutPost = Callable[[Path | KeptSource, PutOptions, PutPayment, Confirm, Private | None], Awaitable[PutResult | None]]
-ExplainPost = Callable[[Path, PutOptions, PutPayment, Explanation], Awaitable[Explanation]]
 
 
 @dataclass(frozen=True, slots=True)
-class _Bytes:
+class BytesSource:
     data: bytes
     options: SourceOptions = field(default_factory=SourceOptions)
 
     def replay(self, sink: Sink) -> BuiltTree:
         return build_stream(io.BytesIO(self.data), self.options, sink)
+
+
+@dataclass(slots=True)
+class PreparedPut:
+    """A put that has its class. `source` and `options` are those of the ciphertext if it is `private`."""
+
+    source: Source
+    options: PutOptions
+    choice: Choice
+    private: PrivateSource | None = None
+
+    @property
+    def private_note(self) -> Private | None:
+        private = self.private
+        return None if private is None else Private(private.salt, private.plain.kind, private.plain.content_bytes)
 
 
 class Storing:
@@ -102,34 +114,44 @@ class Storing:
         total_bytes: int | None,
         confirm: Confirm,
         salt: bytes,
-        post: PutPost | None = None,
     ) -> PutResult:
-        """`salt`: of the content that `options.key_of` names. `post` may take a put of the default class into the log."""
+        """Store `source` in segments. `salt`: of the content that `options.key_of` names."""
+
+        async def attempt(source: Path | BinaryIO, choice: Choice) -> PutResult:
+            async with self.prepared(source, choice, salt, progress) as put:
+                result = await self.store(put.source, put.options, progress, total_bytes, choice.warning(confirm))
+            return await self.finish(put, result)
+
+        return await self.with_class(source, options, attempt)
+
+    async def with_class(
+        self, source: Path | BinaryIO, options: PutOptions, put: Callable[[Path | BinaryIO, Choice], Awaitable[PutResult]]
+    ) -> PutResult:
+        """Choose the class and run `put`; choose and run again if the network has too few nodes for that choice."""
         self._catalog.check_writable()
-        put = partial(self._put, progress=progress, total_bytes=total_bytes, confirm=confirm, salt=salt, post=post)
         if not isinstance(source, Path):
             return await self._put_stream(source, options, put)
         if options.ack == "all" and self.network.connections.is_distant and is_small_file(source):
             self.network.connections.keep_open()  # the nodes' handshakes overlap the exchanges with the ledger
             if len(self.network.storing_nodes()) >= STANDARD.n:  # counting them costs a round trip; reserving checks it too
                 try:
-                    return await self._fitted(partial(self._choose, source, options, counting=False), partial(put, source))
+                    return await self._fitted(partial(self.choose, source, options, counting=False), partial(put, source))
                 except LedgerRefused as refusal:
                     if refusal.refusal != NO_NODES:
                         raise
-        return await self._fitted(partial(self._choose, source, options), partial(put, source))
+        return await self._fitted(partial(self.choose, source, options), partial(put, source))
 
     async def _put_stream(
         self, stream: BinaryIO, options: PutOptions, put: Callable[[BinaryIO, Choice], Awaitable[PutResult]]
     ) -> PutResult:
         """In class wide its first bytes tell whether it is short. Only then can it be sent again in a narrower geometry."""
-        choice = await self._choose(stream, options)
+        choice = await self.choose(stream, options)
         if not _may_narrow(choice):
             return await put(stream, choice)
         data, stream = await read_ahead(stream, WIDE_BYTES_MIN)
         if data is None:
-            return await self._fitted(partial(self._choose, stream, options), partial(put, stream), is_repeatable=False)
-        choose = partial(self._choose, stream, options, data_bytes=len(data))
+            return await self._fitted(partial(self.choose, stream, options), partial(put, stream), is_repeatable=False)
+        choose = partial(self.choose, stream, options, data_bytes=len(data))
         return await self._fitted(choose, lambda choice: put(io.BytesIO(data), choice))
 
     async def _fitted(
@@ -153,7 +175,7 @@ class Storing:
 
     async def put_bytes(self, name: str, data: bytes, options: PutOptions) -> PutResult:
         """A file under any name in the catalog. Its quote is accepted unasked."""
-        return await self.put_blocks(name, _Bytes(data), len(data), options)
+        return await self.put_blocks(name, BytesSource(data), len(data), options)
 
     async def put_blocks(self, name: str, blocks: Blocks, size: int, options: PutOptions, leaves_max: int = 0) -> PutResult:
         """The same of a file that the caller has cut into blocks. With `leaves_max` a lack of money is found up front."""
@@ -163,9 +185,9 @@ class Storing:
             geometry = class_geometry(choice.options.class_name, choice.options.k, choice.options.m)
             packed_bytes = packed_bytes_max(geometry, size + count * LINK_BYTES_MAX, count) if leaves_max else None
             source = KeptSource(blocks, name, os.urandom(ID_BYTES), packed_bytes)  # never resumed
-            return await self._store(source, choice.options, lambda progress: None, size, accept)
+            return await self.store(source, choice.options, lambda progress: None, size, accept)
 
-        return await self._fitted(partial(self._choose, Facts(name, "file", "application/octet-stream", size), options), store)
+        return await self._fitted(partial(self.choose, Facts(name, "file", "application/octet-stream", size), options), store)
 
     async def put_anchor(self, name: str, room: Room, options: PutOptions) -> PutResult:
         """The same of the anchor of a head or log. From rules 8 on nothing is uploaded."""
@@ -179,55 +201,45 @@ class Storing:
             geometry = class_geometry(choice.options.class_name, choice.options.k, choice.options.m)
             packed_bytes = packed_bytes_max(geometry, anchor.block_bytes, len(anchor.entries))
             source = KeptSource(Filler(room), name, os.urandom(ID_BYTES), packed_bytes, room=room if is_room else None)
-            return await self._store(source, choice.options, lambda progress: None, size, accept)
+            return await self.store(source, choice.options, lambda progress: None, size, accept)
 
         facts = Facts(name, "file", "application/octet-stream", size)
-        choose = partial(self._choose, facts, options, with_rules=not room.log_bytes, data_bytes=0)  # holders keep copies
+        choose = partial(self.choose, facts, options, with_rules=not room.log_bytes, data_bytes=0)  # holders keep copies
         return await self._fitted(choose, store)
 
-    async def _put(
-        self,
-        source: Path | BinaryIO,
-        choice: Choice,
-        progress: Callable[[Progress], None],
-        total_bytes: int | None,
-        confirm: Confirm,
-        salt: bytes,
-        post: PutPost | None,
-    ) -> PutResult:
-        async def store(source: Source, options: PutOptions, private: PrivateSource | None = None) -> PutResult:
-            if post is not None and choice.is_default and (desk := self._desk(options, confirm)) is not None:
-                inside = None if private is None else Private(private.salt, private.plain.kind, private.plain.content_bytes)
-                small, source = await _as_post(source, options)
-                with _limited(confirm) as limiting:
-                    result = None if small is None else await post(small, options, desk, limiting, inside)
-                if result is not None:
-                    return replace(result, link=link_text(result.content))
-            return await self._store(source, options, progress, total_bytes, confirm)
+    @asynccontextmanager
+    async def prepared(
+        self, source: Path | BinaryIO, choice: Choice, salt: bytes, progress: Callable[[Progress], None]
+    ) -> AsyncIterator[PreparedPut]:
+        """Encrypt the source if the put is private.
 
-        options, confirm = choice.options, choice.warning(confirm)
-        name, care = name_of(source), self._catalog.care
+        Raises:
+            InputError: this name was private before, and the options do not say what it is now.
+        """
+        options, name, care = choice.options, name_of(source), self._catalog.care
         if not options.private and options.key_of is None:
             if options.private is None and name and await asyncio.to_thread(care.is_guarded, name):
                 raise InputError(
                     f"{name} was private when this home last put it",
                     hint="pass --private or --public (in Python: private=True or False)",
                 )
-            result = await store(source, choice.options)
-        else:
-            await asyncio.to_thread(care.guard, name)
-            keys = Keys(self.network.key.seed)
-            private = PrivateSource(source, choice.options, keys, salt, progress)
-            async with private.prepared(self._home.spool_dir) as encrypted:
-                result = await store(encrypted, private.options, private)
-            plain, link = private.plain, link_text(result.content, keys.key_of(private.salt))
-            note = Private(private.salt, plain.kind, plain.content_bytes)
-            await asyncio.to_thread(care.note_private, result.content, note)
-            await asyncio.to_thread(care.guard, cid_text(result.content))  # what a get may call its copy
-            result = replace(result, kind=plain.kind, files=plain.files, content_bytes=plain.content_bytes, link=link)
-        return replace(result, notes=[*choice.notes, *result.notes])
+            yield PreparedPut(source, options, choice)
+            return
+        await asyncio.to_thread(care.guard, name)
+        private = PrivateSource(source, options, Keys(self.network.key.seed), salt, progress)
+        async with private.prepared(self._home.spool_dir) as encrypted:
+            yield PreparedPut(encrypted, private.options, choice, private)
 
-    async def _store(
+    async def finish(self, put: PreparedPut, result: PutResult) -> PutResult:
+        """Record a private object in the catalog, and describe its plaintext in the result."""
+        if put.private is not None and (note := put.private_note) is not None:
+            plain, link = put.private.plain, link_text(result.content, Keys(self.network.key.seed).key_of(note.salt))
+            await asyncio.to_thread(self._catalog.care.note_private, result.content, note)
+            await asyncio.to_thread(self._catalog.care.guard, cid_text(result.content))  # what a get may call its copy
+            result = replace(result, kind=plain.kind, files=plain.files, content_bytes=plain.content_bytes, link=link)
+        return replace(result, notes=[*put.choice.notes, *result.notes])
+
+    async def store(
         self,
         source: Source,
         options: PutOptions,
@@ -235,11 +247,11 @@ class Storing:
         total_bytes: int | None,
         confirm: Confirm,
     ) -> PutResult:
-        desk = self._desk(options, confirm)
+        desk = self.payment(options, confirm)
         packed_bytes = None if desk is None else await dag_bytes(source, options)
         if options.ack == "all" or isinstance(source, KeptSource):
             put = Put(self.network, self._catalog, self._home.spool_dir, options, progress, desk=desk, mend=self._repair)
-            with self._watching_size(options, desk), _limited(confirm, has_total=packed_bytes is not None) as limiting:
+            with self._watching_size(options, desk), limited(confirm, has_total=packed_bytes is not None) as limiting:
                 if desk is not None:
                     desk.confirm = limiting
                 result = await put.run(source, total_bytes, packed_bytes)
@@ -271,11 +283,11 @@ class Storing:
 
     async def _choose_default(self, size: int, options: PutOptions) -> Choice:
         facts = Facts("", "file", "application/octet-stream", size)
-        return await self._choose(facts, replace(options, class_name=AUTO, k=None, m=None), with_rules=False)
+        return await self.choose(facts, replace(options, class_name=AUTO, k=None, m=None), with_rules=False)
 
     def new_put(self, options: PutOptions) -> Put:
         """Of content that has its class, whose quote was accepted before, and that nobody waits to read."""
-        catalog, spool_dir, desk = self._catalog, self._home.spool_dir, self._desk(options, accept)
+        catalog, spool_dir, desk = self._catalog, self._home.spool_dir, self.payment(options, accept)
         return Put(self.network, catalog, spool_dir, options, lambda progress: None, serve=False, desk=desk, mend=self._repair)
 
     async def fund_renewals(self) -> list[str]:
@@ -292,17 +304,16 @@ class Storing:
         moved = f"moved {format_tokens(funded.deposited)} from your account into escrow for automatic renewal"
         return [*([moved] if funded.deposited else []), *([funded.problem] if funded.problem else [])]
 
-    async def explain(self, source: Path | BinaryIO, options: PutOptions, post: ExplainPost | None = None) -> Explanation:
-        choice = await self._choose(source, options)
+    async def explain(self, source: Path | BinaryIO, options: PutOptions) -> Explanation:
+        return await self.explain_choice(source, await self.choose(source, options))
+
+    async def explain_choice(self, source: Path | BinaryIO, choice: Choice) -> Explanation:
         found = await explain_put(source, choice)
-        desk = self._desk(choice.options, accept)
+        desk = self.payment(choice.options, accept)
         if desk is None:
             return found
         try:
-            found = replace(found, offer=await desk.offer(found.packed_bytes))
-            if post is not None and isinstance(source, Path) and choice.is_default:
-                return await post(source, choice.options, desk, found)
-            return found
+            return replace(found, offer=await desk.offer(found.packed_bytes))
         except InputError as error:  # the price is above the limit, or the account has too little
             return replace(found, no_offer=error.message)
 
@@ -325,7 +336,7 @@ class Storing:
                 if may_shrink and (unchanged := await stored_already(self.network, self._catalog, dag)) is not None:
                     yield ImportedRoot(dag.root, unchanged, dag.source, dag.blocks)
                     continue
-                choose = partial(self._choose, facts_of_dag(dag), replace(options, ack="all"))
+                choose = partial(self.choose, facts_of_dag(dag), replace(options, ack="all"))
                 result = await self._fitted(choose, partial(self._store_dag, dag, progress, confirm))
                 notes = [*notes_of(dag, is_last=dag is dags[-1]), *result.notes]
                 yield ImportedRoot(dag.root, replace(result, notes=notes), dag.source, dag.blocks)
@@ -334,10 +345,10 @@ class Storing:
         self, dag: CarDag, progress: Callable[[Progress], None], confirm: Confirm, choice: Choice
     ) -> PutResult:
         kept = kept_source(dag, choice.options, self.network.key.public)
-        result = await self._store(kept, choice.options, progress, dag.unique_bytes, choice.warning(confirm))
+        result = await self.store(kept, choice.options, progress, dag.unique_bytes, choice.warning(confirm))
         return replace(result, notes=[*choice.notes, *result.notes])
 
-    async def _choose(
+    async def choose(
         self,
         source: Path | BinaryIO | Facts,
         options: PutOptions,
@@ -385,7 +396,7 @@ class Storing:
                 error.hint = OUTAGE_HINT
             raise
 
-    def _desk(self, options: PutOptions, confirm: Confirm) -> PutPayment | None:
+    def payment(self, options: PutOptions, confirm: Confirm) -> PutPayment | None:
         address = self._home.client_config().ledger
         if not address and options.sealed:
             raise InputError("sealing requires a ledger, and this home has none configured", hint="omit --sealed")
@@ -399,17 +410,9 @@ def _may_narrow(choice: Choice) -> bool:
     return choice.is_default and choice.options.class_name == WIDE_CLASS and choice.options.ack == "all"
 
 
-def _limited(confirm: Confirm, *, has_total: bool = True) -> AbstractContextManager[Confirm]:
+def limited(confirm: Confirm, *, has_total: bool = True) -> AbstractContextManager[Confirm]:
     """The accepted quote limits the block, unless nobody is shown one, or it is a stream's price per GiB."""
     return quoted(confirm) if has_total and confirm is not accept else nullcontext(confirm)
-
-
-async def _as_post(source: Source, options: PutOptions) -> tuple[Path | KeptSource | None, Source]:
-    """What to offer to the log, if anything; and what to store if the log does not take it."""
-    if isinstance(source, Path | KeptSource):
-        return source, source
-    data, stream = await read_ahead(source, POST_BYTES_MAX)
-    return None if data is None else KeptSource(_Bytes(data, SourceOptions.of(options)), "-", b""), stream
 
 
 async def dag_bytes(source: Source, options: PutOptions) -> int | None:

@@ -7,6 +7,8 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from dds.runtime.tasks import cancel_all, wait_for_event
+from dds.storage.homes.catalog_mode import catalog_mode
+from dds.storage.homes.home import Home
 
 BATCH_S: Final = 30.0
 
@@ -14,11 +16,15 @@ BATCH_S: Final = 30.0
 class Batching:
     """`sync` raises no DDSError."""
 
-    def __init__(self, sync: Callable[[], Awaitable[None]]) -> None:
+    def __init__(self, sync: Callable[[], Awaitable[None]], home: Home) -> None:
+        self._home = home
         self._sync, self._is_due, self._closing = sync, False, asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
     def changed(self) -> None:
+        """Schedule a synchronization, if the catalog is on the network."""
+        if not catalog_mode(self._home).is_on:
+            return
         self._is_due = True
         if self._task is None or self._task.done():
             self._task = asyncio.create_task(self._run())

@@ -10,12 +10,17 @@ import random
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable
 from typing import Any, Final, NamedTuple, TypeVar
 
+from dds.client.discovery.network import Network
+from dds.client.payment.books import read_books
+from dds.client.replicated.log.keys import LogKey
 from dds.client.replicated.log.logs import Logs
 from dds.client.replicated.log.replay import Logged, Salvage
 from dds.client.replicated.log.writer import Log
-from dds.client.stores.posts.choice import LABEL, ROOM_BYTES
+from dds.client.stores.posts.choice import ANCHOR_NAME, LABEL, ROOM_BYTES
+from dds.ledger.rent import stripe_count
 from dds.primitives.cid import CID
-from dds.primitives.errors import LogBehind, LogFenced
+from dds.primitives.errors import LogBehind, LogFenced, NotFoundError
+from dds.protocol.terms import content_end, paid_until_ms
 from dds.runtime.tasks import cancel_all
 from dds.storage.client_state.post_index import PostRow
 from dds.wire.log import Post
@@ -156,3 +161,49 @@ class PostLog:
                 if (attempt := attempt + 1) == ATTEMPTS_MAX:
                     raise
             await asyncio.sleep(random.SystemRandom().uniform(0, (attempt - 1) * RETRY_PAUSE_S))
+
+
+class AnchorTerm:
+    """Tracks until when the log's anchor is paid for."""
+
+    def __init__(self, network: Network, key: LogKey) -> None:
+        self._network, self._key = network, key
+        self.paid_until_ms = 0  # as last read from the ledger
+        self._checked: Log | None = None  # the anchor was still paid after this was opened
+        self._checking = asyncio.Lock()
+
+    async def is_paid(self, ends_ms: int) -> bool:
+        """By the ledger: any home of the identity may have extended or removed the anchor."""
+        if self.paid_until_ms < ends_ms:
+            self.paid_until_ms = await self.ends_ms()
+        return self.paid_until_ms >= ends_ms
+
+    async def ends_ms(self) -> int:
+        """0: the ledger has no anchor.
+
+        Raises:
+            DDSError: the ledger cannot be read.
+        """
+        if (ledger := self._network.configured_ledger()) is None:
+            return 0
+        segment = await asyncio.to_thread(lambda: self._key.anchor.segment)
+        books = await read_books(ledger, self._network.key.public, [segment])
+        entry = books.segments.get(segment)
+        end = None if entry is None else content_end(books, {segment: (1 << stripe_count(entry.stripes)) - 1})
+        return 0 if end is None else paid_until_ms(books.params, end)
+
+    async def check_paid(self, ends_ms: int, opened: Log) -> None:
+        """A process that removes the anchor then takes the log and packs it. So a writer that finds the anchor paid after
+        opening the log has its posts packed, or is fenced."""
+        async with self._checking:
+            if opened is not self._checked:
+                self._checked = opened
+                try:
+                    if await self.ends_ms() < ends_ms:
+                        raise NotFoundError(f"{ANCHOR_NAME} was removed")
+                except BaseException:
+                    self.forget()
+                    raise
+
+    def forget(self) -> None:
+        self.paid_until_ms, self._checked = 0, None

@@ -8,32 +8,35 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from msgspec.structs import replace as replace_fields
 
 from dds.client.discovery.network import Network
+from dds.client.links import link_text
 from dds.client.objects.home_terms import HomeTerms
-from dds.client.payment.books import read_books
-from dds.client.payment.offers import Confirm, Offer
+from dds.client.payment.offers import Confirm, Offer, accept
 from dds.client.payment.put_payment import PutPayment
 from dds.client.payment.put_terms import PutTerms
 from dds.client.replicated.log.holders import has_log_nodes
 from dds.client.replicated.log.writer import Log
-from dds.client.results import Payment, PutOptions, PutResult
+from dds.client.results import Payment, Progress, PutOptions, PutResult
+from dds.client.stores.catalog.schedule import Batching
 from dds.client.stores.posts.choice import ANCHOR_NAME, ROOM_BYTES, noted_anchor
 from dds.client.stores.posts.post_format import NewPost, make_post
-from dds.client.stores.posts.post_log import LoggedPost, PostLog
-from dds.client.write.class_choice import Explanation
-from dds.client.write.put import KeptSource
+from dds.client.stores.posts.post_log import LoggedPost
+from dds.client.stores.posts.posts import Posts
+from dds.client.write.class_choice import Choice, Explanation
+from dds.client.write.put import KeptSource, Source
 from dds.client.write.renaming import renaming_notes
-from dds.erasure.geometry import Geometry
-from dds.ledger.rent import stripe_count
+from dds.client.write.stoppable_input import read_ahead
+from dds.client.write.storing import BytesSource, Storing, limited
+from dds.erasure.geometry import Geometry, class_geometry
 from dds.ledger_client.outage import surviving_outages
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, LogFenced, LogFull, NotEnoughNodes, NotFoundError
 from dds.primitives.money import format_tokens
@@ -41,9 +44,9 @@ from dds.primitives.text import valid_name
 from dds.protocol.log_anchor import anchor_bytes
 from dds.protocol.nines import stated_nines
 from dds.protocol.quote import packed_bytes_max, segments_of
-from dds.protocol.terms import content_end, paid_until_ms
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.daemon_records import Private
+from dds.storage.trees.source import SourceOptions
 from dds.wire.log import LOGGED_CLASS, POST_BYTES_MAX, Record, record_bytes
 from dds.wire.posts import Entry
 
@@ -77,25 +80,43 @@ class _Prices:
 
 
 class Posting:
-    """One session's. `pack` empties the log. `paid` hears that the anchor's entry in the catalog has changed."""
+    """The puts of one session that may use the log."""
 
-    def __init__(
-        self,
-        network: Network,
-        catalog: Catalog,
-        posts: PostLog,
-        pack: Callable[[], Awaitable[int]],
-        paid: Callable[[], object],
-        default_geometry: Callable[[int], Awaitable[Geometry]],
-    ) -> None:
-        self._default_geometry = default_geometry
-        self._network, self._catalog, self._posts, self._pack, self._paid = network, catalog, posts, pack, paid
+    def __init__(self, network: Network, catalog: Catalog, posts: Posts, storing: Storing, batching: Batching) -> None:
+        self._network, self._catalog, self._posts, self._storing, self._batching = network, catalog, posts, storing, batching
+        self._log, self._term = posts.log, posts.term
         self._prices: _Prices | None = None
-        self._paid_until_ms = self._failed_ms = self._packs = 0
-        self._checked: Log | None = None  # the anchor was still paid after this was opened
-        self._paying, self._packing, self._checking = asyncio.Lock(), asyncio.Lock(), asyncio.Lock()
+        self._failed_ms = self._packs = 0
+        self._paying, self._packing = asyncio.Lock(), asyncio.Lock()
 
     async def put(
+        self,
+        source: Path | BinaryIO,
+        options: PutOptions,
+        progress: Callable[[Progress], None],
+        total_bytes: int | None,
+        confirm: Confirm,
+        salt: bytes,
+        *,
+        may_pay: bool,
+    ) -> PutResult:
+        """As `Storing.put`, but try the log first. `may_pay`: the put may pay for the log's anchor."""
+        storing = self._storing
+
+        async def attempt(source: Path | BinaryIO, choice: Choice) -> PutResult:
+            async with storing.prepared(source, choice, salt, progress) as put:
+                result, asking = None, choice.warning(confirm)
+                if choice.is_default and (desk := storing.payment(put.options, asking)) is not None:
+                    small, put.source = await _as_post(put.source, put.options)
+                    if small is not None:
+                        with limited(asking) as limiting:
+                            result = await self._post(small, put.options, desk, limiting, put.private_note, may_pay=may_pay)
+                result = result or await storing.store(put.source, put.options, progress, total_bytes, asking)
+            return await storing.finish(put, result)
+
+        return await storing.with_class(source, options, attempt)
+
+    async def _post(
         self,
         source: Path | KeptSource,
         options: PutOptions,
@@ -105,20 +126,20 @@ class Posting:
         *,
         may_pay: bool,
     ) -> PutResult | None:
-        """None: the caller is to store a segment, and `desk` is unspent. `may_pay`: for the anchor.
+        """Append the post to the log. Returns None if the caller must store a segment instead.
 
         Raises:
-            InputError, SourceChangedError: about the source; or the quote was declined.
+            InputError, SourceChangedError: the source is unusable, or the quote was declined.
         """
         started, now_ms = time.monotonic(), self._network.now_ms()
         if abs(now_ms - self._failed_ms) < PAUSE_MS:
             return None
         if (new := await asyncio.to_thread(self._make, source, options, now_ms)) is None:
             return None
-        self._network.connections.detach(asyncio.create_task(self._posts.open()))  # its round trips overlap the ledger's
+        self._network.connections.detach(asyncio.create_task(self._log.open()))  # its round trips overlap the ledger's
         with surviving_outages():
             prices = await self._current_prices(desk)
-            is_paid = await self._is_paid(prices.terms.until_ms)
+            is_paid = await self._term.is_paid(prices.terms.until_ms)
         ends_ms, size = prices.terms.until_ms, packed_bytes_max(prices.geometry, new.tree.dag_bytes, len(new.tree.positions))
         if is_paid and not confirm(prices.quote(size)):
             raise InputError("the quote was not accepted: nothing was stored", hint="accept it with --yes")
@@ -157,15 +178,15 @@ class Posting:
         return None if new is None or self._catalog.content(new.manifest.content) else new
 
     async def _append(self, new: NewPost, entry: Entry, notes: list[str]) -> tuple[int, Log]:
-        packs, check = self._packs, partial(self._check_paid, entry.ends_ms)
+        packs, check = self._packs, partial(self._term.check_paid, entry.ends_ms)
         try:
-            return await self._posts.append(new.manifest.content, entry, new.post, check)
+            return await self._log.append(new.manifest.content, entry, new.post, check)
         except LogFull:
             async with self._packing:
                 if packs == self._packs:  # else another put of this session has made room
-                    spent, self._packs = await self._pack(), packs + 1
+                    spent, self._packs = await self._posts.pack(), packs + 1
                     notes.append(f"the log was full, and its objects were packed into a segment for {format_tokens(spent)}")
-        return await self._posts.append(new.manifest.content, entry, new.post, check)
+        return await self._log.append(new.manifest.content, entry, new.post, check)
 
     def _result(self, new: NewPost, taken: Log, seconds: float) -> PutResult:
         manifest, nodes, copies = new.manifest, taken.holders.preferred, taken.holders.copies
@@ -188,6 +209,7 @@ class Posting:
             seconds=seconds,
             class_name=LOGGED_CLASS,
             parity=copies - 1,
+            link=link_text(manifest.content),
         )
 
     # -- money ------------------------------------------------------------------------------------------------------------
@@ -197,53 +219,23 @@ class Posting:
         if prices is None or prices.asked != asked or abs(now_ms - prices.asked_ms) >= TERMS_MS:
             offer = await desk.offer(0)
             prices = self._prices = _Prices(desk.terms, offer, desk.geometry, asked, now_ms)
-            self._paid_until_ms = 0  # another process may have removed the anchor
+            self._term.paid_until_ms = 0  # another process may have removed the anchor
         return prices
 
-    async def _is_paid(self, ends_ms: int) -> bool:
-        """By the ledger: any home of the identity may have extended or removed the anchor."""
-        if self._paid_until_ms < ends_ms:
-            self._paid_until_ms = await self.anchor_ends_ms()
-        return self._paid_until_ms >= ends_ms
+    async def explain(self, source: Path | BinaryIO, options: PutOptions, *, may_pay: bool) -> Explanation:
+        """As `Storing.explain`, with what `put` would do about the log."""
+        choice = await self._storing.choose(source, options)
+        found, desk = await self._storing.explain_choice(source, choice), self._storing.payment(choice.options, accept)
+        if desk is None or found.offer is None or not isinstance(source, Path) or not choice.is_default:
+            return found
+        try:
+            return await self._explain_post(source, choice.options, desk, found, may_pay=may_pay)
+        except InputError as error:  # the price is above the limit, or the account has too little
+            return replace(found, no_offer=error.message)
 
-    async def anchor_ends_ms(self) -> int:
-        """0: the ledger has no anchor.
-
-        Raises:
-            DDSError: the ledger cannot be read.
-        """
-        if (ledger := self._network.configured_ledger()) is None:
-            return 0
-        segment = await asyncio.to_thread(lambda: self._posts.key.anchor.segment)
-        books = await read_books(ledger, self._network.key.public, [segment])
-        entry = books.segments.get(segment)
-        end = None if entry is None else content_end(books, {segment: (1 << stripe_count(entry.stripes)) - 1})
-        return 0 if end is None else paid_until_ms(books.params, end)
-
-    async def _check_paid(self, ends_ms: int, opened: Log) -> None:
-        """A process that removes the anchor then takes the log and packs it. So a writer that finds the anchor paid after
-        opening the log has its posts packed, or is fenced."""
-        async with self._checking:
-            if opened is not self._checked:
-                self._checked = opened
-                try:
-                    if await self.anchor_ends_ms() < ends_ms:
-                        raise NotFoundError(f"{ANCHOR_NAME} was removed")
-                except BaseException:
-                    self.forget_term()
-                    raise
-
-    def forget_term(self) -> None:
-        self._paid_until_ms, self._checked = 0, None
-
-    async def explain(
+    async def _explain_post(
         self, source: Path, options: PutOptions, desk: PutPayment, found: Explanation, *, may_pay: bool
     ) -> Explanation:
-        """`found`, with what `put` would do about the log.
-
-        Raises:
-            InputError: as `put`.
-        """
         if await asyncio.to_thread(self._make, source, options, self._network.now_ms()) is None:
             return found
         prices, offers = await self._current_prices(desk), list[Offer]()
@@ -253,7 +245,7 @@ class Posting:
             return True
 
         notes = ["it goes into the append log first; its class and its own rent apply once it is packed"]
-        if not await self._is_paid(prices.terms.until_ms):
+        if not await self._term.is_paid(prices.terms.until_ms):
             if not (may_pay and await self._is_worth_paying(prices, found.packed_bytes, take)):
                 return found
             found = replace(found, offer=offers[0])
@@ -264,17 +256,17 @@ class Posting:
         """If the log is unused, the put that paid for it may have been killed before it recorded that. A home neither watches
         nor renews what it does not list."""
         network, catalog, ledger = self._network, self._catalog, self._network.configured_ledger()
-        if ledger is None or not (await self._posts.open()).is_unused:
+        if ledger is None or not (await self._log.open()).is_unused:
             return
         if await asyncio.to_thread(noted_anchor, catalog) is not None:
             return
         from dds.client.objects.adoption import Adoption, find_foreign
 
-        found = await find_foreign(network, catalog, self._posts.key.anchor.content)
+        found = await find_foreign(network, catalog, self._log.key.anchor.content)
         adoption = Adoption(network, catalog, ledger, [replace(found, note=replace(found.note, name=ANCHOR_NAME))])
         await adoption.beside(HomeTerms([], {}, None, {}))
         await adoption.begin()
-        self._paid()
+        self._batching.changed()
 
     async def _is_worth_paying(self, prices: _Prices, size: int, confirm: Confirm) -> bool:
         """Whether the anchor is to be stored or extended. Who does not accept its price may still accept a segment's."""
@@ -282,7 +274,8 @@ class Posting:
             return False
         try:
             # On a small network a post may fit class standard, where the anchor gets a geometry with more overhead.
-            geometry = await self._default_geometry(anchor_bytes(ROOM_BYTES))
+            options = await self._storing.in_default_class(anchor_bytes(ROOM_BYTES), PutOptions())
+            geometry = class_geometry(options.class_name, options.k, options.m)
             prices = replace(prices, geometry=max(prices.geometry, geometry, key=lambda each: each.n / each.k))
             anchor = packed_bytes_max(prices.geometry, anchor_bytes(ROOM_BYTES), ANCHOR_BLOCKS_MAX)
             return confirm(replace(prices.quote(anchor, size, more_epochs=_slack_epochs(prices.terms) + 1), with_log=True))
@@ -291,22 +284,32 @@ class Posting:
 
     async def _pay(self, terms: PutTerms, notes: list[str]) -> Payment | None:
         """Have the anchor paid for the put's term. What storing it cost, if that was needed."""
-        key, slack, payment = self._posts.key, _slack_epochs(terms), None
+        key, slack, payment = self._log.key, _slack_epochs(terms), None
         async with self._paying:
             for _ in range(PAYMENTS_MAX):
-                if await self._is_paid(terms.until_ms):
+                if await self._term.is_paid(terms.until_ms):
                     return payment
-                missing = -((self._paid_until_ms - terms.until_ms) // terms.params.epoch_ms) if self._paid_until_ms else 0
+                missing = (
+                    -((self._term.paid_until_ms - terms.until_ms) // terms.params.epoch_ms) if self._term.paid_until_ms else 0
+                )
                 until_ms = terms.until_ms + slack * terms.params.epoch_ms
-                stored = await self._posts.logs.keep(key, None, until_ms, renewal=str(missing + slack))
-                self._paid()
-                await self._posts.close()  # a new anchor has other holders
+                stored = await self._log.logs.keep(key, None, until_ms, renewal=str(missing + slack))
+                self._batching.changed()
+                await self._log.close()  # a new anchor has other holders
                 if stored is None:
                     notes[:] = [f"the term of {ANCHOR_NAME}, which pays for the log of small objects, was extended"]
                 elif stored.payment is not None:
                     payment = replace_fields(stored.payment, until_ms=terms.until_ms)
                     notes[:] = [f"the cost is that of {ANCHOR_NAME}, which lets further small puts go without a transaction"]
         raise NotFoundError(f"{ANCHOR_NAME} is not paid for the term of this put")
+
+
+async def _as_post(source: Source, options: PutOptions) -> tuple[Path | KeptSource | None, Source]:
+    """What to offer to the log, if anything; and what to store if the log does not take it."""
+    if isinstance(source, Path | KeptSource):
+        return source, source
+    data, stream = await read_ahead(source, POST_BYTES_MAX)
+    return None if data is None else KeptSource(BytesSource(data, SourceOptions.of(options)), "-", b""), stream
 
 
 def _slack_epochs(terms: PutTerms) -> int:

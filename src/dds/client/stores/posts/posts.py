@@ -25,11 +25,10 @@ from dds.client.results import PutOptions, PutResult
 from dds.client.stores.posts.choice import ABANDONED, noted_anchor
 from dds.client.stores.posts.listing import notes_of_posts
 from dds.client.stores.posts.post_format import PostBlocks
-from dds.client.stores.posts.post_log import LoggedPost, PostLog
-from dds.client.stores.posts.posting import Posting
+from dds.client.stores.posts.post_log import AnchorTerm, LoggedPost, PostLog
 from dds.client.write.dedup import HOME, OFF
 from dds.client.write.put import KeptPack, KeptSource, Packed
-from dds.erasure.geometry import Geometry, class_geometry
+from dds.erasure.geometry import class_geometry
 from dds.ledger_client.spending import separately
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, LogFull, LogIncomplete, NotEnoughNodes, NotFoundError, UnavailableError
@@ -55,21 +54,13 @@ told = logging.getLogger(TOLD)
 
 
 class Posts:
-    """`changed` hears that the catalog has changed."""
-
-    def __init__(
-        self, network: Network, catalog: Catalog, logs: Logs, sync: CatalogSync, storing: Storing, changed: Callable[[], object]
-    ) -> None:
+    def __init__(self, network: Network, catalog: Catalog, logs: Logs, sync: CatalogSync, storing: Storing) -> None:
         self._network, self._catalog, self._storing, self._sync = network, catalog, storing, sync
-        self._log = PostLog(logs)
-        self.posting = Posting(network, catalog, self._log, self.pack, changed, self._default_geometry)
-
-    async def _default_geometry(self, size: int) -> Geometry:
-        options = await self._storing.in_default_class(size, PutOptions())
-        return class_geometry(options.class_name, options.k, options.m)
+        self.log = PostLog(logs)
+        self.term = AnchorTerm(network, self.log.key)
 
     async def anchor(self) -> CID:
-        return await asyncio.to_thread(lambda: self._log.key.anchor.content)
+        return await asyncio.to_thread(lambda: self.log.key.anchor.content)
 
     async def refresh(self, *, is_synced: bool) -> list[str]:
         """Learn what other homes have put, removed and packed. `is_synced`: the catalog on the network is read afterwards.
@@ -78,7 +69,7 @@ class Posts:
         Raises:
             As `Logs.salvage`.
         """
-        logs, key, known = self._log.logs, self._log.key, await asyncio.to_thread(self._catalog.posts.unpacked)
+        logs, key, known = self.log.logs, self.log.key, await asyncio.to_thread(self._catalog.posts.unpacked)
         try:
             found = None if (replay := await logs.read(key)) is None else Salvage(*replay, [], 0)
         except LogIncomplete:
@@ -91,13 +82,13 @@ class Posts:
             await self._note_glimpsed(await logs.glimpse_lapsed(key), known)
         if found is None or not found.end:
             return []  # never written, or expired: the home goes on listing what it knows
-        posts = self._log.posts_in(found.records)
+        posts = self.log.posts_in(found.records)
         await asyncio.to_thread(self._note, found.start, found.end, posts, is_synced, known, found.gaps)
         return [f"{_missing(found.gaps, known)}; {GAP_HINT}"] if found.gaps else []
 
     async def _note_glimpsed(self, records: Sequence[Logged], known: Sequence[PostRow]) -> None:
         listed = {row.cid for row in known}
-        if seen := [each for each in self._log.posts_in(records) if each.content not in listed]:
+        if seen := [each for each in self.log.posts_in(records) if each.content not in listed]:
             await asyncio.to_thread(self._note, 0, 0, seen, is_synced=True)
 
     async def repair(self) -> str | None:
@@ -106,7 +97,7 @@ class Posts:
         Raises:
             As `pack`.
         """
-        if (found := await self._log.logs.salvage(self._log.key)) is None or not found.gaps:
+        if (found := await self.log.logs.salvage(self.log.key)) is None or not found.gaps:
             return None
         if found.silent:
             known = await asyncio.to_thread(self._catalog.posts.unpacked)
@@ -123,7 +114,7 @@ class Posts:
         """
         catalog, now_ms = self._catalog, self._network.now_ms()
         rows = [row for row in await asyncio.to_thread(catalog.posts.unpacked) if row.ends_ms > now_ms]
-        if not rows or await asyncio.to_thread(noted_anchor, catalog) is not None or await self._log.logs.exists(self._log.key):
+        if not rows or await asyncio.to_thread(noted_anchor, catalog) is not None or await self.log.logs.exists(self.log.key):
             return []
         await asyncio.to_thread(catalog.posts.replace, 0, (), rows)
         return [f"{row.name} is no longer listed: {ABANDONED}" for row in rows]
@@ -160,14 +151,14 @@ class Posts:
         """See `Client.remove`. Removing the anchor packs what the log still has."""
         if await self.anchor() not in contents:
             return await self._remove(contents, confirm, remove_stored)
-        if (found := await self._log.logs.salvage(self._log.key)) is not None and found.gaps and found.silent:
+        if (found := await self.log.logs.salvage(self.log.key)) is not None and found.gaps and found.silent:
             raise LogIncomplete(_missing(found.gaps, []), hint=GAP_HINT)
         with suppress(NotFoundError):  # it has expired
             await self.pack()
         try:
             plan = await self._remove(contents, confirm, remove_stored)
         finally:
-            self.posting.forget_term()
+            self.term.forget()
         with suppress(NotFoundError):
             await self.pack()  # what was put while the user was asked; holders keep the log until the epoch ends
         return plan
@@ -210,7 +201,7 @@ class Posts:
         try:
             async with only_packing(self._catalog, LOCK_WAIT_S):
                 with suppress(NotFoundError):  # the log has expired
-                    await gather_all([self._log.append(row.cid) for row in rows])
+                    await gather_all([self.log.append(row.cid) for row in rows])
                     is_gone = False
         except LogFull:
             await self.pack(without={row.cid for row in rows}, gives_up=is_removed)
@@ -218,8 +209,8 @@ class Posts:
             await asyncio.to_thread(self._forget, row.cid)
         if not await asyncio.to_thread(self._catalog.posts.unpacked, 1):  # then nothing would ever pack it
             with suppress(DDSError):  # they are removed all the same
-                if not self._log.posts_in((found := await self._log.salvage()).records):
-                    await self._log.drop(found.records, [gap for gap in found.gaps if is_removed(gap, found.silent)])
+                if not self.log.posts_in((found := await self.log.salvage()).records):
+                    await self.log.drop(found.records, [gap for gap in found.gaps if is_removed(gap, found.silent)])
                     is_gone = True
         return is_gone
 
@@ -245,8 +236,8 @@ class Posts:
         async with only_packing(self._catalog, LOCK_WAIT_S):
             known = await asyncio.to_thread(self._catalog.posts.unpacked)
             try:
-                found, is_synced = await self._log.salvage(), await self._sync.is_on()
-                begun_end = await self._log.packing_end()
+                found, is_synced = await self.log.salvage(), await self._sync.is_on()
+                begun_end = await self.log.packing_end()
             except NotFoundError:
                 hint = (
                     "'dds renew --all' may still revive it, and 'dds rm' forgets them; after a ledger restore run 'dds recover'"
@@ -256,7 +247,7 @@ class Posts:
                 await self._sync.pull()  # another home may have been cut off before it emptied the log
             records, given_up = found.records, [gap for gap in found.gaps if gives_up(gap, found.silent)]
             gaps = [gap for gap in found.gaps if gap not in given_up]
-            posts = [each for each in self._log.posts_in(records) if each.content not in without]
+            posts = [each for each in self.log.posts_in(records) if each.content not in without]
             if records:
                 await asyncio.to_thread(self._note, found.start, records[-1].position + 1, posts, is_synced, (), found.gaps)
             waiting = await asyncio.to_thread(lambda: [each for each in posts if not self._is_packed(each)])
@@ -270,7 +261,7 @@ class Posts:
             try:
                 if is_synced:
                     await self._sync.sync()
-                start = await self._log.drop([each for each in records if not kept or each.position < min(kept)], given_up)
+                start = await self.log.drop([each for each in records if not kept or each.position < min(kept)], given_up)
             except DDSError as error:
                 if not only_store:
                     raise
@@ -309,7 +300,7 @@ class Posts:
         """
         kept = []
         for post in refused:
-            holders, name = (await self._log.open()).holders, post.entry.name
+            holders, name = (await self.log.open()).holders, post.entry.name
             if await count_denials(self._network, holders.group.nodes, post.content) >= holders.copies:
                 await asyncio.to_thread(self._forget, post.content)
                 told.warning(
@@ -331,7 +322,7 @@ class Posts:
         if not (later := [each for each in waiting if each.position >= begun_end]):
             return spent, refused
         with suppress(DDSError):  # the note only saves rent after a kill
-            await self._log.note_packing(later[-1].position + 1)
+            await self.log.note_packing(later[-1].position + 1)
         spent_later, refused_later = await self._store(later)
         return spent + spent_later, [*refused, *refused_later]
 

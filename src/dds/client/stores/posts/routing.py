@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from dds.client.objects.renewal import Renewed
     from dds.client.results import ContentStat, PutOptions
     from dds.client.stores.posts.posts import Posts
-    from dds.client.write.storing import ExplainPost, PutPost
     from dds.primitives.cid import CID
     from dds.storage.client_state.catalog import Catalog
     from dds.storage.homes.home import Home
@@ -38,16 +37,7 @@ class PostRouting:
     def __init__(self, network: Network, catalog: Catalog, home: Home, posts: Callable[[], Posts]) -> None:
         self._network, self._catalog, self._home, self._posts = network, catalog, home, posts
 
-    async def putting(self, options: PutOptions) -> PutPost | None:
-        """None: this put does not use the log."""
-        may_use, may_pay = await self._may_post(options)
-        return partial(self._posts().posting.put, may_pay=may_pay) if may_use else None
-
-    async def explaining(self, options: PutOptions) -> ExplainPost | None:
-        may_use, may_pay = await self._may_post(options)
-        return partial(self._posts().posting.explain, may_pay=may_pay) if may_use else None
-
-    async def _may_post(self, options: PutOptions) -> tuple[bool, bool]:
+    async def may_post(self, options: PutOptions) -> tuple[bool, bool]:
         """Whether the put may use the log, and whether it may pay for the anchor."""
         catalog, network = self._catalog, self._network
         if not may_share(options) or network.configured_ledger() is None:
@@ -106,7 +96,7 @@ class PostRouting:
 
         if found.class_name == LOGGED_CLASS and await self.logged([found.content]):
             with suppress(DDSError):  # then it has the term that its put promised
-                if (ends_ms := await self._posts().posting.anchor_ends_ms()) > self._network.now_ms():
+                if (ends_ms := await self._posts().term.ends_ms()) > self._network.now_ms():
                     return paid_until(found, ends_ms)
         return found
 

@@ -1,0 +1,91 @@
+"""Validates and converts the arguments of the Python clients."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Iterable, Sequence
+from numbers import Integral
+from typing import Any, Final, TypedDict
+
+from dds.client.links import parse_path
+from dds.client.named_links import find_address
+from dds.client.results import PutOptions
+from dds.primitives.amounts import minutes_warning
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import InputError
+
+
+class Options(TypedDict, total=False):
+    """Keyword options of `put` and `quote`; they match those of `dds put`."""
+
+    class_name: str
+    k: int | None
+    m: int | None
+    chunker: str
+    hidden: bool
+    follow_symlinks: bool
+    ack: str
+    dedup: str
+    term: str
+    exclude: Sequence[str]
+    sealed: bool
+    segment: bool
+    private: bool
+    key_of: str | None
+
+
+_OPTION_TYPES: Final[dict[str, tuple[type, str]]] = {
+    **dict.fromkeys(("class_name", "chunker", "ack", "dedup", "key_of"), (str, "a string")),
+    **dict.fromkeys(("k", "m"), (Integral, "an integer")),
+    "exclude": (Iterable, "a list of patterns"),
+}
+
+
+def put_options(options: Options) -> PutOptions:
+    """
+    Raises:
+        InputError: an option is unknown, or of the wrong type.
+    """
+    unknown = sorted(set(options) - set(Options.__annotations__))
+    if unknown:
+        raise InputError(f"no such option: {', '.join(unknown)}", hint="valid options: " + ", ".join(Options.__annotations__))
+    for name, value in options.items():
+        kind, what = _OPTION_TYPES.get(name, (object, ""))
+        if value is not None and not isinstance(value, kind):
+            raise InputError(f"{name} must be {what}, not {value!r:.40}")
+    exclude = options.get("exclude") or ()
+    given: dict[str, Any] = {**options, "exclude": (exclude,) if isinstance(exclude, str) else tuple(exclude)}
+    given["term"] = checked_term(options.get("term", ""))
+    if (other := options.get("key_of")) is not None:
+        given["key_of"] = content_id(other)
+    given["log"] = False if (segment := given.pop("segment", None)) else None if segment is None else True
+    return PutOptions(**given)
+
+
+def checked_term(term: object) -> str:
+    """
+    Raises:
+        InputError: not a string.
+    """
+    if term is None:
+        return ""
+    if not isinstance(term, str):
+        raise InputError(f"term must be a string, not {term!r:.40}", hint='for example term="30d", "6 months" or "1y"')
+    if warning := minutes_warning(term):
+        warnings.warn(warning, stacklevel=2)
+    return term
+
+
+def site_or_content(text: str) -> CID | str:
+    return (isinstance(text, str) and find_address(text)) or content_id(text)
+
+
+def content_id(text: str) -> CID:
+    """
+    Raises:
+        InputError: not a ContentID, or it has a path.
+    """
+    link = parse_path(text)
+    if link.path:
+        raise InputError("expected a ContentID without a path", hint=f"the whole content is {cid_text(link.cid)}")
+    return link.cid
