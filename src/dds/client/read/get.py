@@ -8,8 +8,6 @@ none yields the blocks. Every byte returned is verified against the ContentID.
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import logging
 import os
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -30,8 +28,8 @@ from dds.client.read.lone_block import as_file
 from dds.client.read.own_parts import OwnParts
 from dds.client.read.paths import check_kept, check_readable, find_path, split_path
 from dds.client.read.private import Key, plain_source
-from dds.client.read.size_guard import NO_ROOM_NEEDED, SizeGuard, UnsignedSizeError
-from dds.client.read.sources import Sources
+from dds.client.read.size_guard import NO_ROOM_NEEDED, SizeGuard
+from dds.client.read.sources import Sources, first_working
 from dds.client.read.write_behind import WriteBehind, Writer
 from dds.client.results import ContentStat, Entry, GetResult, LeftOut, Progress
 from dds.content.block import Ref
@@ -39,7 +37,7 @@ from dds.content.events import Close, Data, Event, OpenDirectory, OpenFile, Syml
 from dds.content.names import default_name
 from dds.content.reader import DagReader, read_file, read_tree
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError, FormatError, InputError, NotEnoughFragments, NotFoundError, UnavailableError
+from dds.primitives.errors import FormatError, InputError, NotFoundError, UnavailableError
 from dds.primitives.foreign_cid import inline_block
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID
@@ -52,7 +50,6 @@ from dds.wire.manifest import SegmentRow
 if TYPE_CHECKING:
     from dds.client.read.content_stat import KnownIndex, Payers, Usage
 
-log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 READER_POLL_S: Final = 0.05  # between looks at a named pipe that nobody reads yet
@@ -234,30 +231,17 @@ class Reading:
     async def _each_source(self, path: str, attempt: Callable[[BlockSource, Ref], Awaitable[None]]) -> None:
         """Run `attempt` on the first manifest or origin that works."""
         names = split_path(path)
-        last: DDSError | None = None
+
+        async def use(source: BlockSource) -> None:
+            self._cached = None if self.disk is None else CachedSource(self.disk, self.content, source)
+            blocks = await plain_source(self._cached or source, self.key)
+            self._kind = ""  # set by the first event, because a path may lead to another kind than the root's
+            await attempt(blocks, await find_path(blocks.root, names, blocks.fetch))
+
         try:
-            async with contextlib.aclosing(self._sources.all(self.own)) as sources:
-                async for source in sources:
-                    self._cached = None if self.disk is None else CachedSource(self.disk, self.content, source)
-                    try:
-                        blocks = await plain_source(self._cached or source, self.key)
-                        self._kind = ""  # of what is read, which need not be the whole: its first event tells
-                        await attempt(blocks, await find_path(blocks.root, names, blocks.fetch))
-                    except (FormatError, NotFoundError, NotEnoughFragments, UnsignedSizeError) as error:
-                        log.warning("a source of %s failed: %s", cid_text(self.content), error.message)
-                        last = last if isinstance(last, NotEnoughFragments) else error
-                    else:
-                        return
+            await first_working(self.network, self.content, self._sources.all(self.own), use)
         finally:
             self.resolver.close()
-        assert last is not None
-        last.hint = self._why_unpaid() or last.hint
-        raise last
-
-    def _why_unpaid(self) -> str | None:
-        """Where nodes wanted to be paid and were not, that is what to do something about."""
-        purse = self.network.purse
-        return purse.hint() if purse is not None else None
 
     def _reader(self, root: Ref, byte_range: tuple[int, int | None] | None) -> DagReader:
         check_readable(root.cid)

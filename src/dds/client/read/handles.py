@@ -8,9 +8,9 @@ orders the sources.
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
 from functools import partial
+from itertools import chain, count
 from typing import Any, Final
 
 from dds.client.discovery.network import Network
@@ -25,23 +25,18 @@ from dds.client.read.hedged import as_named_by
 from dds.client.read.memory_cache import MemoryCache
 from dds.client.read.own_parts import OwnParts
 from dds.client.read.read_ahead import ReadAhead
-from dds.client.read.sources import Sources
+from dds.client.read.sources import Sources, first_working
 from dds.content.block import Ref
-from dds.primitives.cid import CID, cid_text
+from dds.primitives.cid import CID
 from dds.primitives.errors import (
-    DDSError,
     FormatError,
     InputError,
     LongBlockError,
-    NotEnoughFragments,
-    NotFoundError,
     UnavailableError,
 )
 from dds.primitives.ids import NodeID
 from dds.runtime.tasks import cancel_all
 from dds.storage.client_state.catalog import Catalog
-
-log = logging.getLogger(__name__)
 
 CONTENTS_HELD_MAX: Final = 1024
 KEPT: Final = Kept(segments=64, entries=16_384)  # of one content: some 10 MB at most
@@ -184,33 +179,20 @@ class _Search:
 
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
         """From the first source that has all of them, the one that served last first."""
-        best = self._best
-        order, tried = [best, *(at for at in range(best) if at != best)], 0
-        last: DDSError | None = None
-        while True:
-            at = order[tried] if tried < len(order) else tried
-            try:
-                source = await self._source(at)
-            except UnavailableError as error:
-                last = last or error
-                break
-            if source is None:
-                break
-            try:
-                blocks = await source.fetch(as_named_by(source, refs))
-            except LongBlockError:
-                raise
-            except (FormatError, NotFoundError, NotEnoughFragments) as error:
-                log.info("a source of %s failed: %s", cid_text(self._content), error.message)
-                last = last if isinstance(last, NotEnoughFragments) else error
-                tried += 1
-            else:
-                self._best, self.has_served = at, True
-                return blocks
-        assert last is not None  # without any source there was an error
-        purse = self._network.purse
-        last.hint = (purse.hint() if purse is not None else None) or last.hint
-        raise last
+
+        async def use(at: int) -> list[bytes]:
+            blocks = await self._found[at].fetch(as_named_by(self._found[at], refs))
+            self._best, self.has_served = at, True
+            return blocks
+
+        return await first_working(self._network, self._content, self._order(self._best), use)
+
+    async def _order(self, best: int) -> AsyncGenerator[int, None]:
+        """Indexes into `_found`, starting with `best`. Searches for further sources only as they are needed."""
+        for at in chain([best], range(best), count(best + 1)):
+            if await self._source(at) is None:
+                return
+            yield at
 
     async def fetch_from_one(self, refs: Sequence[Ref]) -> list[bytes]:
         """From the source that served last: it need not be doubted for a block that it does not name."""

@@ -2,7 +2,7 @@
 
 Anyone can publish a manifest and any may be wrong, so a reader moves to the next source when one does not match the ContentID.
 Until the network has an object, its origin serves it: an origin found in the DHT is used when no manifest arrives or none
-yields the blocks. get.py decides when to abandon a source for a whole read, and held.py for a single block.
+yields the blocks. `first_working` is the failover, both for a whole read (get.py) and for a batch of blocks (handles.py).
 Source: docs/spec/reading.md.
 """
 
@@ -10,9 +10,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, Sequence
+import logging
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
 from dds.client.discovery.manifest_search import HEAD_START_S
 from dds.client.discovery.network import Network
@@ -24,11 +25,16 @@ from dds.client.read.fetcher import Fetcher
 from dds.client.read.hedged import HedgedSource
 from dds.client.read.origin_blocks import OriginBlocks
 from dds.client.read.own_parts import OwnPart, OwnParts
-from dds.primitives.cid import CID
-from dds.primitives.errors import NotFoundError, UnavailableError
+from dds.client.read.size_guard import UnsignedSizeError
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import DDSError, FormatError, LongBlockError, NotEnoughFragments, NotFoundError, UnavailableError
 from dds.primitives.foreign_cid import inline_block
 from dds.primitives.ids import NodeID
 from dds.runtime.tasks import cancel_all
+
+log = logging.getLogger(__name__)
+S = TypeVar("S")
+T = TypeVar("T")
 
 MANIFESTS_TRIED_MAX: Final = 16  # anybody may publish one of any content, and none of these need be right
 ORIGIN_PATIENCE_S: Final = 0.5  # how long a manifest is waited for once the DHT has named an origin
@@ -165,6 +171,38 @@ class Sources:
             origins = (await asyncio.shield(self._resolver.providers(self._content))).origins
             self._origin = OriginBlocks(self._network, self._content, origins, self._fetcher.culprits)
         return self._origin
+
+
+async def first_working(
+    network: Network, content: CID, sources: AsyncGenerator[S, None], use: Callable[[S], Awaitable[T]]
+) -> T:
+    """Run `use` on each source in turn, and return the first result.
+
+    Raises:
+        The most informative error: NotEnoughFragments if any source raised it, else the last source's. A failed search for
+        further sources replaces only a NotFoundError. LongBlockError is raised at once, since every source has the same block.
+    """
+    last: DDSError | None = None
+    async with contextlib.aclosing(sources):
+        while True:
+            try:
+                source = await anext(sources)
+            except StopAsyncIteration:
+                break
+            except UnavailableError as error:
+                last = error if last is None or isinstance(last, NotFoundError) else last
+                break
+            try:
+                return await use(source)
+            except LongBlockError:
+                raise
+            except (FormatError, NotFoundError, NotEnoughFragments, UnsignedSizeError) as error:
+                log.info("a source of %s failed: %s", cid_text(content), error.message)
+                last = last if isinstance(last, NotEnoughFragments) else error
+    assert last is not None  # a search that finds no source raises
+    if network.purse is not None:  # nodes may have refused because they were not paid
+        last.hint = network.purse.hint() or last.hint
+    raise last
 
 
 async def _next(manifests: AsyncGenerator[Found, None]) -> Found | None:
