@@ -15,9 +15,9 @@ from dds.client.objects import sponsoring as patronage
 from dds.client.objects.adoption import Adopted
 from dds.client.objects.dependencies import Dependencies, is_replaceable
 from dds.client.objects.home_terms import all_contents, contract_of
-from dds.client.objects.prepaying import match_endowment
 from dds.client.payment.books import find_all
 from dds.client.session import ClientSession
+from dds.client.stores.packs import InternalPacks
 from dds.ledger.records import CHAIN, CONTRACTS, ENDOWMENTS, SEGMENTS
 from dds.ledger.rent import sponsored_bytes
 from dds.placement.roles import storage_role
@@ -72,7 +72,7 @@ async def prepay_replaceable(client: ClientSession) -> None:
     for log, layers in indexes.items():
         try:
             for segment in needs.get(log, ()):
-                await match_endowment(client.network, catalog, client.ledger(), segment, layers)
+                await InternalPacks(client.network, catalog, client.storing).match_endowment(segment, layers)
         except DDSError as error:
             told.warning("the index of your buckets may end before their endowment; 'dds s3 run' retries: %s", error.message)
     if catalog_mode(client.home).is_on:

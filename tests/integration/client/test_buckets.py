@@ -14,6 +14,7 @@ import pytest
 from dds.client.buckets import bodies, upkeep
 from dds.client.buckets.publishing import publish_bucket
 from dds.client.buckets.store import open_store
+from dds.client.objects import sponsoring
 from dds.client.objects.home_terms import contract_of
 from dds.client.payment import renewal_budget
 from dds.client.replicated.log.logs import Logs
@@ -194,6 +195,25 @@ async def test_a_server_raises_only_a_limit_that_a_server_chose(tmp_path: Path, 
                 await renewal_budget.set_budget(paid.ledger, CREATOR, limit)
                 await store._upkeep.round()
                 assert store.renew_limit == limit and warning in store.status().warnings[0]
+
+
+async def test_compaction_leaves_an_endowed_pack_where_its_endowment_is(tmp_path: Path) -> None:
+    async with paid_network(tmp_path, 4) as paid, machine(paid, "first") as (client, store):
+        await store.create_bucket("media")
+        packs: list[bytes] = []
+        for name in ("endowed", "plain"):
+            await put(store, f"{name}/kept", noise(name))
+            await put(store, f"{name}/deleted", noise([name]))
+            await store._checkpoints.make()
+            packs += [each for each, pack in store.packs().items() if pack.live and each not in packs]
+        endowed, plain = packs
+        body = await sponsoring.endowing(client.network, paid.ledger, await client.parts_of(CID(endowed)), 1_000_000)
+        await paid.ledger.submit(CREATOR, body)
+        await store.delete("media", ["endowed/deleted", "plain/deleted"])
+        await store.maintain()
+        assert store.status().warnings == []
+        assert plain not in store.packs() and store.packs()[endowed].live
+        assert await everything(store) == {"endowed/kept": noise("endowed"), "plain/kept": noise("plain")}
 
 
 async def test_what_is_rewritten_stays_prepaid_and_a_lack_of_money_is_told_ahead(tmp_path: Path) -> None:

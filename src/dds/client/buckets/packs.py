@@ -20,10 +20,9 @@ from weakref import WeakSet
 
 from dds.client.buckets.outage import Outage
 from dds.client.objects.dependencies import INDEX_MARK
-from dds.client.objects.home_terms import look_at_terms
-from dds.client.objects.revival import Reviver
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
+from dds.client.stores.packs import InternalPacks
 from dds.content.block import Block, Ref
 from dds.content.builder import FileBuilder, PostOrder, Sink
 from dds.primitives.cid import CID, RAW, codec_of
@@ -112,6 +111,7 @@ class BucketPacks:
         self._client, self._name = client, name
         self.options = replace(options, ack="all", dedup="off", private=False, key_of=None)
         self.writer = Root()  # its store and turn; set before the first pack is stored
+        self._internal = InternalPacks(client.network, client.catalog, client.storing)
         self._outage = Outage(client.network, self.options)
         self._drafts: WeakSet[Draft] = WeakSet()
         self._large, self._small = asyncio.Semaphore(LARGE_PUTS_MAX), asyncio.Semaphore(SMALL_PUTS_MAX)
@@ -134,7 +134,7 @@ class BucketPacks:
             OutOfMoney. As `Client.put`.
         """
         name = self._own_name(is_layer=is_layer)
-        put = partial(self._client.storing.put_blocks, name, draft, draft.size, leaves_max=draft.leaves_max)
+        put = partial(self._internal.store, name, draft, draft.size, leaves_max=draft.leaves_max)
         async with self._small if is_urgent or draft.size < LARGE_PACK_BYTES else self._large:
             with paying():
                 is_narrow = await self._outage.put(lambda options: put(replace(options, until_ms_min=until_ms)))
@@ -145,13 +145,11 @@ class BucketPacks:
         return Pack(draft.size, draft.size, entry, is_narrow)
 
     async def end_ms(self, contents: Collection[bytes]) -> int:
-        """Until when the longest of these is prepaid, by the ledger: another home may have renewed it. 0 if none is."""
-        client, ledger = self._client, self._client.network.configured_ledger()
-        notes = await asyncio.to_thread(lambda: [note for each in contents if (note := client.catalog.content(CID(each)))])
-        if ledger is None or not notes:
-            return 0
-        found = await look_at_terms(client.network, client.catalog, ledger, notes)
-        return max((term.ends_ms or 0 for term in found.terms.values() if not term.is_over), default=0)
+        """See `InternalPacks.end_ms`."""
+        return await self._internal.end_ms([*map(CID, contents)])
+
+    async def endowed(self, contents: Collection[bytes]) -> set[CID]:
+        return await self._internal.endowed([*map(CID, contents)])
 
     async def can_widen(self) -> bool:
         return await self._outage.is_over()
@@ -197,14 +195,9 @@ class BucketPacks:
         Raises:
             OutOfMoney. UnavailableError: one cannot be revived. RemoteError: the ledger does not answer.
         """
-        client, ledger = self._client, self._client.network.configured_ledger()
-        ends, now_ms = await asyncio.to_thread(client.catalog.terms.ends), client.network.now_ms()
-        due = [cid for cid in map(CID, sorted(contents)) if cid not in ends or ends[cid].ends_ms <= now_ms]
-        if ledger is None or not due:
-            return
         with paying():
-            rows = (await Reviver(client.network, client.catalog, ledger).revive(due, self.options.term)).contents
-        if failed := [row for row in rows if row.problem is not None]:
+            failed = await self._internal.revive([*map(CID, sorted(contents))], self.options.term)
+        if failed:
             raise UnavailableError(f"{len(failed)} of the packs cannot be revived: {failed[0].problem}", hint=REPAIR_HINT)
 
     async def listed(self) -> set[bytes]:

@@ -7,7 +7,6 @@ from collections.abc import Collection
 from typing import Final
 
 from dds.client.buckets.packs import paying
-from dds.client.objects.prepaying import anchor_ends_ms, match_endowment
 from dds.client.objects.renewal_loop import Keeper, is_due
 from dds.client.payment.put_terms import TERM
 from dds.client.payment.renewal_budget import Funded, budget_limit, ensure_budget, is_supported, provide_budget
@@ -15,6 +14,7 @@ from dds.client.replicated.log.keys import LogKey
 from dds.client.replicated.log.logs import ANCHOR_ENDING
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
+from dds.client.stores.packs import InternalPacks, anchor_ends_ms
 from dds.primitives.cid import CID
 from dds.primitives.errors import UnavailableError
 from dds.protocol.buckets.errors import REPAIR_HINT
@@ -77,13 +77,11 @@ class Terms:
 
     async def log_end_ms(self) -> int:
         """Until when the log is prepaid; 0 on an unpaid network. What leaves the log must last as long."""
-        if self._ledger is None:
-            return 0
-        return (await anchor_ends_ms(self._client.network, self._ledger, self._key.anchor.segment))[0]
+        return (await anchor_ends_ms(self._client.network, self._key.anchor.segment))[0]
 
     async def match_endowment(self, layers: Collection[bytes]) -> None:
         """Prepay the index for as long as the log is endowed. Raises as `renew`."""
-        if self._ledger is not None and layers:
-            client, contents = self._client, [CID(each) for each in layers]
+        if layers:
+            packs = InternalPacks(self._client.network, self._client.catalog, self._client.storing)
             with paying():
-                await match_endowment(client.network, client.catalog, self._ledger, self._key.anchor.segment, contents)
+                await packs.match_endowment(self._key.anchor.segment, [*map(CID, layers)])

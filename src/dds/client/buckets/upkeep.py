@@ -159,7 +159,7 @@ class Upkeep:
         widen = self._has_narrow() and await self._packs.can_widen()
         if widen and self._journal.root.is_narrow:
             await self._checkpoints.make()
-        chosen = packs_to_compact(self._view.packs(), self._pieces_max, widen=widen)
+        chosen = await self._choose_packs(widen=widen)
         moving: list[tuple[bytes, Piece]] = []
         for count, (piece_id, piece) in enumerate(self._view.pieces() if chosen else ()):
             if piece.pack in chosen:
@@ -168,3 +168,13 @@ class Upkeep:
                 await asyncio.sleep(0)
         async for change in self._bodies.move(moving, self._pieces_max):
             await self._checkpoints.commit(change)
+
+    async def _choose_packs(self, *, widen: bool) -> set[bytes]:
+        """An endowed pack is copied only to widen it, because the copy loses the endowment."""
+        packs = dict(self._view.packs())
+        while True:
+            chosen = packs_to_compact(packs, self._pieces_max, widen=widen)
+            if not (endowed := await self._packs.endowed([each for each in chosen if not (widen and packs[each].is_narrow)])):
+                return chosen
+            for content in endowed:
+                del packs[content]

@@ -7,30 +7,21 @@ Source: docs/spec/catalog.md, "Cost".
 from __future__ import annotations
 
 import asyncio
-import io
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
-from functools import partial
 from typing import Final
 
 from dds.client.discovery.network import Network
 from dds.client.lifecycle import Lifecycle
 from dds.client.objects.dependencies import CATALOG_HEAD
-from dds.client.objects.prepaying import anchor_ends_ms, prepay
-from dds.client.objects.removal import end_rent, sponsorships
 from dds.client.objects.renewal import RenewalResult
-from dds.client.objects.revival import Reviver
-from dds.client.payment.books import read_books
-from dds.client.read.get import Reading
-from dds.client.reader import silent
 from dds.client.replicated.heads.anchors import Anchors
 from dds.client.replicated.heads.keys import HeadKey
 from dds.client.results import PutOptions, PutResult
-from dds.client.write.storing import Storing
+from dds.client.stores.packs import InternalPacks, anchor_ends_ms
+from dds.client.write.storing import BytesSource, Storing
 from dds.erasure.geometry import CUSTOM_CLASS, STANDARD
-from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID
-from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import ID_BYTES, NodeID
 from dds.protocol.terms import MONTH_MS
 from dds.storage.client_state.catalog import Catalog
@@ -50,7 +41,7 @@ FORECAST_MS_MAX: Final = 120 * MONTH_MS  # of an object's renewals from escrow, 
 class CatalogPacks:
     def __init__(self, network: Network, catalog: Catalog, notes: SyncState, home: Home, storing: Storing) -> None:
         self._network, self._catalog, self._notes, self._home, self._storing = network, catalog, notes, home, storing
-        self.spent = 0  # base units of rent and fees
+        self.internal = InternalPacks(network, catalog, storing)
 
     async def create_anchor(self, key: HeadKey) -> None:
         await Anchors(self._network, self._catalog, self).keep(key, PutOptions(), None)
@@ -58,52 +49,40 @@ class CatalogPacks:
 
     async def put_anchor(self, name: str, room: Room, options: PutOptions) -> PutResult:
         """For `Anchors`."""
-        return await self._put(partial(self._storing.put_anchor, ANCHOR_NAME, room))
+        self.internal.count(result := await self._storing.put_anchor(ANCHOR_NAME, room, await self._options()))
+        return result
 
     async def renew(self, contents: Sequence[CID], term: str = "", *, adopt: bool = False) -> RenewalResult:
         """For `Anchors`."""
         terms = Lifecycle(self._network, self._catalog, self._home, self._network.configured_ledger())
-        return self._count(await terms.renew(contents, term, lambda offer: True, adopt=adopt))
+        self.internal.count(result := await terms.renew(contents, term, lambda offer: True, adopt=adopt))
+        return result
 
     async def store(self, sealed: bytes) -> CID:
-        return (await self._put(partial(self._storing.put_bytes, PACK_NAME, sealed))).content
+        return (await self.internal.store(PACK_NAME, BytesSource(sealed), len(sealed), await self._options())).content
 
-    async def _put(self, put: Callable[[PutOptions], Awaitable[PutResult]]) -> PutResult:
+    async def _options(self) -> PutOptions:
         options = PutOptions(dedup="off")
         if self._network.configured_ledger() is None and len(self._network.storing_nodes()) < STANDARD.n:
             nodes = len(self._network.storing_nodes())  # no registry says what fits, so it is stored as the content is
             fitting = [(m, k) for k, m in await asyncio.to_thread(self._catalog.geometries) if k + m <= nodes]
             if fitting:
                 options = replace(options, class_name=CUSTOM_CLASS, m=max(fitting)[0], k=max(fitting)[1])
-        result = await put(options)
-        self.spent += 0 if result.payment is None else result.payment.rent + result.payment.fee
-        return result
+        return options
 
     async def read(self, pack: Pack) -> bytes:
-        holders, out = pack.entry.holders, io.BytesIO()
+        holders = pack.entry.holders
         hints = [NodeID(holders[at : at + ID_BYTES]) for at in range(0, len(holders), ID_BYTES)]
-        await Reading(self._network, CID(pack.content), hints, silent, PACK_BYTES_MAX).to_stream(out, "", None)
-        return out.getvalue()
+        return await self.internal.read(CID(pack.content), hints, PACK_BYTES_MAX)
 
     async def release(self, packs: Collection[CID]) -> None:
-        """A pack is random bytes, so nothing else lies in its segments. The ledger comes first, as in every removal."""
-        own, ledger = await asyncio.to_thread(self._notes.own), self._network.configured_ledger()
-        segments = {segment for cid in packs for segment in unpack_needs(own[cid].needs or b"")}
-        if ledger is not None:
-            books = await read_books(ledger, self._network.key.public, segments, self._network.now_ms)
-            await end_rent(ledger, self._network.key, sponsorships(books, segments))
-        for segment in segments:
-            await asyncio.to_thread(self._catalog.forget_segment, segment)
-        for cid in packs:
-            await asyncio.to_thread(self._catalog.forget_content, cid)
+        """A pack is random bytes, so it shares no segment with other objects."""
+        own = await asyncio.to_thread(self._notes.own)
+        await self.internal.release(packs, {segment for cid in packs for segment in unpack_needs(own[cid].needs or b"")})
 
     async def revive(self, *also: CID) -> None:
-        """Pay again for those whose payment ran out. `also`: those that this home may not list. Raises as `Reviver.revive`."""
-        ledger, own = self._network.configured_ledger(), await asyncio.to_thread(self._notes.own)
-        due = [cid for cid, each in own.items() if (each.ends_ms or 0) <= self._network.now_ms()]
-        due += [cid for cid in also if cid not in own]
-        if ledger is not None and due:
-            self._count(await Reviver(self._network, self._catalog, ledger).revive(due))
+        """Revive the catalog's objects whose term has ended. `also`: objects that this home may not list."""
+        await self.internal.revive([*dict.fromkeys([*await asyncio.to_thread(self._notes.own), *also])])
 
     async def keep_paid(self, anchor: Anchor) -> None:
         """For as long as the longest object, and the packs also for as long as the anchor's endowment.
@@ -118,19 +97,11 @@ class CatalogPacks:
             return
         ends = dict.fromkeys(own, until_ms)
         if packs := own.keys() - {anchor.content}:
-            _, endowed_ms = await anchor_ends_ms(self._network, ledger, anchor.segment)
+            _, endowed_ms = await anchor_ends_ms(self._network, anchor.segment)
             ends |= dict.fromkeys(packs, max(until_ms, endowed_ms - AHEAD_MS))
         due = {cid: end for cid, end in ends.items() if max(now_ms, own[cid].ends_ms or 0) < end}
         if due:
             await self.revive()
         for end in sorted(set(due.values())):
-            await self._prepay(ledger, [cid for cid in due if due[cid] == end], end + AHEAD_MS)
-
-    async def _prepay(self, ledger: LedgerClient, contents: Sequence[CID], until_ms: int) -> None:
-        for row in self._count(await prepay(self._network, self._catalog, ledger, contents, until_ms)).contents:
-            if row.problem is not None:
-                raise UnavailableError(f"the catalog is not paid for as long as your objects: {row.problem}")
-
-    def _count(self, result: RenewalResult) -> RenewalResult:
-        self.spent += result.rent + result.fee
-        return result
+            failure = "the catalog is not paid for as long as your objects"
+            await self.internal.prepay([cid for cid in due if due[cid] == end], end + AHEAD_MS, failure)

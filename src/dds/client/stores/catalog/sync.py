@@ -183,7 +183,7 @@ class CatalogSync:
             return await self._push_and_pay(rebuild=rebuild)
 
     async def _push_and_pay(self, *, rebuild: bool) -> SyncResult:
-        self._received = self._packs.spent = 0
+        self._received = self._packs.internal.spent = 0
         for attempt in range(1, ATTEMPTS_MAX + 1):
             try:
                 sent = await self._push(await self._pull(skip_unreadable=rebuild), rebuild=rebuild)
@@ -197,7 +197,7 @@ class CatalogSync:
             await self._packs.keep_paid(self._key.anchor)
         except DDSError as error:
             notes.append(f"the catalog may expire before your objects do: {error.message}; {SYNC_HINT} again")
-        return SyncResult(self._received, sent, self._packs.spent, notes)
+        return SyncResult(self._received, sent, self._packs.internal.spent, notes)
 
     async def _push(self, record: Record | None, *, rebuild: bool) -> int:
         if rebuild:
