@@ -19,12 +19,13 @@ from dds.client.session import ClientSession
 from dds.content.car import car_header, car_section
 from dds.node.keep.service import NodeService, own_manifest
 from dds.primitives.cid import CID, cid_of
-from dds.primitives.errors import InputError, UnavailableError
+from dds.primitives.errors import InputError, NotEnoughFragments, NotFoundError, UnavailableError
 from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.homes.home import ClientConfig, Home, write_client_config
 from dds.storage.trees.source import SourceOptions, build_dag
+from dds.transport.routes import Request, Response
 from dds.wire.api import CommitRequest
 from tests.e2e.sample_share import CREATOR, make_share
 from tests.support.network.discovery_samples import NETWORK
@@ -155,3 +156,19 @@ def test_a_node_keeps_the_larger_manifest_while_it_holds_what_that_names(tmp_pat
         store.restore((first.record.segment_id, first.record.root(), 0))
         assert service.keep_manifest(first.manifest)[1], "though it is older"
         assert store.manifests(whole.content) == [first.manifest]
+
+
+async def test_get_and_open_both_report_the_missing_fragments_of_a_part(world: World) -> None:
+    """The home's catalog is the first source, and the search for a manifest of the part then fails."""
+
+    async def lost(request: Request) -> Response:
+        raise NotFoundError("no such fragment")
+
+    async with world.home("own") as client:
+        await client.put(world.source, OPTIONS)
+        for node in world.nodes:
+            node.lies["GET", "/v1/fragments/{root}"] = node.lies["POST", "/v1/read"] = lost
+        with pytest.raises(NotEnoughFragments):
+            await client.open(cid_of(FILES["c"]))
+        with pytest.raises(NotEnoughFragments):
+            await client.get(cid_of(FILES["c"]), io.BytesIO())

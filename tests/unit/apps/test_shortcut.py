@@ -67,7 +67,7 @@ def test_a_get_loads_neither_typer_nor_the_ledger() -> None:
         "print(*(name for name in sys.modules if name.startswith(('typer', 'pydantic', 'dds.ledger', 'aiohttp', 'numpy'))))"
     )
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=HANG_S, check=True)
-    assert done.stdout.split() == []
+    assert set(done.stdout.split()) <= {"dds.ledger_client", "dds.ledger_client.spending"}  # only the limit on payments
 
 
 def test_generated_code_is_compiled_once_and_a_damaged_file_is_replaced(
