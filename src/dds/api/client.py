@@ -186,7 +186,7 @@ class Client:
         return published_of(done)
 
     async def quote(self, source: Source, **options: Unpack[Options]) -> Quote:
-        """The size and the highest cost of a `put`. Stores nothing, but consumes a stream.
+        """Return the size and the maximum cost of a `put`. Stores nothing, but consumes a stream.
 
         Raises:
             InputError: the source or an option is invalid, or the account cannot pay.
@@ -251,15 +251,15 @@ class Client:
         )
 
     async def sponsorship(self, content: str) -> Sponsorship:
-        """What this account's sponsorship has spent. Raises NotFoundError if there is none."""
+        """Return the state of this account's sponsorship. Raises NotFoundError if there is none."""
         return await patrons.sponsorship(self._opened()[0], content_id(content))
 
     async def stop_sponsoring(self, content: str) -> Sponsorship:
-        """Stop paying for reads. Called again from `refund_epoch` on, it takes the rest back; the state is then "closed"."""
+        """Stop paying for reads. Call it again from `refund_epoch` on to refund the rest; the state is then "closed"."""
         return await patrons.stop_sponsoring(self._opened()[0], content_id(content))
 
     async def endow(self, content: str, amount: str | int) -> Endowed:
-        """Give money that pays for good the rent of an object or a site, and of what leads to it. Raises as `sponsor`."""
+        """Give non-refundable money for the rent of an object or a site, and of its dependencies. Raises as `sponsor`."""
         return await patrons.endow(self._opened()[0], site_or_content(content), amount)
 
     # -- maintenance ------------------------------------------------------------------------------------------------------
@@ -330,7 +330,7 @@ class Client:
         return link_text(link.cid, link.key) + (f"/{link.path}" if link.path else "")
 
     async def _follow(self, content: str) -> str:
-        """The same link, with a ContentID in place of the address of a site."""
+        """Replace a site's address in the link with its current ContentID."""
         client, _ = self._opened()
         named = find_name(content)
         return content if named is None else await client.heads.names.follow(named)
@@ -414,11 +414,11 @@ class Client:
         return await client.open(*await self._find(content), follow_symlinks=follow_symlinks)
 
     async def _find(self, text: str) -> tuple[CID, str, bytes]:
-        """ContentID, path and key."""
+        """Parse a link into its ContentID, path and key."""
         client, _ = self._opened()
         text = await self._follow(text)
         link, public = parse_path(text), parse_path(text, is_public=True)
-        if link != public:  # CID/path#KEY, or a name that only looks so
+        if link != public:  # CID/path#KEY, or a file name that only looks like it
             with suppress(PrivateError):
                 await client.open(link.cid)
                 link = public

@@ -61,7 +61,7 @@ class _Call(Generic[T]):
     def __init__(self, work: Coroutine[Any, Any, T]) -> None:
         self._work, self._has_ended = work, False
         self._task: asyncio.Task[T] | None = None
-        self._bell = threading.Lock()  # not an Event: an interrupt can leave that one's own lock held
+        self._bell = threading.Lock()  # not an Event, whose internal lock an interrupt can leave held
         self._bell.acquire()
 
     def start(self) -> None:
@@ -139,7 +139,7 @@ class LoopThread:
 class SyncClient:
     """Connects when it is created, and disconnects at `close`, at the end of `with`, or at program exit.
 
-    A forked child may go on using it: it makes connections of its own at its first call.
+    A forked child can keep using it: the child opens its own connections at its first call.
     """
 
     def __init__(
@@ -154,7 +154,7 @@ class SyncClient:
         root = home_path(None if home is None else Path(home))
         self._new_client = partial(Client, root, region=region, grant=grant, limit_rate=limit_rate)
         self._is_closed = False
-        self._connecting: dict[int, threading.Lock] = {}  # by process: an inherited lock may be held for ever
+        self._connecting: dict[int, threading.Lock] = {}  # by process, since an inherited lock may be held forever
         self._connect()
 
     def _connect(self) -> None:
@@ -397,7 +397,7 @@ class RawFile(io.RawIOBase):
 
 
 class SyncFile(io.BufferedReader):
-    """What `SyncClient.open` returns. `size` is in bytes; `content` is the file's own ContentID."""
+    """The file returned by `SyncClient.open`. `size` is in bytes; `content` is the file's own ContentID."""
 
     def __init__(self, raw: RawFile) -> None:
         super().__init__(raw, BUFFER_BYTES)

@@ -38,13 +38,13 @@ class Gift:
     has_anchors: bool = False  # even if they need nothing
 
     def may_have_sent(self, rest: int) -> bool:
-        """Whether an interrupted run of this gift may have ended with `rest`: it divided by what the pools had then."""
+        """Whether an interrupted run of this gift may have sent `rest`. Its split depended on the pools at the time."""
         amount = self.rest + sum(each.amount for each in self.anchors)
         return rest == amount or (self.has_anchors and rest < amount)
 
 
 async def gift_for_object(client: ClientSession, found: Adopted, amount: int, anchors: Sequence[CID] = ()) -> Gift:
-    """`anchors`: those that the catalog may not know, as of another publisher's site. Raises as `patronage.endowing`."""
+    """`anchors`: extra anchors that the catalog may lack, as for another publisher's site. Raises as `sponsoring.endowing`."""
     await client.refresh_catalog()
     needed = await asyncio.to_thread(Dependencies.needed_by, client.catalog, [found.note.cid])
     wanted = dict.fromkeys([*anchors, *(note.cid for note in needed if not is_replaceable(note))])
@@ -66,7 +66,7 @@ async def gift_for_contract(client: ClientSession, contract: bytes, amount: int)
 
 
 async def prepay_replaceable(client: ClientSession) -> None:
-    """After a gift: the packs of the catalog and of a bucket index follow their anchors. A failure is only a warning."""
+    """After a gift, prepay the catalog's and bucket indexes' packs to match their anchors. A failure is only a warning."""
     catalog = client.catalog
     indexes, needs = await asyncio.to_thread(lambda: (Dependencies.read(catalog).indexes(), catalog.terms.needs()))
     for log, layers in indexes.items():
@@ -77,7 +77,7 @@ async def prepay_replaceable(client: ClientSession) -> None:
             told.warning("the index of your buckets may end before their endowment; 'dds s3 run' retries: %s", error.message)
     if catalog_mode(client.home).is_on:
         await client.catalog_sync.sync_unattended()
-    with suppress(DDSError):  # or the home goes on warning of the former ends
+    with suppress(DDSError):  # otherwise the home keeps warning about the old end dates
         await client.look(health=False)
 
 

@@ -55,7 +55,7 @@ class ClientSession(ContentWriter):
 
     @upkeep
     async def home_stat(self, progress: Callable[[Progress], None] = silent) -> HomeStat:
-        """Totals over everything that was put from this home; a block of several contents counts once."""
+        """Return totals over everything put from this home. A shared block counts once."""
         from dds.client.objects.home_stat import measure_home
 
         found, logged = await measure_home(self.network, self._catalog, progress), len(await self._log.logged())
@@ -64,7 +64,7 @@ class ClientSession(ContentWriter):
 
     @upkeep
     async def tier_status(self) -> list[TierStatus]:
-        """Every content of this home: its class, how often it is read, and which class it should be in."""
+        """Return each object's class, its read count and its recommended class."""
         from dds.client.maintenance.tiering.status import TierReporter
 
         desk = TierReporter(self.network, self._catalog, self._home.client_config().archive_after_days)
@@ -84,11 +84,11 @@ class ClientSession(ContentWriter):
         on_plan: Callable[[MovePlan], None] = lambda plan: None,
         progress: Callable[[Progress], None] = silent,
     ) -> MoveResult:
-        """Move a content of this home to another class; its ContentID stays, and readers notice nothing.
+        """Move one of this home's objects to another class. It keeps its ContentID and stays readable.
 
         Raises:
-            InputError: not this home's, others pay for it too, or the quote was declined.
-            UnavailableError: nodes or the ledger would not; what is stored is as it was, and running it again goes on.
+            InputError: it is not this home's, others also pay for it, or the quote was declined.
+            UnavailableError: nodes or the ledger failed. The content is intact, and running it again resumes.
         """
         from dds.client.maintenance.tiering.move import Move, Target
         from dds.client.payment.put_payment import PutPayment
@@ -114,12 +114,12 @@ class ClientSession(ContentWriter):
         return self._changed(moved)
 
     async def stat(self, content: CID, *, as_listed: bool = False) -> ContentStat:
-        """`as_listed`: an object of this home gets the dates that `contents` shows, which takes the terms of all objects."""
+        """With `as_listed`, this home's objects get the dates that `contents` shows, which needs the terms of all objects."""
         found = await self._log.with_term(await super().stat(content))
         return await self.with_listed_dates(found) if as_listed else found
 
     async def with_listed_dates(self, stat: ContentStat) -> ContentStat:
-        """Only the owner knows what an object depends on, and what else the same money pays for."""
+        """Add the dates from the listing. Only the owner knows an object's dependencies, and what else its funds pay for."""
         from dds.client.objects.term import NO_LEDGER, with_dates_of
         from dds.client.stores.posts.listing import noted_list
 
@@ -147,10 +147,10 @@ class ClientSession(ContentWriter):
         return await super().audit(content, read=read, progress=progress)
 
     async def repair(self, contents: Sequence[CID], progress: Callable[[Progress], None] = silent) -> RepairResult:
-        """Rebuild what contents have lost on other nodes: only what is missing moves. Any content may be repaired by anybody.
+        """Rebuild lost fragments on other nodes, uploading only those. Anyone may repair any content.
 
         Raises:
-            RemoteError: the ledger does not answer. What is wrong with one content is told in its row.
+            RemoteError: the ledger is unreachable. An object's own problems are reported in its row.
         """
         from dds.client.maintenance.repair.contents import Repair
 
@@ -159,10 +159,10 @@ class ClientSession(ContentWriter):
 
     @upkeep
     async def explain_repair(self, contents: Sequence[CID], segments: Sequence[SegmentID] = ()) -> list[ExplainedSegment]:
-        """How the segments of contents are, and these `segments`: what is left, why the rest waits, whose turn it is.
+        """Report on the objects' segments and on `segments`: the fragments left, why repair is waiting, and the repairer.
 
         Raises:
-            DDSError: a content's segments cannot be found out. What is wrong with one segment is told in its row.
+            DDSError: an object's segments cannot be determined. A segment's own problems are reported in its row.
         """
         from dds.client.maintenance.repair.contents import Repair
 
@@ -173,8 +173,9 @@ class ClientSession(ContentWriter):
 
     @upkeep
     async def contents(self, *, health: bool = True) -> HomeList:
-        """Everything that was put from this home: until when it is paid for, what it costs and, with `health`, how many
-        fragments are there now. Where the ledger does not answer, terms are as they were noted last."""
+        """List everything put from this home, with its term, its cost and, with `health`, its reachable fragments. Uses the
+        last recorded terms if the ledger is unreachable.
+        """
         from dds.client.maintenance.compaction.usage import with_sizes
         from dds.client.stores.posts.listing import with_posts
 
@@ -192,7 +193,7 @@ class ClientSession(ContentWriter):
         return replace(found, notes=[*notes, *found.notes])
 
     async def look(self, *, health: bool = True) -> Seen:
-        """How everything that was put from this home is, by segment too: what `contents` tells in rows."""
+        """Check the terms and health of this home's content, by segment. `contents` turns the result into rows."""
         from dds.client.objects.health import look
         from dds.client.objects.home_terms import LIST_PATIENCE_S
 
@@ -214,7 +215,7 @@ class ClientSession(ContentWriter):
     async def recover(
         self, contents: Sequence[CID] = (), term: str = "", *, confirm: Callable[[RenewalOffer], bool] = lambda offer: True
     ) -> RecoveryResult:
-        """Register again what a restored or replaced ledger has lost: these contents, anybody's, or all of this home.
+        """Re-register what a restored or replaced ledger has lost: these objects, of any publisher, or all of this home's.
 
         Raises:
             InputError, RemoteError: as `renew`. UnavailableError: the ledger's nodes have reported no rollback.
@@ -230,12 +231,12 @@ class ClientSession(ContentWriter):
         confirm: Callable[[RemovalPlan], bool] = lambda plan: True,
         progress: Callable[[Progress], None] = silent,
     ) -> RemovalPlan:
-        """Stop paying for contents and forget them in this home. What others of its contents need stays paid, and is
-        compacted where that pays; a failure of that is only reported in the result.
+        """Stop paying for objects and remove them from this home. Data that its other objects need stays paid, and is compacted
+        if that saves money; a failed compaction is only reported in the result.
 
         Raises:
-            InputError: not this home's, or declined.
-            UnavailableError: what they share with others cannot be told now. RemoteError: the ledger does not answer.
+            InputError: an object is not this home's, or the plan was declined.
+            UnavailableError: the shared data cannot be determined now. RemoteError: the ledger is unreachable.
         """
         self._catalog.check_writable()
 
@@ -255,11 +256,11 @@ class ClientSession(ContentWriter):
         confirm: Callable[[CompactionResult], bool] = lambda plan: True,
         progress: Callable[[Progress], None] = silent,
     ) -> CompactionResult:
-        """Repack small and partly dead segments where that saves more than it costs. ContentIDs stay. `only_home`: the caller
-        knows that no other home stores with this key.
+        """Repack small and partly unused segments where that saves more than it costs. ContentIDs do not change. `only_home`:
+        the caller knows that no other home stores with this key.
 
         Raises:
-            InputError: declined, or the network has no ledger. RemoteError: the ledger does not answer.
+            InputError: the plan was declined, or the network has no ledger. RemoteError: the ledger is unreachable.
             UnavailableError: the home is busy, or another home may rely on its segments.
         """
         self._catalog.check_writable()
@@ -289,13 +290,13 @@ class ClientSession(ContentWriter):
 async def open_client(
     home: Home, *, region: str | None = None, grant: bytes = b"", via_daemon: bool = False
 ) -> AsyncIterator[ClientSession]:
-    """A session of this home, as if it stood in `region`, where that is given. `grant`: a signed grant whose sponsor pays for
-    what is read. `via_daemon`: for a short session, use the open connections of the home's daemon if it runs.
+    """Open a session for this home. `region` overrides its configured region. `grant`: a signed grant whose sponsor pays for
+    reads. `via_daemon`: for a short session, borrow the connections of the home's daemon if it is running.
 
     Raises:
-        ConfigError: the home is not set up, or the grant is another's. UnavailableError: no bootstrap node answers.
-        LimitError: this process may not have enough files and connections open.
-        InputError: no name of a region. FormatError, IntegrityError: no genuine grant of this network.
+        ConfigError: the home is not set up, or the grant is for another key. UnavailableError: no bootstrap node answers.
+        LimitError: this process's limit on open files is too low.
+        InputError: the region is invalid. FormatError, IntegrityError: the grant is invalid or for another network.
     """
     async with open_session(home, region, grant, via_daemon=via_daemon) as (network, catalog):
         client = ClientSession(network, catalog, home)

@@ -52,19 +52,19 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-READER_POLL_S: Final = 0.05  # between looks at a named pipe that nobody reads yet
+READER_POLL_S: Final = 0.05  # between checks of a named pipe that has no reader yet
 
 
 @dataclass(slots=True)
 class Reading:
-    """One operation on one content; counts what it cost."""
+    """One read operation on one object, with its statistics."""
 
     network: Network
     content: CID
     hints: Sequence[NodeID] = ()
     progress: Callable[[Progress], None] = lambda progress: None
-    size_max: int | None = None  # bytes of files; more is refused before any is written
-    key: Key = field(default=b"", repr=False)  # of a private content
+    size_max: int | None = None  # total file bytes; larger content is refused before anything is written
+    key: Key = field(default=b"", repr=False)  # for private content
     journals: Path | None = None  # the directory that lets an interrupted get resume
     own: OwnParts | None = None  # finds parts of this home's content by their own CIDs
     disk: DiskCache | None = None
@@ -74,7 +74,7 @@ class Reading:
     _moved_before: int = 0
     _written: int = 0
     _files: int = 0
-    _file_bytes: int = 0  # of the file that was read last, whole
+    _file_bytes: int = 0  # the full size of the last file read
     _left_out: list[LeftOut] = field(default_factory=list)
     _kind: str = ""
     _cached: CachedSource | None = None
@@ -82,7 +82,7 @@ class Reading:
 
     def __post_init__(self) -> None:
         check_kept(self.content)
-        report = self.progress  # not self: what was read must not wait for the collector of cycles
+        report = self.progress  # not self: a reference cycle would keep the downloaded data alive
         self.fetcher = Fetcher(self.network, Retry(RETRY_DEADLINE_S, lambda text: report(Progress("waiting", 0, detail=text))))
         self.resolver = Resolver(self.network)
         self._sources = Sources(self.network, self.content, self.hints, self.fetcher, self.resolver)
@@ -100,7 +100,7 @@ class Reading:
         into: bool = False,
         name: str = "",
     ) -> GetResult:
-        """Write what lies at `path` to `out`: all of it or nothing appears. A device or pipe is written to as a stream."""
+        """Write `path` to `out` atomically. A device or pipe is written to as a stream."""
         if not into and takes_stream(out, overwrite=overwrite):
             with await _open_output(out) as stream:
                 return await self.to_stream(stream, path, byte_range)
@@ -116,13 +116,13 @@ class Reading:
         return await self._resumably(path, byte_range, attempt)
 
     async def to_stream(self, stream: BinaryIO, path: str, byte_range: tuple[int, int | None] | None) -> GetResult:
-        """Write a file's bytes to `stream`. What was written before a failure is right, but not all."""
+        """Write a file's bytes to `stream`. After a failure, the output is correct but incomplete."""
 
         async def attempt(blocks: BlockSource, root: Ref) -> None:
             blocks, root = as_file(blocks, root)
             check_readable(root.cid)
             start, stop = byte_range or (0, None)
-            if self._written:  # a second manifest goes on where the first ended
+            if self._written:  # a second manifest resumes where the first stopped
                 start = (start if start >= 0 else max(0, self._file_bytes + start)) + self._written
             reader = read_file(root, start, stop, READ_WINDOW)
             guard = SizeGuard(NO_ROOM_NEEDED, self.size_max, blocks.content_bytes, not path, byte_range)
@@ -131,7 +131,7 @@ class Reading:
         return await self._resumably(path, byte_range, attempt)
 
     async def entries(self, path: str) -> list[Entry]:
-        """A directory's entries in stored order, also those that nobody has; a file or symbolic link shows as itself."""
+        """List a directory in stored order, including unavailable entries. A file or symbolic link is listed as itself."""
         found: list[Entry] | None = None
 
         async def attempt(blocks: BlockSource, root: Ref) -> None:
@@ -139,7 +139,7 @@ class Reading:
             rows = await list_entries(root, path, blocks.fetch)
             if found is None or missing(rows) < missing(found):
                 found = rows
-            if missing(rows):  # another manifest may say where they are
+            if missing(rows):  # another manifest may have them
                 raise NotFoundError(f"{missing(rows)} entries are missing")
 
         try:
@@ -151,11 +151,7 @@ class Reading:
         return found
 
     async def find(self, path: str) -> CID:
-        """What lies at `path`.
-
-        Raises:
-            InputError: nothing does.
-        """
+        """Return the CID at `path`. Raises InputError if the path does not exist."""
         found = self.content
 
         async def attempt(blocks: BlockSource, root: Ref) -> None:
@@ -166,9 +162,9 @@ class Reading:
         return found
 
     async def stat(self, known: KnownIndex | None = None, payers: Payers | None = None) -> ContentStat:
-        """Sizes and savings as the segments' indexes have them, and how many fragments of each segment are live now.
+        """Compute sizes and savings from the segments' indexes, and count each segment's live fragments.
 
-        `known` gives the indexes that need not be fetched, `payers` what a ledger has of segments.
+        `known` returns indexes that need not be fetched, and `payers` the segments' ledger entries.
         """
         from dds.client.read.content_stat import ContentStatistics, no_index
 
@@ -178,13 +174,13 @@ class Reading:
         return replace(stat, partial=is_partial)
 
     async def usage(self) -> Usage:
-        """Which rows of which segments the content uses."""
+        """Return the index rows that the object uses in each segment."""
         from dds.client.read.content_stat import usage_of
 
         return (await self._best_manifest(usage_of))[0]
 
     async def segments(self) -> tuple[Found, list[SegmentRow]]:
-        """The best manifest whose root block can be read, and every segment that it names."""
+        """Return the best manifest whose root block is readable, and every segment that it names."""
 
         async def named(blocks: ContentBlocks) -> tuple[Found, list[SegmentRow]]:
             await blocks.root_block()
@@ -193,10 +189,10 @@ class Reading:
         return (await self._best_manifest(named))[0]
 
     async def _best_manifest(self, use: Callable[[ContentBlocks], Awaitable[T]]) -> tuple[T, bool]:
-        """What `use` makes of the best manifest that serves for it, and whether that one is partial.
+        """Apply `use` to the best manifest that works. Returns its result, and whether the manifest is partial.
 
         Raises:
-            InputError: the ContentID has its block in itself, and nobody stores it.
+            InputError: the ContentID is inline, so no node stores it.
         """
         from dds.client.read.completeness import by_best_manifest
 
@@ -212,7 +208,7 @@ class Reading:
     async def _resumably(
         self, path: str, byte_range: tuple[int, int | None] | None, attempt: Callable[[BlockSource, Ref], Awaitable[None]]
     ) -> GetResult:
-        """`_each_source` with a journal of what is downloaded, which is kept unless the get succeeds."""
+        """Run `_each_source` with a download journal, which is kept unless the get succeeds."""
         journal, is_done = None, False
         if self.journals is not None:
             start, stop = byte_range or (0, None)
@@ -321,7 +317,7 @@ class _Shown:
 
 
 async def _open_output(out: Path) -> BinaryIO:
-    """Waits until a named pipe has its reader, and can be cancelled meanwhile."""
+    """Open the output, waiting cancellably until a named pipe has a reader."""
     while True:
         try:
             return open_output(out)
@@ -330,7 +326,7 @@ async def _open_output(out: Path) -> BinaryIO:
 
 
 def _kind_of(first: Event) -> str:
-    """What a content is whose reading begins with this event."""
+    """Return the kind of an object whose read begins with this event."""
     match first:
         case OpenDirectory():
             return "directory"

@@ -39,23 +39,23 @@ from dds.runtime.tasks import cancel_all
 from dds.storage.client_state.catalog import Catalog
 
 CONTENTS_HELD_MAX: Final = 1024
-KEPT: Final = Kept(segments=64, entries=16_384)  # of one content: some 10 MB at most
-ANEW_S: Final = 10.0  # what fails after that is looked for anew, before anybody is told
+KEPT: Final = Kept(segments=64, entries=16_384)  # per object; about 10 MB at most
+ANEW_S: Final = 10.0  # a failure after this long starts a new search before it is reported
 
 
 class ContentHandles:
-    """Of one client; `close` ends it."""
+    """One client's handles. Call `close` at the end."""
 
     def __init__(self, network: Network, hints: Callable[[CID], Sequence[NodeID]], catalog: Catalog | None = None) -> None:
-        """`hints`: nodes that this home remembers as holders of a content. `catalog`: by which parts of its own are found."""
+        """`hints`: returns an object's remembered holders. `catalog`: locates parts of the home's objects."""
         self.own = None if catalog is None else OwnParts(catalog)
         self.network, self.hints = network, hints
         self.shelf, self.pieces = MemoryCache(), PieceCache()
-        self.disk: DiskCache | None = None  # behind the shelf
+        self.disk: DiskCache | None = None  # behind the memory cache
         self.kept = KEPT._replace(ahead=ReadAhead(self.shelf))
-        self.under_way: set[asyncio.Task[None]] = set()  # what is fetched ahead, for streams that nobody may ever read on
+        self.under_way: set[asyncio.Task[None]] = set()  # read-ahead tasks, whose streams may be abandoned
         self.is_closed = False
-        self._held: dict[CID, ContentHandle] = {}  # read last at the end
+        self._held: dict[CID, ContentHandle] = {}  # most recently used last
 
     def of(self, content: CID) -> ContentHandle:
         held = self._held.pop(content, None) or ContentHandle(self, content)
@@ -75,7 +75,7 @@ class ContentHandles:
 
 
 class ContentHandle:
-    """One content. Its `fetch` is what every read of it stands on."""
+    """A handle to one object. Every read of it goes through `fetch`."""
 
     def __init__(self, held: ContentHandles, content: CID) -> None:
         self.root, self.shelf, self.own = Ref(content, 0), held.shelf, held.own
@@ -84,22 +84,18 @@ class ContentHandle:
         self._resting: set[asyncio.Task[None]] = set()
 
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
-        """Verified bytes of the blocks, in order.
+        """Return the verified blocks, in order.
 
         Raises:
             InputError: the client is closed.
-            NotFoundError, UnavailableError: nobody has them. LongBlockError: they are longer than their references say.
-            FormatError: no manifest gives what the ContentID says.
+            NotFoundError, UnavailableError: no node has them. LongBlockError: they are larger than their references allow.
+            FormatError: no manifest matches the ContentID.
         """
         self._check_open()
         return await self.shelf.fetch(refs, partial(self._cached, self._from_sources))
 
     async def block(self, cid: CID) -> bytes:
-        """A block of this content that only its CID is known of.
-
-        Raises:
-            NotFoundError: the manifest that the content is read by does not name it.
-        """
+        """Return a block of this object by its CID alone. Raises NotFoundError if the current manifest does not list it."""
         self._check_open()
         return (await self.shelf.fetch([Ref(cid, None)], partial(self._cached, self._from_one)))[0]
 
@@ -108,14 +104,14 @@ class ContentHandle:
             raise InputError("the client that opened this content is closed")
 
     def in_background(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Run what ends with the client at the latest."""
+        """Run a task that is cancelled when the client closes."""
         task = asyncio.create_task(work)
         self._held.under_way.add(task)
         task.add_done_callback(self._held.under_way.discard)
         return task
 
     def rest(self) -> None:
-        """Keep nothing; the next read finds out again. Reads under way go on."""
+        """Drop the cached sources, so that the next read searches again. Reads in progress continue."""
         search, self._search = self._search, None
         if search is not None:
             search.is_over = True
@@ -149,7 +145,7 @@ class ContentHandle:
                     raise
                 if search is self._search:
                     self.rest()
-                if not search.has_served:  # it may be put at any moment
+                if not search.has_served:  # it may be put at any moment, so no failure is cached
                     raise
             finally:
                 search.users -= 1
@@ -158,7 +154,7 @@ class ContentHandle:
 
 
 class _Search:
-    """One way through a content's sources, as far as it was needed."""
+    """One lazy pass through an object's sources."""
 
     def __init__(self, held: ContentHandles, content: CID) -> None:
         self.users, self.is_over, self.has_served = 0, False, False
@@ -170,15 +166,15 @@ class _Search:
         self._further: AsyncGenerator[BlockSource, None] = sources.all(held.own)
         self._next: asyncio.Task[BlockSource | None] | None = None
         self._found: list[BlockSource] = []
-        self._best = 0  # which of them served last
+        self._best = 0  # the source that served last
 
     @property
     def is_old(self) -> bool:
-        """Whether the content may have moved since it began."""
+        """Whether the object may have moved since the search began."""
         return asyncio.get_running_loop().time() > self._began + ANEW_S
 
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
-        """From the first source that has all of them, the one that served last first."""
+        """Fetch from the first source that has all the blocks, starting with the one that served last."""
 
         async def use(at: int) -> list[bytes]:
             blocks = await self._found[at].fetch(as_named_by(self._found[at], refs))
@@ -195,20 +191,20 @@ class _Search:
             yield at
 
     async def fetch_from_one(self, refs: Sequence[Ref]) -> list[bytes]:
-        """From the source that served last: it need not be doubted for a block that it does not name."""
+        """Fetch only from the source that served last. A block that it does not list is no reason to doubt it."""
         source = await self._source(self._best)
         assert source is not None
         return await source.fetch(as_named_by(source, refs))
 
     async def _source(self, at: int) -> BlockSource | None:
-        """The source at a place in their order; None: there are not so many.
+        """Return the source at this position, or None if there are fewer.
 
         Raises:
-            NotFoundError, UnavailableError: there is none at all.
+            NotFoundError, UnavailableError: there is no source at all.
         """
         while at >= len(self._found):
             looking = self._next = self._next or asyncio.create_task(_next(self._further))
-            source = await asyncio.shield(looking)  # who reads may be cancelled, and others wait for the same
+            source = await asyncio.shield(looking)  # other readers wait for it even if this one is cancelled
             if source is None:
                 return None
             if looking is self._next:

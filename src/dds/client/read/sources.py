@@ -36,12 +36,12 @@ log = logging.getLogger(__name__)
 S = TypeVar("S")
 T = TypeVar("T")
 
-MANIFESTS_TRIED_MAX: Final = 16  # anybody may publish one of any content, and none of these need be right
-ORIGIN_PATIENCE_S: Final = 0.5  # how long a manifest is waited for once the DHT has named an origin
+MANIFESTS_TRIED_MAX: Final = 16  # anyone can publish a manifest for any object, and all may be wrong
+ORIGIN_PATIENCE_S: Final = 0.5  # how long to wait for a manifest once the DHT has named an origin
 
 
 class Sources:
-    """Of one content. Who lies is named by the fetcher; `kept`: as of ContentBlocks."""
+    """The sources of one object. The fetcher records corrupt nodes. `kept`: as in ContentBlocks."""
 
     def __init__(
         self,
@@ -56,24 +56,22 @@ class Sources:
         self._fetcher, self._resolver, self._kept = fetcher, resolver, kept
         self._origin_tried = False
         self._origin: OriginBlocks | None = None
-        self._edges: Edges | None = None  # the caches near by, while this network has any
+        self._edges: Edges | None = None  # nearby edges, if the network has any
 
     @property
     def edge_bytes(self) -> int:
-        """Of the blocks that came from edges."""
+        """The block bytes that came from edges."""
         return 0 if self._edges is None else self._edges.used_bytes
 
     async def all(self, own: OwnParts | None = None) -> AsyncGenerator[BlockSource, None]:
-        """An edge near by with the first of the ordinary sources behind it, then the others. Before them `own`, where it is a
-        part of what this home has stored.
+        """Yield `own` if the object is a part of this home's content, then a nearby edge backed by the first ordinary source,
+        then the other ordinary sources.
 
         Raises:
             NotFoundError, UnavailableError: see `_ordinary`.
         """
         if inline_block(self._content) is not None:
-            yield OriginBlocks(
-                self._network, self._content, (), self._fetcher.culprits
-            )  # nobody needs to be asked for the root
+            yield OriginBlocks(self._network, self._content, (), self._fetcher.culprits)  # the root needs no request
             return
         if own is not None and await own.has(self._content):
             yield OwnPart(own, self._content, self._fetcher)
@@ -89,11 +87,11 @@ class Sources:
                 yield source
 
     async def _ordinary(self) -> AsyncGenerator[BlockSource, None]:
-        """Manifests as they come, and an origin when the DHT names one before any has come, or when none works. Without
-        either, it may be a part of indexed content.
+        """Yield manifests as they arrive, and an origin if the DHT names one before any manifest arrives, or if none works.
+        Failing both, try the CID as a part of indexed content.
 
         Raises:
-            NotFoundError, UnavailableError: nobody has a manifest, or nobody could be asked, and the DHT names no origin.
+            NotFoundError, UnavailableError: no reachable node has a manifest, and the DHT names no origin.
         """
         silence = SilentAnswers(self._network.count_silent).unless_answered
         manifests = self._fetcher.patience.run_stream(lambda: self._resolver.manifests(self._content, self._hints), silence)
@@ -130,7 +128,7 @@ class Sources:
             await manifests.aclose()
 
     async def _is_origin_sooner(self, manifest: asyncio.Task[Found | None]) -> bool:
-        """Whether the DHT names an origin, and no manifest comes within a moment of that."""
+        """Whether the DHT names an origin, and no manifest arrives shortly after."""
         await asyncio.wait((manifest,), timeout=self._network.connections.wait_s(HEAD_START_S))
         if manifest.done():
             return False
@@ -149,8 +147,9 @@ class Sources:
         )
 
     async def _blocks_by_now(self, upcoming: asyncio.Task[Found | None]) -> BlockSource | None:
-        """Of the manifest that has come while an origin was read. When nobody had one at the beginning, nodes are asked again:
-        a put's origin ends when the network has the content."""
+        """Return the source for a manifest that arrived during a read from an origin. If there was none at first, ask the nodes
+        again, because a put's origin stops once the network has the content.
+        """
         try:
             found = await asyncio.shield(upcoming)
         except UnavailableError:
@@ -166,7 +165,7 @@ class Sources:
         return await self._origin_blocks() if (await asyncio.shield(self._resolver.providers(self._content))).origins else None
 
     async def _origin_blocks(self) -> OriginBlocks:
-        """What the DHT's origins give: one for the whole read, so that one that has failed is not asked again."""
+        """Return the source for the DHT's origins. The whole read shares it, so that a failed origin is not asked again."""
         if self._origin is None:
             origins = (await asyncio.shield(self._resolver.providers(self._content))).origins
             self._origin = OriginBlocks(self._network, self._content, origins, self._fetcher.culprits)

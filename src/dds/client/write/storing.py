@@ -133,7 +133,7 @@ class Storing:
             return await self._put_stream(source, options, put)
         if options.ack == "all" and self.network.connections.is_distant and is_small_file(source):
             self.network.connections.keep_open()  # the nodes' handshakes overlap the exchanges with the ledger
-            if len(self.network.storing_nodes()) >= STANDARD.n:  # counting them costs a round trip; reserving checks it too
+            if len(self.network.storing_nodes()) >= STANDARD.n:  # skip the count; the reservation checks it too
                 try:
                     return await self._fitted(partial(self.choose, source, options, counting=False), partial(put, source))
                 except LedgerRefused as refusal:
@@ -144,7 +144,7 @@ class Storing:
     async def _put_stream(
         self, stream: BinaryIO, options: PutOptions, put: Callable[[BinaryIO, Choice], Awaitable[PutResult]]
     ) -> PutResult:
-        """In class wide its first bytes tell whether it is short. Only then can it be sent again in a narrower geometry."""
+        """In class wide, read ahead to see whether the stream is short. Only a short one can be resent narrower."""
         choice = await self.choose(stream, options)
         if not _may_narrow(choice):
             return await put(stream, choice)
@@ -157,8 +157,9 @@ class Storing:
     async def _fitted(
         self, choose: Callable[[], Awaitable[Choice]], store: Callable[[Choice], Awaitable[T]], *, is_repeatable: bool = True
     ) -> T:
-        """Store as chosen. A wide default that finds too few nodes, before it has paid for anything, is chosen again narrower:
-        down to class standard, a put never fails because of its width."""
+        """Choose a class and store. A wide default that finds too few nodes before paying anything is retried narrower, down to
+        class standard, so a put never fails because of its width.
+        """
         for _ in WIDE_LADDER:
             if not _may_narrow(choice := await choose()):
                 return await store(choice)
@@ -174,11 +175,11 @@ class Storing:
         return await store(await choose())
 
     async def put_bytes(self, name: str, data: bytes, options: PutOptions) -> PutResult:
-        """A file under any name in the catalog. Its quote is accepted unasked."""
+        """Put `data` as a file under any name in the catalog. The quote is accepted automatically."""
         return await self.put_blocks(name, BytesSource(data), len(data), options)
 
     async def put_blocks(self, name: str, blocks: Blocks, size: int, options: PutOptions, leaves_max: int = 0) -> PutResult:
-        """The same of a file that the caller has cut into blocks. With `leaves_max` a lack of money is found up front."""
+        """Like `put_bytes`, for a file already split into blocks. With `leaves_max`, a lack of funds is detected up front."""
         count = leaves_max + leaves_max // FILE_LINKS_MAX + 2
 
         async def store(choice: Choice) -> PutResult:
@@ -190,7 +191,7 @@ class Storing:
         return await self._fitted(partial(self.choose, Facts(name, "file", "application/octet-stream", size), options), store)
 
     async def put_anchor(self, name: str, room: Room, options: PutOptions) -> PutResult:
-        """The same of the anchor of a head or log. From rules 8 on nothing is uploaded."""
+        """Like `put_bytes`, for the anchor of a head or log. From rules 8 on, nothing is uploaded."""
         self._catalog.check_writable()
         size = anchor_bytes(room.log_bytes)
         with surviving_outages():
@@ -235,7 +236,7 @@ class Storing:
         if put.private is not None and (note := put.private_note) is not None:
             plain, link = put.private.plain, link_text(result.content, Keys(self.network.key.seed).key_of(note.salt))
             await asyncio.to_thread(self._catalog.care.note_private, result.content, note)
-            await asyncio.to_thread(self._catalog.care.guard, cid_text(result.content))  # what a get may call its copy
+            await asyncio.to_thread(self._catalog.care.guard, cid_text(result.content))  # a get may use this as the file name
             result = replace(result, kind=plain.kind, files=plain.files, content_bytes=plain.content_bytes, link=link)
         return replace(result, notes=[*put.choice.notes, *result.notes])
 
@@ -274,7 +275,7 @@ class Storing:
         return replace(result, link=link_text(result.content))
 
     async def in_default_class(self, size: int, options: PutOptions) -> PutOptions:
-        """For what holds many objects: the default that fits the network, whatever the home's rules say of files."""
+        """Return the default class that fits the network, ignoring the home's per-file rules. For packs of many objects."""
         return (await self._choose_default(size, options)).options
 
     async def with_default_class(self, size: int, options: PutOptions, store: Callable[[PutOptions], Awaitable[T]]) -> T:
@@ -286,12 +287,12 @@ class Storing:
         return await self.choose(facts, replace(options, class_name=AUTO, k=None, m=None), with_rules=False)
 
     def new_put(self, options: PutOptions) -> Put:
-        """Of content that has its class, whose quote was accepted before, and that nobody waits to read."""
+        """Create a put for content whose class is chosen and quote accepted, and which need not be served meanwhile."""
         catalog, spool_dir, desk = self._catalog, self._home.spool_dir, self.payment(options, accept)
         return Put(self.network, catalog, spool_dir, options, lambda progress: None, serve=False, desk=desk, mend=self._repair)
 
     async def fund_renewals(self) -> list[str]:
-        """Notes for the put, which has succeeded whatever happens here."""
+        """Fund renewals and return notes for the put, which succeeds whatever happens here."""
         config, network = self._home.client_config(), self.network
         if not (config.ledger and config.renew_limit):
             return []
@@ -357,7 +358,7 @@ class Storing:
         with_rules: bool = True,
         data_bytes: int | None = None,
     ) -> Choice:
-        """`data_bytes`: what chooses the geometry in class wide, if not the source's size."""
+        """Choose the class. `data_bytes` overrides the source's size in choosing a geometry of class wide."""
         await self.network.keep_current()
         policy = await asyncio.to_thread(load_policy, self._home)
         policy = policy if with_rules else replace(policy, rules=())
@@ -406,17 +407,17 @@ class Storing:
 
 
 def _may_narrow(choice: Choice) -> bool:
-    """Not what the daemon sends: it keeps trying by itself."""
+    """Whether a failed put may be retried narrower. Not if the daemon uploads it, since the daemon retries by itself."""
     return choice.is_default and choice.options.class_name == WIDE_CLASS and choice.options.ack == "all"
 
 
 def limited(confirm: Confirm, *, has_total: bool = True) -> AbstractContextManager[Confirm]:
-    """The accepted quote limits the block, unless nobody is shown one, or it is a stream's price per GiB."""
+    """Limit spending in the block to the accepted quote, unless none is shown or it is a stream's price per GiB."""
     return quoted(confirm) if has_total and confirm is not accept else nullcontext(confirm)
 
 
 async def dag_bytes(source: Source, options: PutOptions) -> int | None:
-    """What a source takes in segments at most, blocks and index rows, from its metadata; None for a stream."""
+    """Return the maximum size of a source's blocks and index rows, from its metadata; None for a stream."""
     if not isinstance(source, Path):
         return source.packed_bytes if isinstance(source, KeptSource) else None
     tree = await asyncio.to_thread(measure_dag, source, SourceOptions.of(options))
