@@ -1,7 +1,7 @@
 """The repair schedule of a segment, as the ledger pays for it. Pure, so that nodes, clients and rules agree.
 
 Chooses the candidates that `placement/turns.py` orders. rules/losses.py computes the payment.
-Source: docs/spec/ledger.md, "Leaving, losing, coming back".
+Source: docs/spec/ledger.md, "Handover and repair".
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 The result is the same on every machine and Python version: neither a system table nor the file's bytes are read. Unknown
 suffixes give `application/octet-stream`. policy.py decides what a type means for storage.
-Source: docs/spec/policy.md, "Content types".
+Source: docs/manual/configuration.md, "policy.toml".
 """
 
 from __future__ import annotations

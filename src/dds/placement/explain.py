@@ -2,7 +2,7 @@
 
 `selection.py` picks the nodes, and the code that screened the candidates says why a node was excluded (on a ledger,
 `ledger/rules/weights.py`). A `Drawing` holds all inputs of a selection, so anyone can replay it with `redo`.
-Source: docs/spec/placement.md, "Explaining a draw".
+Source: docs/spec/placement.md, "Explaining a selection".
 """
 
 from __future__ import annotations

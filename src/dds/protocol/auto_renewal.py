@@ -1,7 +1,7 @@
 """How much a home keeps in escrow so that the ledger renews its content while it is offline. No I/O; money in base units.
 
 The ledger cannot debit an account, so money for unattended renewals must be in the contract's escrow beforehand.
-Source: docs/spec/compaction.md, "Automatic renewal".
+Source: docs/spec/lifetime.md, "Without a budget".
 """
 
 from __future__ import annotations

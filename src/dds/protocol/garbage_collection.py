@@ -12,7 +12,7 @@ store sets the trash window.
     nobody pays for the segment, or it has no entry                   ENDED      after the grace period; if space
                                                                                  is short, after release_epochs
 
-Source: docs/spec/tiering.md, "Letting go".
+Source: docs/spec/tiering.md, "Garbage collection".
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Automatic renewal before rules 8: keeps the escrow of a home's contracts filled, within `renew_limit` a month.
 
 The ledger does the renewing. This runs after each put and in the daemon's renewal round; protocol/auto_renewal.py decides the
-amounts. Source: docs/spec/compaction.md, "Automatic renewal".
+amounts. Source: docs/spec/lifetime.md, "Without a budget".
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ Decides how much of a slash stays with the segment, and its three possible outco
 
 So a repairer never earns more than part of the failed holder's forfeited collateral. holding.py decides when an index is lost
 and when it is held again.
-Source: docs/spec/ledger.md, "Leaving, losing, coming back".
+Source: docs/spec/ledger.md, "Handover and repair".
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 Selection favours the regions with the fewest fragments of a segment, which is where nodes have just failed. Audits do not
 detect an offline node that holds nothing, so the segment records the nodes that it selected in vain. Being skipped costs
 nothing, because the repairer may have been at fault, and it never makes a selection fail.
-Source: docs/spec/ledger.md, "Leaving, losing, coming back".
+Source: docs/spec/ledger.md, "Handover and repair".
 """
 
 from __future__ import annotations

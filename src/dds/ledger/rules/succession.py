@@ -4,7 +4,7 @@ Decides who may request a successor and who may take back a lost index. A succes
 the leaving operator. Until its receipt arrives, the holder is audited and paid as before; holding.py then releases it. Only one
 selection is open at a time, and the next is allowed after it expires, so nobody can repeat the selection until a favoured node
 comes up. From rules 8 on anybody may request successors for the silent holders of an endangered segment (ledger/danger.py).
-Source: docs/spec/ledger.md, "Leaving, losing, coming back".
+Source: docs/spec/ledger.md, "Handover and repair".
 """
 
 from __future__ import annotations

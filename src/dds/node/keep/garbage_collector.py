@@ -14,7 +14,7 @@ Nothing changes without a trusted ledger response. Segments are checked in paced
 progress is saved on disk. A share stored unpaid before the node joined this ledger is kept and counted. A node without a ledger
 deletes nothing, and restores what an earlier ledger moved to the trash.
 
-Source: docs/spec/tiering.md, "Letting go".
+Source: docs/spec/tiering.md, "Garbage collection".
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """A storage node's part in recovering from a ledger rollback: it polls for one, shows the alarm, reports it to the ledger, and
 signs receipts for the shares that it protects. It signs the same receipts for ended shares, so that they can be revived.
 
-Source: docs/spec/tiering.md, "After a ledger rollback" and "Letting go".
+Source: docs/spec/tiering.md, "After a ledger rollback" and "Garbage collection".
 """
 
 from __future__ import annotations

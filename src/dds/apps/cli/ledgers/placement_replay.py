@@ -3,7 +3,7 @@
 Checks that the holders follow from the original selection and each later one, allowing for spares. Candidates, weights, beacon
 and seed come from the replayed state, not from the ledger host.
 
-Source: docs/spec/placement.md, "Explaining a draw".
+Source: docs/spec/placement.md, "Explaining a selection".
 """
 
 from __future__ import annotations
