@@ -38,13 +38,13 @@ class Gift:
     has_anchors: bool = False  # even if they need nothing
 
     def may_have_sent(self, rest: int) -> bool:
-        """Whether an interrupted run of this gift may have sent `rest`. Its split depended on the pools at the time."""
+        """Whether an interrupted run of this gift may have sent `rest`. The split depended on the pools at that time."""
         amount = self.rest + sum(each.amount for each in self.anchors)
         return rest == amount or (self.has_anchors and rest < amount)
 
 
 async def gift_for_object(client: ClientSession, found: Adopted, amount: int, anchors: Sequence[CID] = ()) -> Gift:
-    """`anchors`: extra anchors that the catalog may lack, as for another publisher's site. Raises as `sponsoring.endowing`."""
+    """`anchors` adds those that the catalog may lack, such as another publisher's. Raises as `patronage.endowing`."""
     await client.refresh_catalog()
     needed = await asyncio.to_thread(Dependencies.needed_by, client.catalog, [found.note.cid])
     wanted = dict.fromkeys([*anchors, *(note.cid for note in needed if not is_replaceable(note))])
@@ -66,7 +66,7 @@ async def gift_for_contract(client: ClientSession, contract: bytes, amount: int)
 
 
 async def prepay_replaceable(client: ClientSession) -> None:
-    """After a gift, prepay the catalog's and bucket indexes' packs to match their anchors. A failure is only a warning."""
+    """After a gift, prepay the packs of the catalog and of bucket indexes to match their anchors. A failure only warns."""
     catalog = client.catalog
     indexes, needs = await asyncio.to_thread(lambda: (Dependencies.read(catalog).indexes(), catalog.terms.needs()))
     for log, layers in indexes.items():

@@ -1,4 +1,4 @@
-"""The bytes of objects: cutting a stream into encrypted pieces, reading ranges back, and packing small pieces together.
+"""Object data: cuts a stream into encrypted pieces, reads ranges back, and packs small pieces together.
 
 A small piece waits in memory for its commit, which carries it into the log. A larger one is a pack of its own, and is stored
 while the next is received. Source: docs/spec/buckets.md, "Pieces and packs".
@@ -25,7 +25,7 @@ from dds.storage.client_state.bucket_index import BucketIndex
 from dds.wire.buckets import ID_BYTES, Extent, Piece, piece_cipher
 
 PIECE_BYTES_MAX: Final = 64 * MIB
-PACK_BYTES_MAX: Final = 16 * MIB  # of one that small pieces are moved into
+PACK_BYTES_MAX: Final = 16 * MIB  # for a pack of small pieces
 READS_AT_ONCE: Final = 8
 LOST_DATA: Final = "the data of an object"
 
@@ -34,14 +34,14 @@ Change = Callable[[Transaction], None]
 
 @dataclass(slots=True)
 class Received:
-    """Its packs are kept while this is referenced."""
+    """Received data. Its packs are not released while this object is referenced."""
 
     data: Data = field(default_factory=Data)
     drafts: list[Draft] = field(default_factory=list)
 
 
 class Body:
-    """Bytes that no object has yet. Use it once, or drop it."""
+    """Data that belongs to no object yet. Use it once, or drop it."""
 
     def __init__(self, received: Received, md5: bytes) -> None:
         self.size, self.md5 = received.data.size, md5
@@ -92,15 +92,15 @@ class Bodies:
         data.extents.append(Extent(new.id, 0, new.size))
 
     def open(self, extents: Sequence[Extent], start: int, stop: int) -> Callable[[int, int], AsyncGenerator[bytes, None]]:
-        """The function that reads any range within [start, stop). The pieces are looked up at once, so that later changes do
-        not disturb it.
+        """Return a function that reads any range within [start, stop). The pieces are looked up now, so later changes do not
+        affect it.
 
         Raises:
-            NoSuchKey: they are gone.
+            NoSuchKey: the pieces are gone.
         """
         sources: dict[bytes, Piece | bytes] = {}
         for extent in cut(extents, start, stop):
-            if extent.piece not in sources:  # copied parts may name one many times
+            if extent.piece not in sources:  # copied parts may name a piece many times
                 if (piece := self._view.piece(extent.piece)) is None:
                     raise NoSuchKey("the object was deleted or replaced")
                 sources[extent.piece] = piece if piece.pack else self.logged(extent.piece)
@@ -129,7 +129,7 @@ class Bodies:
         Returns the change that moves them there."""
         ids = []
         with self._packs.draft() as draft:
-            draft.add_block(os.urandom(ID_BYTES))  # or it might be the same content as a pack that is being released
+            draft.add_block(os.urandom(ID_BYTES))  # so it differs from any pack that is being released
             async for piece_id, body in pieces:
                 ids.append(piece_id)
                 draft.add_block(body)
@@ -165,7 +165,7 @@ class Bodies:
     async def repack(self, piece_id: bytes, piece: Piece) -> Change:
         """As `pack`, for one piece that is larger than a block."""
         with self._packs.draft() as draft:
-            draft.write(os.urandom(ID_BYTES))  # shifts every block, so that no segment is one of the old pack
+            draft.write(os.urandom(ID_BYTES))  # shifts every block, so that no segment equals one of the old pack
             async with aclosing(self._packs.read(piece.pack, piece.position, piece.position + piece.size)) as chunks:
                 async for chunk in chunks:
                     draft.write(chunk)
@@ -174,7 +174,7 @@ class Bodies:
 
 
 class _NewPiece:
-    """In memory while it is small enough for the log."""
+    """A piece being received. It stays in memory while it is small enough for the log."""
 
     def __init__(self, secret: bytes, held_bytes_max: int, make_draft: Callable[[], Draft]) -> None:
         self._secret, self._held_bytes_max, self._make_draft = secret, held_bytes_max, make_draft
@@ -184,7 +184,7 @@ class _NewPiece:
         self._cipher = piece_cipher(secret, self.id)
 
     def fill(self, plain: memoryview) -> memoryview:
-        """Returns what did not fit."""
+        """Add plaintext, and return the part that did not fit."""
         room = PIECE_BYTES_MAX - self.size
         self.held.append(self._cipher.update(plain[:room]))
         self.size += len(self.held[-1])

@@ -1,4 +1,4 @@
-"""Emptying the log: pack its pieces, store the index's changes as a layer, and truncate. Commits go on meanwhile.
+"""Empties the log: packs its pieces, stores the index's changes as a layer, and truncates. Commits continue meanwhile.
 
 Source: docs/spec/buckets.md, "Checkpoints".
 """
@@ -34,7 +34,7 @@ class Checkpoints:
         self._task: asyncio.Task[None] | None = None
 
     async def commit(self, change: Callable[[Transaction], T]) -> T:
-        """As `Journal.commit`, but waits for room."""
+        """As `Journal.commit`, but make a checkpoint if the log is full."""
         while True:
             try:
                 return await self._journal.commit(change)
@@ -42,10 +42,10 @@ class Checkpoints:
                 await self.make()
 
     async def make(self) -> None:
-        """Or wait for the one that is under way.
+        """Make a checkpoint, or wait for the running one.
 
         Raises:
-            OutOfMoney. As `Client.put` and `Journal.commit`.
+            OutOfMoney. As `ClientSession.put` and `Journal.commit`.
         """
         if self._task is None or self._task.done():
             self._task = asyncio.create_task(self._make())
@@ -62,13 +62,13 @@ class Checkpoints:
         if logged:
             await journal.commit(await self._bodies.pack(self._read(logged), until_ms), is_checkpoint=True)
         widen = root.is_narrow and await self._packs.can_widen()
-        until = self._index.stamp  # with the moves: the next layer need not repeat them
+        until = self._index.stamp  # includes the moves, so the next layer need not repeat them
         with self._packs.draft() as draft:
             kept, count = await self._layers.write(draft, root, until, merge_all=widen)
             pack = await self._packs.store(draft, until_ms, is_urgent=True, is_layer=True)
         self._layers.note(root, draft.content, until)
         layers, is_narrow = [*kept, Layer(draft.content, count, pack.entry)], pack.is_narrow or (root.is_narrow and bool(kept))
-        # Before the root forgets them. Nothing that the root names is released, even if it is marked so.
+        # Retire them before the root drops them. A layer that the root names is never released, even if it is retired.
         await journal.commit(lambda change: change.retire_layers(root.layers[len(kept) :]), is_checkpoint=True)
         await journal.truncate(cut, replace(root, layers=layers, is_narrow=is_narrow))
         if not kept:

@@ -1,4 +1,4 @@
-"""Finding a store's log without disturbing its writer, and telling a new store from one that cannot be found.
+"""Finds a store's log without fencing its writer, and tells a new store from one that cannot be found.
 
 Source: docs/spec/buckets.md, "Starting".
 """
@@ -35,7 +35,7 @@ from dds.wire.log import Report
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """What can be read of a log. `missing`: a phrase for each part that cannot."""
+    """The readable part of a log. `missing` describes each unreadable part."""
 
     stretch: Stretch
     commits: list[Commit]
@@ -49,12 +49,12 @@ class Finder:
         self.reached, self._has_packs = Progress(), False
 
     async def look(self, *, ask_ledger: bool = True) -> Found | None:
-        """None if there is no anchor.
+        """Read the log. Returns None if it has no anchor.
 
         Raises:
-            NotEnoughNodes. RemoteError: the ledger does not answer. UnsupportedVersion
+            NotEnoughNodes, UnsupportedVersion. RemoteError: the ledger is unreachable.
         """
-        # First: a server in this home may be writing.
+        # Read this first, because a server in this home may be writing.
         self.reached, self._has_packs = await asyncio.to_thread(self.progress.read), bool(await self._packs.notes())
         if ask_ledger:
             seen = await read_what_is_left(self._client, self._key)
@@ -63,7 +63,7 @@ class Finder:
         return None if seen is None else self.examine(seen)
 
     def examine(self, seen: Salvage) -> Found:
-        """Compares it with what the home knew at the last `look`."""
+        """Compare the log with what the home knew at the last `look`."""
         root, missing = Root(), []
         try:
             root = root_of(self._key.signer.seed, seen.note)
@@ -85,10 +85,10 @@ class Finder:
         return Found(stretch, commits, missing)
 
     async def revive(self) -> bool:
-        """Pay again for a log whose payment ran out, after `look` has found none. False: there is no such log.
+        """Revive an expired log, after `look` has found none. Returns False if there is no such log.
 
         Raises:
-            UnavailableError: nodes still hold it, but it cannot be revived now. RemoteError: the ledger does not answer.
+            UnavailableError: nodes still hold it, but it cannot be revived now. RemoteError: the ledger is unreachable.
         """
         logs, problem = self._client.logs, "the payment for the buckets has ended, and they cannot be revived yet"
         if not await logs.has_lapsed(self._key):
@@ -107,7 +107,7 @@ class Finder:
         """Store the anchor of a new store, after `look` has found none.
 
         Raises:
-            NotFoundError: there is a store. OutOfMoney. As `Client.put`.
+            NotFoundError: a store exists, but its log was not found. OutOfMoney. As `ClientSession.put`.
         """
         if await asyncio.to_thread(self._client.catalog.content, anchor := self._key.anchor.content) is not None:
             hint = (
@@ -135,7 +135,7 @@ class Finder:
 
 
 async def read_what_is_left(client: ClientSession, key: LogKey) -> Salvage | None:
-    """Waits for late holders only if something is missing without them. Raises as `Logs.salvage`."""
+    """Read the log, waiting for slow holders only if records are missing. Raises as `Logs.salvage`."""
     try:
         seen = await client.logs.read(key)
     except LogIncomplete:
@@ -144,11 +144,7 @@ async def read_what_is_left(client: ClientSession, key: LogKey) -> Salvage | Non
 
 
 def read_commits(secret: bytes, records: Iterable[Logged]) -> tuple[list[Commit], int]:
-    """Those that can be read, and the number of the others.
-
-    Raises:
-        UnsupportedVersion
-    """
+    """Return the readable commits and the number of unreadable ones. Raises UnsupportedVersion for a newer format."""
     commits, unreadable = [], 0
     for sealed in from_records(each.data for each in records):
         try:

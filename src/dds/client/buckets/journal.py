@@ -34,13 +34,13 @@ T = TypeVar("T")
 log = logging.getLogger(__name__)
 
 CHECK_S: Final = 10.0  # how long an idle writer may serve reads after another has taken over
-YIELD_S: Final = 3.0  # for whoever has opened the log to raise the turn, before this writer opens it again
-ATTEMPTS_MAX: Final = 3  # of a write that finds the log opened by a writer that then does not take over
-BATCH_BYTES_MAX: Final = 768 * KIB  # but for a single larger request
+YIELD_S: Final = 3.0  # time for a new writer to raise the turn, before this one reopens the log
+ATTEMPTS_MAX: Final = 3  # per write, if another writer opens the log but does not take over
+BATCH_BYTES_MAX: Final = 768 * KIB  # a single request may be larger
 BATCH_EXTRA_BYTES: Final = 4 * KIB  # for encryption and the log's own framing
-MOVE_BYTES: Final = 128  # of the log, reserved for packing each piece in it
+MOVE_BYTES: Final = 128  # log space reserved for packing each logged piece
 CHECKPOINT_BYTES: Final = 16 * KIB  # reserved for the rest of the commit that moves them
-BODY_EIGHTHS: Final = 7  # of the log, bodies may fill so much: deleting must work when no checkpoint can be paid for
+BODY_EIGHTHS: Final = 7  # the share of the log that bodies may fill: deletes must work when no checkpoint can be paid for
 
 
 class NoRoom(UnavailableError):
@@ -48,7 +48,7 @@ class NoRoom(UnavailableError):
 
 
 class Cut(NamedTuple):
-    """Where a checkpoint began."""
+    """The point at which a checkpoint began."""
 
     root: Root
     position: int  # in the log
@@ -66,7 +66,7 @@ class _Request:
 
 
 class Journal:
-    """Call `follow` first, and for a writer `take` before that. A writer then keeps `run` running."""
+    """A writer calls `take`, then `follow`, and keeps `run` running. A reader calls only `follow`."""
 
     def __init__(self, client: ClientSession, key: LogKey, index: BucketIndex) -> None:
         self._client, self.key, self._secret, self._index = client, key, key.signer.seed, index
@@ -74,8 +74,8 @@ class Journal:
         self._queue: deque[_Request] = deque()
         self._waiting, self._settling, self._logged = asyncio.Event(), asyncio.Lock(), 0
         self.root = Root()
-        self.end = 0  # the position in the log up to which the index has every record
-        self.failure: DDSError | None = None  # for good
+        self.end = 0  # the index has every record before this log position
+        self.failure: DDSError | None = None  # permanent
         self.stopped, self.half_full, self.advanced = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self.lacks_changes = False  # holders have lost a part of the log, so only a checkpoint makes the index durable again
         self.start = self._losses = 0
@@ -83,11 +83,11 @@ class Journal:
 
     @property
     def is_root_final(self) -> bool:
-        """Whether no truncation that was never acknowledged can still replace the root by one with other layers."""
+        """Whether the root is safe from an unacknowledged truncation that would replace it with other layers."""
         return self.start >= self._contested_until and not self.lacks_changes
 
     def follow(self, stretch: Stretch, commits: Iterable[Commit]) -> None:
-        """The index has the layers of its root."""
+        """Apply commits from the log. The index must already have the layers of the stretch's root."""
         for commit in commits:
             self._apply(commit)
         self.root, self.start, self.end = stretch
@@ -102,10 +102,10 @@ class Journal:
             await self._log.close()
 
     async def commit(self, change: Callable[[Transaction], T], *, is_checkpoint: bool = False) -> T:
-        """What `change` returns, once its changes are durable; or what it raises.
+        """Run `change` and return its result once its changes are durable. Its exceptions propagate.
 
         Raises:
-            NoRoom, LimitError: nothing has changed. Any other DDSError: it may have.
+            NoRoom, LimitError: nothing has changed. After any other DDSError the change may have taken effect.
         """
         if self.failure is not None:
             raise self.failure
@@ -115,13 +115,13 @@ class Journal:
         return await done
 
     async def cut(self) -> Cut:
-        """Raises as `commit`."""
+        """Mark the start of a checkpoint. Raises as `commit`."""
         await self._settle()
         return Cut(self.root, self.end, self._index.stamp, self._losses)
 
     async def truncate(self, cut: Cut, root: Root) -> None:
         """Replace the records and bodies before `cut` by `root`. Raises as `commit`."""
-        self._index.drop_bodies(cut.stamp)  # they are packed, whatever happens here
+        self._index.drop_bodies(cut.stamp)  # they are packed, even if the truncation fails
         self._logged = self._index.count_bodies()
         for _ in range(ATTEMPTS_MAX - 1):
             with suppress(LogFenced):
@@ -180,7 +180,7 @@ class Journal:
                 if is_done:
                     break
             except DDSError:
-                self._waiting.set()  # to open it again at once: until then reads may be stale
+                self._waiting.set()  # reopen the log at once: until then reads may be stale
                 raise
         if self.lacks_changes or 2 * self._used_bytes() >= self._log.room_bytes:
             self.half_full.set()
@@ -213,7 +213,7 @@ class Journal:
             try:
                 request.result = request.change(transaction)
                 size += self._admit(transaction, size, is_checkpoint=request.is_checkpoint)
-            except Exception as error:  # the caller's own condition may raise anything, and gets it back
+            except Exception as error:  # the caller's condition may raise anything; it is passed back
                 request.error = error
             else:
                 rows.changes.update(transaction.changes)
@@ -221,7 +221,7 @@ class Journal:
         return Commit(rows.changes, bodies)
 
     def _admit(self, transaction: Transaction, batched_bytes: int, *, is_checkpoint: bool) -> int:
-        """How much of the log it takes."""
+        """Check that the transaction fits into the log, and return its size there."""
         assert self._log is not None
         size, room = transaction.size_bytes + MOVE_BYTES * len(transaction.bodies), self._log.room_bytes
         if is_checkpoint or not size:
@@ -246,7 +246,7 @@ class Journal:
         self._logged += len(commit.bodies)
 
     async def _reopen(self, *, may_be_fenced: bool = False) -> bool:
-        """Returns whether the commit that was in doubt has taken effect."""
+        """Reopen the log, and return whether the commit that was in doubt has taken effect."""
         async with self._settling:
             await self._check_turn()
             if may_be_fenced:
@@ -262,7 +262,7 @@ class Journal:
             return has_effect
 
     async def _check_turn(self) -> None:
-        """Without opening the log, which would fence a writer that has taken over."""
+        """Raise Fenced if another writer has taken over. Does not open the log, which would fence that writer."""
         seen = await read_what_is_left(self._client, self.key)
         if seen is not None and is_taken_over(self.root, root_of(self._secret, seen.note)):
             raise Fenced
@@ -287,7 +287,7 @@ class Journal:
         return bool(commits)
 
     def _fail(self, batch: list[_Request], error: DDSError) -> None:
-        """Refusals fail too, since they may rest on changes that were lost. So does the queue, or its waits would add up."""
+        """Fail the batch, including refusals, which may rest on lost changes. Fail the queue too, or its waits would add up."""
         if isinstance(error, Fenced | Outdated):
             self._stop(error)
         log.warning("the log of the buckets failed: %s", error.message)

@@ -1,4 +1,4 @@
-"""Writing the changes of the index as a layer, and reading layers back. Source: docs/spec/buckets.md, "Checkpoints"."""
+"""Writes the changes of the index as a layer, and reads layers back. Source: docs/spec/buckets.md, "Checkpoints"."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ FRAME_ROWS_MAX: Final = 512  # the loop serves requests between frames
 class Layers:
     def __init__(self, secret: bytes, index: BucketIndex, packs: BucketPacks) -> None:
         self._secret, self._index, self._packs = secret, index, packs
-        self._stamps: dict[bytes, int] = {}  # by layer: the local stamp up to which it and those below have every change
+        self._stamps: dict[bytes, int] = {}  # by layer: it and those below have every change up to this local stamp
 
     async def load(self, root: Root) -> list[str]:
-        """Make the index that of these layers; call it before any commit is applied. Returns a phrase for each layer that
-        cannot be read in full.
+        """Load these layers into the index, before any commit is applied. Returns a description of each layer that cannot be
+        read in full.
 
         Raises:
             UnsupportedVersion, LocalError
@@ -43,7 +43,7 @@ class Layers:
         return missing
 
     async def read(self, content: bytes, take: Callable[[Changes], None]) -> str:
-        """Pass its frames to `take`, as far as they can be read. Returns why the rest cannot, if any. Raises as `load`."""
+        """Pass a layer's readable frames to `take`. Returns the reason if the rest is unreadable. Raises as `load`."""
         buffer = bytearray()
         try:
             async with aclosing(self._packs.read(content, 0, None)) as chunks:
@@ -59,7 +59,7 @@ class Layers:
         return "it ends in the middle of a frame" if buffer else ""
 
     async def is_layer(self, content: bytes, size: int) -> bool:
-        """Whether a pack of unknown kind is one whose first frame can be read. Raises as `load`."""
+        """Whether a pack of unknown kind begins with a readable layer frame. Raises as `load`."""
         try:
             head = b"".join([chunk async for chunk in self._packs.read(content, 0, min(size, FRAME_LENGTH_BYTES + 1))])
         except (UnavailableError, RemoteError, FormatError):
@@ -87,7 +87,7 @@ class Layers:
             await asyncio.sleep(0)
 
     def note(self, root: Root, content: bytes, until: int) -> None:
-        """Call before a root with the new layer may replace `root`."""
+        """Record a new layer. Call this before a root that names it may replace `root`."""
         self._stamps = {layer.content: self._stamps[layer.content] for layer in root.layers} | {content: until}
 
     def _top(self, layers: list[Layer]) -> int:

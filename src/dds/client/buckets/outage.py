@@ -1,7 +1,7 @@
-"""Storing packs while some nodes are down or hung: S3 clients do not wait for long, and some do not retry.
+"""Stores packs while some nodes are down or hung: S3 clients time out quickly, and some do not retry.
 
-Nodes are surveyed before and during puts. A put leaves out those that are silent, and if the default geometry no longer fits
-they use fewer data fragments with the same parity. Source: docs/spec/buckets.md, "Outages".
+Nodes are pinged before and during puts. A put avoids unreachable nodes, and if the default geometry no longer fits it uses
+fewer data fragments with the same parity. Source: docs/spec/buckets.md, "Outages".
 """
 
 from __future__ import annotations
@@ -27,22 +27,23 @@ from dds.wire.discovery import NODE_PATH
 
 SURVEY_EVERY_S: Final = 0.5  # while puts run
 SURVEY_NODES_MAX: Final = 64  # a larger network seldom selects many hung nodes, and has spares for them
-SILENCE_S_MIN: Final = 0.75  # after half of the nodes have answered
-SILENCE_FACTOR: Final = 3  # times as long as those took
+SILENCE_S_MIN: Final = 0.75  # the least wait for the rest, after half of the nodes have answered
+SILENCE_FACTOR: Final = 3  # or this multiple of the time that the first half took
 
 
 class Outage:
     def __init__(self, network: Network, options: PutOptions) -> None:
         self._network, self._options = network, options
-        self._silent: frozenset[NodeID] = frozenset()
+        self._unreachable: frozenset[NodeID] = frozenset()
         self._survey: asyncio.Task[None] | None = None
-        self._pings: dict[NodeID, asyncio.Task[bool]] = {}  # that have not ended
+        self._pings: dict[NodeID, asyncio.Task[bool]] = {}  # still running
         self._surveyed_s = -inf
-        self._needed = 0  # nodes that a put has asked for: the ledger may know more of them than this session
+        self._needed = 0  # the most nodes that a put has needed: the ledger may know more than this session
 
     async def put(self, attempt: Callable[[PutOptions], Coroutine[Any, Any, object]]) -> bool:
-        """Run `attempt`, and once more if it cannot succeed as it was begun. Returns whether that was with fewer data
-        fragments. A class that the user named is never changed."""
+        """Run `attempt`, and retry once with a narrower geometry if too few nodes answer. Returns whether the geometry was
+        narrowed. A class that the user named is never changed.
+        """
         if not self._may_survey():
             await attempt(self._options)
             return False
@@ -50,10 +51,10 @@ class Outage:
         options = self._fitted()
         first = asyncio.create_task(attempt(options))
         try:
-            is_hopeless = await self._watch(first, options)
+            must_narrow = await self._watch(first, options)
         finally:
             await cancel_all([first])
-        if is_hopeless and (first.cancelled() or first.exception()):
+        if must_narrow and (first.cancelled() or first.exception()):
             await attempt(options := self._fitted())
         else:
             first.result()
@@ -71,7 +72,7 @@ class Outage:
         return self._options.class_name != ARCHIVE_CLASS and len(self._network.storing_nodes()) <= SURVEY_NODES_MAX
 
     async def _watch(self, put: asyncio.Task[object], options: PutOptions) -> bool:
-        """Until it has ended, or fewer nodes answer than it needs. Whether a narrower one would fit then."""
+        """Wait until the put ends or too few nodes answer. Returns whether a narrower geometry would fit then."""
         while True:
             running = [put] if self._survey is None or self._survey.done() else [put, self._survey]
             await asyncio.wait(
@@ -93,7 +94,7 @@ class Outage:
         await cancel_all(self._pings.values())
 
     def _fitted(self) -> PutOptions:
-        (usual, live), options = self._usual_and_live(), replace(self._options, avoid=self._silent)
+        (usual, live), options = self._usual_and_live(), replace(self._options, avoid=self._unreachable)
         if usual is not None and live >= usual.n:
             return options
         if usual is None or live <= usual.m or options.class_name != AUTO:
@@ -101,24 +102,25 @@ class Outage:
         return replace(options, class_name=CUSTOM_CLASS, k=live - usual.m, m=usual.m)
 
     def _usual_and_live(self) -> tuple[Geometry | None, int]:
-        """The geometry without an outage, and how many nodes could take a fragment now. Archive nodes take none."""
+        """Return the geometry without an outage, and the number of nodes that could take a fragment, without archive nodes."""
         options, network = self._options, self._network
         archiving, others = ({each.node_id for each in network.candidates(name)} for name in (ARCHIVE_CLASS, AUTO))
         nodes = set(network.storing_nodes()) - (archiving - others)
         if options.class_name == AUTO:
-            return default_geometry(max(len(nodes), self._needed)), len(nodes - self._silent)
-        return class_geometry(options.class_name, options.k, options.m), len(nodes - self._silent)
+            return default_geometry(max(len(nodes), self._needed)), len(nodes - self._unreachable)
+        return class_geometry(options.class_name, options.k, options.m), len(nodes - self._unreachable)
 
     def _start_survey(self, *, is_due: bool = False) -> asyncio.Task[None]:
-        """Or the latest one."""
+        """Start a survey if one is due, and return the latest."""
         is_due = is_due or asyncio.get_running_loop().time() >= self._surveyed_s + SURVEY_EVERY_S
         if self._survey is None or (is_due and self._survey.done()):
-            self._survey = asyncio.create_task(self._find_silent())
+            self._survey = asyncio.create_task(self._find_unreachable())
         return self._survey
 
-    async def _find_silent(self) -> None:
-        """A node that still owes an answer is not asked or waited for again. More silent nodes than the spares can replace
-        are no finding: it is more likely this machine's link."""
+    async def _find_unreachable(self) -> None:
+        """Find the unreachable nodes. A node with an outstanding ping is not asked again. If more are unreachable than spares
+        can replace, the result is ignored: this machine's link is the likelier cause.
+        """
         nodes, now = self._network.storing_nodes(), asyncio.get_running_loop().time
         asked = {node: asyncio.create_task(self._ask(node)) for node in nodes if node not in self._pings}
         self._pings |= asked
@@ -131,9 +133,9 @@ class Outage:
         failed = {node for node, task in asked.items() if task.done() and not task.result()}
         silent = frozenset(failed | self._pings.keys()).intersection(nodes)
         silent = silent if len(silent) <= SPARES else frozenset()
-        for node in silent.intersection(asked):  # so that the commit to the log does not wait for it too
+        for node in silent.intersection(asked):  # so that the log's commit does not wait for it either
             self._network.ranking.struck(node, now())
-        self._silent, self._surveyed_s = silent, now()
+        self._unreachable, self._surveyed_s = silent, now()
 
     async def _ask(self, node: NodeID) -> bool:
         try:
@@ -146,7 +148,7 @@ class Outage:
 
 
 def _nodes_needed(error: BaseException | None) -> int:
-    """0 unless it is for a lack of nodes."""
+    """Return how many nodes a failed put needed, or 0 if it failed for another reason."""
     if not (isinstance(error, NotEnoughNodes) or (isinstance(error, LedgerRefused) and error.refusal == NO_NODES)):
         return 0
     needed = error.fields.get("needed")

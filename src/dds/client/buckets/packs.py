@@ -1,4 +1,4 @@
-"""Packs: the ordinary content that holds a store's pieces and index layers. Storing, reading, renewing and releasing them.
+"""The packs that hold a bucket store's pieces and index layers. stores/packs.py stores and pays for them.
 
 The home's catalog lists each as `bucket/NAME/STORE-TURN`, or a layer as `bucket/NAME/STORE-index/STORE-TURN`, so one that
 never got into the index is found and released.
@@ -57,13 +57,13 @@ class Health(Enum):
 
 
 class Draft:
-    """A pack on its way: written to a file without a name, then stored. It is not released while this object is referenced."""
+    """A new pack, spooled to an unnamed file and then stored. It is not released while this object is referenced."""
 
     def __init__(self, client: ClientSession) -> None:
         self._doing = f"writing to {client.home.spool_dir}"
         with disk_errors(self._doing):
             self._file = tempfile.TemporaryFile(dir=client.home.spool_dir)  # noqa: SIM115 - closed by __exit__
-        self._ends: list[int] = []  # of the blocks that were ended by hand
+        self._ends: list[int] = []  # end offsets of the blocks from `add_block`
         self.size, self.content = 0, b""
         self.places: list[tuple[bytes, int]] = []  # CID and position of each block, once it is stored
 
@@ -79,7 +79,7 @@ class Draft:
         self.size += len(data)
 
     def add_block(self, data: bytes) -> None:
-        """1 to CHUNK_BYTES bytes that can be read alone."""
+        """Add 1 to CHUNK_BYTES bytes as a block that can be read alone."""
         self.write(data)
         self._ends.append(self.size)
 
@@ -128,10 +128,10 @@ class BucketPacks:
         return {draft.content for draft in self._drafts}
 
     async def store(self, draft: Draft, until_ms: int = 0, *, is_urgent: bool = False, is_layer: bool = False) -> Pack:
-        """`until_ms`: the term is lengthened to reach it. `is_urgent`: it does not wait for large ones.
+        """Store a draft, paid at least until `until_ms`. With `is_urgent` it does not queue behind large packs.
 
         Raises:
-            OutOfMoney. As `Client.put`.
+            OutOfMoney. As `ClientSession.put`.
         """
         name = self._own_name(is_layer=is_layer)
         put = partial(self._internal.store, name, draft, draft.size, leaves_max=draft.leaves_max)
@@ -155,19 +155,19 @@ class BucketPacks:
         return await self._outage.is_over()
 
     async def block(self, piece: Piece) -> bytes:
-        with _pointing_to_repair():
+        with _with_repair_hint():
             async with self._client.reading(CID(piece.pack)) as (held, _):
                 return (await held.fetch([Ref(CID(piece.block), piece.position, piece.size)]))[0]
 
     async def read(self, content: bytes, start: int, stop: int | None) -> AsyncGenerator[bytes, None]:
-        with _pointing_to_repair():
+        with _with_repair_hint():
             opened = await self._client.open(CID(content))
             async with aclosing(opened.read_range(start, stop)) as chunks:
                 async for chunk in chunks:
                     yield chunk
 
     async def check(self, content: bytes) -> tuple[Health, Pack | None, str]:
-        """Asks its holders. Returns also its row without live bytes, unless it is lost; and then what is wrong with it."""
+        """Ask a pack's holders. Returns its health, and either its row (without live bytes) or the reason why it is lost."""
         try:
             stat = await self._client.stat(CID(content))
         except (NotFoundError, NotEnoughFragments) as error:
@@ -181,7 +181,7 @@ class BucketPacks:
         return Health.UNPAID if stat.term in UNPAID_TERMS else Health.GOOD, Pack(stat.content_bytes, 0, entry), ""
 
     async def adopt(self, packs: Mapping[bytes, Pack]) -> None:
-        """List them and the writer's layers in this home's catalog, if another home stored them."""
+        """List these packs and the writer's layers in this home's catalog, if another home stored them."""
         entries = {CID(content): pack.entry for content, pack in packs.items()}
         entries |= {CID(layer.content): layer.entry for layer in self.writer.layers}
         await asyncio.to_thread(SyncState(self._client.catalog.database).adopt, entries)
@@ -190,10 +190,10 @@ class BucketPacks:
                 await asyncio.to_thread(self._client.catalog.rename, CID(layer.content), _layer_name(name))
 
     async def revive(self, contents: Collection[bytes]) -> None:
-        """Pay again for those whose payment ran out. Asks nobody while all are known to be paid for.
+        """Revive the expired packs. Sends nothing if all are known to be paid.
 
         Raises:
-            OutOfMoney. UnavailableError: one cannot be revived. RemoteError: the ledger does not answer.
+            OutOfMoney. UnavailableError: a pack cannot be revived. RemoteError: the ledger is unreachable.
         """
         with paying():
             failed = await self._internal.revive([*map(CID, sorted(contents))], self.options.term)
@@ -201,16 +201,16 @@ class BucketPacks:
             raise UnavailableError(f"{len(failed)} of the packs cannot be revived: {failed[0].problem}", hint=REPAIR_HINT)
 
     async def listed(self) -> set[bytes]:
-        """What the catalog has of this store. Those of a later writer are left out: this one does not know who needs them."""
+        """Return this store's packs in the catalog, except a later writer's: this writer cannot know if those are needed."""
         notes = await asyncio.to_thread(self._client.catalog.named, f"{self._prefix()}*")
         return {note.cid for note in notes if writer_of(note).turn <= self.writer.turn}
 
     async def notes(self) -> list[ContentNote]:
-        """What the catalog has of any store with this name, the newest first."""
+        """Return the catalog's packs of any store with this name, newest first."""
         return await asyncio.to_thread(self._client.catalog.named, f"{CATALOG_PREFIX}{self._name}/*")
 
     async def release(self, contents: Collection[bytes]) -> None:
-        """Those that the catalog lists. A removal merges the network's catalog, which may show that another home was first."""
+        """Remove the packs that the catalog lists. A removal merges the network's catalog, and may find some already gone."""
         left = await self.listed() & set(contents)
         while left:
             try:
@@ -230,18 +230,18 @@ class BucketPacks:
 
 
 def _layer_name(name: str) -> str:
-    """It begins and ends like the pack's name `name`, which is all that older releases look at."""
+    """Return a layer's name. It begins and ends like the pack name `name`, which is all that older releases check."""
     return f"{name.rpartition('-')[0]}{INDEX_MARK}{name.rpartition('/')[2]}"
 
 
 def writer_of(note: ContentNote) -> Root:
-    """The store and the turn in a pack's name."""
+    """Parse the store and the turn from a pack's name."""
     store, _, turn = note.name.rpartition("/")[2].partition("-")
     return Root(bytes.fromhex(store), int(turn))
 
 
 @contextmanager
-def _pointing_to_repair() -> Iterator[None]:
+def _with_repair_hint() -> Iterator[None]:
     try:
         yield
     except (NotFoundError, NotEnoughFragments) as error:

@@ -1,4 +1,4 @@
-"""Publishing a snapshot of a bucket as a site. It is a public copy: the bucket itself stays encrypted."""
+"""Publishes a snapshot of a bucket as a site. The site is a public copy: the bucket itself stays encrypted."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from dds.wire.buckets import Object
 
 READS_AT_ONCE: Final = 8
 NAME_BYTES_MAX: Final = 255
-DECODED_BYTES_MAX: Final = 5 * GIB  # of an object that is stored compressed
+DECODED_BYTES_MAX: Final = 5 * GIB  # per object that is stored compressed
 
 
 async def publish_bucket(
@@ -39,11 +39,11 @@ async def publish_bucket(
     options: PutOptions | None = None,
     confirm: Confirm = accept,
 ) -> Publication:
-    """Make the objects under `prefix`, without it, the newest version of the site `name`. Needs room for them in the home.
-    A site has no Content-Encoding, so compressed objects are decompressed.
+    """Publish the objects under `prefix`, with the prefix stripped, as the site `name`. They are copied to the home's disk
+    first. A site has no Content-Encoding, so compressed objects are decompressed.
 
     Raises:
-        InputError: there are none, a key is no path, or an object cannot be decompressed. As `publish`.
+        InputError: there are none, a key is not a valid path, or an object cannot be decompressed. As `publish`.
     """
     with tempfile.TemporaryDirectory(dir=client.home.spool_dir) as scratch:
         root = Path(scratch, "site")
@@ -65,7 +65,7 @@ async def publish_bucket(
 
 
 def files_of(store: Store, bucket: str, prefix: str) -> Iterator[tuple[str, Object]]:
-    """The objects under `prefix`, without those that stand for directories."""
+    """Return the objects under `prefix`, without directory markers."""
     after = ""
     while (page := store.list(bucket, prefix, after=after)).items:
         yield from (each for each in page.items if not each[0].endswith("/"))
@@ -93,7 +93,7 @@ async def _write(store: Store, found: Object, key: str, path: Path) -> None:
 
 
 def _gzip_layers(key: str, found: Object) -> int:
-    """Browsers ignore what is no compression, such as a misplaced "utf-8"."""
+    """Count the gzip encodings. Like browsers, ignore values that are not a compression, such as a misplaced "utf-8"."""
     names = [each.strip() for each in found.meta.get("content-encoding", "").lower().split(",")]
     for name in {"br", "zstd", "deflate", "compress"}.intersection(names):
         hint = "store it uncompressed, or with gzip"

@@ -1,4 +1,4 @@
-"""Making a damaged store writable again: rebuilds the index from what is left, and publishes it with one truncation.
+"""Makes a damaged store writable again: rebuilds the index from the remaining data, and publishes it with one truncation.
 
 Nothing changes before that truncation, and nothing is released here. Source: docs/spec/buckets.md, "Repair".
 """
@@ -40,14 +40,14 @@ NO_LOG: Final = Found(Stretch(Root(), 0, 0), [], ["the log"])
 
 @dataclass(frozen=True, slots=True)
 class RepairReport:
-    missing: list[str]  # a phrase for each part of the store that cannot be read
-    lost_objects: list[LostObject]  # that the index names, but whose data is missing: a repair removes them
+    missing: list[str]  # a description of each unreadable part of the store
+    lost_objects: list[LostObject]  # indexed, but their data is missing: a repair removes them
     lost_parts: int  # the same for the parts of unfinished uploads
     restored_buckets: list[str]  # private again, and without their settings
-    found_layers: int  # that the root does not name, but the catalog
+    found_layers: int  # in the catalog, but not named by the root
     corrected_rows: int  # of the index
     copied_bytes: int  # out of packs that are partly lost or no longer paid for
-    objects: int  # that are left
+    objects: int  # remaining
     size_bytes: int
     is_repaired: bool = False
 
@@ -64,11 +64,11 @@ async def repair_store(
     confirm: Callable[[RepairReport], bool] = lambda report: True,
     room_bytes: int = ROOM_BYTES,
 ) -> RepairReport:
-    """Checks the log, the index and every pack. If they are damaged and `confirm` agrees, what is missing is given up.
+    """Check the log, the index and every pack. If they are damaged and `confirm` agrees, give up the missing data.
 
     Raises:
-        NotFoundError: there is no such store. OutOfMoney. UnavailableError, RemoteError: too few nodes answer, the ledger
-        does not, or a server has written meanwhile. Running it again is safe.
+        NotFoundError: there is no such store. OutOfMoney. UnavailableError, RemoteError: nodes or the ledger are unreachable,
+        or a server has written meanwhile. Running it again is safe.
     """
     key = client.logs.key(name + LABEL_ENDING, room_bytes=room_bytes)
     await client.refresh_catalog()
@@ -116,7 +116,7 @@ class _Repair:
         )
 
     async def _find_log(self) -> list[ContentNote]:
-        """Returns what the catalog lists of the store, the oldest first."""
+        """Find the log and choose the next turn. Returns the store's packs in the catalog, oldest first."""
         finder, notes = self._finder, await self._packs.notes()
         if (found := await finder.look()) is not None:
             self._has_anchor = True
@@ -135,7 +135,7 @@ class _Repair:
         return sorted(notes, key=lambda note: (writer_of(note).turn, note.put_ms))
 
     async def _rebuild_index(self, notes: Sequence[ContentNote]) -> int:
-        """Returns how many layers it has that the root does not name."""
+        """Rebuild the index, and return the number of layers used that the root does not name."""
         root, index = self._found.stretch.root, self._index
         self._missing += (unread := await self._layers.load(root))
         named = [layer.content for layer in root.layers]
@@ -160,7 +160,7 @@ class _Repair:
     async def _spare_layers(
         self, notes: Sequence[ContentNote], named: Sequence[bytes], *, are_readable: bool
     ) -> list[ContentNote]:
-        """Those that a lost truncation named; and for a layer that cannot be read, those that it has replaced."""
+        """Find the layers that a lost truncation named, and those that an unreadable layer replaced."""
         layers, packs = self._found.stretch.root.layers, self._view.packs()
         after_ms = layers[-1].entry.put_ms if layers and are_readable else 0
         notes = [note for note in notes if note.put_ms > after_ms and note.cid not in named]
@@ -187,7 +187,7 @@ class _Repair:
         pieces = (each for each in self._view.pieces() if each[1].block and self._health[each[1].pack] is Health.LOST)
 
         async def rescue() -> None:
-            """A small piece lies on few of its pack's holders, which may be among those that are left."""
+            """A small piece needs few of its pack's holders, so it may survive a lost pack."""
             for piece_id, piece in pieces:
                 try:
                     body = await self._packs.block(piece)
@@ -208,7 +208,7 @@ class _Repair:
     # -- storing it -------------------------------------------------------------------------------------------------------
 
     async def publish(self) -> None:
-        """The new packs are named after the next turn, so that a writer that still runs does not release them."""
+        """Store the repaired index. New packs are named after the next turn, so a running writer does not release them."""
         index, before = self._index, self._found.stretch.root
         logged = [(each, piece) for each, piece in self._view.pieces() if not piece.pack]
         unpaid = [(each, piece) for each, piece in self._endangered() if piece.pack]

@@ -48,11 +48,11 @@ from dds.wire.buckets import LABEL_ENDING, SETTING, TOTALS, Bucket, Object, Part
 from dds.wire.catalog import SALT_BYTES
 
 T = TypeVar("T")
-ROOM_BYTES: Final = 8 * MIB  # of the log. It is part of the log's identity: with another value, no store is found
-LOGGED_SHARE: Final = 16  # a body goes into the log if so many of them fit
+ROOM_BYTES: Final = 8 * MIB  # the log's capacity, and part of its identity: with another value, no store is found
+LOGGED_SHARE: Final = 16  # a body goes into the log if this many of its size would fit
 RANDOM_ID_BYTES: Final = 8
-PROGRESS_EVERY_S: Final = 2.0  # at most so often the home notes how far the log reaches
-ABORT_PARTS_MAX: Final = 100  # in one commit, where an upload is too large for one
+PROGRESS_EVERY_S: Final = 2.0  # the shortest interval at which the home records the log's position
+ABORT_PARTS_MAX: Final = 100  # per commit, if an upload is too large for one
 NOTHING: Final[Mapping[str, Any]] = MappingProxyType({})
 
 
@@ -64,12 +64,12 @@ class Status:
 
 
 def pack_pieces_max(room_bytes: int) -> int:
-    """So that the commit that moves them fits into the log."""
+    """The most pieces in a pack, so that the commit that moves them fits into the log."""
     return room_bytes // (16 * MOVE_BYTES)
 
 
 class _CurrentRows:
-    """Stops answering when the writer has stopped: its copy may be stale. A damaged index does not prove an absence."""
+    """Refuses reads once the writer has stopped, since its copy may be stale. A damaged index does not prove an absence."""
 
     def __init__(self, index: BucketIndex, journal: Journal, missing: Sequence[str]) -> None:
         self._index, self._journal, self._missing = index, journal, missing
@@ -95,7 +95,7 @@ class Store(View):
     def __init__(self, client: ClientSession, key: LogKey, index: BucketIndex, packs: BucketPacks, room_bytes: int) -> None:
         self._client, self._key, self._index, self._packs = client, key, index, packs
         self._journal, self._finder = Journal(client, key, index), Finder(client, key, packs)
-        self.missing: list[str] = []  # of a partial snapshot: a phrase for each part that cannot be read
+        self.missing: list[str] = []  # in a partial snapshot: a description of each unreadable part
         super().__init__(_CurrentRows(index, self._journal, self.missing))
         self._layers = Layers(key.signer.seed, index, packs)
         self._bodies = Bodies(key.signer.seed, index, packs, room_bytes // LOGGED_SHARE)
@@ -116,21 +116,21 @@ class Store(View):
 
     @property
     def renew_limit(self) -> int | None:
-        """Of the identity's renewal budget, as the writer saw it last; None if the ledger has no budgets."""
+        """The limit of the identity's renewal budget, as the writer last saw it; None if the ledger has no budgets."""
         return None if self._terms.funded is None else self._terms.funded.budget
 
     @property
     def position(self) -> int:
-        """In the log; it grows with every commit."""
+        """The position in the log. It grows with every commit."""
         return self._journal.end
 
     @property
     def failure(self) -> DDSError | None:
-        """Why it has stopped, for good."""
+        """The reason why the store has stopped permanently, if it has."""
         return self._journal.failure
 
     async def load(self, *, ask_ledger: bool, partial: bool = False) -> None:
-        """For `open_store`: a snapshot."""
+        """Load a snapshot, for `open_store`."""
         found = await self._finder.look(ask_ledger=ask_ledger)
         if found is None and ask_ledger and partial:  # the ledger may have lost the anchor
             found = await self._finder.look(ask_ledger=False)
@@ -144,8 +144,9 @@ class Store(View):
             self._index.apply(lost_buckets(self._index), {})
 
     async def catch_up(self) -> bool:
-        """Apply what the writer has logged since this snapshot was read. False if that takes a new snapshot, as after a
-        checkpoint. Raises as `open_store`."""
+        """Apply the commits since this snapshot was read. Returns False if a new snapshot is needed, as after a checkpoint.
+        Raises as `open_store`.
+        """
         journal = self._journal
         if self.missing:
             return False
@@ -159,31 +160,31 @@ class Store(View):
         return True
 
     async def take_over(self) -> None:
-        """For `open_store`: become the writer. One that runs is not disturbed unless everything can be read."""
+        """Become the writer, for `open_store`. A running writer is fenced only if the whole store is readable."""
         finder, journal = self._finder, self._journal
         if (found := await finder.look()) is None and await finder.revive():
             found = await finder.look()
         if found is None:
             await finder.create()
         else:
-            await self._load_whole(found)
+            await self._load_complete(found)
         journal.take(opened := await self._client.logs.open(self._key))
         found = finder.examine(Salvage(opened.start, opened.end, opened.note, [], [], 0))
-        await self._load_whole(found)  # again only if the last writer has just made a checkpoint
+        await self._load_complete(found)  # reloads only if the last writer has just made a checkpoint
         root = found.stretch.root
         turn = max(root.turn, finder.reached.turn if finder.reached.store == root.store else 0) + 1
         self._packs.writer = replace(root, store=root.store or os.urandom(RANDOM_ID_BYTES), turn=turn)
-        # Before the records are read: the last writer waits only briefly for this. It needs no room in the log.
+        # Do this before reading the records: the last writer waits only briefly for it. It needs no room in the log.
         await opened.truncate(opened.start, seal(self._key.signer.seed, os.urandom(SALT_BYTES), self._packs.writer))
         found = finder.examine(await opened.salvage())
-        await self._load_whole(found)
+        await self._load_complete(found)
         journal.follow(found.stretch, found.commits)
         await self._packs.adopt(self.packs())
         await self._upkeep.provide_budget()
         works = journal.run(), self._upkeep.keep_log_short(), self._upkeep.run(), self._keep_progress()
         self._tasks = [asyncio.create_task(work) for work in works]
 
-    async def _load_whole(self, found: Found) -> None:
+    async def _load_complete(self, found: Found) -> None:
         if missing := found.missing or await self._layers.load(found.stretch.root):
             raise Damaged(missing)
 
@@ -213,11 +214,11 @@ class Store(View):
         return Status(totals.objects, totals.size_bytes, [*self._upkeep.warnings.values()])
 
     async def wait_fenced(self) -> None:
-        """Until another writer has taken over, or the local copy is outdated or has failed. Calls then raise the reason."""
+        """Wait until another writer takes over, or the local copy is outdated or fails. Calls then raise the reason."""
         await self._journal.stopped.wait()
 
     async def maintain(self) -> None:
-        """Make a checkpoint and a round of upkeep now. What fails in the round is in `status`."""
+        """Run a checkpoint and a round of upkeep now. `status` reports the round's failures."""
         self._check_writer()
         await self._checkpoints.make()
         await self._upkeep.round()
@@ -234,13 +235,13 @@ class Store(View):
         return await self._commit(lambda change: change.configure_bucket(name, settings))
 
     async def delete_bucket(self, name: str) -> None:
-        """Aborts its uploads."""
+        """Delete a bucket and abort its uploads."""
         await self._commit(lambda change: change.delete_bucket(name))
 
     # -- objects ----------------------------------------------------------------------------------------------------------
 
     async def receive(self, chunks: AsyncIterable[bytes]) -> Body:
-        """Of any size, in bounded memory. Nothing is visible before `put` or `put_part`."""
+        """Receive a body of any size in bounded memory. Nothing is visible before `put` or `put_part`."""
         self._check_writer()
         return await self._bodies.receive(chunks)
 
@@ -251,7 +252,7 @@ class Store(View):
         return await self._commit(lambda change: change.put(bucket, key, received.data, body.md5.hex(), meta, condition))
 
     def read(self, source: Object, start: int = 0, stop: int | None = None) -> AsyncGenerator[bytes, None]:
-        """Bytes [start, stop). Called with no `await` since `head`, it is not disturbed by an overwrite or a deletion."""
+        """Read bytes [start, stop). If there was no `await` since `head`, an overwrite or a deletion does not affect it."""
         stop = source.size if stop is None else stop
         return self.span(source, start, stop).read(start, stop)
 
@@ -273,7 +274,7 @@ class Store(View):
         return await self._commit(lambda change: change.set_meta(bucket, key, meta))
 
     async def delete(self, bucket: str, keys: Sequence[str], condition: Condition | None = None) -> None:
-        """In one commit, unless the objects have too many pieces for one."""
+        """Delete objects in one commit, unless they have too many pieces for one."""
         try:
             await self._commit(lambda change: change.delete(bucket, keys, condition))
         except LimitError:
@@ -304,7 +305,7 @@ class Store(View):
         stop: int | None = None,
         meta: Mapping[str, str] = NOTHING,
     ) -> Part:
-        """Stores no data, but reads it unless the source's ETag is its MD5."""
+        """Copy a range as a part. Stores no data, but reads it unless the source's ETag is its MD5."""
         stop = source.size if stop is None else stop
         if not 0 <= start <= stop <= source.size:
             raise InvalidArgument(f"bytes {start} to {stop} are not within the source's {source.size}")
@@ -327,7 +328,7 @@ class Store(View):
         meta: Mapping[str, str] = NOTHING,
         condition: Condition | None = None,
     ) -> Object:
-        """`parts`: numbers and ETags. Repeating it returns the object, until that is replaced."""
+        """Complete an upload from part numbers and ETags. A repeated call returns the object, until that is replaced."""
         return await self._commit(lambda change: change.complete_upload(bucket, key, upload_id, parts, meta, condition))
 
     async def abort_upload(self, bucket: str, key: str, upload_id: str) -> None:
@@ -359,13 +360,14 @@ async def open_store(
     partial: bool = False,
     room_bytes: int = ROOM_BYTES,
 ) -> AsyncIterator[Store]:
-    """Creates the store if there is none, and fences its earlier writer. With `read_only`, a snapshot that disturbs nobody.
-    Without `ask_ledger` a snapshot is read from the nodes that claim to hold the log, as on a network that has no ledger.
-    With `partial`, a snapshot of a damaged store has what is left, and `Store.missing` says what it lacks.
-    `options`: class, term and price limit of what is stored. Stores that differ in `name` or `room_bytes` are unrelated.
+    """Open a store as its writer, creating it if needed and fencing the previous writer. `read_only` opens a snapshot instead.
+
+    Without `ask_ledger`, a snapshot is read from the nodes that claim to hold the log, as on a network that has no ledger.
+    With `partial`, a snapshot of a damaged store has the readable part, and `Store.missing` says what it lacks.
+    `options` gives the class, term and price limit of packs. Stores that differ in `name` or `room_bytes` are unrelated.
 
     Raises:
-        InputError: not a name. OutOfMoney. UnavailableError, RemoteError: the log cannot be read or opened now.
+        InputError: the name is invalid. OutOfMoney. UnavailableError, RemoteError: the log cannot be read or opened now.
         Damaged: a part of the log or the index cannot be read. NotFoundError: there is a store, but its log has no anchor.
     """
     key = client.logs.key(name + LABEL_ENDING, room_bytes=room_bytes)

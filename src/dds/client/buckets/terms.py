@@ -1,4 +1,4 @@
-"""Has a store's packs and log renewed, and tells ahead when the money will not do. Source: docs/spec/buckets.md, "Upkeep"."""
+"""Renews a store's packs and log, and warns before the money runs out. Source: docs/spec/buckets.md, "Upkeep"."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class Terms:
         return "" if self.funded is None else self.funded.problem if self.funded.budget else BUDGET_OFF
 
     async def provide_budget(self) -> None:
-        """A limit that the user has set stays as it is.
+        """Set or raise the renewal budget. A limit that the user has set is never changed.
 
         Raises:
             LedgerRefused, RemoteError, UnavailableError
@@ -54,10 +54,10 @@ class Terms:
             self.chosen_limit = self.funded.budget
 
     async def renew(self, packs: Collection[bytes]) -> None:
-        """Pay for what no budget can renew.
+        """Renew the log and the packs that no budget renews.
 
         Raises:
-            OutOfMoney. UnavailableError: one cannot be renewed. RemoteError: the ledger does not answer.
+            OutOfMoney. UnavailableError: a pack cannot be renewed. RemoteError: the ledger is unreachable.
         """
         assert self._ledger is not None
         client, catalog, anchor = self._client, self._client.catalog, self._key.anchor.content
@@ -76,7 +76,7 @@ class Terms:
             raise UnavailableError(problem, hint=failed[0].hint or REPAIR_HINT)
 
     async def log_end_ms(self) -> int:
-        """Until when the log is prepaid; 0 on an unpaid network. What leaves the log must last as long."""
+        """Return the log's prepaid end, or 0 on an unpaid network. Data that leaves the log must last as long."""
         return (await anchor_ends_ms(self._client.network, self._key.anchor.segment))[0]
 
     async def match_endowment(self, layers: Collection[bytes]) -> None:

@@ -1,6 +1,6 @@
-"""What a store's writer does unasked: checkpoints, compaction, releasing unused packs, renewal, and warning about money.
+"""A store writer's background work: checkpoints, compaction, releasing unused packs, renewal, and warnings about money.
 
-A failure is logged, shown in the store's status, and tried again. Source: docs/spec/buckets.md, "Upkeep".
+A failure is logged, shown in the store's status, and retried. Source: docs/spec/buckets.md, "Upkeep".
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ log = logging.getLogger(__name__)
 
 ROUND_S: Final = 600.0
 CHECKPOINT_RETRY_S: Final = 10.0
-SCAN_PIECES_MAX: Final = 2000  # before the loop serves requests again
-LIMIT_SETTING: Final = "renew-limit"  # of the renewal budget, if a server chose it
+SCAN_PIECES_MAX: Final = 2000  # scanned between yields to the event loop
+LIMIT_SETTING: Final = "renew-limit"  # the renewal budget's limit, if a server chose it
 LIMIT_BYTES: Final = 16
 NARROW: Final = "some data was stored while nodes were down: keep this server running, which repacks it when enough are back"
 
@@ -43,17 +43,17 @@ class Upkeep:
         *,
         pieces_max: int,
     ) -> None:
-        """`pieces_max`: in a pack, so that the change that moves them fits into the log."""
+        """`pieces_max` limits a pack, so that the change that moves its pieces fits into the log."""
         self._view, self._journal, self._checkpoints, self._packs, self._bodies = view, journal, checkpoints, packs, bodies
         self._terms, self._pieces_max, self._one = terms, pieces_max, asyncio.Lock()
-        self.warnings: dict[str, str] = {}  # by what failed
+        self.warnings: dict[str, str] = {}  # by failed task
 
     async def keep_log_short(self) -> None:
         while True:
             await self._journal.half_full.wait()
-            if not await self._trying("a checkpoint of the buckets", self._checkpoints.make):
+            if not await self._run_task("a checkpoint of the buckets", self._checkpoints.make):
                 await asyncio.sleep(CHECKPOINT_RETRY_S)
-            await self._trying("prepaying the index", self._prepay_index)
+            await self._run_task("prepaying the index", self._prepay_index)
             self._journal.half_full.clear()
 
     async def run(self) -> None:
@@ -64,18 +64,18 @@ class Upkeep:
     async def round(self) -> None:
         async with self._one:
             if self._terms.is_paid:  # otherwise nodes delete nothing
-                await self._trying("reviving the buckets", self._revive)
-                await self._trying("compacting the buckets", self._compact)
+                await self._run_task("reviving the buckets", self._revive)
+                await self._run_task("compacting the buckets", self._compact)
                 if self._has_narrow():
                     self._warn("narrow", NARROW)
                 else:
                     self.warnings.pop("narrow", None)
-            await self._trying("releasing deleted data", self._release)
+            await self._run_task("releasing deleted data", self._release)
             if self._terms.is_paid:
-                await self._trying("renewing the buckets", self._renew)
-                await self._trying("prepaying the index", self._prepay_index)
+                await self._run_task("renewing the buckets", self._renew)
+                await self._run_task("prepaying the index", self._prepay_index)
 
-    async def _trying(self, what: str, work: Callable[[], Awaitable[None]]) -> bool:
+    async def _run_task(self, what: str, work: Callable[[], Awaitable[None]]) -> bool:
         try:
             await work()
         except DDSError as error:
@@ -100,10 +100,10 @@ class Upkeep:
         await self._packs.revive({self._journal.key.anchor.content, *self._needed()})
 
     async def provide_budget(self) -> None:
-        """Before the first write, and in every round."""
+        """Check the renewal budget. Runs before the first write, and in every round."""
         terms, saved = self._terms, self._view.setting(LIMIT_SETTING)
         terms.chosen_limit = terms.chosen_limit or (int.from_bytes(saved) if saved else None)
-        await self._trying("setting the renewal budget", terms.provide_budget)
+        await self._run_task("setting the renewal budget", terms.provide_budget)
         if terms.warning:
             self._warn("money", terms.warning)
         else:
@@ -128,11 +128,11 @@ class Upkeep:
             await self._release_unused()
 
     async def _release_unused(self) -> bool:
-        """Returns whether more can be released after a checkpoint."""
+        """Release unused packs, and return whether more can be released after a checkpoint."""
         listed, journal = await self._packs.listed(), self._journal
 
         def find_unused(change: Transaction) -> tuple[set[bytes], bool]:
-            """Among the commits, where none is in doubt. Nothing can come to use these again."""
+            """Runs as a commit, so no other commit is in doubt and nothing can use these packs again."""
             if journal.lacks_changes:
                 return set(), True
             packs = change.packs()

@@ -1,4 +1,4 @@
-"""What each bucket holds, and the multipart uploads that nobody has completed or aborted."""
+"""Reports the size of each bucket, and its unfinished multipart uploads."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class OpenUpload:
 class Usage:
     name: str
     objects: int
-    size_bytes: int  # copies count each, although they share their data
+    size_bytes: int  # each copy counts, although copies share their data
     uploads: list[OpenUpload]
 
 

@@ -1,4 +1,4 @@
-"""Adds what a publication pays for the site's address to the quote of its content."""
+"""Adds the cost of a site's address to the quote for its content."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from dds.protocol.quote import packed_bytes_max, put_quote
 from dds.protocol.terms import paid_until_ms
 from dds.wire.heads import ANCHOR_BYTES
 
-DEFAULT_GEOMETRIES: Final = (STANDARD, *SMALL_GEOMETRIES)  # the size of the network decides, and the quote takes the dearest
+DEFAULT_GEOMETRIES: Final = (STANDARD, *SMALL_GEOMETRIES)  # the network's size decides, so the quote assumes the dearest
 
 
 async def with_address(client: ClientSession, head: SiteHead, options: PutOptions, confirm: Confirm) -> Confirm:
-    """`confirm`, asked with a quote that includes every anchor which is not paid for as long as the new version will be.
+    """Wrap `confirm`, so that its quote includes every anchor that would expire before the new version.
 
     The returned function raises InsufficientBalance if the account cannot pay for both.
     """

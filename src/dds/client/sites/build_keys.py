@@ -1,4 +1,4 @@
-"""A key for a build server: an identity of its own that publishes one site, and whose account holds the budget.
+"""Build keys. A build server gets its own identity, which publishes one site and whose account holds the budget.
 
 The site's head points at the build key's head. The owner revokes the key by pointing at content again, so the build server
 never has the key of the address. Source: docs/spec/heads.md, "Build keys".
@@ -62,7 +62,7 @@ class Revocation:
 async def create_build_key(
     client: ClientSession, name: str, budget: int, config: ClientConfig, directory: Path | None = None
 ) -> BuildKey:
-    """Make a key for the network of `config` that can publish `name` and spend `budget`; in `directory`, a home with it.
+    """Create a key that can publish `name` and spend `budget` on the network of `config`, and a home for it in `directory`.
 
     Raises:
         InputError: the directory exists, the site has a build key, or the budget does not fit. As `Heads.update`.
@@ -80,11 +80,11 @@ async def create_build_key(
 
     salt = secrets.token_bytes(SALT_BYTES)
     identity, key = build_identity(client, name, salt), build_head_key(client, name, salt)
-    await client.heads.keep(key, await asyncio.to_thread(_like, client, own))
+    await client.heads.keep(key, await asyncio.to_thread(_anchor_options, client, own))
     history = structs.replace(own.history, parent=own.address)
     built = await write_head(client, SiteHead(key, None, History()), history, own.ttl_s)
     await write_head(client, own, structs.replace(own.history, build_salt=salt), path=f"/ipns/{key.name}")
-    if ledger is not None:  # after the salt is in the head, from which revoking finds the account
+    if ledger is not None:  # only now: revoking finds the account by the salt in the head
         await ledger.submit(client.network.key, Transfer(identity.public, budget))
         if await is_supported(ledger):  # the site outlives its last build for as long as the key has money
             await set_budget(ledger, identity, budget)
@@ -97,8 +97,8 @@ async def create_build_key(
 async def revoke_build_key(
     client: ClientSession, name: str, *, discard: bool = False, confirm: Callable[[RenewalOffer], bool] = lambda offer: True
 ) -> Revocation:
-    """Point the site at its newest version directly, pay for that from now on, and take back what is left of the budget.
-    With `discard` the site goes back to the versions from before the key; nothing that the key has done can prevent that.
+    """Point the site directly at its newest version, take over its rent, and recover the rest of the budget.
+    With `discard` the site returns to the versions from before the key; the key cannot prevent that.
 
     Raises:
         InputError: the site has no build key, or the quote was declined. As `Heads.update`.
@@ -113,7 +113,7 @@ async def revoke_build_key(
             history = built.history
             if ledger is not None:
                 await pay_for(client, name, CID(history.versions[0].content), 0, confirm)
-            await _seal(client, built, salt)  # or a publication that is under way would be acknowledged and lost
+            await _seal(client, built, salt)  # otherwise a concurrent publication would be acknowledged and lost
         except (FormatError, UnavailableError) as error:
             error.hint = "try again, or add --discard to go back to the versions from before the key"
             raise
@@ -127,14 +127,14 @@ async def revoke_build_key(
         returned = max(0, returned - await _balance(client, identity))
     after = await write_head(client, own, structs.replace(history, build_salt=b"", parent=""))
     if discard:
-        with suppress(DDSError):  # only so that the build server is told
+        with suppress(DDSError):  # this only informs the build server
             await _seal(client, await read_head(client, build_head_key(client, name, salt)), salt)
     return Revocation(site_of(name, after), returned)
 
 
 async def _seal(client: ClientSession, head: SiteHead, salt: bytes) -> None:
     """Refuse further versions in a build key's head. Raises as `Heads.update`."""
-    if head.history.parent and head.history.versions:  # else it is the owner's, after another revocation; or it has expired
+    if head.history.parent and head.history.versions:  # otherwise it is the owner's (already revoked), or expired
         await write_head(client, head, structs.replace(head.history, build_salt=salt))
 
 
@@ -144,8 +144,8 @@ async def _balance(client: ClientSession, key: SigningKey) -> int:
     return 0 if account is None else account.balance
 
 
-def _like(client: ClientSession, head: SiteHead) -> PutOptions:
-    """The geometry of a site's anchor, if its publisher chose one."""
+def _anchor_options(client: ClientSession, head: SiteHead) -> PutOptions:
+    """Return the geometry of a site's anchor, if its publisher chose one."""
     anchor = head.key.anchor.content
     note, tier = client.catalog.content(anchor), client.catalog.tier(anchor)
     return PutOptions(CUSTOM_CLASS, tier.k, tier.m) if note is not None and note.class_name == CUSTOM_CLASS else PutOptions()

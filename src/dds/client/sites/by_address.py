@@ -1,4 +1,4 @@
-"""Paying for anybody's site, of which only the address is known. Source: docs/spec/lifetime.md, "Dependencies"."""
+"""Pays for anybody's site, given only its address. Source: docs/spec/lifetime.md, "Dependencies"."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 async def contents_at(client: ClientSession, address: str) -> list[CID]:
-    """The live version, and then the anchor of every name that leads to it.
+    """Return the live version, followed by the anchor of every name that leads to it.
 
     Raises:
         NotFoundError: nothing is published there. FormatError: it leads to no content. As `Heads.resolve`.
@@ -41,10 +41,10 @@ async def contents_at(client: ClientSession, address: str) -> list[CID]:
 async def renew_with_sites(
     client: ClientSession, contents: Sequence[CID], addresses: Sequence[str], term: str, confirm: Callable[[RenewalOffer], bool]
 ) -> RenewalResult:
-    """Renew anybody's objects and sites on one quote. What a site adds to this home is named after its address.
+    """Renew anybody's objects and sites on one quote. This home lists a site's objects under its address.
 
     Raises:
-        As `contents_at` and `Client.renew`.
+        As `contents_at` and `ClientSession.renew`.
     """
     names: dict[CID, str] = {}
     for address in addresses:

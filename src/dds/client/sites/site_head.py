@@ -1,4 +1,4 @@
-"""The head of a site: finding the one that has its versions, and changing it. Source: docs/spec/heads.md, "Sites"."""
+"""Finds and updates the head that lists a site's versions. Source: docs/spec/heads.md, "Sites"."""
 
 from __future__ import annotations
 
@@ -42,17 +42,14 @@ class SiteHead:
 
 
 def label_of(name: str) -> str:
-    """
-    Raises:
-        InputError: not a name for a site.
-    """
+    """Return the label of a site's head. Raises InputError if the name is invalid."""
     if not _NAME.fullmatch(name):
         raise InputError(f"not a name for a site: {name[:80]!r}", hint="use up to 63 of a-z, 0-9, '.', '_' and '-', as in blog")
     return name + LABEL_ENDING
 
 
 def build_identity(client: ClientSession, name: str, salt: bytes) -> SigningKey:
-    """The owner can always derive it again: to publish beside the build server, and to take the budget back."""
+    """Derive a build key. The owner can do so at any time, to publish with it or to recover its budget."""
     return SigningKey(tagged_hash(b"dds/build-key/v1", client.network.key.seed, salt, name.encode()))
 
 
@@ -65,7 +62,7 @@ async def read_head(client: ClientSession, key: HeadKey) -> SiteHead:
 
 
 async def recall_head(client: ClientSession, key: HeadKey) -> SiteHead:
-    """As this home saw it last."""
+    """Return the head as this home last saw it."""
     return _head_of(key, await client.heads.recall(key))
 
 
@@ -82,7 +79,7 @@ def anchors_of(head: SiteHead) -> list[CID]:
 async def find_site(
     client: ClientSession, name: str, read: Callable[[ClientSession, HeadKey], Awaitable[SiteHead]] = read_head
 ) -> SiteHead:
-    """The head that has the versions: this identity's own, or that of the build key which it points at.
+    """Find the head that lists the versions: this identity's own, or the build key's that it points at.
 
     Raises:
         InputError, UnavailableError, FormatError
@@ -97,20 +94,14 @@ async def find_site(
 
 
 def require_published(head: SiteHead, name: str) -> SiteHead:
-    """
-    Raises:
-        NotFoundError: it has no version.
-    """
+    """Raise NotFoundError if the site has no version."""
     if not head.history.versions:
         raise NotFoundError(f"this identity has published no site called {name}", hint=f"dds publish DIR --name {name}")
     return head
 
 
 def require_unrevoked(head: SiteHead, name: str) -> SiteHead:
-    """
-    Raises:
-        InputError: it is the head of a build key that is revoked, or is being revoked.
-    """
+    """Raise InputError if this is the head of a build key that is revoked, or is being revoked."""
     if head.history.is_revoked:
         raise InputError(
             f"the build key of {name} has been revoked, so nothing was published",
@@ -131,7 +122,7 @@ async def write_head(
 async def change_site(
     client: ClientSession, name: str, head: SiteHead, change: Callable[[SiteHead], Awaitable[History]], ttl_s: int | None = None
 ) -> tuple[SiteHead, SiteHead]:
-    """Apply `change` to the newest history, again after each conflict. The head before and after."""
+    """Apply `change` to the newest history, retrying after each conflict. Returns the head before and after."""
     for _ in range(CONFLICTS_MAX - 1):
         try:
             return head, await write_head(client, head, await change(require_unrevoked(head, name)), ttl_s)

@@ -1,4 +1,4 @@
-"""Which of a home's objects are the address or a version of one of its sites, and which removals would take a site down."""
+"""Finds the objects that are a site's address or versions, and the removals that would take a site down."""
 
 from __future__ import annotations
 
@@ -26,8 +26,9 @@ class SitePart:
 
 
 async def site_parts(client: ClientSession, *, ask: bool = True) -> list[SitePart]:
-    """Of every site that this home knows. Without `ask`, or where a site's holders do not answer, its versions are as this
-    home saw them last; in the second case none counts as old."""
+    """Return the parts of every site that this home knows. Without `ask`, or if a site's holders are unreachable, the versions
+    last seen are used; in the second case none counts as old.
+    """
     parts: list[SitePart] = []
     for name in await site_names(client):
         try:
@@ -47,7 +48,7 @@ async def site_parts(client: ClientSession, *, ask: bool = True) -> list[SitePar
 
 
 async def _head(client: ClientSession, name: str, *, ask: bool) -> tuple[SiteHead | None, bool]:
-    """And whether it is certainly the newest."""
+    """Return the site's head, and whether it is certainly the newest."""
     if ask:
         with suppress(DDSError):
             return await find_site(client, name), True
@@ -57,7 +58,7 @@ async def _head(client: ClientSession, name: str, *, ask: bool) -> tuple[SiteHea
 
 
 async def removal_harm(client: ClientSession, contents: Sequence[CID]) -> list[str]:
-    """What removing these objects would do to sites and buckets, one sentence each; empty if nothing."""
+    """Describe how removing these objects would harm sites and buckets, in one sentence each."""
     effects = {
         "address": "{content} is the address of the site {site}: without it the address stops working",
         "live": "{content} is the live version of the site {site}: without it the site goes offline",
@@ -79,5 +80,5 @@ def harm_to_buckets(client: ClientSession, contents: Sequence[CID]) -> list[str]
 
 
 def is_of_buckets(name: str) -> bool:
-    """Whether the catalog's object of this name is a pack or the log of a store of buckets."""
+    """Whether this catalog name belongs to a pack or the log of a bucket store."""
     return name.startswith(buckets.CATALOG_PREFIX) or name.endswith(buckets.LABEL_ENDING + ANCHOR_ENDING)

@@ -1,4 +1,4 @@
-"""Publishing a site under a stable name, rolling it back, and removing the versions that it no longer keeps.
+"""Publishes a site under a stable name, rolls it back, and removes old versions.
 
 The order makes an interruption harmless: store the content, move the head, and only then remove old versions.
 Source: docs/spec/heads.md, "Sites".
@@ -49,9 +49,9 @@ from dds.wire.site_history import KEEP_MAX, History, Version
 if TYPE_CHECKING:
     from dds.client.objects.renewal import RenewalOffer
 
-CATALOG_PREFIX: Final = "site/"  # of the versions that retention may remove; no file that is put has such a name
+CATALOG_PREFIX: Final = "site/"  # marks versions that retention may remove; no put file has such a name
 TERM_SLACK_MS: Final = 3_600_000  # terms are whole epochs, so equal ones may end an epoch apart
-ABANDONED_MS: Final = 24 * 3_600_000  # a version that no history lists may belong to a publication under way until then
+ABANDONED_MS: Final = 24 * 3_600_000  # until then, an unlisted version may belong to a running publication
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +71,7 @@ class Site:
 @dataclass(frozen=True, slots=True)
 class Publication:
     site: Site
-    is_new: bool  # False: this content was the newest version already
+    is_new: bool  # False: this content was already the newest version
     stored: PutResult | None = None  # None for a rollback
     removed: list[CID] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
@@ -82,7 +82,7 @@ def site_of(name: str, head: SiteHead) -> Site:
 
 
 def catalog_names(name: str) -> tuple[str, str]:
-    """What the catalog calls a site's versions and its address."""
+    """Return the catalog names of a site's versions and of its address."""
     return CATALOG_PREFIX + name, name + LABEL_ENDING + ANCHOR_ENDING
 
 
@@ -94,15 +94,14 @@ async def site_names(client: ClientSession) -> list[str]:
 
 
 async def show_site(client: ClientSession, name: str) -> Site:
-    """
-    Raises:
-        NotFoundError: it was never published, or has expired. UnavailableError: too few of its holders answer.
+    """Raises:
+    NotFoundError: the site was never published, or has expired. UnavailableError: too few of its holders answer.
     """
     return site_of(name, require_published(await find_site(client, name), name))
 
 
 async def site_contents(client: ClientSession, name: str) -> list[CID]:
-    """What must be paid for to keep a site as it is now: its newest version and its anchors. Raises as `show_site`."""
+    """Return the objects that keep a site online: its newest version and its anchors. Raises as `show_site`."""
     head = require_published(await find_site(client, name), name)
     return [CID(head.history.versions[0].content), *anchors_of(head)]
 
@@ -120,12 +119,12 @@ async def publish(
     index: bool = False,
     allow_empty: bool = False,
 ) -> Publication:
-    """Store a directory or file and make it the newest version of `name`. `keep` and `ttl_s` stay as they are unless given.
-    Without `options.term` it is paid for at least as long as this home has paid for the version that it replaces.
-    `index`: as `Client.index`. `allow_empty`: a source without any bytes may replace a version.
+    """Store a directory or file and make it the newest version of `name`. `keep` and `ttl_s` are unchanged unless given.
+    Without `options.term`, it is paid at least as long as this home has paid for the version that it replaces.
+    `index`: see `ClientSession.index`. `allow_empty`: an empty source may replace a version.
 
     Raises:
-        As `Client.put` and `Heads.update`. Running it again is safe.
+        As `ClientSession.put` and `Heads.update`. Running it again is safe.
     """
     options = replace(options or PutOptions(), ack="all")
     if options.private or options.key_of is not None:
@@ -150,8 +149,8 @@ async def publish(
         stored = await _store(client, source, name, following, progress, with_both, may_be_empty=may_be_empty)
         if index:
             await client.index(stored.content)
-        done = await _show(client, name, head, stored, options, keep, ttl_s)
-    if stored.payment is not None:  # with what the address cost
+        done = await _make_live(client, name, head, stored, options, keep, ttl_s)
+    if stored.payment is not None:  # add the cost of the address
         stored = replace(stored, payment=structs.replace(stored.payment, **spent))
     return replace(done, stored=stored)
 
@@ -164,7 +163,7 @@ async def _use_build_catalog(client: ClientSession, head: SiteHead) -> None:
         await client.refresh_catalog()
 
 
-async def _show(
+async def _make_live(
     client: ClientSession,
     name: str,
     head: SiteHead,
@@ -173,7 +172,7 @@ async def _show(
     keep: int | None,
     ttl_s: int | None,
 ) -> Publication:
-    """Pay for the address, and point it at what was stored."""
+    """Pay for the address, and point it at the stored content."""
     replaced, paid = CID(head.history.versions[0].content) if head.history.versions else None, stored.payment
     like = options if paid is None else replace(options, term=str(paid.term_epochs))  # the contract or a rule may have set it
 
@@ -186,12 +185,12 @@ async def _show(
     if paid is not None and paid.until_ms and replaced not in (None, stored.content):
         assert replaced is not None
         shorter = await _shorter_term(client, name, replaced, paid.until_ms)
-    done = await _finish(client, name, *await change_site(client, name, head, change, ttl_s))
+    done = await _remove_old_versions(client, name, *await change_site(client, name, head, change, ttl_s))
     return replace(done, notes=[*shorter, *done.notes])
 
 
 async def _shorter_term(client: ClientSession, name: str, replaced: CID, until_ms: int) -> list[str]:
-    """A note if the version that is replaced is paid for longer. What others paid is reported, but never matched unasked."""
+    """Return a note if the replaced version is paid for longer. Others' payments are reported, but never matched."""
     end = await asyncio.to_thread(client.catalog.terms.end, replaced)
     before_ms = None if end is None else end.ends_ms
     if end is None:
@@ -213,8 +212,8 @@ async def rollback(
     confirm: Callable[[RenewalOffer], bool] = lambda offer: True,
     on_ready: Callable[[], None] = lambda: None,
 ) -> Publication:
-    """Publish a kept version again; without `number` the one before what the site shows. If its term would end before that of
-    the newest version it is renewed, and `confirm` is asked. `on_ready` is called before the head changes, and may raise.
+    """Publish a kept version again: `number`, or by default the one before the live version. If it would expire before the
+    newest version, it is renewed after `confirm`. `on_ready` is called before the head changes, and may raise.
 
     Raises:
         InputError: no such version is kept. NotFoundError: it has expired. As `Heads.update`.
@@ -223,7 +222,7 @@ async def rollback(
     head = require_unrevoked(require_published(await find_site(client, name), name), name)
     await _use_build_catalog(client, head)
     wanted = _version(head.history, name, number)
-    await client.ls(CID(wanted.content))  # unlike `open`, never from a cache of this home
+    await client.ls(CID(wanted.content))  # unlike `open`, this bypasses the home's caches
     until_ms = None
     if client.network.configured_ledger() is not None:
         newest = await asyncio.to_thread(client.catalog.terms.end, CID(head.history.versions[0].content))
@@ -236,7 +235,7 @@ async def rollback(
         await keep_anchors(client, head, PutOptions(), until_ms)
         return head.history.with_version(wanted.content, wanted.size_bytes, client.network.now_ms(), wanted.number)
 
-    return await _finish(client, name, *await change_site(client, name, head, change))
+    return await _remove_old_versions(client, name, *await change_site(client, name, head, change))
 
 
 def _version(history: History, name: str, number: int | None) -> Version:
@@ -259,7 +258,7 @@ async def _store(
     *,
     may_be_empty: bool,
 ) -> PutResult:
-    """Content that the home has for another reason, put by hand or for another site, is never left to retention."""
+    """Store a version. Retention never removes content that was also put by hand or for another site."""
     with readable(source) as opened:
         if not isinstance(opened, Path):
             raise InputError(f"{source} is a pipe, and cannot be published", hint="write it to a file first")
@@ -270,7 +269,7 @@ async def _store(
             hint="check your build and its exclusions; to empty the site, pass --allow-empty (in Python: allow_empty=True)",
         )
     with suppress(NotFoundError):  # the log has expired
-        await client.pack([tree.root.cid])  # one that was put by hand may not be in the catalog yet
+        await client.pack([tree.root.cid])  # a post that was put by hand may not be in the catalog yet
     before = await asyncio.to_thread(client.catalog.content, tree.root.cid)
     stored = await client.put(source, options, progress, confirm=confirm)
     if stored.content == tree.root.cid and (before is None or before.name == CATALOG_PREFIX + name):
@@ -282,11 +281,11 @@ async def _store(
 async def pay_for(
     client: ClientSession, name: str, content: CID, until_ms: int, confirm: Callable[[RenewalOffer], bool]
 ) -> int:
-    """Have this home pay for a version, until `until_ms` and by at least one more term if it ends earlier.
-    Until when it is paid for.
+    """Make this home pay for a version until `until_ms`, renewing it by at least one term if it ends earlier. Returns its new
+    end.
 
     Raises:
-        NotFoundError: it cannot be renewed. As `Client.renew`.
+        NotFoundError: it cannot be renewed. As `ClientSession.renew`.
     """
     end = await asyncio.to_thread(client.catalog.terms.end, content)
     is_known = await asyncio.to_thread(client.catalog.content, content) is not None
@@ -303,15 +302,15 @@ async def pay_for(
 
 
 async def keep_anchors(client: ClientSession, head: SiteHead, like: PutOptions, until_ms: int | None) -> None:
-    """The name must last as long as the version. A build server keeps the owner's head alive too."""
+    """Keep the address paid as long as the version. A build server also renews the owner's head."""
     await client.heads.keep(head.key, like, until_ms)
     parent = ed25519_public(head.history.parent)
     if parent is not None and client.network.configured_ledger() is not None:
         await client.heads.anchors.extend(head.key.label, anchor_of(parent).content, like.term, until_ms)
 
 
-async def _finish(client: ClientSession, name: str, before: SiteHead, after: SiteHead) -> Publication:
-    """Remove the versions that the site no longer keeps. The publication stands whatever becomes of that."""
+async def _remove_old_versions(client: ClientSession, name: str, before: SiteHead, after: SiteHead) -> Publication:
+    """Remove the versions that the site no longer keeps. A failure does not undo the publication."""
     done = Publication(site_of(name, after), before.history.versions[:1] != after.history.versions[:1])
     kept, listed = ({CID(each.content) for each in head.history.versions} for head in (after, before))
     notes, now_ms = await asyncio.to_thread(client.catalog.named, CATALOG_PREFIX + name), client.network.now_ms()

@@ -1,4 +1,4 @@
-"""Storing and renewing the anchor of a head. To the rest of DDS it is ordinary content: listed, repaired, renewed, removed.
+"""Stores and renews the anchor of a head. To the rest of DDS it is ordinary content: listed, repaired, renewed, removed.
 
 Source: docs/spec/heads.md, "The anchor".
 """
@@ -26,11 +26,11 @@ from dds.wire.rooms import Room
 if TYPE_CHECKING:
     from dds.client.objects.renewal import RenewalResult
 
-ANCHOR_ENDING: Final = ".head"  # of its name in the catalog, after the label
+ANCHOR_ENDING: Final = ".head"  # follows the label in its catalog name
 
 
 class Payer(Protocol):
-    """The methods of client.py that store and pay."""
+    """Stores and pays for anchors: a session, or the catalog's packs."""
 
     async def put_anchor(self, name: str, room: Room, options: PutOptions) -> PutResult: ...
 
@@ -38,8 +38,9 @@ class Payer(Protocol):
 
 
 def is_anchor(note: ContentNote) -> bool:
-    """Such content must stay alone in its segment: readers compute the segment's id from the name. Other content of the
-    same size counts too, since an adopted anchor may have any name."""
+    """Whether an object may be an anchor. An anchor must stay alone in its segment, because readers compute the segment's id
+    from the name. Only the size is checked, since an adopted anchor may have any name.
+    """
     return note.size_bytes == ANCHOR_BYTES or is_anchor_size(note.size_bytes)
 
 
@@ -62,8 +63,8 @@ class Anchors:
             await self.extend(key.label, anchor.content, like.term, until_ms)
 
     async def revive(self, name: str, room: Room, term: str, until_ms: int | None = None) -> bool:
-        """Pay again for an anchor whose payment ran out, so that its holders go on with what they have. False: it has not
-        ended, was removed, or too few nodes still offer it. `name`: for the catalog.
+        """Revive an expired anchor, so that its holders keep their data, and list it as `name`. Returns False if it has not
+        expired, was removed, or too few nodes still offer it.
 
         Raises:
             As `Reviver.revive`.
@@ -81,7 +82,7 @@ class Anchors:
         return is_revived
 
     async def extend(self, label: str, content: CID, term: str, until_ms: int | None, ending: str = ANCHOR_ENDING) -> None:
-        """Renew an anchor, anybody's, unless this home has paid for it until `until_ms`."""
+        """Renew anybody's anchor, unless this home has paid for it until `until_ms`."""
         end = await asyncio.to_thread(self._catalog.terms.end, content)
         if end is not None and end.ends_ms >= (until_ms or 0):
             return
@@ -98,7 +99,7 @@ class Anchors:
         await asyncio.to_thread(self._catalog.rename, content, label + ending)
 
     async def was_removed(self, content: CID) -> bool:
-        """Then a renewal that nobody asked for must not revive it."""
+        """Whether the anchor was removed on purpose. An automatic renewal must not revive it then."""
         from dds.client.objects.revival import Reviver
 
         ledger = self._network.configured_ledger()
@@ -106,6 +107,6 @@ class Anchors:
 
     async def _put(self, key: HeadKey, like: PutOptions) -> None:
         options = PutOptions(term=like.term, price_max=like.price_max, dedup="off", private=False)
-        if like.class_name == CUSTOM_CLASS:  # on a network too small for the default, and without a ledger to say so
+        if like.class_name == CUSTOM_CLASS:  # for a network too small for the default, with no ledger to say so
             options = replace(options, class_name=CUSTOM_CLASS, k=like.k, m=like.m)
         await self._payer.put_anchor(key.label + ANCHOR_ENDING, Room(key.signer.public), options)

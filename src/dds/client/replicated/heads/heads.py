@@ -43,19 +43,20 @@ class Heads:
         self.names = NameCache(partial(self.resolve, allow_stale=True), network.now_ms)
 
     def key(self, label: str) -> HeadKey:
-        """The same in every home of this identity on this network.
+        """Derive a head's key, which is the same in every home of this identity on this network.
 
         Raises:
-            InputError: not a label.
+            InputError: the label is invalid.
         """
         return derive_key(self._network.key, self._network.name, label)
 
     async def resolve(self, name: str, *, allow_stale: bool = False, thorough: bool = False) -> Record | None:
-        """The newest record of a name; None only if it certainly has none. With `allow_stale`, the newest that is known even
-        if too few holders answer. `thorough` waits for late holders too: use it before deleting what the record does not name.
+        """Return the newest record of a name, or None if it certainly has none. With `allow_stale`, return the newest known
+        record even if too few holders answer. `thorough` also waits for slow holders: use it before deleting data that the
+        record does not name.
 
         Raises:
-            InputError: not the name of an Ed25519 key. UnavailableError: too few holders answer.
+            InputError: the name is not that of an Ed25519 key. UnavailableError: too few holders answer.
         """
         public = ed25519_public(name)
         if public is None:
@@ -64,13 +65,13 @@ class Heads:
         return None if found == NOTHING else open_record(ed25519_key(public), found.raw)
 
     async def recall(self, key: HeadKey) -> Record | None:
-        """The newest record that this home has seen. Nobody is asked."""
+        """Return the newest record that this home has seen, without any request."""
         found = await self._resolver.remembered(key.signer.public)
         return None if found == NOTHING else open_record(ed25519_key(key.signer.public), found.raw)
 
     async def keep(self, key: HeadKey, like: PutOptions | None = None, until_ms: int | None = None) -> None:
         """Store the head's anchor if it has none; renew it if it ends before `until_ms`, or if this home does not pay for it
-        yet. Term, price limit and a custom geometry are those of `like`. No quote is shown: it costs as much as 40 KiB.
+        yet. `like` gives the term, price limit and a custom geometry. No quote is shown: it costs as much as 40 KiB.
 
         Raises:
             As `put` and `renew`.
@@ -80,12 +81,12 @@ class Heads:
     async def update(
         self, key: HeadKey, expected: Record | None, path: str, *, note: bytes = b"", ttl_s: int = TTL_S
     ) -> Record:
-        """Point a head at `path` if its record is still `expected`. What this returns is never lost: every later update
-        builds on it. After an error the update may have taken effect all the same, so a change must be safe to repeat.
+        """Point a head at `path` if its record is still `expected`. The returned record is never lost: every later update
+        builds on it. After an error the update may still have taken effect, so a change must be safe to repeat.
 
         Raises:
             HeadConflict: the head has changed. NotFoundError: `keep` was not called, or the anchor has expired.
-            UnavailableError, RemoteError: too few holders answer, or the ledger does not. InputError, LimitError
+            UnavailableError, RemoteError: too few holders answer, or the ledger is unreachable. InputError, LimitError
         """
         if not 1 <= ttl_s <= TTL_S_MAX:
             raise InputError(f"the TTL of a name must be 1 to {TTL_S_MAX} seconds, not {ttl_s}")

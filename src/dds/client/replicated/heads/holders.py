@@ -1,7 +1,7 @@
-"""Finding the holders of a head and asking them side by side. Readers, writers and new holders all use this.
+"""Finds the holders of an anchor, for heads and logs, and asks them for a head in parallel. Nodes use this too.
 
-Every reply is verified; a node that sends a forgery, or lacks the route, counts as silent. What the answers prove is decided in
-protocol/heads.py. Source: docs/spec/heads.md.
+Every reply is verified; a node that sends a forgery, or lacks the route, counts as unreachable. protocol/heads.py decides what
+the answers prove. Source: docs/spec/heads.md.
 """
 
 from __future__ import annotations
@@ -41,13 +41,13 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 TIMEOUT_S: Final = 15.0
-HEARING_S: Final = 5.0  # for the other nodes, before anything is decided that cannot be undone
-SAMPLED_FIRST: Final = 8  # known nodes, where the provider index did not suffice
-LINGER_S: Final = 0.3  # for the other nodes once enough have answered: fast liars must not drown out honest holders
+HEARING_S: Final = 5.0  # the wait for slow nodes before an irreversible decision
+SAMPLED_FIRST: Final = 8  # known nodes to ask first, if the provider index did not suffice
+LINGER_S: Final = 0.3  # the wait once enough have answered: fast liars must not drown out honest holders
 
 
 async def ledger_group(ledger: LedgerClient, anchor: SegmentID) -> Group | None:
-    """The holders now; None if the ledger proves that it has no such anchor.
+    """Return the current holders, or None if the ledger proves that it has no such anchor.
 
     Raises:
         DDSError: the ledger cannot be read.
@@ -60,7 +60,7 @@ async def ledger_group(ledger: LedgerClient, anchor: SegmentID) -> Group | None:
 
 
 async def has_lapsed(ledger: LedgerClient, anchor: SegmentID) -> bool:
-    """Whether its payment ran out so recently that nodes may still hold it. Raises as `ledger_group`."""
+    """Whether the anchor expired so recently that nodes may still hold it. Raises as `ledger_group`."""
     if (await ledger.find(UPGRADE) or Upgrade()).version < Rules.V8:  # older hosts know no such table
         return False
     ended = await ledger.find(ENDED, anchor)
@@ -70,7 +70,7 @@ async def has_lapsed(ledger: LedgerClient, anchor: SegmentID) -> bool:
 async def wait_until(
     pending: Collection[asyncio.Task[None]], is_enough: Callable[[], bool], timeout_s: float | None = None
 ) -> None:
-    """Or until all these requests have ended, or the time is over."""
+    """Wait until `is_enough`, until all requests have ended, or until the timeout."""
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
             while (running := [task for task in pending if not task.done()]) and not is_enough():
@@ -80,7 +80,7 @@ async def wait_until(
 class Poll:
     """One offer to the holders of one anchor, and their answers. `key` is empty until a holder has named it.
 
-    A holder without a vote is asked again, to compare with the others first; unless the sender `is_holder` itself.
+    A holder without a vote is asked to compare with the others and answer again, unless the sender `is_holder` itself.
     """
 
     def __init__(
@@ -99,12 +99,12 @@ class Poll:
         self._network, self._anchor, self._query, self._is_holder = network, anchor, query, is_holder
         self._group: Group | None = None
         self._request = HeadRequest(anchor, key, offer.promise.raw, offer.record.raw)
-        self._claims: dict[NodeID, tuple[int, bytes]] = {}  # of all that replied, holders or not
-        self._promises = {b"": NOTHING, offer.promise.raw: offer.promise}  # verified: most holders send the same bytes
+        self._claims: dict[NodeID, tuple[int, bytes]] = {}  # from every node that replied, holder or not
+        self._promises = {b"": NOTHING, offer.promise.raw: offer.promise}  # verified once: most holders send the same bytes
         self._records = {b"": NOTHING, offer.record.raw: offer.record}
         self._pending: list[asyncio.Task[None]] = []
-        self._waited_for: set[NodeID] = set()  # their first answers are under way
-        self._urged: set[NodeID] = set()  # to compare
+        self._waited_for: set[NodeID] = set()  # their first answers are outstanding
+        self._asked_to_compare: set[NodeID] = set()  # already asked to compare
         self._is_heard = False
 
     @property
@@ -120,32 +120,32 @@ class Poll:
         return len(self.asked - self._claims.keys())
 
     def has_quorum(self) -> bool:
-        """Of the nodes that claim to be holders."""
+        """Whether a quorum of the nodes that claim to be holders has answered."""
         return (group := self.claimed) is not None and is_read(group, self.answers)
 
     def has_record(self) -> bool:
         return self.newest != NOTHING and self.has_quorum()
 
     def add_own(self, node: NodeID, replica: Replica, claim: tuple[int, bytes]) -> None:
-        """Of the holder that asks. `claim`: the anchor's width, and its shares."""
+        """Add the asking holder's own answer. `claim` is the anchor's width and the holder's shares."""
         self.asked.add(node)
         self.answers[node], self._claims[node] = replica, claim
 
     async def ask(self, nodes: Iterable[NodeID], is_enough: Callable[[], bool]) -> None:
-        """Ask those that were not asked yet. Returns when all have answered or failed, or LINGER_S after `is_enough`."""
+        """Ask the nodes that were not asked yet. Returns when all have answered or failed, or LINGER_S after `is_enough`."""
         for node in [each for each in dict.fromkeys(nodes) if each not in self.asked][:NODES_ASKED_MAX]:
             self.asked.add(node)
             self._waited_for.add(node)
             self._is_heard = False
             self._start(self._ask(node, self._query))
         for node in self.answers:
-            self._urge(node)
+            self._ask_to_compare(node)
         wait_s = self._network.connections.wait_s
         await wait_until(self._pending, is_enough, wait_s(HEARING_S) if self._is_holder else None)
         await wait_until(self._pending, lambda: False, wait_s(LINGER_S))
 
     async def hear(self) -> None:
-        """Wait for the nodes that were asked, up to HEARING_S: those that have answered may have been put back unawares."""
+        """Wait up to HEARING_S for slow nodes: those that have answered may have been rolled back without knowing it."""
 
         def is_enough() -> bool:
             if (group := self._group or self.claimed) is None or self._is_holder:
@@ -161,17 +161,17 @@ class Poll:
         self._pending.append(task := asyncio.create_task(request))
         self._network.connections.detach(task)
 
-    def _urge(self, node: NodeID) -> None:
+    def _ask_to_compare(self, node: NodeID) -> None:
         answer, group = self.answers[node], self._group
         lacks_vote = (
             (not is_sure(answer) and bool(self._claims[node][1])) if group is None else group.should_compare(node, answer)
         )
-        if lacks_vote and not self._is_holder and node not in self._urged:
-            self._urged.add(node)
+        if lacks_vote and not self._is_holder and node not in self._asked_to_compare:
+            self._asked_to_compare.add(node)
             self._start(self._ask(node, self._query._replace(compare=True)))
 
     async def tell(self, nodes: Iterable[NodeID]) -> None:
-        """Make the offer, and wait for every answer."""
+        """Send the offer, and wait for every answer."""
         await gather_all([self._ask(node, self._query) for node in nodes])
 
     async def ask_group(self, group: Group, is_enough: Callable[[], bool]) -> None:
@@ -180,7 +180,7 @@ class Poll:
         await self.ask(group.nodes, is_enough)
 
     async def search(self, is_enough: Callable[[], bool]) -> None:
-        """Find holders without the ledger, by ever costlier means until `is_enough`."""
+        """Find holders without the ledger, trying costlier methods until `is_enough`."""
         network = self._network
         if network.is_small:
             await self.ask(network.storing_nodes(), is_enough)
@@ -204,7 +204,7 @@ class Poll:
                 self.answers[node] = self._verified(reply)
             self._claims[node] = reply.width, reply.indices
             if reply.width:
-                self._urge(node)
+                self._ask_to_compare(node)
         except DDSError as error:
             log.debug("node %s gives no head: %s", id_text(node), error.message)
         finally:

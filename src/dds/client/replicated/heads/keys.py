@@ -31,10 +31,10 @@ class HeadKey:
 
 
 def derive_key(identity: SigningKey, network: str, label: str) -> HeadKey:
-    """The name reveals neither the identity nor the label. It differs by network, since IPNS records name none.
+    """Derive a head's key. Its name reveals neither identity nor label, and differs by network, since IPNS records name none.
 
     Raises:
-        InputError: not a label.
+        InputError: the label is invalid.
     """
     if not _LABEL.fullmatch(label):
         raise InputError(f"not a label for a head: {label[:100]!r}", hint="use a-z, 0-9, '.', '_' and '-', at most 100")

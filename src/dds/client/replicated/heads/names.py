@@ -1,4 +1,4 @@
-"""Names for readers: records are cached for their TTL, and a link with a name becomes a link to content.
+"""Resolves names for readers: caches records for their TTL, and turns a link with a name into a link to content.
 
 Source: docs/spec/heads.md, "Reading".
 """
@@ -18,25 +18,25 @@ from dds.wire.ipns import Record
 
 TTL_S: Final = 60
 TTL_S_MAX: Final = 86_400
-ABSENT_S: Final = 5  # for which a name without a record is not looked up again
+ABSENT_S: Final = 5  # how long the absence of a record is cached
 CACHED_MAX: Final = 1024
-LOOKUPS_MAX: Final = 64  # under way: a gateway's visitors can make up names
-STEPS_MAX: Final = 8  # names, one leading to the next
+LOOKUPS_MAX: Final = 64  # at once: a gateway's visitors can make up names
+STEPS_MAX: Final = 8  # in a chain of names
 
 
 class NameCache:
-    """One session's. Those who ask for one name at the same time share one lookup."""
+    """A session's cache of records. Concurrent requests for one name share a lookup."""
 
     def __init__(self, resolve: Callable[[str], Coroutine[Any, Any, Record | None]], clock_ms: Callable[[], int]) -> None:
         self._resolve, self._clock_ms = resolve, clock_ms
-        self._cached: dict[str, tuple[Record | None, range]] = {}  # with the milliseconds that it holds in; the oldest first
+        self._cached: dict[str, tuple[Record | None, range]] = {}  # with its validity in milliseconds; oldest first
         self._lookups: dict[str, asyncio.Task[tuple[Record | None, range]]] = {}
 
     async def record(self, name: str) -> Record | None:
-        """Its `ttl_s` is what is left of the TTL.
+        """Return a name's record, with the remaining TTL as its `ttl_s`.
 
         Raises:
-            UnavailableError: no record is known and too few holders answer, or too many lookups are under way.
+            UnavailableError: no record is known and too few holders answer, or too many lookups are running.
         """
         record, valid = self._cached.get(name, (None, range(0)))
         if self._clock_ms() not in valid:
@@ -64,7 +64,7 @@ class NameCache:
         self._cached.pop(name, None)
 
     async def follow(self, named: NamedLink) -> str:
-        """The link to the content that it leads to now.
+        """Return the link to the content that a name currently leads to.
 
         Raises:
             NotFoundError: the name has no record, or an expired one. FormatError: it leads to no content. As `record`.

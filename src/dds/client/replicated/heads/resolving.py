@@ -1,4 +1,4 @@
-"""Resolving a name: ask the holders, take the highest sequence, write it back and remember it.
+"""Resolves a name: asks the holders, takes the highest sequence, writes it back and remembers it.
 
 Needs neither the ledger nor the publisher. Decides when an absence is certain. Source: docs/spec/heads.md, "Reading".
 """
@@ -25,17 +25,17 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 REMEMBERED_MAX: Final = 4096  # names; those whose record changed longest ago are forgotten
-SILENT_SHARE_MAX: Final = 8  # without a ledger, one in so many nodes may be silent about a head that counts as absent
+SILENT_SHARE_MAX: Final = 8  # without a ledger, a head counts as absent only if at most one in this many nodes is unreachable
 
 
 class Resolver:
-    """One session's. `memory` is the home's: a name never goes back behind what the home has seen."""
+    """`memory` keeps the records that the home has seen, so that a name never goes back to an older one."""
 
     def __init__(self, network: Network, memory: HeadStore) -> None:
         self._network, self._memory = network, memory
 
     async def resolve(self, key: bytes, *, allow_stale: bool, thorough: bool = False) -> Numbered:
-        """NOTHING if the head certainly has no record. See `Heads.resolve`.
+        """Return the newest record, or NOTHING if the head certainly has none. See `Heads.resolve`.
 
         Raises:
             UnavailableError: too few holders answer; with `allow_stale` only if no record is known at all.
@@ -61,7 +61,7 @@ class Resolver:
         return newest
 
     async def _find(self, poll: Poll) -> bool:
-        """Ask until the poll's newest record, or its lack of one, is certain. Whether it is."""
+        """Ask nodes until the newest record, or its absence, is certain. Returns whether it is."""
 
         def seems_absent() -> bool:
             return not poll.answers and 2 * poll.silent < len(poll.asked)
@@ -77,7 +77,7 @@ class Resolver:
         return poll.has_record()
 
     async def _confirm(self, poll: Poll, ledger: LedgerClient) -> bool:
-        """Ask the holders that the ledger names. Whether the poll is certain then."""
+        """Ask the holders that the ledger names. Returns whether the result is certain."""
         try:
             async with asyncio.timeout(self._network.connections.wait_s(LEDGER_TIMEOUT_S)):
                 group = await ledger_group(ledger, anchor_of(poll.key).segment)
@@ -90,7 +90,7 @@ class Resolver:
         return is_read(group, poll.answers)
 
     async def remembered(self, key: bytes) -> Numbered:
-        """A read-only or damaged home remembers nothing."""
+        """Return the newest record that the home has seen. A read-only or damaged home may have none."""
         with suppress(DDSError):
             return verify_record(key, (await asyncio.to_thread(self._memory.get, anchor_of(key).segment)).replica.record.raw)
         return NOTHING

@@ -38,7 +38,7 @@ Judge = Callable[[Group, Answers, Numbered], Outcome]
 
 
 class Update:
-    """Use `run`, once. `expected`: the record that the caller's change is based on. `sign`: the new record, by sequence."""
+    """One update; call `run` once. `expected` is the record that the change is based on; `sign` makes the new one."""
 
     def __init__(self, network: Network, key: HeadKey, expected: Numbered, sign: Callable[[int], bytes]) -> None:
         self._network, self._key, self._expected, self._sign = network, key, expected, sign
@@ -46,7 +46,7 @@ class Update:
         self._group: Group | None = None
 
     async def run(self, highest: int) -> Numbered:
-        """The acknowledged record. `highest`: a sequence that it must exceed.
+        """Return the acknowledged record, whose sequence exceeds `highest`.
 
         Raises:
             HeadConflict: the head is no longer `expected`. NotFoundError: it has no anchor.
@@ -73,7 +73,7 @@ class Update:
         raise UnavailableError(f"other writers keep changing {self._key.label}", hint="try again")
 
     async def _round(self, offer: Replica, judge: Judge, own: Numbered) -> tuple[bool, Replica]:
-        """Whether the round is won, and the newest of all that was seen in it."""
+        """Run one round. Returns whether it was won, and the newest state seen in it."""
         anchor = self._key.anchor.segment
         poll = Poll(self._network, anchor, self._key.signer.public, offer)
 
@@ -81,14 +81,14 @@ class Update:
             group = poll.claimed if self._ledger is None else self._group
             outcome = Outcome.TOO_FEW if group is None else judge(group, poll.answers, own)
             is_higher = any(each.sequence > own.sequence for each in poll.answers.values())
-            return outcome is Outcome.WON or (outcome is Outcome.OUTBID and is_higher)  # a bare no may be a lie
+            return outcome is Outcome.WON or (outcome is Outcome.OUTBID and is_higher)  # a bare refusal may be a lie
 
         if self._ledger is None:
             await poll.search(is_decided)
         elif (group := self._group or await ledger_group(self._ledger, anchor)) is not None:
             self._group = group
             await poll.ask_group(group, is_decided)
-        if judge is prepared:  # what it finds is overwritten next
+        if judge is prepared:  # the next round overwrites what this one finds
             await poll.hear()
         answers = dict(poll.answers)  # a later answer may come from a node that was replaced after the next line
         self._group = poll.claimed if self._ledger is None else await ledger_group(self._ledger, anchor)

@@ -1,7 +1,7 @@
-"""Finding the holders of a log, reading from them and writing to them. Writers, readers and new holders all use this.
+"""Reads from and writes to the holders of a log, which heads/holders.py finds. Writers, readers and new holders use this.
 
-Every reply is verified; a node that sends a forgery, or lacks the route, counts as silent. What the answers prove is decided in
-protocol/log.py. Source: docs/spec/log.md.
+Every reply is verified; a node that sends a forgery, or lacks the route, counts as unreachable. protocol/log.py decides what
+the answers prove. Source: docs/spec/log.md.
 """
 
 from __future__ import annotations
@@ -68,17 +68,17 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-HEDGE_S: Final = 1.0  # that a write waits for the preferred holders before it goes to all
+HEDGE_S: Final = 1.0  # how long a write waits for the preferred holders before it goes to all
 VERIFIED_MAX: Final = 64  # most holders send the same few signed bytes
 SAMPLED_MAX: Final = 24  # nodes
-OLD_PART_MAX: Final = 4  # a log bears 6 of 16 holders that do not answer, and some will be offline
+OLD_PART_MAX: Final = 4  # a log tolerates 6 of 16 holders that do not answer, and some will be offline
 SHORT_HINT: Final = "try again when more nodes are online; nodes of older releases cannot keep logs until they are upgraded"
 
 Answers = dict[NodeID, Replica]
 
 
 async def has_log_nodes(network: Network) -> bool:
-    """Whether an anchor would be of use: few of a sample of nodes run a release without logs."""
+    """Whether the network can keep a log: in a sample of nodes, few run a release without logs."""
     request, is_old = LogRequest(bytes(ID_BYTES)), list[bool]()
 
     async def ask(node: NodeID) -> None:
@@ -101,7 +101,7 @@ async def has_log_nodes(network: Network) -> bool:
 
 
 async def count_denials(network: Network, nodes: Iterable[NodeID], content: CID) -> int:
-    """How many of the nodes say that the content is on their denylist."""
+    """Count the nodes that say that the content is on their denylist."""
 
     async def denies(node: NodeID) -> bool:
         path, timeout_s = f"/v1/content/{cid_text(content)}?{FOR_UPKEEP}", network.connections.wait_s(TIMEOUT_S)
@@ -131,10 +131,11 @@ class _Write(NamedTuple):
 
 
 def check_writer(writer: Progress, replica: Replica, fence_epoch: int = 0) -> None:
-    """Only the writer's own signatures count here, so no holder can stop it. `fence_epoch`: one that it is renewing to.
+    """Check a holder's state against the writer's. Only the writer's own signatures count, so no holder can stop it.
+    `fence_epoch` is the epoch that it is renewing to, if any.
 
     Raises:
-        LogFenced, LogBehind: the writer must not go on.
+        LogFenced, LogBehind: the writer must stop.
     """
     epoch, own = replica.fence.value.epoch, fence_epoch or writer.epoch
     if epoch > own and not is_renewal(epoch, own):
@@ -145,7 +146,7 @@ def check_writer(writer: Progress, replica: Replica, fence_epoch: int = 0) -> No
 
 
 class Holders:
-    """Of one log. Call `find` first. `key` is empty until a holder has named it. `own`: the node that asks, if it is one."""
+    """The holders of one log. Call `find` first. `key` is empty until a holder names it. `own`: the asking node, if any."""
 
     def __init__(
         self, network: Network, ledger: LedgerClient | None, anchor: SegmentID, key: bytes, room_bytes: int, own: bytes = b""
@@ -155,18 +156,18 @@ class Holders:
         self._network, self._ledger, self._anchor, self._room_bytes, self._own = network, ledger, anchor, room_bytes, own
         self._claimed_copies: dict[NodeID, int] = {}
         self._preferred: list[NodeID] = []
-        self._busy: Counter[NodeID] = Counter()  # requests that were left behind
-        self._late: set[NodeID] = set()  # a thorough survey has waited for them in vain, and they have not answered since
+        self._busy: Counter[NodeID] = Counter()  # requests that still run in the background
+        self._late: set[NodeID] = set()  # missed a thorough survey, and have not answered since
         self._marked: dict[NodeID, Marks] = {}
         self._verified = lru_cache(VERIFIED_MAX)(verified)
 
     @property
     def preferred(self) -> list[NodeID]:
-        """Those that acknowledged the last write."""
+        """The holders that acknowledged the last write."""
         return self._preferred[: self.copies]
 
     async def find(self, *, thorough: bool = False) -> bool:
-        """Learn who the holders are now; False if there is no anchor. Without a ledger, `thorough` waits for every node.
+        """Find the current holders. Returns False if there is no anchor. Without a ledger, `thorough` waits for every node.
 
         Raises:
             DDSError: the ledger cannot be read.
@@ -178,14 +179,15 @@ class Holders:
         return group is not None
 
     async def use(self, group: Group) -> None:
-        """These holders, which the ledger has named."""
+        """Use these holders, which the ledger has named."""
         assert group.encoding is not None
         self.group, self.copies, self.former_copies = group, group.encoding.copies, group.former.copies if group.former else 0
         await find_addresses(self._network, [node for node in group.nodes if node != self._own])
 
     async def find_as_holder(self, group: Group | None, copies: int, claim: tuple[int, bytes]) -> bool:
-        """As `find`, for the node `own`. Without a `group`, what it knows from its own share counts: m + 1, and its `claim` of
-        the width and its shares."""
+        """As `find`, for the node `own`. Without a `group` it relies on its own share for `copies` (m + 1) and for its `claim`
+        of the width and its shares.
+        """
         if group is not None:
             await self.use(group)
             return True
@@ -209,7 +211,7 @@ class Holders:
         return poll.claimed is not None
 
     async def former(self) -> list[NodeID]:
-        """The nodes to ask for what former holders have. Those whose share is gone cannot be told from others."""
+        """Return the nodes that may be former holders. One whose share is gone looks like any other node."""
         if self._network.is_small:
             return self._network.storing_nodes()
         poll = Poll(self._network, self._anchor, b"", is_holder=True)
@@ -240,7 +242,8 @@ class Holders:
         thorough: bool = False,
     ) -> Answers:
         """Ask all holders, and `others`. Returns when all have answered or failed, or LINGER_S after a quorum has. `thorough`
-        waits up to HEARING_S for the rest, because those that answer first may have been put back unawares."""
+        waits up to HEARING_S for the rest, because the first to answer may have been rolled back without knowing it.
+        """
         request, answers, pending = LogRequest(self._anchor, self.key, fence, report=report), Answers(), []
         awaited = {node for node in (*self.group.nodes, *others) if node != self._own}
 
@@ -274,12 +277,13 @@ class Holders:
         return dict(answers)
 
     def forget_lateness(self) -> None:
-        """The next thorough survey waits for every holder again."""
+        """Make the next thorough survey wait for every holder again."""
         self._late.clear()
 
     async def seal(self, fence: Verified[Fence], answers: Answers) -> Answers:
-        """Have the nodes that gave these answers refuse further writes of that epoch. Returns what they list then. A node of an
-        older release cannot; a writer that such a node has acknowledged reads the ledger."""
+        """Make the nodes that gave these answers refuse further writes of that epoch, and return their listings. A node of an
+        older release cannot seal, so a writer that it has acknowledged checks the ledger.
+        """
 
         async def seal(node: NodeID) -> Replica | None:
             signed = b"" if answers[node].standing is None else fence.raw
@@ -291,8 +295,9 @@ class Holders:
         return {node: replica for node, replica in zip(answers, sealed, strict=True) if replica is not None}
 
     async def fetch(self, *listings: Mapping[NodeID, Iterable[BatchID]]) -> AsyncIterator[list[VerifiedBatch]]:
-        """Each listed batch once, as far as anybody gives it, by the first of the `listings` if possible. A holder that gives
-        nothing is not asked again. A batch with withheld posts is asked of every holder that lists it, and comes last."""
+        """Yield each listed batch that can be fetched, once, preferring earlier `listings`. A holder that returns nothing is
+        not asked again. A batch with withheld posts is requested from every holder that lists it, and comes last.
+        """
         whole, partial = set[BatchID](), dict[BatchID, VerifiedBatch]()
         for node, listing in (each for some in listings for each in some.items()):
             wanted = sorted(set(listing) - whole)
@@ -324,7 +329,7 @@ class Holders:
     async def write(
         self, fence: Verified[Fence], marks: Marks, batch: Batch | None, *, to_all: bool = False, writer: Progress | None = None
     ) -> None:
-        """Returns when m + 1 holders have the marks and the batch on disk. With `to_all` the others are sent them then.
+        """Return when m + 1 holders have the marks and the batch on disk. With `to_all`, the others get them afterwards.
 
         Raises:
             LogFenced, LogSealed, LogBehind, NotEnoughNodes; or the ledger cannot be read.
@@ -335,7 +340,7 @@ class Holders:
         )
         await self._write(write, to_all=False)
         if self._ledger is not None and any(each.standing is None for each in write.acked.values()):
-            with suppress(DDSError, TimeoutError):  # they take writes even after new holders have copied the log
+            with suppress(DDSError, TimeoutError):  # older nodes accept writes even after new holders have copied the log
                 async with asyncio.timeout(self._network.connections.wait_s(HEDGE_S)):
                     await self.find()
         if self._missing(write) and not write.sealed and await self.find(thorough=True):  # holders may have been replaced
@@ -346,13 +351,13 @@ class Holders:
             raise self._too_few(copies_on(self.group, write.acked), self.copies)
         self._preferred = list(dict.fromkeys([*write.acked, *self._preferred]))
         for node in (node for node in self.group.nodes if to_all and node not in write.acked):
-            self._leave_behind(asyncio.create_task(self._offer(node, write)), node)
+            self._detach(asyncio.create_task(self._offer(node, write)), node)
 
     def _missing(self, write: _Write) -> int:
         return max(0, self.copies - copies_on(self.group, write.acked))
 
     async def _write(self, write: _Write, *, to_all: bool) -> None:
-        """The holders of the last write come first: only they can tell that the writer has been put back."""
+        """Try the holders of the last write first: only they can detect that the writer was rolled back."""
         nodes, loop = self.group.nodes, asyncio.get_running_loop()
         waiting = [node for node in dict.fromkeys([*self._preferred, *nodes]) if node in nodes]
         waiting.sort(key=lambda node: (self._busy[node] > 0, self._network.ranking.avoided(node, loop.time())))
@@ -372,15 +377,15 @@ class Holders:
                         write.add(node, replica)
         finally:
             for task, node in running.items():
-                self._leave_behind(task, node)
+                self._detach(task, node)
 
-    def _leave_behind(self, task: asyncio.Task[Replica | None], node: NodeID) -> None:
+    def _detach(self, task: asyncio.Task[Replica | None], node: NodeID) -> None:
         self._busy[node] += 1
         task.add_done_callback(lambda _: self._busy.subtract([node]))
         self._network.connections.detach(task)
 
     async def _offer(self, node: NodeID, write: _Write) -> Replica | None:
-        """The marks go along until the node has them: it frees room by them."""
+        """Send a write to one node. The marks are included until it has them, because they let it free space."""
         request = write.request if self._marked.get(node) is write.marks else replace(write.request, marks=write.marks.raw)
         replica = await self._replica(node, request, write.query)
         if replica is not None and not replica.is_behind and replica.sealed < write.writer.epoch:

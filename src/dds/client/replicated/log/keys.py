@@ -1,4 +1,4 @@
-"""The key of a log, derived from an identity, a label and the log's room. Source: docs/spec/log.md."""
+"""The key of a log, derived from an identity, a label and the log's capacity. Source: docs/spec/log.md."""
 
 from __future__ import annotations
 
@@ -20,15 +20,12 @@ class LogKey:
 
     @property
     def anchor(self) -> Anchor:
-        """Slow at first: see `anchor_of`."""
+        """The log's anchor. The first call is slow: see `anchor_of`."""
         return anchor_of(self.signer.public, self.room_bytes)
 
 
 def derive_log_key(identity: SigningKey, network: str, label: str, room_bytes: int) -> LogKey:
-    """
-    Raises:
-        InputError: not a label, or not a room that a log can have.
-    """
+    """Derive a log's key. Raises InputError if the label or the capacity is invalid."""
     if not is_room(room_bytes):
         raise InputError(f"the room of a log must be a multiple of {ROOM_UNIT_BYTES:,} bytes, at most {ROOM_BYTES_MAX:,}")
     seed = derive_key(identity, network, label).signer.seed

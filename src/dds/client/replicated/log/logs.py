@@ -31,7 +31,7 @@ from dds.primitives.errors import InputError, LogFenced, NotEnoughNodes, NotFoun
 from dds.protocol.log import marks_of, tail_of
 from dds.wire.rooms import Room
 
-ANCHOR_ENDING: Final = ".log"  # of its name in the catalog, after the label
+ANCHOR_ENDING: Final = ".log"  # follows the label in its catalog name
 
 
 class Logs:
@@ -40,19 +40,19 @@ class Logs:
         self._open: list[Log] = []
 
     def key(self, label: str, room_bytes: int) -> LogKey:
-        """The same in every home of this identity on this network. Another room is another log.
+        """Derive a log's key, which is the same in every home of this identity on this network. It depends on `room_bytes`.
 
         Raises:
-            InputError: not a label, or not a multiple of 256 KiB up to 12 MiB.
+            InputError: the label is invalid, or the capacity is not a multiple of 256 KiB up to 12 MiB.
         """
         return derive_log_key(self._network.key, self._network.name, label, room_bytes)
 
     async def keep(
         self, key: LogKey, like: PutOptions | None = None, until_ms: int | None = None, *, renewal: str = ""
     ) -> PutResult | None:
-        """Store the log's anchor if it has none, and return that put. Revive one that has lapsed. Otherwise renew it if it ends
-        before `until_ms`, or if this home does not pay for it yet. Term, price limit and a custom geometry are those of `like`.
-        `renewal`: another term for renewing. No quote is shown.
+        """Store the log's anchor if it has none, and return that put. Revive an expired anchor. Otherwise renew it if it ends
+        before `until_ms`, or if this home does not pay for it yet. `like` gives the term, price limit and a custom geometry;
+        `renewal` overrides the term of a renewal. No quote is shown.
 
         Raises:
             As `put` and `renew`.
@@ -70,7 +70,7 @@ class Logs:
                 raise InputError(f"a log needs k of at most {STANDARD.k}: its holders' shares would not pay for it")
             options = replace(options, class_name=CUSTOM_CLASS, k=like.k, m=like.m)
         result = await self._storing.put_anchor(name, Room(key.signer.public, key.room_bytes), options)
-        with suppress(NotEnoughNodes, LogFenced):  # the caller's own `open` says so
+        with suppress(NotEnoughNodes, LogFenced):  # the caller's own `open` reports it
             await self._drop_remains(key)
         return result
 
@@ -79,7 +79,7 @@ class Logs:
         return await self._anchors.revive(key.label + ANCHOR_ENDING, Room(key.signer.public, key.room_bytes), term, until_ms)
 
     async def has_lapsed(self, key: LogKey) -> bool:
-        """For a log that has no anchor: whether `revive` may bring it back."""
+        """Whether `revive` may bring back a log that has no anchor."""
         ledger = self._network.configured_ledger()
         return ledger is not None and await has_lapsed(ledger, await asyncio.to_thread(lambda: key.anchor.segment))
 
@@ -87,13 +87,14 @@ class Logs:
         return await self._anchors.was_removed(key.anchor.content)
 
     async def glimpse_lapsed(self, key: LogKey) -> list[Logged]:
-        """As `glimpse`, of a log that has no anchor: from the nodes that say that they still hold it."""
+        """As `glimpse`, for a log that has no anchor. Asks the nodes that claim to still hold it."""
         holders = Holders(self._network, None, key.anchor.segment, key.signer.public, key.room_bytes)
         return await read_unconfirmed(holders) if await self.has_lapsed(key) and await holders.find() else []
 
     async def _drop_remains(self, key: LogKey) -> None:
-        """Holders of an expired anchor that were selected again may still have a part of its log. It is dropped only if every
-        holder has answered, and the rest is with none of them."""
+        """Drop the remains of an expired log, which holders that were selected again may still have. This happens only if every
+        holder has answered and none has the missing part.
+        """
         seen = await self.salvage(key)
         if seen is not None and seen.gaps and not seen.silent:
             log = await self.open(key)
@@ -101,12 +102,12 @@ class Logs:
                 await log.truncate(left.gaps[-1].stop if left.end > seen.end else left.end)
 
     async def open(self, key: LogKey, *, settle: bool = True) -> Log:
-        """Become the log's only writer. Its records are then what every later writer will find, followed by this one's.
+        """Become the log's only writer. Every later writer will find its current records, followed by this writer's.
         Without `settle` that holds only from the first write on, which saves a round trip.
 
         Raises:
-            NotFoundError: `keep` was not called, or the anchor has expired. LogFenced: others keep opening it.
-            NotEnoughNodes: more than m holders do not answer. RemoteError: the ledger does not.
+            NotFoundError: `keep` was not called, or the anchor has expired. LogFenced: other writers keep opening it.
+            NotEnoughNodes: more than m holders do not answer. RemoteError: the ledger is unreachable.
         """
         if (holders := await self._find(key)) is None:
             raise NotFoundError(f"the log {key.label} has expired, was removed or was never stored", hint="see: dds list")
@@ -116,17 +117,17 @@ class Logs:
         return log
 
     async def read(self, key: LogKey) -> Replay | None:
-        """Without fencing; None if there is no anchor. The last records may not be acknowledged. Raises as `open`."""
+        """Read without fencing; None if there is no anchor. The last records may be unacknowledged. Raises as `open`."""
         holders = await self._find(key)
         return None if holders is None else await read_log(holders)
 
     async def salvage(self, key: LogKey) -> Salvage | None:
-        """As `read`, but it waits for late holders, and missing batches are gaps in the result instead of an error."""
+        """As `read`, but wait for slow holders, and report missing batches as gaps instead of raising."""
         holders = await self._find(key)
         return None if holders is None else (await read_chain(holders, thorough=True)).salvage
 
     async def glimpse(self, key: LogKey) -> list[Logged]:
-        """Without a quorum; see `read_unconfirmed`. Nothing may be concluded from what it lacks."""
+        """Read without a quorum; see `read_unconfirmed`. A missing record proves nothing."""
         holders = await self._find(key)
         return [] if holders is None else await read_unconfirmed(holders)
 

@@ -1,4 +1,4 @@
-"""Reading a log's records from its holders. Source: docs/spec/log.md, "Reading"."""
+"""Reads a log's records from its holders. Source: docs/spec/log.md, "Reading"."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ class Replay(NamedTuple):
 
 
 class Salvage(NamedTuple):
-    """What is left of a log."""
+    """The readable part of a log."""
 
     start: int
     end: int
     note: bytes
     records: list[Logged]  # one just before a gap may never have been acknowledged
-    gaps: list[range]  # the positions that no holder gave, in order
-    silent: int  # holders that did not answer. Unless it is 0, what is missing may come back
+    gaps: list[range]  # the positions that no holder returned, in order
+    silent: int  # holders that did not answer; unless this is 0, missing records may come back
 
 
 class Chain(NamedTuple):
@@ -51,31 +51,28 @@ class Chain(NamedTuple):
         )
 
     def whole(self) -> Chain:
-        """
-        Raises:
-            LogIncomplete
-        """
+        """Return the chain. Raises LogIncomplete if it has gaps."""
         if self.gaps:
             raise LogIncomplete("no holder that answers has a part of the log", hint="try again when more nodes are online")
         return self
 
 
 async def read_log(holders: Holders) -> Replay:
-    """Every acknowledged record, and perhaps a last batch that was not.
+    """Return every acknowledged record, and perhaps a last batch that was not acknowledged.
 
     Raises:
-        NotEnoughNodes: too few holders answer. LogIncomplete: none of them gives one of the batches.
+        NotEnoughNodes: too few holders answer. LogIncomplete: none of them returns one of the batches.
     """
     return Replay(*(await read_chain(holders)).whole().salvage[:4])
 
 
 async def read_batches(holders: Holders, tail: Tail, start: Point) -> list[VerifiedBatch]:
-    """Raises as `read_log`."""
+    """Return the batches from `start` to `tail`. Raises as `read_log`."""
     return (await read_chain(holders, (tail, Mark(0, 0, tail.parent, start, tail.end, b"")))).whole().batches
 
 
 async def read_unconfirmed(holders: Holders) -> list[Logged]:
-    """What the holders that answer have, whether or not they count. Records may be missing, or long truncated."""
+    """Return the records of any holders that answer, without a quorum. Records may be missing, or long truncated."""
     answers = await holders.survey(Report.LISTING, is_enough=bool)
     return (
         await _chain(holders, answers, tail_of(answers.values()), marks_of(answers.values()).truncation.value)
@@ -83,7 +80,8 @@ async def read_unconfirmed(holders: Holders) -> list[Logged]:
 
 
 async def read_chain(holders: Holders, known: tuple[Tail, Mark] | None = None, *, thorough: bool = False) -> Chain:
-    """`known`: a writer's tail and truncation. Before a batch counts as missing, every holder has had its time to answer.
+    """Read the chain of batches. `known` is a writer's tail and truncation. A batch counts as missing only after every holder
+    has had time to answer.
 
     Raises:
         NotEnoughNodes

@@ -1,8 +1,8 @@
 """The writer of a log: fences its predecessors, then appends in batches, one at a time.
 
-A batch leaves at once when none is under way, and otherwise takes all that arrived meanwhile. After a write has failed nobody
-knows whether it counts, so the writer closes: opening the log again decides it. When new holders seal its epoch,
-it renews the epoch and repeats the write. Source: docs/spec/log.md, "Writing".
+A batch is sent at once if none is in flight, and otherwise collects the records that arrive meanwhile. The outcome of a failed
+write is unknown, so the writer closes; reopening the log decides it. When new holders seal its epoch, the writer renews the
+epoch and repeats the write. Source: docs/spec/log.md, "Writing".
 """
 
 from __future__ import annotations
@@ -52,10 +52,10 @@ from dds.wire.log import (
 )
 
 FENCE_ATTEMPTS_MAX: Final = 6
-FENCE_PAUSE_S: Final = 0.1  # at most, times the attempts so far
+FENCE_PAUSE_S: Final = 0.1  # the longest pause is this times the attempts so far
 RENEWALS_AT_ONCE_MAX: Final = 8  # for one write; each new holder may seal the epoch once
 BODY_FRAME_BYTES: Final = 8
-GROUP_MS: Final = 60_000  # after that a writer reads the holders from the ledger again
+GROUP_MS: Final = 60_000  # the interval at which a writer reads the holders from the ledger again
 
 
 class Log:
@@ -66,8 +66,8 @@ class Log:
         self._network, self._key, self._holders = network, key, holders
         self._fence, self._marks, self._tail = NO_FENCE, Marks(), Tail(0, Point())
         self._progress = Progress(0, None)  # as of the last write that was begun
-        self._is_settled = False  # something of this epoch is acknowledged, so no other tail can win
-        self._begins: list[Point] = []  # of batches, as far as known
+        self._is_settled = False  # a write of this epoch is acknowledged, so no other tail can win
+        self._begins: list[Point] = []  # the known batch starts
         self._queue: deque[tuple[Record, asyncio.Future[int]]] = deque()
         self._turn = asyncio.Lock()
         self._flushing: asyncio.Task[None] | None = None
@@ -93,7 +93,7 @@ class Log:
 
     @property
     def is_unused(self) -> bool:
-        """Whether it has never had a record."""
+        """Whether the log has never had a record."""
         return not self._tail.end.offset
 
     @property
@@ -138,7 +138,7 @@ class Log:
         self._tail, self._marks = tail, marks_of(answers.values())
 
     def _may_write(self, answers: Answers) -> bool:
-        """A write needs m + 1 holders. If fewer were heard, one that takes it may have a tail that the writer has not seen."""
+        """A write needs m + 1 holders. If fewer answered, one that takes it may have a tail that the writer has not seen."""
         return self._holders.has_quorum(answers) and copies_on(self._holders.group, answers) >= self._holders.copies
 
     def _too_few(self, answers: Answers) -> DDSError:
@@ -170,7 +170,7 @@ class Log:
         raise LogFenced(f"other writers keep opening the log {self._key.label}", hint="stop one of them")
 
     async def _renew(self) -> None:
-        """Go on in the next epoch, with the holders that the ledger names now. No other writer can have come between."""
+        """Continue in the next epoch, with the holders that the ledger names now. No other writer can have intervened."""
         holders = self._holders
         await holders.find(thorough=True)
         for _ in range(FENCE_ATTEMPTS_MAX):
@@ -206,7 +206,7 @@ class Log:
         return (await self._read()).whole().salvage.records
 
     async def salvage(self) -> Salvage:
-        """As `replay`, but missing batches are gaps in the result instead of an error. Truncating past a gap gives it up."""
+        """As `replay`, but report missing batches as gaps instead of raising. Truncating past a gap gives it up."""
         return (await self._read()).salvage
 
     async def _read(self) -> Chain:
@@ -218,7 +218,7 @@ class Log:
     # -- appending --------------------------------------------------------------------------------------------------------
 
     async def append(self, data: bytes, post: Post | None = None) -> int:
-        """The record's position, once m + 1 holders have it on disk. Calls return in their order.
+        """Append a record, and return its position once m + 1 holders have it on disk. Calls return in order.
 
         Raises:
             LogFull: nothing was written; truncate, and try again. LimitError: the record is too large.
@@ -262,7 +262,7 @@ class Log:
         self._begins.append(begin)
 
     def _take(self) -> list[tuple[Record, asyncio.Future[int]]]:
-        """The next batch. Records that the log has no room for are refused."""
+        """Take the next batch from the queue. Records that do not fit into the log are refused."""
         taken, size = [], BODY_FRAME_BYTES
         while self._queue and size + (more := record_bytes(self._queue[0][0])) <= BODY_BYTES_MAX:
             record, done = self._queue.popleft()
@@ -278,10 +278,10 @@ class Log:
     # -- marks ------------------------------------------------------------------------------------------------------------
 
     async def truncate(self, position: int, note: bytes = b"") -> None:
-        """Drop the records below `position` and keep `note`, both or neither. A call that fails may still take effect.
+        """Atomically drop the records below `position` and store `note`. A call that fails may still take effect.
 
         Raises:
-            InputError: not between `start` and `end`. LimitError: the note is too long. Otherwise as `append`.
+            InputError: the position is not between `start` and `end`. LimitError: the note is too long. Otherwise as `append`.
         """
         if len(note) > NOTE_BYTES_MAX:
             raise LimitError(f"the note of a log has at most {NOTE_BYTES_MAX:,} bytes")
@@ -297,7 +297,7 @@ class Log:
             self._begins = [each for each in self._begins if each.position > position]
 
     async def check(self) -> None:
-        """Returns if no other writer had opened the log when this was called. Raises as `append`."""
+        """Verify that no other writer had opened the log before this call. Raises as `append`."""
         async with self._writing():
             await self._renewing(partial(self._write, self._marks))
 
@@ -315,15 +315,15 @@ class Log:
     async def _writing(self) -> AsyncIterator[None]:
         async with self._turn:
             self._check_open()
-            self._find_again()
+            self._refresh_holders()
             try:
                 yield
             except BaseException as error:
                 self._failure = error if isinstance(error, DDSError) else _interrupted()
                 raise
 
-    def _find_again(self) -> None:
-        """In the background: writing does not wait for the ledger."""
+    def _refresh_holders(self) -> None:
+        """Refresh the holders in the background, so that writes do not wait for the ledger."""
 
         async def find() -> None:
             with suppress(DDSError):
@@ -340,7 +340,7 @@ class Log:
             raise self._failure.with_traceback(None)
 
     async def close(self) -> None:
-        """Waits for the appends under way."""
+        """Close the log after the running appends."""
         if self._flushing is not None:
             await asyncio.wait([self._flushing])
         self._failure = self._failure or UnavailableError(f"the log {self._key.label} is closed", hint="open it again")

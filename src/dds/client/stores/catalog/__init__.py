@@ -1,1 +1,1 @@
-"""The catalog on the network: synchronizing it, paying for it, and when that happens."""
+"""The catalog on the network: synchronization, payment and scheduling."""

@@ -1,7 +1,6 @@
-"""The objects that hold the catalog, its packs and the anchor of its head: storing, reading, renewing and releasing them.
+"""The objects that hold the catalog: its packs and the anchor of its head. Decides how long they are paid for.
 
-They are ordinary content named `catalog/…`, repaired, upgraded and recovered like any other. Listings leave them out.
-Source: docs/spec/catalog.md, "Cost".
+They are named `catalog/…`, and listings leave them out. Source: docs/spec/catalog.md, "Cost".
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ from dds.wire.rooms import Room
 PACK_NAME: Final = OWN_PREFIX + "pack"
 ANCHOR_NAME: Final = CATALOG_HEAD
 AHEAD_MS: Final = MONTH_MS  # paid beyond the longest object, so that not every put needs a renewal
-FORECAST_MS_MAX: Final = 120 * MONTH_MS  # of an object's renewals from escrow, so much is matched in advance
+FORECAST_MS_MAX: Final = 120 * MONTH_MS  # at most this much of an object's renewals from escrow is matched in advance
 
 
 class CatalogPacks:
@@ -48,12 +47,12 @@ class CatalogPacks:
         await asyncio.to_thread(self._catalog.rename, key.anchor.content, ANCHOR_NAME)
 
     async def put_anchor(self, name: str, room: Room, options: PutOptions) -> PutResult:
-        """For `Anchors`."""
+        """Implements `anchors.Payer`."""
         self.internal.count(result := await self._storing.put_anchor(ANCHOR_NAME, room, await self._options()))
         return result
 
     async def renew(self, contents: Sequence[CID], term: str = "", *, adopt: bool = False) -> RenewalResult:
-        """For `Anchors`."""
+        """Implements `anchors.Payer`."""
         terms = Lifecycle(self._network, self._catalog, self._home, self._network.configured_ledger())
         self.internal.count(result := await terms.renew(contents, term, lambda offer: True, adopt=adopt))
         return result
@@ -64,7 +63,7 @@ class CatalogPacks:
     async def _options(self) -> PutOptions:
         options = PutOptions(dedup="off")
         if self._network.configured_ledger() is None and len(self._network.storing_nodes()) < STANDARD.n:
-            nodes = len(self._network.storing_nodes())  # no registry says what fits, so it is stored as the content is
+            nodes = len(self._network.storing_nodes())  # without a registry, use a geometry that the content uses
             fitting = [(m, k) for k, m in await asyncio.to_thread(self._catalog.geometries) if k + m <= nodes]
             if fitting:
                 options = replace(options, class_name=CUSTOM_CLASS, m=max(fitting)[0], k=max(fitting)[1])
@@ -85,10 +84,10 @@ class CatalogPacks:
         await self.internal.revive([*dict.fromkeys([*await asyncio.to_thread(self._notes.own), *also])])
 
     async def keep_paid(self, anchor: Anchor) -> None:
-        """For as long as the longest object, and the packs also for as long as the anchor's endowment.
+        """Prepay the catalog as long as the longest object, and its packs also as long as the anchor's endowment.
 
         Raises:
-            UnavailableError: one cannot be renewed. InputError: the account has too little.
+            UnavailableError: an object cannot be renewed. InputError: the account has too little.
         """
         ledger, now_ms = self._network.configured_ledger(), self._network.now_ms()
         until_ms = await asyncio.to_thread(self._notes.last_end_ms, now_ms + FORECAST_MS_MAX)

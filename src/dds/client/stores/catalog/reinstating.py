@@ -23,11 +23,11 @@ from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.term_records import unpack_needs
 from dds.wire.catalog import Entry
 
-RELEASED_EPOCHS_MAX: Final = 2  # that are left of a released segment's term
+RELEASED_EPOCHS_MAX: Final = 2  # the most that remains of a released segment's term
 
 
 async def reinstate(network: Network, catalog: Catalog, ledger: LedgerClient, entries: Mapping[CID, Entry]) -> RenewalResult:
-    """Each until its recorded end, or for the default term where that was overwritten."""
+    """Renew each affected object until its recorded end, or for the default term if that record was overwritten."""
     needs = {cid: unpack_needs(entry.needs or b"") for cid, entry in entries.items()}
     books = await read_books(ledger, network.key.public, (each for need in needs.values() for each in need), network.now_ms)
     ends = {cid: books.params.epoch_of(entry.ends_ms or network.now_ms()) for cid, entry in entries.items()}
@@ -41,7 +41,7 @@ async def reinstate(network: Network, catalog: Catalog, ledger: LedgerClient, en
 
 
 def _is_released(books: LedgerSnapshot, segment_id: SegmentID, *, is_far: bool) -> bool:
-    """`is_far`: the object is to outlast a released segment. Older ledger rules show a release in no other way."""
+    """`is_far`: the object should outlast a released segment. Under older ledger rules only that reveals a release."""
     segment = books.segments[segment_id]
     own = [each for each in (segment.sponsors if segment else ()) if each.contract in books.contracts]
     if any(books.contracts[each.contract].cancelled_epoch >= 0 for each in own):

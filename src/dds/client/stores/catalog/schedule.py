@@ -14,7 +14,7 @@ BATCH_S: Final = 30.0
 
 
 class Batching:
-    """`sync` raises no DDSError."""
+    """Runs `sync` after changes. `sync` must not raise a DDSError."""
 
     def __init__(self, sync: Callable[[], Awaitable[None]], home: Home) -> None:
         self._home = home

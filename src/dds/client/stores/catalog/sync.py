@@ -1,4 +1,4 @@
-"""Synchronizes a home's catalog with the one on the network: read, merge, update the head, then see to the money.
+"""Synchronizes a home's catalog with the one on the network: read, merge, update the head, then renew.
 
 Every step can be interrupted and repeated. One synchronization or release runs in a home at a time. protocol/catalog.py merges,
 and schedule.py decides when. Source: docs/spec/catalog.md.
@@ -40,11 +40,11 @@ from dds.wire.ipns import Record
 
 LABEL: Final = "catalog"
 GENERATION_BYTES: Final = 8
-ATTEMPTS_MAX: Final = 8  # of an update, while other homes get in first
-RETRY_PAUSE_S: Final = 0.2  # at most, times the attempts so far
+ATTEMPTS_MAX: Final = 8  # per update, while other homes win the race
+RETRY_PAUSE_S: Final = 0.2  # the longest pause is this times the attempts so far
 LOCK_WAIT_S: Final = 60.0
-READ_LOCK_WAIT_S: Final = 5.0  # where somebody only wants to look
-UNATTENDED_S_MAX: Final = 120.0  # that a command waits for a synchronization that it did not ask for
+READ_LOCK_WAIT_S: Final = 5.0  # for commands that only read
+UNATTENDED_S_MAX: Final = 120.0  # how long a command waits for an automatic synchronization
 SYNC_HINT: Final = "run 'dds catalog sync'"
 REBUILD_HINT: Final = "try again later; if that part is lost for good, run: dds catalog sync --rebuild"
 
@@ -60,15 +60,13 @@ class SyncResult:
 
 
 class CatalogSync:
-    """One session's."""
-
     def __init__(self, network: Network, catalog: Catalog, home: Home, heads: Heads, storing: Storing) -> None:
         self._network, self._catalog, self._home, self._heads = network, catalog, home, heads
         self._key, self._notes = heads.key(LABEL), SyncState(catalog.database)
         self._packs, self._received = CatalogPacks(network, catalog, self._notes, home, storing), 0
 
     async def is_on(self) -> bool:
-        """Turns it on in an undecided home whose identity has a catalog. That takes one request to the ledger."""
+        """Whether the catalog is on the network. An undecided home asks the ledger, and turns it on if its identity has one."""
         mode, ledger = catalog_mode(self._home), self._network.configured_ledger()
         if mode == CatalogMode.UNSET and ledger is not None and await ledger_group(ledger, self._key.anchor.segment):
             mode = CatalogMode.RESTORING
@@ -76,7 +74,7 @@ class CatalogSync:
         return mode.is_on
 
     async def pending(self) -> int:
-        """How many changes only this home has."""
+        """Count the changes that only this home has."""
         return len(await asyncio.to_thread(self._notes.pending))
 
     async def pull(self) -> None:
@@ -96,23 +94,23 @@ class CatalogSync:
                 await self._merge(record)
 
     async def sync(self, *, rebuild: bool = False) -> SyncResult:
-        """When it returns, the network has everything that this home listed when it was called. `rebuild`: start a new catalog
-        from this home's and from the parts of the old one that can be read.
+        """Upload everything that this home listed at the time of the call. `rebuild` starts a new catalog from this home's and
+        from the readable parts of the old one.
 
         Raises:
-            As `pull`, `Client.put` and `Heads.update`.
+            As `pull`, `ClientSession.put` and `Heads.update`.
         """
         async with self._locked(LOCK_WAIT_S):
             return await self._sync(rebuild=rebuild)
 
     async def sync_unattended(self) -> None:
-        """After a change, which stands whatever happens here. Tells the user of a failure and of any cost."""
+        """Synchronize after a change. A failure does not undo the change; it is reported to the user, as is any cost."""
         async with _reporting_failure():
             _report(await self.sync())
 
     @asynccontextmanager
     async def releasing(self) -> AsyncIterator[None]:
-        """Around whatever ends the rent of segments: inside, the catalog lists what the other homes need.
+        """Wrap code that ends the rent of segments. Inside the block, the catalog lists what the other homes need.
 
         Raises:
             As `pull`; the block has not run then.
@@ -143,7 +141,7 @@ class CatalogSync:
             message = "cannot read the catalog on the network: too few of its holders answer"
             raise UnavailableError(message, hint="try again later; 'dds doctor' checks the connection") from None
         await asyncio.to_thread(self._catalog.rename, self._key.anchor.content, ANCHOR_NAME)  # adopted by an interrupted run
-        if record is None:  # certainly: it was never stored, or has expired
+        if record is None:  # it certainly was never stored, or has expired
             await asyncio.to_thread(self._notes.reset)
         else:
             await self._merge(record, skip_unreadable=skip_unreadable)
@@ -156,7 +154,7 @@ class CatalogSync:
         unread = [] if root == known else unread_packs(root, known)
         layers = await self._read(unread, skip_unreadable=skip_unreadable)
         if len(layers) < len(unread):
-            await asyncio.to_thread(self._notes.reset)  # what is missing was not removed
+            await asyncio.to_thread(self._notes.reset)  # so that missing entries do not count as removed
         is_complete = root != known and len(unread) == len(root.packs)
         changes = overlay([*layers, root.tail], is_complete=is_complete)
         own = {CID(pack.content): pack.entry for pack in root.packs}
@@ -224,7 +222,7 @@ class CatalogSync:
         return len(changes)
 
     async def _changes(self) -> Changes:
-        """With the segments of each object where its manifest can be read: other homes release nothing without them."""
+        """Return the pending changes, with each object's segments if its manifest is readable: releases elsewhere need them."""
         changes = await asyncio.to_thread(self._notes.pending)
         entries = ((CID(key[1:]), raw) for key, raw in changes.items() if raw and key.startswith(CONTENT_KEY))
         unknown = [cid for cid, raw in entries if decode_entry(raw).needs is None]
@@ -241,7 +239,7 @@ class CatalogSync:
         }
 
     async def _fit(self, root: Root) -> tuple[Root, bytes]:
-        """The root and its note. A tail that does not fit becomes a pack, together with the smaller packs."""
+        """Return the root and its sealed note. A tail that does not fit becomes a pack, together with the smaller packs."""
         own = await asyncio.to_thread(self._notes.own)
         packs = [replace(pack, entry=own.get(CID(pack.content), pack.entry)) for pack in root.packs]
         root = replace(root, packs=packs, anchor=own.get(self._key.anchor.content))

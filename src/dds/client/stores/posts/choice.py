@@ -17,10 +17,10 @@ from dds.wire.log import POST_BYTES_MAX
 LABEL: Final = "posts"
 ANCHOR_NAME: Final = "posts.log"
 ROOM_BYTES: Final = MIB  # about 300 posts of 2 KB, which then share one segment
-OTHER_PUTS: Final = 2  # small ones within BUSY_MS, and then the anchor is worth its price
-OTHER_PUTS_DISTANT: Final = 7  # before rules 8: over such a link uploading the filler takes as long as many puts
+OTHER_PUTS: Final = 2  # this many small puts within BUSY_MS make the anchor worth its price
+OTHER_PUTS_DISTANT: Final = 7  # before rules 8: on a slow link, uploading the filler takes as long as many puts
 BUSY_MS: Final = 3_600_000
-LOOKED_AT_MAX: Final = 16  # of the newest contents
+LOOKED_AT_MAX: Final = 16  # the newest objects that are considered
 ABANDONED: Final = "another home removed it from the append log, its holders refuse it, or its put never finished"
 
 
@@ -36,7 +36,7 @@ def may_share(options: PutOptions) -> bool:
 
 
 def wants_anchor(catalog: Catalog, home: Home, options: PutOptions, now_ms: int, *, is_distant: bool) -> bool:
-    """Whether the put would store or extend the anchor. `is_distant`: and its filler would cross a slow link."""
+    """Whether the put would store or extend the anchor. `is_distant`: its filler would cross a slow link."""
     if options.log or options.more_small >= OTHER_PUTS:
         return True
     newest = [(each.name, each.size_bytes, each.put_ms) for each in catalog.contents(limit=LOOKED_AT_MAX)]
@@ -46,5 +46,5 @@ def wants_anchor(catalog: Catalog, home: Home, options: PutOptions, now_ms: int,
 
         newest += [(each.name, each.size_bytes, each.created_ms) for each in held_puts(home.node.origin_dir, LOOKED_AT_MAX)]
     small = [name for name, size, put_ms in newest if size <= POST_BYTES_MAX and put_ms > now_ms - BUSY_MS]
-    others = options.more_small + sum("/" not in name and not name.endswith(".head") for name in small)  # no parts of sites
+    others = options.more_small + sum("/" not in name and not name.endswith(".head") for name in small)  # sites do not count
     return others >= (OTHER_PUTS_DISTANT if is_distant else OTHER_PUTS)

@@ -1,4 +1,4 @@
-"""Posts that are still in the log, as the home lists them. Asks nobody. Source: docs/spec/log.md, "Posts"."""
+"""Lists the posts that are still in the log, from the home's records alone. Source: docs/spec/log.md, "Posts"."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ def noted_list(catalog: Catalog, now_ms: int, *, is_paid: bool) -> HomeList:
 
 
 def with_posts(found: HomeList, catalog: Catalog, now_ms: int) -> HomeList:
-    """A post is as healthy as the log's anchor, and is kept as long."""
+    """Add the posts to a listing. A post has the health and the term of the log's anchor."""
     if not (posts := catalog.posts.unpacked()):
         return found
     content, privates = noted_anchor(catalog), catalog.care.privates()
     anchor = next((row for row in found.contents if row.content == content), None)
     rows = [
         replace(
-            anchor or _promised(post, now_ms),
+            anchor or _promised_row(post, now_ms),
             content=post.cid,
             name=post.name,
             kind=(inside := privates.get(post.cid) or post).kind,
@@ -51,8 +51,8 @@ def with_posts(found: HomeList, catalog: Catalog, now_ms: int) -> HomeList:
     return replace(found, contents=contents, size_bytes=found.size_bytes + sum(row.size_bytes for row in rows))
 
 
-def _promised(post: PostRow, now_ms: int) -> ContentRow:
-    """In a home that does not list the anchor."""
+def _promised_row(post: PostRow, now_ms: int) -> ContentRow:
+    """Return a post's row with the term that its put promised, for a home that does not list the anchor."""
     return ContentRow(
         content=post.cid,
         name=post.name,

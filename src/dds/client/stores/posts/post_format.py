@@ -1,7 +1,7 @@
 """Turns a small source into a post that holders can serve, and a post back into blocks.
 
-A post is what readers of every release understand: a manifest, an encoding record and one fragment. Its segment is never
-registered. Source: docs/spec/log.md, "Posts".
+A post has a format that readers of every release understand: a manifest, an encoding record and one fragment. Its segment is
+never registered. Source: docs/spec/log.md, "Posts".
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class NewPost:
 
 
 def make_post(source: Path | KeptSource, options: PutOptions, key: SigningKey, network: str, now_ms: int) -> NewPost | None:
-    """None: the source is too large. Blocks on the disk, and raises as reading the source does."""
+    """Build a post, or return None if the source is too large. Does blocking I/O, and raises as reading the source does."""
     builder, positions, sizes = SegmentBuilder(1, 1, LOGGED_CLASS), dict[CID, int](), list[int]()
 
     def add(block: Block, position: int) -> None:
@@ -53,7 +53,7 @@ def make_post(source: Path | KeptSource, options: PutOptions, key: SigningKey, n
         built = build_dag(source, SourceOptions.of(options), add) if isinstance(source, Path) else source.blocks.replay(add)
     except LimitError:
         return None
-    closed = builder.close_beside(builder.close().record.segment_id)  # a pack of this post alone is another segment
+    closed = builder.close_beside(builder.close().record.segment_id)  # so that a pack of this post alone is a different segment
     record, (stripe,) = closed.record, closed.stripes
     manifest = Manifest(
         content=built.root.cid,
@@ -82,10 +82,7 @@ class PostBlocks:
     tree: Tree
 
     def replay(self, sink: Sink) -> BuiltTree:
-        """
-        Raises:
-            FormatError: the record is not what `make_post` makes.
-        """
+        """Raises FormatError if `make_post` did not make the record."""
         tree, fragment = self.tree, self.post.fragment
         index_bytes = INDEX_HEAD_BYTES + (len(tree.positions) + 1) * INDEX_ROW_BYTES
         for entry, position in zip(decode_index(fragment[-index_bytes:]), tree.positions, strict=False):  # the last is the mark
@@ -97,5 +94,5 @@ class PostBlocks:
 
     @property
     def packed_bytes(self) -> int:
-        """In a segment, at most."""
+        """An upper bound on its size in a segment."""
         return self.tree.dag_bytes + len(self.tree.positions) * INDEX_ROW_BYTES

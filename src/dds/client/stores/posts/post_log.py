@@ -28,7 +28,7 @@ from dds.wire.posts import SALT_BYTES, Entry, Note, open_note, seal_note
 
 T = TypeVar("T")
 ATTEMPTS_MAX: Final = 6  # while other processes keep taking the log
-RETRY_PAUSE_S: Final = 0.1  # at most, times the attempts so far
+RETRY_PAUSE_S: Final = 0.1  # the longest pause is this times the attempts so far
 POSITION_BYTES: Final = 8
 
 
@@ -56,7 +56,7 @@ class LoggedPost(NamedTuple):
 
 
 class PostLog:
-    """Methods raise as `Logs.open` and `Log.append` do."""
+    """The log of posts, opened on demand. Methods raise as `Logs.open` and `Log.append` do."""
 
     def __init__(self, logs: Logs) -> None:
         self.logs, self.key = logs, logs.key(LABEL, ROOM_BYTES)
@@ -70,7 +70,7 @@ class PostLog:
             return self._log
 
     async def close(self) -> None:
-        """The next use opens it again."""
+        """Close the log. The next use reopens it."""
         if self._log is not None:
             await self._log.close()
 
@@ -81,8 +81,9 @@ class PostLog:
         post: Post | None = None,
         check: Callable[[Log], Coroutine[Any, Any, object]] | None = None,
     ) -> tuple[int, Log]:
-        """Its position, and the log that took it. Without an entry the record removes the post. `check` runs beside the write,
-        once that log is open, and may raise."""
+        """Append a record, and return its position and the open log. Without an entry the record removes the post. `check` runs
+        concurrently with the write, once the log is open, and may raise.
+        """
         data = seal_note(self.key.signer.seed, os.urandom(SALT_BYTES), Note(content, entry))
 
         async def append(log: Log) -> tuple[int, Log]:
@@ -96,16 +97,16 @@ class PostLog:
                 await cancel_all([checking])
             return position, log
 
-        return await self._using(append)
+        return await self._with_open_log(append)
 
     async def records(self) -> list[Logged]:
-        """All that were acknowledged before this call."""
+        """Return all records that were acknowledged before this call."""
 
         async def replay(log: Log) -> list[Logged]:
             await log.check()
             return await log.replay()
 
-        return await self._using(replay)
+        return await self._with_open_log(replay)
 
     async def salvage(self) -> Salvage:
         """As `records`, with gaps instead of an error where batches are missing."""
@@ -114,19 +115,20 @@ class PostLog:
             await log.check()
             return await log.salvage()
 
-        return await self._using(salvage)
+        return await self._with_open_log(salvage)
 
     async def packing_end(self) -> int:
         """The position before which the last packing ended, if the log was not truncated since; otherwise 0."""
         return int.from_bytes((await self.open()).note, "big")
 
     async def note_packing(self, end: int) -> None:
-        """The posts before this position are about to be stored together."""
-        await self._using(lambda log: log.truncate(log.start, end.to_bytes(POSITION_BYTES, "big")))
+        """Record that the posts before this position are about to be stored together."""
+        await self._with_open_log(lambda log: log.truncate(log.start, end.to_bytes(POSITION_BYTES, "big")))
 
     async def drop(self, records: Collection[Logged], given_up: Collection[range] = ()) -> int:
-        """Truncate the log up to its first record that is not among these, or its first gap that is not `given_up`. Returns
-        where it starts then."""
+        """Truncate the log up to its first record that is not among these, or its first gap that is not `given_up`. Returns its
+        new start.
+        """
         known = {each.data for each in records}
 
         async def truncate(log: Log) -> int:
@@ -136,10 +138,10 @@ class PostLog:
             await log.truncate(max(min(stops, default=found.end), log.start))
             return log.start
 
-        return await self._using(truncate)
+        return await self._with_open_log(truncate)
 
     def posts_in(self, records: Iterable[Logged]) -> list[LoggedPost]:
-        """Those that are not removed, each once.
+        """Return the posts that were not removed, each once.
 
         Raises:
             FormatError: a newer release has written to the log.
@@ -152,7 +154,7 @@ class PostLog:
                 found[note.content] = LoggedPost(record.position, CID(note.content), note.entry, record.post)
         return list(found.values())
 
-    async def _using(self, action: Callable[[Log], Awaitable[T]]) -> T:
+    async def _with_open_log(self, action: Callable[[Log], Awaitable[T]]) -> T:
         attempt = 0
         while True:
             try:
@@ -173,17 +175,13 @@ class AnchorTerm:
         self._checking = asyncio.Lock()
 
     async def is_paid(self, ends_ms: int) -> bool:
-        """By the ledger: any home of the identity may have extended or removed the anchor."""
+        """Whether it is paid until `ends_ms`. Asks the ledger, because any home may have extended or removed the anchor."""
         if self.paid_until_ms < ends_ms:
             self.paid_until_ms = await self.ends_ms()
         return self.paid_until_ms >= ends_ms
 
     async def ends_ms(self) -> int:
-        """0: the ledger has no anchor.
-
-        Raises:
-            DDSError: the ledger cannot be read.
-        """
+        """Read the end from the ledger; 0 if there is no anchor. Raises a DDSError if the ledger cannot be read."""
         if (ledger := self._network.configured_ledger()) is None:
             return 0
         segment = await asyncio.to_thread(lambda: self._key.anchor.segment)

@@ -1,6 +1,6 @@
-"""Decides whether a small put goes into the log of posts, sees to the log's term, and appends the post.
+"""Decides whether a small put goes into the log of posts, keeps the log paid, and appends the post.
 
-Whatever keeps the log from taking a post, the put goes on and stores a segment. Source: docs/spec/log.md, "Posts".
+If the log cannot take a post for any reason, the put stores a segment instead. Source: docs/spec/log.md, "Posts".
 """
 
 from __future__ import annotations
@@ -52,11 +52,11 @@ from dds.wire.posts import Entry
 
 log = logging.getLogger(__name__)
 
-TERMS_MS: Final = 60_000  # that the ledger's price and the account's balance are remembered
-SLACK_PART: Final = 30  # the anchor is paid for so much of a term longer, so that few puts have to extend it
-PAUSE_MS: Final = 60_000  # after the log has failed, in which this session's puts do not try it
+TERMS_MS: Final = 60_000  # how long the ledger's price and the account's balance are cached
+SLACK_PART: Final = 30  # the anchor is paid for this fraction of a term longer, so that few puts have to extend it
+PAUSE_MS: Final = 60_000  # after the log has failed, this session's puts skip it for this long
 ANCHOR_BLOCKS_MAX: Final = 64
-PAYMENTS_MAX: Final = 3  # adopting the anchor, extending it, and seeing that it is enough
+PAYMENTS_MAX: Final = 3  # adopt the anchor, extend it, and confirm that it suffices
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +68,7 @@ class _Prices:
     asked_ms: int
 
     def quote(self, *sizes: int, more_epochs: int = 0) -> Offer:
-        """Of a segment for each size, paid for `more_epochs` beyond the term.
+        """Quote one segment for each size, paid for `more_epochs` beyond the term.
 
         Raises:
             InputError: the price is above the limit, or the account has too little.
@@ -148,7 +148,7 @@ class Posting:
         entry, notes = _entry(source.name, new, options, ends_ms, private), list[str]()
         try:
             payment = None if is_paid else await self._pay(prices.terms, notes)
-            with suppress(LogFenced):  # others are using it
+            with suppress(LogFenced):  # other writers are using it
                 await self._list_anchor()
             position, taken = await self._append(new, entry, notes)
         except DDSError as error:
@@ -156,7 +156,7 @@ class Posting:
             self._failed_ms = self._network.now_ms()
             return None
         notes += await asyncio.to_thread(self._remember, LoggedPost(position, new.manifest.content, entry, new.post))
-        if not self._network.is_small:  # there readers ask every node
+        if not self._network.is_small:  # on a small network, readers ask every node
             await self._network.announce(new.manifest.content, taken.holders.preferred)
         terms = prices.terms
         payment = payment or Payment(terms.contract, terms.price_now, terms.epochs, 0, 0, 0, 0, 0, ends_ms)
@@ -165,14 +165,14 @@ class Posting:
         return replace(self._result(new, taken, time.monotonic() - started), notes=notes, payment=payment, nines=nines)
 
     def _remember(self, post: LoggedPost) -> list[str]:
-        """Returns notes for the user."""
+        """Record the post in the home, and return notes for the user."""
         notes = renaming_notes(self._catalog, post.content, post.entry.name)
         self._catalog.posts.add(post.row)
         return notes
 
     def _make(self, source: Path | KeptSource, options: PutOptions, now_ms: int) -> NewPost | None:
-        """Content that this home has in segments stays there."""
-        if isinstance(source, KeptSource) and (source.packed_bytes or 0) > 2 * POST_BYTES_MAX:  # it knows only an upper bound
+        """Build the post. Returns None if the source is too large, or this home already has it in segments."""
+        if isinstance(source, KeptSource) and (source.packed_bytes or 0) > 2 * POST_BYTES_MAX:  # only an upper bound
             return None
         new = make_post(source, options, self._network.key, self._network.name, now_ms)
         return None if new is None or self._catalog.content(new.manifest.content) else new
@@ -253,8 +253,9 @@ class Posting:
         return replace(found, notes=(*found.notes, *notes))
 
     async def _list_anchor(self) -> None:
-        """If the log is unused, the put that paid for it may have been killed before it recorded that. A home neither watches
-        nor renews what it does not list."""
+        """Add the anchor of an unused log to the catalog: the put that paid for it may have been killed before doing so. A home
+        neither watches nor renews objects that it does not list.
+        """
         network, catalog, ledger = self._network, self._catalog, self._network.configured_ledger()
         if ledger is None or not (await self._log.open()).is_unused:
             return
@@ -269,7 +270,7 @@ class Posting:
         self._batching.changed()
 
     async def _is_worth_paying(self, prices: _Prices, size: int, confirm: Confirm) -> bool:
-        """Whether the anchor is to be stored or extended. Who does not accept its price may still accept a segment's."""
+        """Whether to store or extend the anchor. A user who declines its price may still accept a segment's."""
         if not await has_log_nodes(self._network):
             return False
         try:
@@ -283,7 +284,7 @@ class Posting:
             return False
 
     async def _pay(self, terms: PutTerms, notes: list[str]) -> Payment | None:
-        """Have the anchor paid for the put's term. What storing it cost, if that was needed."""
+        """Pay for the anchor until the end of the put's term. Returns the payment if it had to be stored."""
         key, slack, payment = self._log.key, _slack_epochs(terms), None
         async with self._paying:
             for _ in range(PAYMENTS_MAX):
@@ -305,7 +306,7 @@ class Posting:
 
 
 async def _as_post(source: Source, options: PutOptions) -> tuple[Path | KeptSource | None, Source]:
-    """What to offer to the log, if anything; and what to store if the log does not take it."""
+    """Return the source to offer to the log, if any, and the source to store if the log does not take it."""
     if isinstance(source, Path | KeptSource):
         return source, source
     data, stream = await read_ahead(source, POST_BYTES_MAX)

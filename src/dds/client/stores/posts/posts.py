@@ -63,8 +63,8 @@ class Posts:
         return await asyncio.to_thread(lambda: self.log.key.anchor.content)
 
     async def refresh(self, *, is_synced: bool) -> list[str]:
-        """Learn what other homes have put, removed and packed. `is_synced`: the catalog on the network is read afterwards.
-        Returns notes for the user.
+        """Learn which posts other homes have put, removed and packed. `is_synced`: the catalog on the network is read
+        afterwards. Returns notes for the user.
 
         Raises:
             As `Logs.salvage`.
@@ -75,21 +75,21 @@ class Posts:
         except LogIncomplete:
             found = await logs.salvage(key)
         except NotEnoughNodes:
-            if is_synced:  # list what can be seen, and forget nothing; the next reading with a quorum corrects it
-                await self._note_glimpsed(await logs.glimpse(key), known)
+            if is_synced:  # list the visible posts and forget none; the next read with a quorum corrects this
+                await self._record_glimpsed(await logs.glimpse(key), known)
             raise
         if found is None and is_synced:  # a restored home must list what it can revive
-            await self._note_glimpsed(await logs.glimpse_lapsed(key), known)
+            await self._record_glimpsed(await logs.glimpse_lapsed(key), known)
         if found is None or not found.end:
-            return []  # never written, or expired: the home goes on listing what it knows
+            return []  # never written, or expired: the home keeps listing the posts that it knows
         posts = self.log.posts_in(found.records)
-        await asyncio.to_thread(self._note, found.start, found.end, posts, is_synced, known, found.gaps)
+        await asyncio.to_thread(self._record, found.start, found.end, posts, is_synced, known, found.gaps)
         return [f"{_missing(found.gaps, known)}; {GAP_HINT}"] if found.gaps else []
 
-    async def _note_glimpsed(self, records: Sequence[Logged], known: Sequence[PostRow]) -> None:
+    async def _record_glimpsed(self, records: Sequence[Logged], known: Sequence[PostRow]) -> None:
         listed = {row.cid for row in known}
         if seen := [each for each in self.log.posts_in(records) if each.content not in listed]:
-            await asyncio.to_thread(self._note, 0, 0, seen, is_synced=True)
+            await asyncio.to_thread(self._record, 0, 0, seen, is_synced=True)
 
     async def repair(self) -> str | None:
         """Give up the records that no holder has, and pack the others. Returns the problem if they may yet come back.
@@ -106,8 +106,9 @@ class Posts:
         return None
 
     async def forget_abandoned(self) -> list[str]:
-        """Call this after reading the catalog on the network. The home that removed the anchor packed the log first, so a post
-        that the catalog lacks was removed too, or never acknowledged. Returns notes for the user.
+        """Forget the posts of a removed log; call this after reading the catalog on the network. The home that removed the
+        anchor packed the log first, so a post that the catalog lacks was removed too, or never acknowledged. Returns notes for
+        the user.
 
         Raises:
             DDSError: the ledger cannot be read.
@@ -119,7 +120,7 @@ class Posts:
         await asyncio.to_thread(catalog.posts.replace, 0, (), rows)
         return [f"{row.name} is no longer listed: {ABANDONED}" for row in rows]
 
-    def _note(
+    def _record(
         self,
         start: int,
         end: int,
@@ -128,8 +129,9 @@ class Posts:
         known: Sequence[PostRow] = (),
         gaps: Sequence[range] = (),
     ) -> None:
-        """`known`: listed before the log was read. Those that it lacks are gone, even if they lay beyond its `end`, unless they
-        lie in its `gaps`."""
+        """Record the log's posts in the home. `known` were listed before the log was read: those that it lacks are forgotten,
+        even beyond its `end`, unless they lie in its `gaps`.
+        """
         catalog, now_ms = self._catalog, self._network.now_ms()
         missing = _rows_in(gaps, catalog.posts.unpacked()) if gaps else []
         for row in [] if is_synced else catalog.posts.unpacked():
@@ -148,7 +150,7 @@ class Posts:
     async def remove(
         self, contents: Sequence[CID], confirm: Callable[[RemovalPlan], bool], remove_stored: RemoveStored
     ) -> RemovalPlan:
-        """See `Client.remove`. Removing the anchor packs what the log still has."""
+        """See `ClientSession.remove`. Removing the anchor first packs the remaining posts."""
         if await self.anchor() not in contents:
             return await self._remove(contents, confirm, remove_stored)
         if (found := await self.log.logs.salvage(self.log.key)) is not None and found.gaps and found.silent:
@@ -160,34 +162,35 @@ class Posts:
         finally:
             self.term.forget()
         with suppress(NotFoundError):
-            await self.pack()  # what was put while the user was asked; holders keep the log until the epoch ends
+            await self.pack()  # posts put during the prompt; holders keep the log until the epoch ends
         return plan
 
     async def _remove(
         self, contents: Sequence[CID], confirm: Callable[[RemovalPlan], bool], remove_stored: RemoveStored
     ) -> RemovalPlan:
-        def look() -> tuple[list[PostRow], list[ContentNote]]:
+        def find_posts() -> tuple[list[PostRow], list[ContentNote]]:
             rows = [row for content in dict.fromkeys(contents) if (row := self._catalog.posts.get(content))]
             return rows, notes_of_posts(row for row in rows if self._catalog.content(row.cid) is None)
 
-        rows, logged = await asyncio.to_thread(look)
+        rows, logged = await asyncio.to_thread(find_posts)
 
-        def whole(plan: RemovalPlan) -> RemovalPlan:
+        def with_logged(plan: RemovalPlan) -> RemovalPlan:
             return replace(plan, contents=[*logged, *plan.contents])
 
         plan = RemovalPlan([], 0, 0, 0, 0, None, [], [])
         if stored := [content for content in contents if content not in {note.cid for note in logged}]:
-            plan = await remove_stored(stored, lambda plan: confirm(whole(plan)))
-        elif not confirm(whole(plan)):
+            plan = await remove_stored(stored, lambda plan: confirm(with_logged(plan)))
+        elif not confirm(with_logged(plan)):
             raise InputError("nothing was removed", hint="pass --yes to confirm")
         if rows and not await self._withdraw(rows):
             plan = replace(plan, in_log=len(rows))
         if packed := await asyncio.to_thread(lambda: [note.cid for note in logged if self._catalog.content(note.cid)]):
-            await remove_stored(packed, lambda plan: True)  # by another process, meanwhile
-        return whole(plan)
+            await remove_stored(packed, lambda plan: True)  # another process packed them meanwhile
+        return with_logged(plan)
 
     async def _withdraw(self, rows: Sequence[PostRow]) -> bool:
-        """They will not be packed. Holders serve them until the log is packed next, or has no other posts; True if that is now.
+        """Mark posts as removed, so that they are not packed. Holders serve them until the log is next packed or has no other
+        posts. Returns whether that has happened already.
 
         Raises:
             As `Log.append`, or `pack` if the log is full.
@@ -207,8 +210,8 @@ class Posts:
             await self.pack(without={row.cid for row in rows}, gives_up=is_removed)
         for row in rows:
             await asyncio.to_thread(self._forget, row.cid)
-        if not await asyncio.to_thread(self._catalog.posts.unpacked, 1):  # then nothing would ever pack it
-            with suppress(DDSError):  # they are removed all the same
+        if not await asyncio.to_thread(self._catalog.posts.unpacked, 1):  # otherwise nothing would ever empty it
+            with suppress(DDSError):  # they count as removed even if this fails
                 if not self.log.posts_in((found := await self.log.salvage()).records):
                     await self.log.drop(found.records, [gap for gap in found.gaps if is_removed(gap, found.silent)])
                     is_gone = True
@@ -226,9 +229,8 @@ class Posts:
         only_store: bool = False,
         gives_up: Callable[[range, int], bool] = lambda gap, silent: False,
     ) -> int:
-        """Move all posts into a segment, and empty the log. Returns what that cost, in base units. With `only_store`, a failure
-        to empty the log is only reported. It is emptied only up to a gap, unless `gives_up` says so of the gap and the number
-        of holders that do not answer.
+        """Move all posts into a segment, and empty the log. Returns the cost in base units. With `only_store`, a failure to
+        empty the log is only reported. Emptying stops at a gap, unless `gives_up(gap, unreachable_holders)` is true.
 
         Raises:
             NotFoundError: the anchor has expired. As `Logs.open`, `put` and `CatalogSync.sync`.
@@ -244,16 +246,16 @@ class Posts:
                 )
                 raise NotFoundError("the log of small objects has expired", hint=hint) from None
             if is_synced:
-                await self._sync.pull()  # another home may have been cut off before it emptied the log
+                await self._sync.pull()  # another home may have been interrupted before it emptied the log
             records, given_up = found.records, [gap for gap in found.gaps if gives_up(gap, found.silent)]
             gaps = [gap for gap in found.gaps if gap not in given_up]
             posts = [each for each in self.log.posts_in(records) if each.content not in without]
             if records:
-                await asyncio.to_thread(self._note, found.start, records[-1].position + 1, posts, is_synced, (), found.gaps)
+                await asyncio.to_thread(self._record, found.start, records[-1].position + 1, posts, is_synced, (), found.gaps)
             waiting = await asyncio.to_thread(lambda: [each for each in posts if not self._is_packed(each)])
             with separately():  # each post's quote included its rent
                 spent, refused = await self._store_all(waiting, begun_end)
-            kept = await self._give_up(refused, must_empty=bool(without))
+            kept = await self._drop_denylisted(refused, must_empty=bool(without))
             if gaps and without:
                 raise LogIncomplete(_missing(gaps, known), hint=GAP_HINT)
             if gaps:
@@ -267,10 +269,10 @@ class Posts:
                     raise
                 told.warning("the log of small objects was packed, but not emptied: %s", error.message)
             else:
-                await asyncio.to_thread(self._note_emptied, start, found.gaps, posts, is_synced, known, without)
+                await asyncio.to_thread(self._record_emptied, start, found.gaps, posts, is_synced, known, without)
         return spent
 
-    def _note_emptied(
+    def _record_emptied(
         self,
         start: int,
         gaps: Sequence[range],
@@ -279,24 +281,24 @@ class Posts:
         known: Sequence[PostRow],
         removed: Collection[CID],
     ) -> None:
-        """The log now begins at `start`. The gaps before that were given up."""
+        """Record that the log now begins at `start`. The gaps before that were given up."""
         for row in _rows_in([gap for gap in gaps if gap.stop <= start], self._catalog.posts.unpacked()):
             self._forget(row.cid)
             if row.cid not in removed:
                 told.warning("%s (%s) is lost: no holder of the log has it; put it again", row.name, cid_text(row.cid))
-        self._note(start, start, [each for each in posts if each.position >= start], is_synced, known, gaps)
+        self._record(start, start, [each for each in posts if each.position >= start], is_synced, known, gaps)
 
     def _is_packed(self, post: LoggedPost) -> bool:
-        """Or put again since, for at least the term that the post was promised."""
+        """Whether the post was packed, or put again since, for at least the term that it was promised."""
         note, end = self._catalog.content(post.content), self._catalog.terms.end(post.content)
         return note is not None and note.put_ms >= post.entry.put_ms and (end is None or end.ends_ms >= post.entry.ends_ms)
 
-    async def _give_up(self, refused: Sequence[LoggedPost], *, must_empty: bool) -> list[int]:
-        """Forget those that m + 1 holders of the log have on their denylists. Fewer may be lying, or others may be offline
-        that would serve it. Returns the positions of the posts that therefore stay.
+    async def _drop_denylisted(self, refused: Sequence[LoggedPost], *, must_empty: bool) -> list[int]:
+        """Forget the posts that m + 1 holders of the log have on their denylists. Fewer may be lying, or holders that would
+        serve a post may be offline. Returns the positions of the posts that stay.
 
         Raises:
-            UnavailableError: with `must_empty`, one stays.
+            UnavailableError: a post stays, and `must_empty` is set.
         """
         kept = []
         for post in refused:
@@ -316,8 +318,9 @@ class Posts:
         return kept
 
     async def _store_all(self, waiting: Sequence[LoggedPost], begun_end: int) -> tuple[int, list[LoggedPost]]:
-        """What it cost, and the posts that nodes withhold or refuse. An interrupted packing of the posts before `begun_end`
-        may have registered its segment. Storing them apart from the later ones gives the same segment, and so uses it."""
+        """Store the posts, and return the cost and those that nodes withhold or refuse. An interrupted packing of the posts
+        before `begun_end` may have registered its segment; storing them apart from the later ones reuses it.
+        """
         spent, refused = await self._store([each for each in waiting if each.position < begun_end])
         if not (later := [each for each in waiting if each.position >= begun_end]):
             return spent, refused
@@ -327,7 +330,7 @@ class Posts:
         return spent + spent_later, [*refused, *refused_later]
 
     async def _store(self, waiting: Sequence[LoggedPost]) -> tuple[int, list[LoggedPost]]:
-        """In one segment. Returns as `_store_all`."""
+        """Store the posts in one segment. Returns as `_store_all`."""
         posts, refused = [each for each in waiting if each.post], [each for each in waiting if not each.post]
         if not posts:
             return 0, refused
@@ -364,8 +367,9 @@ class Posts:
         return spent, refused
 
     async def _put_packed(self, content: CID, kept: KeptSource, options: PutOptions, packed: Packed | None) -> PutResult | None:
-        """A lone post, or one that holders of the pack have on their denylists, gets a segment of its own, for which spares
-        replace the nodes that refuse it. None: too few nodes take it."""
+        """Put one post. A lone post, or one that the pack's holders have on their denylists, gets its own segment, where spares
+        replace the nodes that refuse it. Returns None if too few nodes take it.
+        """
         put = self._storing.new_put(options)
         try:
             return await (put.run(kept, None, kept.packed_bytes) if packed is None else put.run_packed(kept, packed))

@@ -1,6 +1,6 @@
 """Decides whether an operation of the client involves the log of posts, and does the log's part of it.
 
-Most operations do not, and the home alone tells that. So the rest of this package is loaded only when it is needed.
+Most operations do not, which the home's records show. So the rest of this package is loaded only when it is needed.
 Source: docs/spec/log.md, "Posts".
 """
 
@@ -32,8 +32,6 @@ if TYPE_CHECKING:
 
 
 class PostRouting:
-    """One session's."""
-
     def __init__(self, network: Network, catalog: Catalog, home: Home, posts: Callable[[], Posts]) -> None:
         self._network, self._catalog, self._home, self._posts = network, catalog, home, posts
 
@@ -45,36 +43,36 @@ class PostRouting:
 
         wants = partial(wants_anchor, catalog, self._home, options, network.now_ms())
 
-        def look() -> tuple[bool, bool, bool]:
+        def read_home() -> tuple[bool, bool, bool]:
             may_pay = wants(is_distant=False)
             is_too_slow = may_pay and network.connections.is_distant and not wants(is_distant=True)
             return may_pay, is_too_slow, noted_anchor(catalog) is not None
 
-        may_pay, is_too_slow, is_noted = await asyncio.to_thread(look)
-        if is_too_slow:  # to upload filler; a room has none
+        may_pay, is_too_slow, is_noted = await asyncio.to_thread(read_home)
+        if is_too_slow:  # for uploading filler, which a room does not have
             with surviving_outages():
                 may_pay = await has_rooms(network.configured_ledger())
         return may_pay or is_noted, may_pay
 
     async def logged(self, contents: Sequence[CID] | None = None) -> set[CID]:
-        """Those of `contents`, or all, that are only in the log."""
+        """Return the objects that are only in the log: all, or those among `contents`."""
         logged = {row.cid for row in await asyncio.to_thread(self._catalog.posts.unpacked)}
         return logged if contents is None else logged.intersection(contents)
 
     async def involves(self, contents: Sequence[CID]) -> bool:
-        """Whether one of them is the log's anchor, or has a record in the log."""
+        """Whether any of the objects is the log's anchor, or has a record in the log."""
         catalog = self._catalog
         return await asyncio.to_thread(lambda: noted_anchor(catalog) in contents or any(map(catalog.posts.get, contents)))
 
     async def with_anchor(self, contents: Sequence[CID]) -> list[CID]:
-        """The log's anchor in place of those that are in the log: its new holders copy them."""
+        """Replace the objects that are in the log by its anchor, whose new holders copy them."""
         if not (logged := await self.logged(contents)):
             return [*contents]
         anchor = await self._posts().anchor()
         return list(dict.fromkeys(anchor if each in logged else each for each in contents))
 
     async def repair(self, result: RepairResult) -> RepairResult:
-        """`result`, after the log itself has been seen to if its anchor is among the contents."""
+        """Repair the log if its anchor is in `result`, and add any problem to that row."""
         anchor = await asyncio.to_thread(noted_anchor, self._catalog)
         if self._catalog.refusal or all(row.content != anchor for row in result.contents):
             return result
@@ -91,7 +89,7 @@ class PostRouting:
         return replace(result, contents=rows)
 
     async def with_term(self, found: ContentStat) -> ContentStat:
-        """An object in this home's log is kept as long as the log's anchor."""
+        """Give a post of this home the term of the log's anchor."""
         from dds.client.objects.term import paid_until
 
         if found.class_name == LOGGED_CLASS and await self.logged([found.content]):
@@ -117,20 +115,21 @@ class PostRouting:
         return await self._posts().forget_abandoned() if await self.logged() else []
 
     async def pack(self, contents: Sequence[CID] | None = None) -> None:
-        """See `Client.pack`."""
+        """See `ClientSession.pack`."""
         if await self.logged(contents):
             await self._posts().pack(only_store=True)
 
     async def pack_to_compact(self) -> int:
-        """How many objects were packed."""
+        """Pack the log, and return the number of objects packed."""
         logged = await self.logged()
         with suppress(NotFoundError):  # the log has expired
             await self.pack()
         return await asyncio.to_thread(lambda: sum(self._catalog.content(each) is not None for each in logged))
 
     async def pack_to_renew(self, contents: Sequence[CID], refresh_catalog: Callable[[], Awaitable[object]]) -> list[Renewed]:
-        """Those that stay in the log, or have vanished from it. They must not keep the others from being renewed; if packing
-        fails and there are no others, this raises."""
+        """Pack the posts among `contents`, and return failure rows for those that stay in the log or have vanished from it, so
+        that the others can still be renewed. Raises if packing fails and there are no others.
+        """
         from dds.client.objects.renewal import Renewed
 
         wanted = set(contents)
@@ -145,5 +144,5 @@ class PostRouting:
         if failure is not None and len(rows) == len(wanted):
             raise failure
         staying = set() if failure else await self.logged()
-        said = ("its record in the log is missing, or its holders refuse it", "run: dds repair posts.log")
-        return [Renewed(row.cid, row.name, None, None, *(said if row.cid in staying else (problem, hint))) for row in rows]
+        stuck = ("its record in the log is missing, or its holders refuse it", "run: dds repair posts.log")
+        return [Renewed(row.cid, row.name, None, None, *(stuck if row.cid in staying else (problem, hint))) for row in rows]
