@@ -22,7 +22,8 @@ from dds.node.part import Part
 from dds.primitives.errors import DDSError, InputError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.protocol.group import FIRST, Group
-from dds.runtime.tasks import cancel_all, gather_all, wait_for_event
+from dds.runtime.tasks import cancel_all, gather_all
+from dds.runtime.workers import Wait, Worker
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.node_state.anchored_store import Due
 from dds.storage.node_state.head_store import HeadStore
@@ -200,10 +201,11 @@ class AnchorKeeper(Part, ABC):
 
     # -- the schedule -----------------------------------------------------------------------------------------------------
 
-    async def _run(self) -> None:
-        while True:
-            self._news.clear()
-            await wait_for_event(self._news, await self.sync_due() / 1000)
+    def _sync_worker(self) -> Worker:
+        async def step() -> Wait:
+            return Wait(await self.sync_due() / 1000, self._news)
+
+        return Worker(step)
 
     async def sync_due(self) -> int:
         """Compare those that are due with their other holders. Returns the milliseconds until the next is.

@@ -12,12 +12,13 @@ from typing import Final
 
 from dds.ledger.records import NodeStatus
 from dds.ledger_client.watch import LedgerPort
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.node.repair.inventory import own_entry
 from dds.primitives.errors import DDSError
 from dds.primitives.keys import SigningKey
 from dds.protocol.ask_price import next_price
 from dds.runtime.logs import event
+from dds.runtime.workers import Wait, Worker
 from dds.storage.homes.home import NodeHome, load_node_config
 from dds.storage.node_state.exit_state import ExitFiles
 from dds.wire.ledger import SetAsk
@@ -33,14 +34,11 @@ class AskFollower(Part):
     def __init__(self, key: SigningKey, files: NodeHome, ledger: LedgerPort) -> None:
         self._key, self._files, self._ledger = key, files, ledger
 
-    def jobs(self) -> Mapping[str, Job]:
-        return {"asking-price": self._run}
+    def jobs(self) -> Mapping[str, Worker]:
+        return {"asking-price": Worker(self._step, first=Wait(FIRST_CHECK_S))}
 
-    async def _run(self) -> None:
-        await asyncio.sleep(FIRST_CHECK_S)
-        while True:
-            is_checked = await self.check()
-            await asyncio.sleep(CHECK_EVERY_S if is_checked else RETRY_S)
+    async def _step(self) -> Wait:
+        return Wait(CHECK_EVERY_S if await self.check() else RETRY_S)
 
     async def check(self) -> bool:
         """Send a new price if one is due; False if that could not be checked."""

@@ -192,7 +192,7 @@ class Assembly:
         name, is_witness = context.config.network, self._committee.includes
         holder = RoomHolder(context.heads, context.logs, context.store, self._service, name, is_witness, emptied)
         conversion = Conversion(context.key, context.store, audits.ledger, holder.room_known)
-        conversion.follow(let_go)
+        let_go.subscribe(lambda page: conversion.on_entries(page.entries))
         return [holder, conversion]
 
     def _tiering(

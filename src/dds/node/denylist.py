@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Mapping, Sequence, Set
+from functools import cached_property
 from typing import Final
 
 from dds.client.discovery.segments import open_segment
@@ -18,7 +19,7 @@ from dds.ledger_client.client import LedgerClient
 from dds.node.exit.handover import HandingOver
 from dds.node.exit.unpaid import copy_elsewhere
 from dds.node.keep.service import named_segments, own_manifest
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.node.repair.inventory import own_entry
 from dds.node.repair.manifests import hand_on
 from dds.node.repair.own_client import OwnClient, RepairContext
@@ -26,7 +27,7 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.runtime.logs import event
-from dds.runtime.supervisor import next_beat
+from dds.runtime.workers import NOW, Wait, Worker
 from dds.storage.node_state.denylist import DenylistFile, Refused
 
 SEGMENTS_AT_ONCE: Final = 16
@@ -42,6 +43,7 @@ class Denylist(Part):
 
     def __init__(self, refused: DenylistFile, node: RepairContext, client: OwnClient, ledger: LedgerClient | None) -> None:
         self._refused, self._node, self._client, self._ledger = refused, node, client, ledger
+        self._listed, self._retry_at_s, self._pause_s = Refused(), 0.0, AGAIN_S
         self.left = 0  # shares that nobody has taken yet
 
     def health(self) -> Mapping[str, object]:
@@ -49,30 +51,24 @@ class Denylist(Part):
         listed = self._refused.look()
         return {"refused": {"listed": len(listed.contents) + len(listed.segments), "left": self.left}} if listed else {}
 
-    def jobs(self) -> Mapping[str, Job]:
+    def jobs(self) -> Mapping[str, Worker]:
         return {"refuse": self.run}
 
-    async def run(self) -> None:
-        """For ever."""
-        now = asyncio.get_running_loop().time
-        again_at, pause_s, before = now(), AGAIN_S, Refused()
-        while True:
-            listed = self._refused.look()
-            if listed != before:
-                event(
-                    _log,
-                    logging.INFO,
-                    "denylist loaded",
-                    contents=len(listed.contents),
-                    segments=len(listed.segments),
-                )
-                for problem in listed.problems:
-                    event(_log, logging.WARNING, "problem in the denylist", problem=problem)
-            if listed != before or (listed and now() >= again_at):
-                pause_s = AGAIN_S if listed != before else min(AGAIN_S_MAX, 2 * pause_s)
-                before = listed
-                again_at = now() + (AGAIN_S_MAX if await self.give_away() else pause_s)
-            await next_beat(LOOK_S)
+    @cached_property
+    def run(self) -> Worker:
+        return Worker(self._poll, Wait(LOOK_S, aligned=True), first=NOW)
+
+    async def _poll(self) -> None:
+        now, listed = asyncio.get_running_loop().time, self._refused.look()
+        has_changed = listed != self._listed
+        if has_changed:
+            event(_log, logging.INFO, "denylist loaded", contents=len(listed.contents), segments=len(listed.segments))
+            for problem in listed.problems:
+                event(_log, logging.WARNING, "problem in the denylist", problem=problem)
+        if has_changed or (listed and now() >= self._retry_at_s):
+            self._pause_s = AGAIN_S if has_changed else min(AGAIN_S_MAX, 2 * self._pause_s)
+            self._listed = listed
+            self._retry_at_s = now() + (AGAIN_S_MAX if await self.give_away() else self._pause_s)
 
     async def give_away(self) -> bool:
         """Whether others have all of it now."""

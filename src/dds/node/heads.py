@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, Final
 from dds.client.replicated.heads.holders import Poll
 from dds.node.anchored import FIRST_SYNC_MS, AnchorKeeper, Comparison
 from dds.node.keep.service import NodeService, own_encoding
-from dds.node.part import Job
 from dds.node.repair.own_client import OwnClient
 from dds.primitives.errors import DDSError, InputError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.group import Group, is_handed_over
 from dds.protocol.heads import Replica, may_join, merged, read_quorum
 from dds.runtime.tasks import finished
+from dds.runtime.workers import Worker
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.node_state.head_store import HeadStore, Stored
@@ -79,8 +79,8 @@ class HeadKeeper(AnchorKeeper):
 
         return [rpc_route(HEADS_PATH, HeadRequest, exchange, max_body_bytes=MESSAGE_BYTES_MAX)]
 
-    def jobs(self) -> Mapping[str, Job]:
-        return {"heads": self._run}
+    def jobs(self) -> Mapping[str, Worker]:
+        return {"heads": self._sync_worker()}
 
     async def stop(self) -> None:
         await super().stop()

@@ -19,7 +19,6 @@ from msgspec.structs import replace as replace_fields
 from dds.client.replicated.log.holders import Answers, Holders
 from dds.node.anchored import FIRST_SYNC_MS, AnchorKeeper, Comparison
 from dds.node.keep.service import NodeService, own_encoding
-from dds.node.part import Job
 from dds.node.repair.own_client import OwnClient
 from dds.primitives.cid import CID, cid_from_bytes, parse_cid
 from dds.primitives.errors import (
@@ -37,6 +36,7 @@ from dds.protocol.group import FIRST, Group, is_handed_over
 from dds.protocol.log import Marks, Progress, Replica, highest_fence, marks_of, may_join, outvoted, survey_quorum
 from dds.protocol.log_anchor import anchor_of, room_of
 from dds.runtime.tasks import finished
+from dds.runtime.workers import Worker
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.node_state.log_store import LogState, LogStore, Offer
@@ -162,8 +162,8 @@ class LogKeeper(AnchorKeeper):
                 posts += [post] if self._store.holding([anchor])[0] else []
         return posts
 
-    def jobs(self) -> Mapping[str, Job]:
-        return {"logs": self._run}
+    def jobs(self) -> Mapping[str, Worker]:
+        return {"logs": self._sync_worker()}
 
     async def stop(self) -> None:
         await super().stop()

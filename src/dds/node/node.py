@@ -19,10 +19,12 @@ import os
 import time
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Executor
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
+
+import msgspec
 
 from dds import __version__
 from dds.node.assembly import Assembly
@@ -48,8 +50,9 @@ from dds.protocol.peers import PeerTable
 from dds.runtime.logs import event, log_to_file, stop_logging
 from dds.runtime.metrics import Registry
 from dds.runtime.signals import stop_requests
-from dds.runtime.supervisor import supervise
+from dds.runtime.tasks import cancel_all
 from dds.runtime.threads import LoopThreads
+from dds.runtime.workers import Worker, start_workers
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.homes.home import (
@@ -70,9 +73,11 @@ from dds.transport.bandwidth import Bandwidth
 from dds.transport.client import PeerClient
 from dds.transport.dht import DHTNode
 from dds.transport.limits import ServerLimits
+from dds.transport.routes import Request, Response, Route, refusal
 from dds.transport.server import PeerServer
 from dds.wire.discovery import RECORD_VERSION, NodeRecord, format_address
 from dds.wire.providers import INDEX_FEATURE
+from dds.wire.workers import WORKERS_PATH
 
 STOP_GRACE_S: Final = 8.0  # for requests under way; a devnet waits 10 s before it kills
 STORE_THREADS: Final = 4
@@ -220,7 +225,9 @@ class Node:
         )
         self._parts, self.routes, self.edge = made.parts, made.routes, made.edge
         limits = ServerLimits(bodies_bytes_max=config.memory_bytes_max)
-        self.server = PeerServer(key, network=config.network, routes=made.all_routes(), limits=limits, bandwidth=bandwidth)
+        self.workers: dict[str, Worker] = {}
+        routes = [*made.all_routes(), Route("GET", WORKERS_PATH, self._get_workers, peer_required=True)]
+        self.server = PeerServer(key, network=config.network, routes=routes, limits=limits, bandwidth=bandwidth)
 
     def _peer_host(self, seed: bytes) -> PeerHost:
         table = PeerTable(self.config.network, self.node_id, seed)
@@ -279,19 +286,25 @@ class Node:
         add_node_metrics(self.metrics, self.server.counters, lambda: self.stats, self.peers.table)
         self.metrics.gauge("dds_dht_running", "1 while the DHT node runs.", lambda: float(self.dht.running))
         self.metrics.gauge("dds_announcements", "Announcements being maintained.", lambda: len(self.announcer))
-        background = asyncio.create_task(self._background())
-        stack.push_async_callback(_cancel, background)
+        stack.push_async_callback(cancel_all, self._start_workers())
         stack.callback(self.files.state_file.unlink, missing_ok=True)
 
-    async def _background(self) -> None:
-        """Everything that a node does unasked. A failing job is logged, counted and begun again, and hinders no other."""
+    def _start_workers(self) -> list[asyncio.Task[None]]:
         failures = self.metrics.counter(
             "dds_background_failures_total", "Background tasks that failed and were restarted.", "task"
         )
-        async with asyncio.TaskGroup() as group:
-            for part in self._parts:
-                for name, job in part.jobs().items():
-                    group.create_task(supervise(name, job, on_failure=lambda name: failures.add(1, name)))
+        self.workers = {name: worker for part in self._parts for name, worker in part.jobs().items()}
+        for worker in self.workers.values():
+            worker.on_failure = lambda name: failures.add(1, name)
+        return start_workers(self.workers)
+
+    async def _get_workers(self, request: Request) -> Response:
+        """Unlike /healthz this is private, because errors may name files and content."""
+        if request.peer != self.node_id:
+            return refusal(403, "not-owner", "only the holder of this node's key may list its workers")
+        return Response(
+            body=msgspec.json.encode([each.status for each in self.workers.values()]), content_type="application/json"
+        )
 
     def say_ready(self) -> None:
         """From now on the node is found: state.json is there, /healthz says that it is ready."""
@@ -374,9 +387,3 @@ class Node:
         await self._look()
         self.quota.expire(asyncio.get_running_loop().time())
         self.peers.free_space_is(self._free_bytes())
-
-
-async def _cancel(task: asyncio.Task[None]) -> None:
-    task.cancel()
-    with suppress(asyncio.CancelledError):
-        await task

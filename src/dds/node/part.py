@@ -8,9 +8,10 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import ClassVar
 
+from dds.runtime.workers import Worker
 from dds.transport.routes import Route
 
-Job = Callable[[], Awaitable[None]]
+Job = Callable[[], Awaitable[None]]  # released name
 
 
 class Part:
@@ -28,8 +29,8 @@ class Part:
     async def stop(self) -> None:
         """Its jobs have ended. Also called where `start` failed or never came."""
 
-    def jobs(self) -> Mapping[str, Job]:
-        """What is to be kept running, by name: a job that fails is logged, counted and begun again."""
+    def jobs(self) -> Mapping[str, Worker]:
+        """Its background workers, by name. Called once, after `start`."""
         return {}
 
     def health(self) -> Mapping[str, object]:

@@ -5,7 +5,7 @@ A part is imported only if the configuration enables it, so unused roles cost no
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -24,7 +24,6 @@ from dds.storage.node_state.exit_state import ExitFiles
 
 if TYPE_CHECKING:
     from dds.client.payment.channels import Purse
-    from dds.ledger.records import Segment
     from dds.node.anchored import AnchorKeeper
     from dds.node.audit.audits import NodeAudits
     from dds.node.edge.part import EdgePart
@@ -240,7 +239,7 @@ def make_repair(node: NodeContext, audits: NodeAudits | None, let_go: GarbageCol
     from dds.node.repair.service import NodeRepair
 
     repair = NodeRepair(_repair_context(node), audits.ledger)
-    let_go.heard = repair.heard
+    let_go.subscribe(lambda page: repair.on_entries(page.after, page.last, page.entries))
     node.repairs.holders = LedgerHolders(repair.neighbours, audits.ledger)
     return repair
 
@@ -257,18 +256,13 @@ def make_own_losses(
         return None
     from dds.node.repair.own_losses import OwnLosses
 
-    leaving, tell_repair = ExitFiles(node.files.root), repair.heard
+    leaving = ExitFiles(node.files.root)
 
     def is_unwanted(segment: SegmentID) -> bool:
         return leaving.is_wished() or segment in refused.segments()
 
     losses = OwnLosses(repair.node, repair.client, repair.ledger, node.files.root, is_unwanted)
-
-    def heard(after: bytes, last: bytes, entries: Mapping[SegmentID, Segment | None]) -> None:
-        tell_repair(after, last, entries)
-        losses.heard(entries)
-
-    let_go.heard = heard
+    let_go.subscribe(lambda page: losses.on_entries(page.entries))
     if audits.auditor is not None:
         audits.auditor.left_out = losses.damaged
     return losses

@@ -42,7 +42,7 @@ from dds.ledger.records import (
 from dds.ledger.turns import losers, repairer
 from dds.ledger_client.client import LedgerClient
 from dds.node.keep.garbage_collector import GarbageCollector
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.node.reads.popularity import PopularityCounter
 from dds.node.repair.manifests import hand_on
 from dds.node.repair.own_client import OwnClient, RepairContext
@@ -52,6 +52,7 @@ from dds.primitives.errors import DDSError, LedgerRefused
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.protocol.tiering import wants_move
 from dds.runtime.logs import event
+from dds.runtime.workers import Wait, Worker
 from dds.wire.ledger import BATCH_MAX, BeginMove, VoteMoves
 
 WAITING_MAX: Final = 1024  # segments to look at, and as many to move; the next pass brings the others again
@@ -62,7 +63,7 @@ _log: Final = logging.getLogger("dds.tiering")
 
 
 class NodeTiering(Part):
-    """One node's. `heard` is to be told what the ledger says of the segments that it holds."""
+    """One node's. `on_entries` is told what the ledger says of the segments that it holds."""
 
     def __init__(
         self, node: RepairContext, client: OwnClient, ledger: LedgerClient, popularity: PopularityCounter, spool_dir: Path
@@ -75,35 +76,24 @@ class NodeTiering(Part):
         self._has_heard, self._has_due = asyncio.Event(), asyncio.Event()
         self._moves = node.metrics.counter("dds_moves_total", "Segments that this node moved to another class.", "outcome")
 
-    def jobs(self) -> Mapping[str, Job]:
-        return {"tiering-votes": self._watch, "tiering-moves": self._work}
+    def jobs(self) -> Mapping[str, Worker]:
+        return {
+            "tiering-votes": Worker(self.look, Wait(event=self._has_heard), tolerate=logging.WARNING),
+            "tiering-moves": Worker(self._move_due, Wait(event=self._has_due)),
+        }
 
     def follow(self, let_go: GarbageCollector) -> None:
-        """Hear, beside whoever does already, what the ledger has of each segment here."""
-        others = let_go.heard
+        let_go.subscribe(lambda page: self.on_entries(page.entries))
 
-        def heard(after: bytes, last: bytes, entries: Mapping[SegmentID, Segment | None]) -> None:
-            if others is not None:
-                others(after, last, entries)
-            self.heard(entries)
-
-        let_go.heard = heard
-
-    def heard(self, entries: Mapping[SegmentID, Segment | None]) -> None:
+    def on_entries(self, entries: Mapping[SegmentID, Segment | None]) -> None:
         for segment_id, entry in entries.items():
             if entry is not None and entry.tiering is not None and len(self._heard) < WAITING_MAX:
                 self._heard[segment_id] = entry
                 self._has_heard.set()
 
-    # -- what is to be done -----------------------------------------------------------------------------------------------
+    heard = on_entries  # released name
 
-    async def _watch(self) -> None:
-        while await self._has_heard.wait():
-            self._has_heard.clear()
-            try:
-                await self.look()
-            except DDSError as error:
-                event(_log, logging.WARNING, "tiering waits for the next epoch", error=error)
+    # -- what is to be done -----------------------------------------------------------------------------------------------
 
     async def look(self) -> None:
         """Vote on what was heard of, and queue what is this node's to move.
@@ -176,11 +166,9 @@ class NodeTiering(Part):
 
     # -- doing it ---------------------------------------------------------------------------------------------------------
 
-    async def _work(self) -> None:
-        while await self._has_due.wait():
-            self._has_due.clear()
-            while self.due:
-                await self.move(next(iter(self.due)))
+    async def _move_due(self) -> None:
+        while self.due:
+            await self.move(next(iter(self.due)))
 
     async def move(self, segment_id: SegmentID) -> None:
         """Take the lease unless this node has it, and move. A failure is logged: the next pass may try again."""

@@ -26,6 +26,7 @@ async def supervise(
     on_failure: Callable[[str], None] | None = None,
     delay_s_min: float = RESTART_DELAY_S_MIN,
     delay_s_max: float = RESTART_DELAY_S_MAX,
+    pause: Callable[[Exception, float], Awaitable[None]] = lambda error, delay_s: asyncio.sleep(delay_s),
 ) -> None:
     """Run `work` until it returns; start it again after a growing delay whenever it raises. Cancellation ends it."""
     loop = asyncio.get_running_loop()
@@ -40,9 +41,9 @@ async def supervise(
             event(_log, logging.ERROR, "background task failed", task=name, again_in_s=delay_s, error=error)
             if on_failure is not None:
                 on_failure(name)
+            await pause(error, delay_s)
         else:
             return
-        await asyncio.sleep(delay_s)
         delay_s = min(delay_s * 2, delay_s_max)
 
 

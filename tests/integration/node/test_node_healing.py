@@ -87,7 +87,7 @@ async def look(paid: PaidNetwork, parts: dict[Site, NodeRepair]) -> list[Site]:
     for site, part in parts.items():
         held = [segment for segment, _ in site.store.segments_after(b"", 100)]
         entries = await paid.ledger.find_many([(SEGMENTS, segment) for segment in held])
-        part.heard(b"", LAST_ID, dict(zip(held, entries, strict=True)))
+        part.on_entries(b"", LAST_ID, dict(zip(held, entries, strict=True)))
         await part.absence.hear(epoch)
         await part.look(epoch, paid.desk.now_ms[0])
     return [site for site, part in parts.items() if part.queue.next_ms() is not None]

@@ -349,7 +349,7 @@ async def test_few_lost_shares_come_back_and_all_at_once_wait_for_a_word(tmp_pat
             assert on_ledger(paid, site).assignments == 1
 
             assert site.store.restore(hold)  # it is found again before anybody else has it
-            losses.heard({segment: entry})
+            losses.on_entries({segment: entry})
             await losses.look()
             assert paid.segment(segment).assignments[hold.place].node == site.number
             assert on_ledger(paid, site).assignments == 2

@@ -90,7 +90,7 @@ class Tiers:
         await self.paid.ledger.submit(WITNESS, Heartbeat())  # its block ends the epochs that have passed: turns stay now
         for site in self.holders() * 2:
             part = self.parts[site]
-            part.heard({self.segment_id: await self.paid.ledger.find(SEGMENTS, self.segment_id)})
+            part.on_entries({self.segment_id: await self.paid.ledger.find(SEGMENTS, self.segment_id)})
             await part.look()
             for segment_id in list(part.due):
                 await part.move(segment_id)

@@ -44,7 +44,7 @@ async def work(paid: PaidNetwork, parts: dict[Site, NodeTiering], segments: list
     for segment_id in segments:
         for each in paid.segment(segment_id).assignments * 2:
             part = parts[paid.nodes[each.node]]
-            part.heard({segment_id: await paid.ledger.find(SEGMENTS, segment_id)})
+            part.on_entries({segment_id: await paid.ledger.find(SEGMENTS, segment_id)})
             await part.look()
             for due in list(part.due):
                 await part.move(due)

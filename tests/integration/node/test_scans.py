@@ -226,10 +226,10 @@ async def test_a_node_seals_what_will_be_scanned_and_goes_on_behind_damage(
         min(store.home.frags.glob("*/*")).unlink()
         sealer = Sealer(HOLDER.public, store, SimpleNamespace(find_many=find_many), Registry(), lambda: False)
         entry = changed(ledger.segment(), role=role, seals=seals, segment_root=ONE.encoding.root(), stripes=ONE.facts().stripes)
-        sealer.heard({ONE.segment_id: entry, bytes(32): None})
+        sealer.on_entries({ONE.segment_id: entry, bytes(32): None})
         await sealer.seal_heard()
         empty(store)  # its encoding record too
-        sealer.heard({ONE.segment_id: entry})
+        sealer.on_entries({ONE.segment_id: entry})
         await sealer.seal_heard()
         await sealer.stop()
         assert len(unsealed(store)) == left

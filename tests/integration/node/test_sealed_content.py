@@ -73,7 +73,7 @@ async def sealed_at(paid: PaidNetwork) -> set[int]:
     entry = paid.segment(segment)
     for node in (paid.nodes[each.node] for each in entry.assignments):
         sealer = Sealer(node.node_id, node.store, paid.ledger, Registry(), lambda: False)
-        sealer.heard({segment: entry})
+        sealer.on_entries({segment: entry})
         await sealer.seal_heard()
         await sealer.stop()
         asked = challenge_of(replica, node.number, replica.epoch)

@@ -27,8 +27,9 @@ from dds.ledger_host.engines import abci_address
 from dds.primitives.errors import UnavailableError
 from dds.primitives.keys import SigningKey
 from dds.runtime.ports import free_ports
-from dds.runtime.supervisor import every, supervise
+from dds.runtime.supervisor import supervise
 from dds.runtime.tasks import cancel_all
+from dds.runtime.workers import Wait, Worker
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.disk.fileops import disk_errors, write_atomic
 from dds.storage.ledger_state.ledger_home import LedgerConfig, LedgerHome
@@ -90,7 +91,7 @@ class CometSidecar(Sidecar):
             self._rpc = CometRpc(node.rpc)
             stack.push_async_callback(self._rpc.close)
             self._configure(node, await self._state_sync(anchor, stack) if anchor else "")
-            redialling = asyncio.create_task(supervise("redial", lambda: every(REDIAL_EVERY_S, self._redial)))
+            redialling = asyncio.create_task(supervise("redial", Worker(self._redial, Wait(REDIAL_EVERY_S))))
             stack.push_async_callback(cancel_all, [redialling])
             async with supervised(comet_net.command(self._home, self.program), self._home, self._on_line):
                 yield replace(self.config, abci_listen=application, abci_rpc=node.rpc)

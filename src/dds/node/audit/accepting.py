@@ -6,16 +6,17 @@ Source: docs/spec/ledger.md, "Rules and their versions".
 
 from __future__ import annotations
 
-import asyncio
 import logging
+from functools import cached_property
 from typing import Final
 
 from dds.ledger.records import KNOWN_RULES, NODES, NUMBERS, PARAMS, UPGRADE, Upgrade, number_key
 from dds.ledger.rules.upgrade import NEWEST
 from dds.ledger_client.watch import LedgerPort
-from dds.primitives.errors import DDSError, LedgerRefused
+from dds.primitives.errors import LedgerRefused
 from dds.primitives.keys import SigningKey
 from dds.runtime.logs import event
+from dds.runtime.workers import NOW, Wait, Worker
 from dds.wire.ledger import AcceptRules
 
 LOOK_EVERY_S: Final = 3600.0
@@ -30,14 +31,9 @@ class RulesAcceptor:
         self._key, self._ledger = key, ledger
         self._accepts = min(newest, NEWEST) if newest else NEWEST
 
-    async def run(self) -> None:
-        """For ever."""
-        while True:
-            try:
-                await self.look()
-            except DDSError as error:
-                event(_log, logging.DEBUG, "the ledger's rules could not be looked up", error=error)
-            await asyncio.sleep(LOOK_EVERY_S)
+    @cached_property
+    def run(self) -> Worker:
+        return Worker(self.look, Wait(LOOK_EVERY_S), first=NOW, tolerate=logging.DEBUG)
 
     async def look(self) -> bool:
         """Say what is accepted where the ledger does not know it yet; whether it was said now.

@@ -16,13 +16,14 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import Executor
-from functools import partial
+from functools import cached_property, partial
 from itertools import groupby
 from typing import Final
 
 from dds.ledger.facts import Reader, each, was_audited
 from dds.ledger.records import EPOCHS, NODES, NUMBERS, number_key
 from dds.ledger.scans import challenge_of
+from dds.ledger_client.epoch_worker import EpochWorker
 from dds.ledger_client.watch import EpochClock, LedgerPort, look_up
 from dds.node.audit.committee import Committee
 from dds.node.audit.scanning import Scan
@@ -35,6 +36,7 @@ from dds.proofs.audit import Asked, statement_holds, statement_of
 from dds.proofs.challenge import SegmentFacts, Target
 from dds.runtime.logs import event
 from dds.runtime.metrics import Counter, Registry
+from dds.runtime.workers import Worker
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.wire.audit import STATEMENTS_MAX, AuditReply, LeafStatement, sign_answer
 from dds.wire.codec import decode, encode
@@ -80,23 +82,9 @@ class Auditor:
         self._leaves = metrics.counter("dds_audit_leaves_total", "Challenged leaves, proven or omitted.", "what")
         self._pushed = metrics.counter("dds_audit_answers_total", "Answers to witnesses.", "outcome")
 
-    async def run(self) -> None:
-        """For ever.
-
-        Raises:
-            DDSError: the ledger cannot be asked at the start; to be run again.
-        """
-        epoch = await self._clock.start()
-        while True:
-            try:
-                await self.answer_epoch(epoch)
-            except DDSError as error:
-                event(_log, logging.WARNING, "an epoch's audits could not be looked up", epoch=epoch, error=error)
-                await self._clock.pause()
-                epoch = await self._clock.after(epoch - 1)
-                if self._clock.seconds_until(epoch, ANSWERS_UNTIL_PART) > 0:
-                    continue
-            epoch = await self._clock.after(epoch)
+    @cached_property
+    def run(self) -> Worker:
+        return EpochWorker(self._clock, self.answer_epoch, retry_until=ANSWERS_UNTIL_PART)
 
     async def answer_epoch(self, epoch: int) -> None:
         """Answer the challenge of the present epoch to all its witnesses, as far as they can be had in time.

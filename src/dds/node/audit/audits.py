@@ -25,12 +25,13 @@ from dds.node.audit.settler import Settler
 from dds.node.audit.witness import Witness
 from dds.node.keep.admission import Admission
 from dds.node.keep.garbage_collector import Announcements, GarbageCollector
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.primitives.errors import FormatError, PeerProtocolError
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import KIB
 from dds.runtime.metrics import Registry
+from dds.runtime.workers import Worker
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.node_state.witness_log import WitnessLog
@@ -111,9 +112,12 @@ class NodeAudits(Part):
     def routes(self) -> list[Route]:
         return [] if self.witness is None else [self.witness.route(), self.witness.scan_route()]
 
-    def jobs(self) -> Mapping[str, Job]:
-        running = {"auditor": self.auditor, "settler": self.settler, "witness": self.witness, "rules": self.acceptor}
-        return {name: part.run for name, part in running.items() if part is not None} | {"heartbeat": self.heartbeat.run}
+    def jobs(self) -> Mapping[str, Worker]:
+        parts = {"auditor": self.auditor, "settler": self.settler, "rules": self.acceptor}
+        workers = {name: part.run for name, part in parts.items() if part is not None}
+        if self.witness is not None:
+            workers["witness"] = Worker(self.witness.run)
+        return workers | {"heartbeat": self.heartbeat.run}
 
     async def _send(self, witness: NodeID, message: bytes) -> AuditReply:
         self._parts.learn(witness)

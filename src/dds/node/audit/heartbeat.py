@@ -6,21 +6,20 @@ Source: docs/spec/ledger.md, "Signs of life".
 
 from __future__ import annotations
 
-import logging
+from functools import cached_property
 from typing import Final
 
 from dds.ledger.facts import was_audited
+from dds.ledger.params import Params
 from dds.ledger.records import EPOCHS, NUMBERS, PARAMS, SEATS, STANDINGS, number_key
 from dds.ledger.rules.presence import is_heartbeat_due
+from dds.ledger_client.epoch_worker import EpochWorker
 from dds.ledger_client.watch import EpochClock, LedgerPort
-from dds.primitives.errors import DDSError
 from dds.primitives.keys import SigningKey
-from dds.runtime.logs import event
+from dds.runtime.workers import Worker
 from dds.wire.ledger import Heartbeat
 
 CHECKS_PER_TIMEOUT: Final = 4  # within `offline_epochs`
-
-_log: Final = logging.getLogger("dds.heartbeat")
 
 
 class HeartbeatSender:
@@ -28,24 +27,18 @@ class HeartbeatSender:
 
     def __init__(self, key: SigningKey, ledger: LedgerPort) -> None:
         self._key, self._ledger, self._clock = key, ledger, EpochClock(ledger)
+        self._params: Params | None = None
+        self._every = 1  # epochs between checks
 
-    async def run(self) -> None:
-        """For ever.
+    @cached_property
+    def run(self) -> Worker:
+        return EpochWorker(self._clock, self._step, following=lambda epoch: epoch + self._every)
 
-        Raises:
-            DDSError: the ledger cannot be asked at the start; to be run again.
-        """
-        epoch = await self._clock.start()
-        (params,) = await self._ledger.find_many([(PARAMS, b"")])
-        every = max(1, min(params.offline_epochs // CHECKS_PER_TIMEOUT, params.unseat_epochs // 2))
-        while True:
-            try:
-                await self.check(epoch)
-            except DDSError as error:
-                event(_log, logging.WARNING, "a heartbeat could not be sent", epoch=epoch, error=error)
-                epoch = await self._clock.after(epoch)
-            else:
-                epoch = await self._clock.after(epoch + every - 1)
+    async def _step(self, epoch: int) -> None:
+        self._every = 1  # after a failure, try again in the next epoch
+        params = self._params = self._params or (await self._ledger.find_many([(PARAMS, b"")]))[0]
+        await self.check(epoch)
+        self._every = max(1, min(params.offline_epochs // CHECKS_PER_TIMEOUT, params.unseat_epochs // 2))
 
     async def check(self, epoch: int) -> bool:
         """Send a heartbeat if one is due in the present epoch; whether one was sent.

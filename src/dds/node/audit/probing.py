@@ -20,8 +20,9 @@ from dds.client.discovery.segments import open_segment
 from dds.ledger.facts import Found, target_at, was_audited
 from dds.ledger.records import EPOCHS, NODES, NUMBERS, REFUSALS, UPGRADE, number_key
 from dds.ledger.versions import Rules
+from dds.ledger_client.epoch_worker import EpochWorker
 from dds.ledger_client.watch import EpochClock, LedgerPort, look_up
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.primitives.errors import DDSError, LocalError, PeerRefused, PeerUnreachable, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.keys import SigningKey
@@ -31,6 +32,7 @@ from dds.protocol.probing import READS_MAX, Outcome, Read, Suspects, is_refusing
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
 from dds.runtime.tasks import cancel_all
+from dds.runtime.workers import Worker
 from dds.transport.client import PeerClient
 from dds.wire.api import SEGMENT_REPLY_BYTES_MAX, SegmentReply
 from dds.wire.codec import decode
@@ -72,24 +74,21 @@ class Prober(Part):
         self._key, self._network, self._ledger, self._reach, self._period_s = key, network, ledger, reach, period_s
         self._clock, self._suspects = EpochClock(ledger), Suspects()
         self._probes: dict[int, asyncio.Task[None]] = {}
+        self._first_epoch: int | None = None
         self._room = asyncio.Semaphore(PROBES_AT_ONCE)
         self._reads = metrics.counter("dds_probe_reads_total", "Reads from other nodes as an ordinary reader.", "outcome")
 
-    def jobs(self) -> Mapping[str, Job]:
-        return {"probes": self._run}
+    def jobs(self) -> Mapping[str, Worker]:
+        return {"probes": EpochWorker(self._clock, self._step)}
 
-    async def _run(self) -> None:
-        epoch = first = await self._clock.start()
+    async def stop(self) -> None:
+        await cancel_all(self._probes.values())
+
+    async def _step(self, epoch: int) -> None:
+        if self._first_epoch is None:
+            self._first_epoch = epoch
         period = max(1, round(self._period_s / self._clock.epoch_s))
-        try:
-            while True:
-                try:
-                    await self._watch(epoch, period if epoch >= first + period // WARM_UP_PART else None)
-                except DDSError as error:
-                    event(_log, logging.WARNING, "probes were not reported", epoch=epoch, error=error)
-                epoch = await self._clock.after(epoch)
-        finally:
-            await cancel_all(self._probes.values())
+        await self._watch(epoch, period if epoch >= self._first_epoch + period // WARM_UP_PART else None)
 
     async def _watch(self, epoch: int, period_epochs: int | None) -> None:
         keys = (EPOCHS, number_key(epoch)), (REFUSALS, number_key(max(0, epoch - 1))), (NUMBERS, self._key.public)

@@ -20,11 +20,12 @@ from dds.ledger.versions import Rules
 from dds.ledger_client.watch import LedgerPort
 from dds.node.keep.garbage_collector import GarbageCollector
 from dds.node.keep.service import own_encoding
-from dds.node.part import Job, Part
-from dds.primitives.errors import CorruptError, DDSError, NotFoundError
+from dds.node.part import Part
+from dds.primitives.errors import CorruptError, NotFoundError
 from dds.primitives.ids import FragmentRoot, SegmentID
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
+from dds.runtime.workers import Wait, Worker
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.wire.ledger import EPOCH_MAX
 
@@ -45,37 +46,23 @@ class Sealer(Part):
         self._news = asyncio.Event()
         self._sealed = metrics.counter("dds_sealed_fragments_total", "Fragments that this node has sealed.")
 
-    def jobs(self) -> Mapping[str, Job]:
-        return {"seal": self._run}
+    def jobs(self) -> Mapping[str, Worker]:
+        return {"seal": Worker(self.seal_heard, Wait(event=self._news), tolerate=logging.WARNING)}
 
     async def stop(self) -> None:
         await asyncio.to_thread(self._thread.shutdown)
 
     def follow(self, let_go: GarbageCollector) -> None:
-        """Hear, beside whoever does already, what the ledger has of each segment here."""
-        others = let_go.heard
+        let_go.subscribe(lambda page: self.on_entries(page.entries))
 
-        def heard(after: bytes, last: bytes, entries: Mapping[SegmentID, Segment | None]) -> None:
-            if others is not None:
-                others(after, last, entries)
-            self.heard(entries)
-
-        let_go.heard = heard
-
-    def heard(self, entries: Mapping[SegmentID, Segment | None]) -> None:
+    def on_entries(self, entries: Mapping[SegmentID, Segment | None]) -> None:
         for segment_id, entry in entries.items():
             if entry is not None and (seals := [seal for seal in seals_of(entry) if seal.last_epoch == EPOCH_MAX]):
                 since, stripes = min(seal.since_epoch for seal in seals), sum(seal.stripes for seal in seals)
                 self._held[segment_id] = since, entry.segment_root, stripes
                 self._news.set()
 
-    async def _run(self) -> None:
-        while await self._news.wait():
-            self._news.clear()
-            try:
-                await self.seal_heard()
-            except DDSError as error:
-                event(_log, logging.WARNING, "sealing waits for the next epoch", error=error)
+    heard = on_entries  # released name
 
     async def seal_heard(self) -> None:
         """

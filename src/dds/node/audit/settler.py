@@ -9,27 +9,26 @@ Source: docs/spec/ledger.md, "Storage pay, fees, emission".
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from functools import cached_property
 from typing import Final
 
 from dds.ledger.records import EARNINGS, NUMBERS, SEGMENTS, Assignment, Holding, Segment, number_key
 from dds.ledger.rules.rates import is_rated
+from dds.ledger_client.epoch_worker import EpochWorker
 from dds.ledger_client.watch import EpochClock, LedgerPort
-from dds.primitives.errors import DDSError, LedgerRefused
+from dds.primitives.errors import LedgerRefused
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
-from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
+from dds.runtime.workers import Worker
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.wire.ledger import BATCH_MAX, CollectPay, Settle
 
 AT_PART: Final = 0.75  # of the epoch: when audits are over
 OVERDUE_ROUNDS: Final = 2
-
-_log: Final = logging.getLogger("dds.settler")
 
 
 class Settler:
@@ -40,19 +39,11 @@ class Settler:
         self._clock = EpochClock(ledger)
         self._settled = metrics.counter("dds_settled_segments_total", "Segments settled on the ledger at this node's request.")
 
-    async def run(self) -> None:
-        """
-        Raises:
-            DDSError: the ledger cannot be asked at the start; to be run again.
-        """
-        epoch = await self._clock.start()
-        while True:
-            await self._clock.until(epoch, AT_PART)
-            try:
-                await self.settle(epoch)
-            except DDSError as error:
-                event(_log, logging.WARNING, "segments could not be settled", epoch=epoch, error=error)
-            epoch = await self._clock.after((epoch // self._every + 1) * self._every - 1)
+    @cached_property
+    def run(self) -> Worker:
+        return EpochWorker(
+            self._clock, self.settle, at=AT_PART, following=lambda epoch: (epoch // self._every + 1) * self._every
+        )
 
     async def settle(self, epoch: int) -> int:
         """Settle what is due and ours to do in the round of `epoch`; how many segments.

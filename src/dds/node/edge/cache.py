@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Executor
 from dataclasses import dataclass
 from functools import partial
@@ -28,7 +28,7 @@ from dds.primitives.errors import LimitError
 from dds.protocol.warming_budget import account_of
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
-from dds.runtime.supervisor import every
+from dds.runtime.workers import Wait, Worker
 from dds.storage.homes.home import NodeConfig
 from dds.storage.node_state.block_cache import BlockCache
 from dds.storage.node_state.denied_blocks import DeniedBlocks
@@ -84,10 +84,9 @@ class Edge:
         await self.warmer.stop()
         await self.popularity.save()
 
-    def jobs(self) -> dict[str, Callable[[], Awaitable[None]]]:
-        """What runs in the background, by name."""
+    def jobs(self) -> Mapping[str, Worker]:
         return {
-            "edge sweep": lambda: every(min(SWEEP_S_MAX, self._config.edge_ttl_s / 4), self.sweep),
+            "edge sweep": Worker(self.sweep, Wait(min(SWEEP_S_MAX, self._config.edge_ttl_s / 4))),
             "edge popularity": self.popularity.run,
         }
 

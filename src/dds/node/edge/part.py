@@ -10,9 +10,10 @@ from collections.abc import Mapping
 from functools import partial
 
 from dds.node.edge.cache import Edge
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.node.reads.port import Blocks, ReadingMeter
 from dds.primitives.units import CID_BYTES, KIB
+from dds.runtime.workers import Worker
 from dds.transport.routes import Request, Response, Route
 from dds.wire.api import encode_frames
 from dds.wire.codec import decode
@@ -37,7 +38,7 @@ class EdgePart(Part):
     async def stop(self) -> None:
         await self.edge.stop()
 
-    def jobs(self) -> Mapping[str, Job]:
+    def jobs(self) -> Mapping[str, Worker]:
         return self.edge.jobs()
 
     def health(self) -> Mapping[str, object]:

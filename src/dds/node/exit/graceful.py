@@ -16,14 +16,15 @@ from abc import abstractmethod
 from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import cached_property
 from typing import Any, Final
 
 from msgspec.structs import replace
 
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.primitives.errors import ConfigError, DDSError
 from dds.runtime.logs import event
-from dds.runtime.supervisor import next_beat
+from dds.runtime.workers import NOW, Wait, Worker
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.node_state.exit_state import NOTES_VERSION, REASONS_MAX, ExitFiles, ExitProgress
 
@@ -40,6 +41,7 @@ class GracefulExit(Part):
     def __init__(self, files: ExitFiles) -> None:
         self.files = files
         self.notes: ExitProgress | None = None
+        self._retry_at_s = 0.0
 
     @abstractmethod
     async def go_on(self) -> float:
@@ -58,24 +60,24 @@ class GracefulExit(Part):
         notes = self.notes
         return {} if notes is None else {"leaving": {"left": notes.left, "waiting": sum(notes.waiting.values())}}
 
-    def jobs(self) -> Mapping[str, Job]:
+    def jobs(self) -> Mapping[str, Worker]:
         return {"leave": self.run}
 
-    async def run(self) -> None:
-        """For ever, whether or not it is wished now."""
+    @cached_property
+    def run(self) -> Worker:
+        return Worker(self._poll, Wait(LOOK_S, aligned=True), first=NOW)
+
+    async def _poll(self) -> None:
         now = asyncio.get_running_loop().time
-        again_at = now()
-        while True:
-            if not self.files.is_wished():
-                again_at = now()
-                if self.files.notes() is not None:
-                    await self.stay()
-                    self.files.forget()
-                    self.notes = None
-                    event(_log, logging.INFO, "staying after all: what is new is taken again")
-            elif now() >= again_at:
-                again_at = now() + await self._try_to_go_on()
-            await next_beat(LOOK_S)
+        if not self.files.is_wished():
+            self._retry_at_s = now()
+            if self.files.notes() is not None:
+                await self.stay()
+                self.files.forget()
+                self.notes = None
+                event(_log, logging.INFO, "staying after all: what is new is taken again")
+        elif now() >= self._retry_at_s:
+            self._retry_at_s = now() + await self._try_to_go_on()
 
     async def _try_to_go_on(self) -> float:
         """After how many seconds again."""

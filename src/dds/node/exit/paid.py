@@ -9,7 +9,6 @@ Source: docs/spec/repair.md, "Graceful exit".
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -22,13 +21,13 @@ from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.node.exit.graceful import SEGMENTS_AT_ONCE, GracefulExit
 from dds.node.exit.handover import HandingOver
-from dds.node.part import Job
 from dds.node.repair.inventory import assigned_here, own_entry
 from dds.node.repair.manifests import hand_on
 from dds.node.repair.own_client import OwnClient, RepairContext
-from dds.primitives.errors import DDSError, UnavailableError
+from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.runtime.logs import event
+from dds.runtime.workers import Wait, Worker
 from dds.storage.node_state.exit_state import ExitFiles
 from dds.wire.ledger import SetAsk, SetRoles
 
@@ -60,16 +59,8 @@ class PaidExit(GracefulExit):
         self._node, self._client, self._ledger, self._awaited = node, client, ledger, awaited
         self._idle_epoch = -1  # since when nothing was left that others could take
 
-    def jobs(self) -> Mapping[str, Job]:
-        return {**super().jobs(), "retire": self._watch_retirement}
-
-    async def _watch_retirement(self) -> None:
-        while True:
-            await asyncio.sleep(RETIRED_LOOK_S)
-            try:
-                await self.wish_if_retired()
-            except DDSError as error:
-                event(_log, logging.DEBUG, "no leaving for retirement now", error=error)
+    def jobs(self) -> Mapping[str, Worker]:
+        return {**super().jobs(), "retire": Worker(self.wish_if_retired, Wait(RETIRED_LOOK_S), tolerate=logging.DEBUG)}
 
     async def wish_if_retired(self) -> None:
         """Raises as `go_on` does."""

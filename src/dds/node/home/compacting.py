@@ -12,9 +12,10 @@ from dds.client.payment.offers import Offer, accept
 from dds.node.home.rounds import Rounds
 from dds.node.home.session import HomeSession
 from dds.node.home.syncing import releasing
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.primitives.errors import InputError
 from dds.runtime.logs import event
+from dds.runtime.workers import Worker
 
 COMPACT_EVERY_MS: Final = 24 * 3_600_000
 
@@ -26,8 +27,8 @@ class Compacting(Part):
         self._session = session
         self.rounds = Rounds("compact", COMPACT_EVERY_MS, session, self.compact)
 
-    def jobs(self) -> Mapping[str, Job]:
-        return {"home-compact": self.rounds.run}
+    def jobs(self) -> Mapping[str, Worker]:
+        return {"home-compact": self.rounds}
 
     async def compact(self, now_ms: int) -> None:
         """

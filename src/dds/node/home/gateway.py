@@ -14,8 +14,9 @@ from typing import Final
 
 from dds.client.session import open_client
 from dds.gateway.hosting import Settings, hosting
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.runtime.logs import event
+from dds.runtime.workers import Worker
 from dds.storage.homes.home import Home, NodeConfig, NodeHome
 
 _log: Final = logging.getLogger("dds.node")
@@ -32,8 +33,8 @@ class GatewayPart(Part):
         )
         self._files, self._port = files, 0
 
-    def jobs(self) -> Mapping[str, Job]:
-        return {"gateway": self._serve}
+    def jobs(self) -> Mapping[str, Worker]:
+        return {"gateway": Worker(self._serve)}
 
     def health(self) -> Mapping[str, object]:
         return {"gateway": {"serving": bool(self._port), "port": self._port}}

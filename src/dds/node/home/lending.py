@@ -13,9 +13,10 @@ from contextlib import closing, suppress
 from dataclasses import replace
 
 from dds.client.discovery.network import Network
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.primitives.errors import UnavailableError
 from dds.runtime.tasks import cancel_all
+from dds.runtime.workers import Worker
 from dds.storage.homes.home import Home
 from dds.transport.borrowing import lend, socket_name
 from dds.transport.client import PeerClient
@@ -28,8 +29,8 @@ class Lending(Part):
         self._records: list[bytes] = []
         self._serving: set[asyncio.Task[None]] = set()
 
-    def jobs(self) -> Mapping[str, Job]:
-        return {"home-connections": self.run} if sys.platform == "linux" and self._home.config_file.exists() else {}
+    def jobs(self) -> Mapping[str, Worker]:
+        return {"home-connections": Worker(self.run)} if sys.platform == "linux" and self._home.config_file.exists() else {}
 
     async def run(self) -> None:
         key, config = self._home.identity(), self._home.client_config()

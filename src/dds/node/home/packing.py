@@ -9,9 +9,10 @@ from typing import Final
 
 from dds.node.home.rounds import Rounds
 from dds.node.home.session import HomeSession
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.primitives.errors import NotFoundError
 from dds.runtime.logs import event
+from dds.runtime.workers import Worker
 
 LOOK_EVERY_MS: Final = 5 * 60_000
 AGE_MS_MAX: Final = 24 * 3_600_000  # of the oldest post: the log is not audited, and strangers cannot renew what is in it
@@ -26,8 +27,8 @@ class Packing(Part):
         self._session = session
         self.rounds = Rounds("packing", LOOK_EVERY_MS, session, self.pack)
 
-    def jobs(self) -> Mapping[str, Job]:
-        return {"home-packing": self.rounds.run}
+    def jobs(self) -> Mapping[str, Worker]:
+        return {"home-packing": self.rounds}
 
     async def pack(self, now_ms: int) -> None:
         """When the log is half full of many posts, or a post has waited for AGE_MS_MAX."""

@@ -20,10 +20,11 @@ from dds.node.home.reviving import revive_kept
 from dds.node.home.rounds import Rounds
 from dds.node.home.session import HomeSession
 from dds.node.home.watching import Watching
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.primitives.amounts import parse_epochs
 from dds.primitives.errors import DDSError
 from dds.runtime.logs import event
+from dds.runtime.workers import Worker
 from dds.storage.client_state.catalog import Catalog
 
 RENEW_EVERY_MS: Final = 3_600_000
@@ -41,8 +42,8 @@ class Renewing(Part):
         self._epoch_ms = 0  # the ledger's; 0: not known yet
         self._is_short = False  # of money for automatic renewal; logged once
 
-    def jobs(self) -> Mapping[str, Job]:
-        return {"home-renew": self.rounds.run}
+    def jobs(self) -> Mapping[str, Worker]:
+        return {"home-renew": self.rounds}
 
     async def renew(self, now_ms: int) -> None:
         """Asks nobody while nothing is due and automatic renewal is off.

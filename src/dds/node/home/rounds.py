@@ -10,12 +10,11 @@ import asyncio
 import logging
 import secrets
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 from typing import Final
 
 from dds.node.home.session import HomeSession
 from dds.primitives.errors import DDSError
-from dds.runtime.logs import event
+from dds.runtime.workers import Worker
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.disk.clock import wall_clock_ms
 
@@ -23,42 +22,47 @@ LOOK_S: Final = 60.0  # at the clock: a process does not notice how long its mac
 RETRY_MS: Final = 10 * 60_000  # after a round that failed, or that a kill ended
 JITTER_PART: Final = 4  # so much earlier or later, of its pace: homes that began together do not act together
 
-_log: Final = logging.getLogger("dds.home")
 
+class Rounds(Worker):
+    """One scheduled job of a home. `work` receives the time. `pace_ms` may return a shorter interval than `every_ms`."""
 
-@dataclass(frozen=True, slots=True)
-class Rounds:
-    """One job of the daemon of one home. `work` is given the time. `pace_ms`: how often the home needs it, where that may be
-    more often than `every_ms`."""
+    def __init__(
+        self,
+        name: str,
+        every_ms: int,
+        session: HomeSession,
+        work: Callable[[int], Awaitable[None]],
+        pace_ms: Callable[[Catalog], Awaitable[int]] | None = None,
+    ) -> None:
+        super().__init__(lambda: work(wall_clock_ms()))
+        self.name, self.every_ms, self.session, self.work, self.pace_ms = name, every_ms, session, work, pace_ms
+        self._due_ms = 0
 
-    name: str
-    every_ms: int
-    session: HomeSession
-    work: Callable[[int], Awaitable[None]]
-    pace_ms: Callable[[Catalog], Awaitable[int]] | None = None
-
-    async def run(self) -> None:
-        """For ever."""
+    async def __call__(self) -> None:
         while True:
             await self.look(wall_clock_ms())
-            await asyncio.sleep(LOOK_S)
+            with self.idle((self._due_ms - wall_clock_ms()) / 1000):
+                await asyncio.sleep(LOOK_S)
+
+    run = __call__  # released name
 
     async def look(self, now_ms: int) -> bool:
-        """Do the work if it is due; whether it was done. What keeps it from being done is logged, and it is tried again."""
+        """Run the job if it is due. Returns whether it ran and succeeded."""
         catalog = await self.session.catalog()
-        due_ms = await asyncio.to_thread(catalog.care.due_ms, self.name)
+        self._due_ms = await asyncio.to_thread(catalog.care.due_ms, self.name)
         every_ms = await self._every_ms(catalog)
-        if now_ms < due_ms <= now_ms + 2 * every_ms:  # what is due later still was noted by a wrong clock, or for another pace
+        if now_ms < self._due_ms <= now_ms + 2 * every_ms:  # a later time comes from a wrong clock or an older interval
             return False
-        await asyncio.to_thread(catalog.care.set_due, self.name, now_ms + min(RETRY_MS, every_ms))
-        try:
-            await self.work(now_ms)
-        except DDSError as error:
-            event(_log, logging.INFO, "round failed", job=self.name, error=error)
+        await self._schedule(catalog, now_ms + min(RETRY_MS, every_ms))
+        if isinstance(await self.attempt(lambda: self.work(now_ms), logging.INFO), DDSError):
             return False
         every_ms = await self._every_ms(catalog)
-        await asyncio.to_thread(catalog.care.set_due, self.name, now_ms + every_ms + _jitter(every_ms // JITTER_PART))
+        await self._schedule(catalog, now_ms + every_ms + _jitter(every_ms // JITTER_PART))
         return True
+
+    async def _schedule(self, catalog: Catalog, due_ms: int) -> None:
+        self._due_ms = due_ms
+        await asyncio.to_thread(catalog.care.set_due, self.name, due_ms)
 
     async def _every_ms(self, catalog: Catalog) -> int:
         return self.every_ms if self.pace_ms is None else min(self.every_ms, await self.pace_ms(catalog))

@@ -10,8 +10,9 @@ from typing import Final
 
 from dds.node.home.rounds import Rounds
 from dds.node.home.session import HomeSession
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.runtime.logs import event
+from dds.runtime.workers import Worker
 from dds.storage.homes.catalog_mode import catalog_mode
 
 SYNC_EVERY_MS: Final = 5 * 60_000  # if this home has changes
@@ -25,8 +26,8 @@ class Syncing(Part):
         self._session, self._synced_ms = session, 0
         self.rounds = Rounds("catalog", SYNC_EVERY_MS, session, self.sync)
 
-    def jobs(self) -> Mapping[str, Job]:
-        return {"home-catalog": self.rounds.run}
+    def jobs(self) -> Mapping[str, Worker]:
+        return {"home-catalog": self.rounds}
 
     async def sync(self, now_ms: int) -> None:
         home = self._session.home

@@ -10,9 +10,10 @@ from typing import Final
 from dds.client.maintenance.tiering.upgrade import Upgrader, upgradable_contents
 from dds.node.home.rounds import Rounds
 from dds.node.home.session import HomeSession
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.primitives.cid import cid_text
 from dds.runtime.logs import event
+from dds.runtime.workers import Worker
 from dds.storage.client_state.upgrade_journal import UpgradeJournal
 
 UPGRADE_EVERY_MS: Final = 6 * 3_600_000
@@ -25,8 +26,8 @@ class Upgrading(Part):
         self._session = session
         self.rounds = Rounds("upgrade", UPGRADE_EVERY_MS, session, self.upgrade)
 
-    def jobs(self) -> Mapping[str, Job]:
-        return {"home-upgrade": self.rounds.run}
+    def jobs(self) -> Mapping[str, Worker]:
+        return {"home-upgrade": self.rounds}
 
     async def upgrade(self, now_ms: int) -> None:
         """Asks nobody while the home has nothing that could be upgraded.

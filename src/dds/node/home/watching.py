@@ -16,11 +16,12 @@ from dds.client.objects.health import Seen, has_worsened, look
 from dds.client.objects.home_terms import MANIFESTS_PATIENCE_S, noted_terms
 from dds.node.home.rounds import Rounds
 from dds.node.home.session import HomeSession
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import NodeID
 from dds.runtime.logs import event
+from dds.runtime.workers import Worker
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.term_records import soon_ms
 
@@ -43,8 +44,8 @@ class Watching(Part):
         self._session, self._own, self._repairer = session, own, mending
         self.rounds = Rounds(WATCH, WATCH_EVERY_MS, session, self.look)
 
-    def jobs(self) -> Mapping[str, Job]:
-        return {"home-watch": self.rounds.run}
+    def jobs(self) -> Mapping[str, Worker]:
+        return {"home-watch": self.rounds}
 
     async def look(self, now_ms: int) -> None:
         """

@@ -17,13 +17,13 @@ from dds.ledger import rent
 from dds.ledger.records import CHAIN, NUMBERS, UPGRADE, Holding, Segment, room_of
 from dds.ledger.versions import Rules
 from dds.ledger_client.watch import LedgerPort
-from dds.node.keep.garbage_collector import GarbageCollector
-from dds.node.part import Job, Part
-from dds.primitives.errors import DDSError, LedgerRefused
+from dds.node.part import Part
+from dds.primitives.errors import LedgerRefused
 from dds.primitives.ids import SegmentID, id_text
 from dds.primitives.keys import SigningKey
 from dds.protocol.log_anchor import may_be_anchor
 from dds.runtime.logs import event
+from dds.runtime.workers import Wait, Worker
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.wire.ledger import ConvertAnchor
 from dds.wire.rooms import Room
@@ -43,34 +43,18 @@ class Conversion(Part):
         self._heard: dict[SegmentID, Segment] = {}
         self._news = asyncio.Event()
 
-    def jobs(self) -> Mapping[str, Job]:
-        return {"anchors": self._run}
+    def jobs(self) -> Mapping[str, Worker]:
+        return {"anchors": Worker(self._step, Wait(event=self._news), tolerate=logging.INFO)}
 
-    def follow(self, let_go: GarbageCollector) -> None:
-        """Hear, beside whoever does already, what the ledger has of each segment here."""
-        others = let_go.heard
-
-        def heard(after: bytes, last: bytes, entries: Mapping[SegmentID, Segment | None]) -> None:
-            if others is not None:
-                others(after, last, entries)
-            self.heard(entries)
-
-        let_go.heard = heard
-
-    def heard(self, entries: Mapping[SegmentID, Segment | None]) -> None:
+    def on_entries(self, entries: Mapping[SegmentID, Segment | None]) -> None:
         for segment_id, entry in entries.items():
             if entry is not None and len(self._heard) < WAITING_MAX and may_be_anchor(entry.stripes):
                 self._heard[segment_id] = entry
                 self._news.set()
 
-    async def _run(self) -> None:
-        while await self._news.wait():
-            self._news.clear()
-            heard, self._heard = self._heard, {}
-            try:
-                await self.convert(heard)
-            except DDSError as error:
-                event(_log, logging.INFO, "anchors are not converted now", error=error)
+    async def _step(self) -> None:
+        heard, self._heard = self._heard, {}
+        await self.convert(heard)
 
     async def convert(self, entries: Mapping[SegmentID, Segment]) -> None:
         """

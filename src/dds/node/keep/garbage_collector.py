@@ -26,21 +26,24 @@ from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from functools import cached_property
 from pathlib import Path
 from typing import Final, Protocol
 
 from dds.ledger.records import Segment
+from dds.ledger_client.epoch_worker import EpochWorker
 from dds.ledger_client.watch import EpochClock
 from dds.node.keep.assignment_tracker import LOG_FILE, AssignmentTracker, Verdicts
 from dds.node.keep.ledger_history import HistoryPort
 from dds.node.keep.service import Receipted
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import ID_BYTES, NodeID, SegmentID, id_text
 from dds.protocol.garbage_collection import Fate, grace_epochs
 from dds.protocol.rollback import Rollback
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
+from dds.runtime.workers import Worker
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.reader import HoldKey
 from dds.storage.fragments.upkeep import restart_trash_window
@@ -52,8 +55,17 @@ STEP_PAUSE_S: Final = 0.75  # a million segments in 7 hours, for about 1 % of a 
 _log: Final = logging.getLogger("dds.letgo")
 
 
-Heard = Callable[[bytes, bytes, Mapping[SegmentID, Segment | None]], None]  # after, last, the ledger's entries
+Heard = Callable[[bytes, bytes, Mapping[SegmentID, Segment | None]], None]  # released name
 LAST_ID: Final = b"\xff" * ID_BYTES
+
+
+@dataclass(frozen=True, slots=True)
+class SegmentPage:
+    """The ledger's entries for all segments that this node holds with after < id <= last."""
+
+    after: bytes
+    last: bytes
+    entries: Mapping[SegmentID, Segment | None]
 
 
 class Announcements(Protocol):
@@ -87,7 +99,7 @@ class GarbageCollector(Part):
     the ledger says of the segments held here, with after < id <= last, for whoever else needs to know."""
 
     serves_requests = True
-    heard: Heard | None = None
+    heard: Heard | None = None  # released name: one more subscriber
 
     def __init__(
         self,
@@ -105,6 +117,7 @@ class GarbageCollector(Part):
         self._turn = threading.Lock()  # between a commit's note and a release, each of which looks before it acts
         self.kept: Kept | None = None  # when all had been looked at last
         self._said_kept = False
+        self._subscribers: list[Callable[[SegmentPage], None]] = []
         self._add_metrics(metrics)
         self._moved = metrics.counter("dds_unassigned_shares_total", "Shares that the ledger no longer assigns here.", "what")
 
@@ -132,7 +145,7 @@ class GarbageCollector(Part):
         kept = self.kept
         return {} if kept is None else {fate.value: kept.bytes[fate] for fate in Fate if fate != Fate.ASSIGNED}
 
-    def jobs(self) -> Mapping[str, Job]:
+    def jobs(self) -> Mapping[str, Worker]:
         return {"let-go": self.run}
 
     async def stop(self) -> None:
@@ -158,18 +171,19 @@ class GarbageCollector(Part):
             self._notes.promise(kept, until_epoch)
         return kept
 
-    async def run(self) -> None:
-        """
-        Raises:
-            DDSError: the ledger cannot be asked at the start; to be run again.
-        """
-        epoch = await self._clock.start()
-        while True:
-            try:
-                await self.look_through()
-            except DDSError as error:
-                event(_log, logging.WARNING, "what is assigned here could not be looked up", error=error)
-            epoch = await self._clock.after(epoch)
+    @cached_property
+    def run(self) -> Worker:
+        return EpochWorker(self._clock, lambda epoch: self.look_through())
+
+    def subscribe(self, subscriber: Callable[[SegmentPage], None]) -> None:
+        """Pass on every page of ledger entries that a scan reads, which saves other workers from reading them again."""
+        self._subscribers.append(subscriber)
+
+    def _publish(self, page: SegmentPage) -> None:
+        for subscriber in self._subscribers:
+            subscriber(page)
+        if self.heard is not None:
+            self.heard(page.after, page.last, page.entries)
 
     async def look_through(self) -> int:
         """Go on behind the last segment that was looked at, to the end; how many shares went into the trash.
@@ -188,8 +202,8 @@ class GarbageCollector(Part):
             if segments:
                 released += await self._step(held, trashed, kept, before, LAST_ID if is_last else after)
                 await asyncio.to_thread(self._notes.set_cursor, after)
-            elif self.heard is not None:
-                self.heard(before, LAST_ID, {})
+            else:
+                self._publish(SegmentPage(before, LAST_ID, {}))
             if is_last:
                 break
             await asyncio.sleep(STEP_PAUSE_S)
@@ -208,8 +222,7 @@ class GarbageCollector(Part):
     async def _step(self, held: Sequence[HoldKey], trashed: Sequence[HoldKey], kept: Kept, after: bytes, last: bytes) -> int:
         """How many of the held went into the trash. `kept` is told of the others."""
         said = await self.fates.ask([*held, *trashed])
-        if self.heard is not None:
-            self.heard(after, last, {hold.segment: said.entries[hold.segment] for hold in held})
+        self._publish(SegmentPage(after, last, {hold.segment: said.entries[hold.segment] for hold in held}))
         being_unlinked = {hold for hold in trashed if hold not in said.noted and said.fates[hold] != Fate.ASSIGNED}
         being_unlinked -= said.protected
         await self._restore([hold for hold in trashed if hold not in being_unlinked and said.is_due_here(hold)])

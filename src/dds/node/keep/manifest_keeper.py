@@ -22,13 +22,13 @@ from dds.ledger.records import CONTRACTS, ENDOWMENTS, SEGMENTS, Contract, Segmen
 from dds.ledger_client.watch import LedgerPort
 from dds.node.keep.manifest_exchange import file_all
 from dds.node.keep.service import has_encoded, named_segments, own_manifest
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.primitives.cid import CID
 from dds.primitives.errors import CorruptError, DDSError
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import PublisherID, SegmentID
 from dds.runtime.logs import event
-from dds.runtime.supervisor import every
+from dds.runtime.workers import Wait, Worker
 from dds.storage.fragments import strangers
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.manifest_anchors import unsettled_after
@@ -55,8 +55,8 @@ class ManifestKeeper(Part):
         self._making_room = asyncio.Lock()  # anybody can ask for it: one at a time
         self._seed = b""  # of a content with many manifests each round looks at others
 
-    def jobs(self) -> Mapping[str, Job]:
-        return {"manifests": lambda: every(ROUND_S, self.look_through, first_s=FIRST_S)}
+    def jobs(self) -> Mapping[str, Worker]:
+        return {"manifests": Worker(self.look_through, Wait(ROUND_S), first=Wait(FIRST_S))}
 
     async def look_through(self) -> int:
         """One round; how many manifests went.

@@ -16,14 +16,13 @@ import secrets
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from typing import Final
 
 from dds.ledger.records import NODES, SEGMENTS, Holding, number_key
 from dds.ledger_client.watch import LedgerPort
 from dds.node.keep.manifest_exchange import ManifestExchange, file_all
 from dds.node.keep.service import NodeService
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.primitives.errors import (
     ContentRefused,
     DDSError,
@@ -37,8 +36,8 @@ from dds.primitives.errors import (
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID, SegmentID
 from dds.runtime.logs import event
-from dds.runtime.supervisor import every
 from dds.runtime.tasks import gather_all
+from dds.runtime.workers import Wait, Worker
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.transport.client import PeerClient
@@ -108,20 +107,17 @@ class ManifestSync(Part):
     def routes(self) -> Sequence[Route]:
         return self._parts.exchange.routes()
 
-    def jobs(self) -> Mapping[str, Job]:
-        return {"manifests-fresh": self._follow_arrivals, "manifests-round": partial(every, STEP_S, self.step)}
+    def jobs(self) -> Mapping[str, Worker]:
+        return {
+            "manifests-fresh": Worker(self.reconcile_fresh, Wait(event=self._arrived, debounce_s=FRESH_AFTER_S)),
+            "manifests-round": Worker(self.step, Wait(STEP_S)),
+        }
 
     def arrived(self, segment: SegmentID) -> None:
         """A share was committed without a manifest."""
         if len(self._fresh) < FRESH_MAX:
             self._fresh.add(segment)
             self._arrived.set()
-
-    async def _follow_arrivals(self) -> None:
-        while await self._arrived.wait():
-            await asyncio.sleep(FRESH_AFTER_S)
-            self._arrived.clear()
-            await self.reconcile_fresh()
 
     async def reconcile_fresh(self) -> None:
         """What fails here is retried by `step`."""

@@ -18,8 +18,8 @@ from dds.ledger.versions import Rules
 from dds.ledger_client.watch import LedgerPort
 from dds.node.keep.assignment_tracker import Verdicts
 from dds.node.keep.garbage_collector import GarbageCollector
-from dds.node.part import Job, Part
-from dds.primitives.errors import ConfigError, CorruptError, DDSError, InputError, LedgerRefused
+from dds.node.part import Part
+from dds.primitives.errors import ConfigError, CorruptError, InputError, LedgerRefused
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
@@ -27,7 +27,7 @@ from dds.protocol.garbage_collection import is_revivable
 from dds.protocol.rollback import Rollback
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
-from dds.runtime.tasks import within
+from dds.runtime.workers import NOW, Wait, Worker
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.reader import HoldKey
 from dds.transport.routes import Request, Route, rpc_route
@@ -96,22 +96,14 @@ class Recovery(Part):
         alarm = self._alarm()
         return {} if alarm is None else {"rollback": {"kind": alarm.kind, "protected_bytes": self._protected_bytes()}}
 
-    def jobs(self) -> Mapping[str, Job]:
-        return {"rollback": self._run}
+    def jobs(self) -> Mapping[str, Worker]:
+        loop, committed = asyncio.get_running_loop(), asyncio.Event()
+        self._history.wake = lambda: loop.call_soon_threadsafe(committed.set)
 
-    async def _run(self) -> None:
-        loop, due = asyncio.get_running_loop(), asyncio.Event()
-        self._history.wake = lambda: loop.call_soon_threadsafe(due.set)
-        while True:
-            pause_s = POLL_S
-            try:
-                pause_s = await self.poll()
-            except DDSError as error:
-                event(_log, logging.INFO, "the ledger's history could not be checked", error=error)
-            with suppress(TimeoutError):
-                await within(due.wait(), pause_s)
-                await asyncio.sleep(AFTER_COMMIT_S)
-            due.clear()
+        async def step() -> Wait:
+            return Wait(await self.poll(), committed, AFTER_COMMIT_S)
+
+        return {"rollback": Worker(step, Wait(POLL_S, committed, AFTER_COMMIT_S), first=NOW, tolerate=logging.INFO)}
 
     async def poll(self) -> float:
         """Check the ledger's history and report a recent rollback. Returns the seconds until the next poll.

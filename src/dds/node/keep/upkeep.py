@@ -15,12 +15,13 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, TypeVar
 
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.primitives.ids import FragmentRoot, SegmentID, id_text
 from dds.primitives.units import KIB, MIB
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
 from dds.runtime.threads import LoopThreads
+from dds.runtime.workers import Wait, Worker
 from dds.storage.fragments.fragment_store import FragmentStore, Stats
 from dds.storage.fragments.reader import HoldKey
 from dds.storage.fragments.upkeep import SCRUB_ITEM_BYTES_MIN, SWEEP_ITEMS, Problem, Upkeep
@@ -82,20 +83,20 @@ class StoreKeeper(Part):
         metrics.gauge("dds_scrub_position_ratio", "Progress of the current scrub pass.", lambda: self._scrub_position)
         self._rotten = metrics.counter("dds_scrub_problems_total", "Damaged items found by the scrub.", "kind")
 
-    def jobs(self) -> Mapping[str, Job]:
-        return {"sweep": self._sweep, "compact": self._compact, "scrub": self._scrub}
+    def jobs(self) -> Mapping[str, Worker]:
+        scrub = Worker(self._scrub, first=Wait(self._pace.scrub_first_s))
+        return {"sweep": Worker(self._sweep), "compact": Worker(self._compact), "scrub": scrub}
 
     async def stop(self) -> None:
         """Wait for the step under way; no other will begin."""
         self._thread.shutdown(wait=True, cancel_futures=True)
 
-    async def _sweep(self) -> None:
-        while True:
-            swept = await self._step(self._upkeep.sweep_step, SWEEP_ITEMS, await self._approved())
-            for what, count in (("expired", swept.expired), ("purged", swept.purged), ("unlinked", swept.unlinked)):
-                self._swept.add(count, what)
-            await self._on_sweep()
-            await asyncio.sleep(self._pace.step_pause_s if swept.more else self._pace.sweep_every_s)
+    async def _sweep(self) -> Wait:
+        swept = await self._step(self._upkeep.sweep_step, SWEEP_ITEMS, await self._approved())
+        for what, count in (("expired", swept.expired), ("purged", swept.purged), ("unlinked", swept.unlinked)):
+            self._swept.add(count, what)
+        await self._on_sweep()
+        return Wait(self._pace.step_pause_s if swept.more else self._pace.sweep_every_s)
 
     async def _approved(self) -> Collection[HoldKey] | None:
         if self._recheck is None:
@@ -103,24 +104,20 @@ class StoreKeeper(Part):
         due = await self._step(self._upkeep.due)
         return await self._recheck(due) if due else []
 
-    async def _compact(self) -> None:
-        while True:
-            more = await self._step(self._upkeep.compact_step)
-            await asyncio.sleep(self._pace.step_pause_s if more else self._pace.compact_every_s)
+    async def _compact(self) -> Wait:
+        more = await self._step(self._upkeep.compact_step)
+        return Wait(self._pace.step_pause_s if more else self._pace.compact_every_s)
 
-    async def _scrub(self) -> None:
+    async def _scrub(self) -> Wait:
         pace, clock_s = self._pace, asyncio.get_running_loop().time
-        await asyncio.sleep(pace.scrub_first_s)
-        while True:
-            rounds, began_s = self._upkeep.scrub_rounds, clock_s()
-            for problem in await self._step(self._upkeep.scrub_step, pace.scrub_step_bytes, SCRUB_ITEM_BYTES_MIN):
-                self._report(problem)
-            self._scrub_position = await self._step(self._upkeep.scrub_position)
-            if self._upkeep.scrub_rounds > rounds:
-                await asyncio.sleep(pace.scrub_round_s)
-                continue
-            step_s, took_s = pace.scrub_step_bytes / pace.scrub_rate(await self._step(self._store.stats)), clock_s() - began_s
-            await asyncio.sleep(max(step_s - took_s, took_s))  # never more than half of the disk's time
+        rounds, began_s = self._upkeep.scrub_rounds, clock_s()
+        for problem in await self._step(self._upkeep.scrub_step, pace.scrub_step_bytes, SCRUB_ITEM_BYTES_MIN):
+            self._report(problem)
+        self._scrub_position = await self._step(self._upkeep.scrub_position)
+        if self._upkeep.scrub_rounds > rounds:
+            return Wait(pace.scrub_round_s)
+        step_s, took_s = pace.scrub_step_bytes / pace.scrub_rate(await self._step(self._store.stats)), clock_s() - began_s
+        return Wait(max(step_s - took_s, took_s))  # never more than half of the disk's time
 
     def _report(self, problem: Problem) -> None:
         self._rotten.add(1, problem.kind)

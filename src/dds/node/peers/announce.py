@@ -19,9 +19,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from math import inf
 from typing import Final
 
@@ -31,7 +32,8 @@ from dds.primitives.errors import DDSError, StorageError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.keys import SigningKey
 from dds.protocol.announce import PUTS_PER_S, REPEAT_MS_MAX, Announcement, Lane, Pacer, Schedule, Turn
-from dds.runtime.tasks import cancel_all
+from dds.runtime.tasks import cancel_all, wait_for_event
+from dds.runtime.workers import NOW, Wait, Worker, start_workers
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.node_state.announce_queue import AnnounceQueue, Queued
 from dds.transport.dht import DHTNode, ValueType
@@ -116,6 +118,7 @@ class Announcer(Part):
         self._renewing_from: int | None = None  # an id: all behind it becomes due, a step at a time
         self._news = asyncio.Event()
         self._idle = asyncio.Event()
+        self._workers: dict[str, Worker] = {}
         self._tasks: list[asyncio.Task[None]] = []
 
     def __len__(self) -> int:
@@ -136,7 +139,19 @@ class Announcer(Part):
         self._queue = await asyncio.to_thread(self._open_queue)
         latest_ms = self._clock_ms() + self._schedule.period_ms(Lane.HINTED, len(self._queue))
         await asyncio.to_thread(self._queue.bring_forward, latest_ms)
-        self._tasks = [asyncio.create_task(loop(self._queue)) for loop in (self._announce_loop, self._look_up_loop)]
+        config = self._config
+        pacer = Pacer(config.puts_per_s, config.burst, asyncio.get_running_loop().time())
+        send, verify = partial(self._announce_some, self._queue, pacer), partial(self._verify, self._queue)
+        self._workers = {
+            "dht-announce": Worker(send, tolerate=logging.ERROR, retry=Wait(AFTER_DISK_ERROR_S)),
+            "dht-verify": Worker(
+                verify, Wait(config.look_up_every_s), first=Wait(config.look_up_first_s), tolerate=logging.WARNING
+            ),
+        }
+        self._tasks = start_workers(self._workers)
+
+    def jobs(self) -> Mapping[str, Worker]:
+        return self._workers
 
     async def stop(self) -> None:
         await cancel_all(self._tasks)
@@ -228,27 +243,10 @@ class Announcer(Part):
         self._idle.clear()
         self._news.set()
 
-    async def _announce_loop(self, queue: AnnounceQueue) -> None:
-        """A slow DHT slows the loop down, never piles up; a failing disk stops it for a while."""
-        loop = asyncio.get_running_loop()
-        pacer = Pacer(self._config.puts_per_s, self._config.burst, loop.time())
-        while True:
-            try:
-                await self._announce_some(queue, pacer)
-            except StorageError as error:
-                log.error("announcements are delayed: %s", error)
-                await asyncio.sleep(AFTER_DISK_ERROR_S)
-
-    async def _look_up_loop(self, queue: AnnounceQueue) -> None:
-        await asyncio.sleep(self._config.look_up_first_s)
-        while True:
-            try:
-                if await self._is_forgotten(queue):
-                    log.warning("the DHT lost this node's announcements; announcing everything again")
-                    self._say_all_again()
-            except DDSError as error:
-                log.warning("cannot look up what was announced: %s", error)
-            await asyncio.sleep(self._config.look_up_every_s)
+    async def _verify(self, queue: AnnounceQueue) -> None:
+        if await self._is_forgotten(queue):
+            log.warning("the DHT lost this node's announcements; announcing everything again")
+            self._say_all_again()
 
     async def _is_forgotten(self, queue: AnnounceQueue) -> bool:
         """Whether the DHT lacks most of a few that were said and are not due yet."""
@@ -267,8 +265,8 @@ class Announcer(Part):
 
         return bool(await self._dht.get(place.key, limit=1, accept=is_ours))
 
-    async def _announce_some(self, queue: AnnounceQueue, pacer: Pacer) -> None:
-        """One batch, then the pause that belongs to it."""
+    async def _announce_some(self, queue: AnnounceQueue, pacer: Pacer) -> Wait:
+        """Send one batch and return the pause after it. A slow DHT slows this down, so requests never pile up."""
         loop = asyncio.get_running_loop()
         self._news.clear()
         await self._write_news(queue)
@@ -281,13 +279,12 @@ class Announcer(Part):
         if batch:
             await self._say(queue, batch)
         if room < BATCH_MAX:
-            await asyncio.sleep(BATCH_MAX / self._config.puts_per_s)
-        elif batch:
+            return Wait(BATCH_MAX / self._config.puts_per_s)
+        if batch:
             is_quiet = loop.time() - self._written_s >= self._config.first_after_s  # else who stores here comes first
             rate = self._config.puts_per_s_max if is_quiet else BUSY_PUTS_PER_S
-            await asyncio.sleep(max(self._config.first_after_s * GATHER_PART, began + len(batch) / rate - loop.time()))
-        elif not found:
-            await self._rest(queue)
+            return Wait(max(self._config.first_after_s * GATHER_PART, began + len(batch) / rate - loop.time()))
+        return NOW if found else await self._rest(queue)
 
     async def _renew(self, queue: AnnounceQueue, after: int) -> None:
         self._renewing_from = None
@@ -326,17 +323,16 @@ class Announcer(Part):
         ]
         await asyncio.to_thread(queue.reschedule, turns)
 
-    async def _rest(self, queue: AnnounceQueue) -> None:
+    async def _rest(self, queue: AnnounceQueue) -> Wait:
         due_ms = await asyncio.to_thread(queue.next_due_ms)
         pause_s = REST_S_MAX if due_ms is None else min((due_ms - self._clock_ms()) / 1000, REST_S_MAX)
         if pause_s <= 0 or self._news.is_set() or self._renewing_from is not None:
-            return
+            return NOW
         self._idle.set()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(pause_s):
-                await self._news.wait()
+        with self._workers["dht-announce"].idle(pause_s):
+            await wait_for_event(self._news, pause_s)
         self._idle.clear()
-        await asyncio.sleep(self._config.first_after_s * GATHER_PART)
+        return Wait(self._config.first_after_s * GATHER_PART)
 
     async def _put(self, queued: Queued, count: int) -> bool:
         lifetime_ms = self._schedule.lifetime_ms(queued.turn.lane, count)

@@ -14,12 +14,13 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.node.peers.announce import Announcer
 from dds.primitives.cid import CID, CODEC_NAMES, cid_from_digest
 from dds.primitives.errors import FormatError
 from dds.primitives.ids import ID_BYTES, SegmentID
 from dds.protocol.announce import ANNOUNCEMENTS_MAX, Announcement
+from dds.runtime.workers import NOW, Wait, Worker
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.node_state.announce_queue import KEPT_PERCENT, AnnounceQueue
@@ -78,15 +79,17 @@ class AllHeld(Part):
     def __init__(self, store: FragmentStore, announcer: Announcer) -> None:
         self._store, self._announcer = store, announcer
 
-    def jobs(self) -> Mapping[str, Job]:
-        return {"announce": self._offer}
+    def jobs(self) -> Mapping[str, Worker]:
+        offered_at = None
 
-    async def _offer(self) -> None:
-        while True:
-            rebuilds = self._announcer.rebuilds
-            await announce_all_held(self._store, self._announcer)
-            while self._announcer.rebuilds == rebuilds:  # noqa: ASYNC110 - a thread rebuilds it, and rarely
-                await asyncio.sleep(REBUILD_POLL_S)
+        async def offer() -> None:
+            """At the start, and whenever the announcer's queue has been rebuilt."""
+            nonlocal offered_at
+            if (rebuilds := self._announcer.rebuilds) != offered_at:
+                await announce_all_held(self._store, self._announcer)
+                offered_at = rebuilds
+
+        return {"announce": Worker(offer, Wait(REBUILD_POLL_S), first=NOW)}
 
 
 async def announce_all_held(store: FragmentStore, announcer: Announcer) -> None:

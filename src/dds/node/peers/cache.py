@@ -11,11 +11,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.node.peers.host import PeerHost
 from dds.primitives.errors import ConfigError, FormatError
 from dds.primitives.ids import NodeID
-from dds.runtime.tasks import wait_for_event
+from dds.runtime.workers import Wait, Worker
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.known_nodes import NODES_KEPT_MAX, load_known_nodes, save_known_nodes
 from dds.wire.discovery import NODE, open_record
@@ -44,15 +44,8 @@ class PeerCache(Part):
             with suppress(ConfigError):
                 await self._save()
 
-    def jobs(self) -> Mapping[str, Job]:
-        return {"peer-cache": self._run}
-
-    async def _run(self) -> None:
-        while True:
-            await wait_for_event(self._peers.has_news, SAVE_EVERY_S)
-            await asyncio.sleep(SETTLE_S)
-            self._peers.has_news.clear()
-            await self._save()
+    def jobs(self) -> Mapping[str, Worker]:
+        return {"peer-cache": Worker(self._save, Wait(SAVE_EVERY_S, self._peers.has_news, SETTLE_S))}
 
     async def _save(self) -> None:
         """Earlier entries stay as far as there is room: this machine may be offline."""

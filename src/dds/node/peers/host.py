@@ -14,7 +14,7 @@ import asyncio
 import logging
 import random
 import secrets
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from typing import Any
@@ -36,7 +36,8 @@ from dds.protocol.addresses import (
 )
 from dds.protocol.connectivity import Connectivity
 from dds.protocol.peers import FROM_CALLER, FROM_DHT, REFRESH_MS_MIN, Health, PeerTable, Verdict
-from dds.runtime.tasks import wait_for_event
+from dds.runtime.tasks import cancel_all, wait_for_event
+from dds.runtime.workers import Wait, Worker, start_workers
 from dds.storage.disk.clock import wall_clock_ms
 from dds.transport.dht import DHTNode, ValueType
 from dds.transport.dht_contact import PINGED_MAX, DhtContact
@@ -156,6 +157,7 @@ class PeerHost(Part):
         self._changed = asyncio.Event()
         self._planned = asyncio.Event()
         self._learned = asyncio.Event()
+        self._workers: dict[str, Worker] = {}
         self._tasks: list[asyncio.Task[None]] = []
 
     def routes(self) -> Sequence[Route]:
@@ -201,23 +203,24 @@ class PeerHost(Part):
         now_ms = self._clock_ms()
         for peer in self._bootstrap:
             self.table.pin(peer.node_id, (format_address(peer.host, peer.port),), now_ms)
-        loops: list[Coroutine[Any, Any, None]] = [self._read_inbox(), self._probe_loop(), self._exchange_loop()]
+        self._workers = {
+            "peer-inbox": Worker(self._read_inbox),
+            "peer-probes": Worker(self._probe_loop),
+            "peer-exchange": Worker(self._exchange_loop),
+        }
         if self._dht is not None and self._contact is not None:
-            loops.append(self._contact.run())
+            self._workers["dht-contact"] = Worker(self._contact.run)
             for bucket in range(NODE_BUCKETS):
                 self._dht.listen(node_place(self.table.network, bucket).key, self._on_value(bucket))
             if self._describe is not None:
-                loops.append(self._publish_loop())
-        for each in loops:
-            task = asyncio.create_task(each)
-            task.add_done_callback(_log_failure)
-            self._tasks.append(task)
+                self._workers["dht-record"] = self._publisher()
+        self._tasks = start_workers(self._workers)
+
+    def jobs(self) -> Mapping[str, Worker]:
+        return self._workers
 
     async def stop(self) -> None:
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
-        self._tasks.clear()
+        await cancel_all(self._tasks)
 
     def report(self, node_id: NodeID, ok: bool, latency_s: float | None = None) -> Health | None:
         """The outcome of a real request: the cheapest probe there is. Only the peer's own faults and silences are failures."""
@@ -314,14 +317,14 @@ class PeerHost(Part):
 
         return on_value
 
-    async def _read_inbox(self) -> None:
-        while True:
+    async def _read_inbox(self) -> Wait:
+        with self._workers["peer-inbox"].idle(None):
             batch = [await self._inbox.get()]
-            while not self._inbox.empty() and len(batch) < INBOX_BATCH:
-                batch.append(self._inbox.get_nowait())
-            for raw in batch:
-                self.offer(raw, FROM_DHT)
-            await asyncio.sleep(self._config.inbox_pause_s)
+        while not self._inbox.empty() and len(batch) < INBOX_BATCH:
+            batch.append(self._inbox.get_nowait())
+        for raw in batch:
+            self.offer(raw, FROM_DHT)
+        return Wait(self._config.inbox_pause_s)
 
     def _renew(self, now_ms: int) -> None:
         assert self._describe is not None
@@ -329,22 +332,24 @@ class PeerHost(Part):
         record = msgspec.structs.replace(self._describe(), seq=seq, expires_ms=seq + NODE_LIFETIME_MS)
         self._own = record, sign_record(self._key, NODE, record)
 
-    async def _publish_loop(self) -> None:
-        assert self._dht is not None
+    def _publisher(self) -> Worker:
         place = node_place(self.table.network, node_bucket(NodeID(self._key.public)))
         retry_s, pause_s = self._config.publish_gap_s, self._config.publish_again_s
-        while True:
+
+        async def publish() -> Wait:
+            nonlocal retry_s, pause_s
+            assert self._dht is not None
             self._changed.clear()
             self._renew(self._clock_ms())
             ok = await self._dht.put(place.key, seal(place, NODE, self.own_record()), ValueType.NODE)
             await asyncio.sleep(self._config.publish_gap_s)
-            if ok or not len(self.table):  # the first node of a network has nobody to tell; OpenDHT keeps it for the next
-                retry_s = self._config.publish_gap_s
-                await wait_for_event(self._changed, pause_s * _jitter())
-                pause_s = self._config.publish_every_s
+            if ok or not len(self.table):  # a network's first node has no peers; OpenDHT keeps the record for the next node
+                wait_s, retry_s, pause_s = pause_s, self._config.publish_gap_s, self._config.publish_every_s
             else:
-                await wait_for_event(self._changed, retry_s * _jitter())
-                retry_s = min(retry_s * 2, self._config.publish_every_s)
+                wait_s, retry_s = retry_s, min(retry_s * 2, self._config.publish_every_s)
+            return Wait(wait_s * _jitter(), self._changed)
+
+        return Worker(publish)
 
     async def _probe_loop(self) -> None:
         slots = asyncio.Semaphore(self._config.probes_at_once)
@@ -358,7 +363,8 @@ class PeerHost(Part):
                 self.table.expire(now_ms)
                 next_ms = self.table.next_probe_ms()
                 pause_s = 60.0 if next_ms is None else min(max(next_ms - self._clock_ms(), 0) / 1000, 60.0)
-                await wait_for_event(self._planned, pause_s)
+                with self._workers["peer-probes"].idle(pause_s):
+                    await wait_for_event(self._planned, pause_s)
 
     async def _probe_one(self, node_id: NodeID, slots: asyncio.Semaphore) -> None:
         try:
@@ -373,7 +379,8 @@ class PeerHost(Part):
         config, pause_s, waited_s = self._config, self._config.exchange_every_s, 0.0
         while True:
             tick_s = min(config.gossip_every_s, config.exchange_every_s) * _jitter()
-            await asyncio.sleep(tick_s)
+            with self._workers["peer-exchange"].idle(tick_s):
+                await asyncio.sleep(tick_s)
             waited_s += tick_s
             stalest = self.table.stalest(self._clock_ms())
             if stalest is not None or waited_s >= pause_s or (self._dht is not None and self._dht.is_isolated):
@@ -442,8 +449,3 @@ class PeerHost(Part):
 def _jitter() -> float:
     """A factor around 1, so that nodes that started together do not act together."""
     return 0.75 + secrets.randbelow(1024) / 2048
-
-
-def _log_failure(task: asyncio.Task[None]) -> None:
-    if not task.cancelled() and (error := task.exception()) is not None:
-        log.error("the peer host's task ended", exc_info=error)

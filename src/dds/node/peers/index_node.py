@@ -12,14 +12,14 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.node.peers.host import PeerHost
 from dds.primitives.errors import FormatError, InputError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID, parse_id
 from dds.primitives.units import GIB, MIB
 from dds.protocol.providers import Ring, is_member
-from dds.runtime.supervisor import every
 from dds.runtime.tasks import finished
+from dds.runtime.workers import Wait, Worker
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.node_state.provider_index import Listed, ProviderIndex
 from dds.transport.routes import Request, Response, Route, message_response
@@ -99,8 +99,8 @@ class IndexNode(Part):
             index, self._index = self._index, None
             await asyncio.to_thread(index.close)
 
-    def jobs(self) -> Mapping[str, Job]:
-        return {"provider-expiry": lambda: every(EXPIRE_EVERY_S, self._expire_some)}
+    def jobs(self) -> Mapping[str, Worker]:
+        return {"provider-expiry": Worker(self._expire_some, Wait(EXPIRE_EVERY_S))}
 
     async def _expire_some(self) -> None:
         buckets = range(self._expired_to, self._expired_to + EXPIRED_AT_ONCE)

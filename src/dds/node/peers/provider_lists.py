@@ -17,14 +17,15 @@ from itertools import islice
 from math import inf
 from typing import Final
 
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.node.peers.host import PeerHost
 from dds.node.peers.index_node import IndexNode
 from dds.primitives.cid import CODEC_NAMES, cid_from_digest, digest_of
 from dds.primitives.errors import DDSError, PeerTimeout, PeerUnreachable
 from dds.primitives.ids import ID_BYTES, NodeID, id_text
 from dds.protocol.providers import Delivery, Outbox
-from dds.runtime.tasks import gather_all, wait_for_event
+from dds.runtime.tasks import gather_all
+from dds.runtime.workers import Wait, Worker
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.manifest_anchors import catch_up
@@ -88,8 +89,9 @@ class ListSender(Part):
         self._paused_until_s = -inf
         self._annotated: list[ProviderKey] = []  # new pointers, which the store may not have filed yet
 
-    def jobs(self) -> Mapping[str, Job]:
-        return {"provider-lists": self._run}
+    def jobs(self) -> Mapping[str, Worker]:
+        wait = Wait(self._pace.poll_s, self._news, self._pace.gather_s)
+        return {"provider-lists": Worker(self.send_due, wait, first=Wait(self._pace.gather_s))}
 
     def changed(self, key: ProviderKey) -> None:
         """The store has gained something under this key."""
@@ -101,13 +103,6 @@ class ListSender(Part):
         if annotation.purpose is Purpose.BLOCKS and len(self._annotated) < ANNOTATED_KEYS_MAX:
             self._annotated += annotation.keys
             self._news.set()
-
-    async def _run(self) -> None:
-        while True:
-            await asyncio.sleep(self._pace.gather_s)
-            self._news.clear()
-            await self.send_due()
-            await wait_for_event(self._news, self._pace.poll_s)
 
     async def send_due(self) -> None:
         """Send everything that is owed, except to nodes that have just failed."""

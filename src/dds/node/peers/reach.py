@@ -13,13 +13,13 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.primitives.errors import ConfigError, DDSError, FormatError, PeerUnreachable
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
 from dds.protocol.addresses import is_wildcard
 from dds.protocol.peers import PeerTable
-from dds.runtime.supervisor import next_beat
+from dds.runtime.workers import Wait, Worker
 from dds.storage.homes.home import NodeConfig, load_node_config
 from dds.transport.client import PeerClient
 from dds.transport.interfaces import interface_addresses
@@ -123,19 +123,18 @@ class NodeReach(Part):
         if self._link is not None:
             await self._link.stop()
 
-    def jobs(self) -> Mapping[str, Job]:
+    def jobs(self) -> Mapping[str, Worker]:
+        workers = {"addresses": Worker(self._check, Wait(WATCH_EVERY_S, aligned=True))}
         if self._config.nat == "off":
-            return {"addresses": self._watch}
+            return workers
         from dds.node.peers.port_keeper import Port, PortKeeper, default_routers
 
         port, dht_port = self._ports()
         ports = (Port("TCP", port), Port("UDP", dht_port))
-        return {"addresses": self._watch, "ports": lambda: PortKeeper(ports, self._mapped, default_routers()).run()}
+        return workers | {"ports": Worker(lambda: PortKeeper(ports, self._mapped, default_routers()).run())}
 
-    async def _watch(self) -> None:
-        while True:
-            await next_beat(WATCH_EVERY_S)
-            self.check_addresses()
+    async def _check(self) -> None:
+        self.check_addresses()
 
     def check_addresses(self) -> None:
         """Follow `advertised` in node.toml and the interfaces. While the machine is offline its last addresses stay."""

@@ -13,11 +13,11 @@ from typing import Final
 from dds.client.discovery.queries import peers_of
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.registered_nodes import registered_nodes
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.node.peers.host import PeerHost
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, id_text
-from dds.runtime.tasks import wait_for_event
+from dds.runtime.workers import Wait, Worker
 from dds.storage.homes.home import NodeConfig, parse_node_address
 from dds.transport.client import PeerClient
 from dds.wire.discovery import NODE_PATH
@@ -34,22 +34,23 @@ class Rendezvous(Part):
         self._peers, self._client, self._ledger = peers, client, ledger
         self._hosts = [parse_node_address(text) for text in config.ledger_access.hosts]
 
-    def jobs(self) -> Mapping[str, Job]:
-        return {"rendezvous": self._run}
+    def jobs(self) -> Mapping[str, Worker]:
+        moved, pause_s = self._peers.has_moved, 0.0
 
-    async def _run(self) -> None:
-        pause_s, moved = PAUSE_S_MIN, self._peers.has_moved
-        while True:
+        async def step() -> Wait:
+            nonlocal pause_s
+            pause_s = PAUSE_S_MIN if moved.is_set() or not pause_s else min(2 * pause_s, PAUSE_S_MAX)
             moved.clear()
-            try:
-                others = set(await registered_nodes(self._ledger)) - {self._peers.table.own_id}
-            except DDSError as error:
-                log.debug("the registered nodes cannot be read: %s", error.message)
-            else:
-                await asyncio.gather(*(self._visit(*host, others) for host in self._hosts))
-                self._peers.registered = others
-            await wait_for_event(moved, pause_s)
-            pause_s = PAUSE_S_MIN if moved.is_set() else min(2 * pause_s, PAUSE_S_MAX)
+            await worker.attempt(self._visit_hosts, logging.DEBUG)
+            return Wait(pause_s, moved, clears=False)
+
+        worker = Worker(step)
+        return {"rendezvous": worker}
+
+    async def _visit_hosts(self) -> None:
+        others = set(await registered_nodes(self._ledger)) - {self._peers.table.own_id}
+        await asyncio.gather(*(self._visit(*host, others) for host in self._hosts))
+        self._peers.registered = others
 
     async def _visit(self, host: NodeID, name: str, port: int, others: set[NodeID]) -> None:
         if not self._client.known(host):

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Final, ParamSpec, TypeVar
 
 from dds.ledger_client.watch import LedgerPort
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.node.reads.backing import Backings
 from dds.node.reads.port import Charge, OwedRead, Wanted
 from dds.node.reads.redeemer import Redeemer
@@ -31,7 +31,7 @@ from dds.primitives.keys import SigningKey
 from dds.primitives.money import format_tokens, mul_div_ceil
 from dds.primitives.units import KIB, human_bytes
 from dds.protocol.reading_account import DAY_MS, ReaderAccount, ReaderAccounts, ReadingPolicy
-from dds.runtime.supervisor import next_beat
+from dds.runtime.workers import Wait, Worker
 from dds.storage.node_state.reader_accounts import HeldVoucher, ReaderAccountStore
 from dds.transport.routes import Request, Response, Route, message_response, rpc_route
 from dds.wire.retrieval import VOUCHER_REQUEST_BYTES_MAX, ReadingTerms, VoucherRequest
@@ -205,14 +205,9 @@ class PaidMeter(Part):
 
     # ---- keeping
 
-    def jobs(self) -> Mapping[str, Job]:
-        jobs: dict[str, Job] = {"reading-accounts": self._keep, "redeemer": self.redeemer.run}
-        return jobs if self._sponsored is None else {**jobs, "sponsored-reads": self._sponsored.run}
-
-    async def _keep(self) -> None:
-        while True:
-            await next_beat(SAVE_EVERY_S)
-            await self.save()
+    def jobs(self) -> Mapping[str, Worker]:
+        workers = {"reading-accounts": Worker(self.save, Wait(SAVE_EVERY_S, aligned=True)), "redeemer": self.redeemer.run}
+        return workers if self._sponsored is None else {**workers, "sponsored-reads": self._sponsored.run}
 
     async def save(self) -> None:
         """Write what has changed.

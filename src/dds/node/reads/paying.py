@@ -7,8 +7,8 @@ from typing import Final
 
 from dds.client.payment.channels import Purse
 from dds.ledger_client.watch import LedgerPort
-from dds.node.part import Job, Part
-from dds.runtime.supervisor import every
+from dds.node.part import Part
+from dds.runtime.workers import Wait, Worker
 from dds.transport.client import PeerClient
 
 SETTLE_S: Final = 60.0  # how often nodes are paid what they are owed
@@ -23,8 +23,8 @@ class PaysForReads(Part):
         self._purse = purse
         purse.start(client, ledger)
 
-    def jobs(self) -> Mapping[str, Job]:
-        return {"purse": lambda: every(SETTLE_S, self._purse.settle)}
+    def jobs(self) -> Mapping[str, Worker]:
+        return {"purse": Worker(self._purse.settle, Wait(SETTLE_S))}
 
     async def stop(self) -> None:
         await self._purse.close()

@@ -14,15 +14,17 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property
 from pathlib import Path
 from typing import Final
 
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.primitives.cid import CID
 from dds.primitives.errors import ConfigError, FormatError
 from dds.primitives.ids import FragmentRoot, SegmentID
 from dds.protocol.popularity import CONTENTS_MAX, READ, SEGMENTS_MAX, Popularity
 from dds.runtime.logs import event
+from dds.runtime.workers import Wait, Worker
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.homes.home import write_atomic
@@ -79,6 +81,7 @@ class PopularityCounter(Part):
         self._counts = KeptCounts(directory, SEGMENTS_MAX)
         self._pending: dict[FragmentRoot, int] = {}
         self._turn = asyncio.Lock()
+        self._saved_s = time.monotonic()
 
     def served(self, root: FragmentRoot, byte_count: int) -> None:
         """So many bytes of a fragment went out."""
@@ -117,16 +120,17 @@ class PopularityCounter(Part):
         for segment, byte_count in served_of.items():
             self._counts.add(segment, byte_count * READ // whole[segment], now_ms)
 
-    async def run(self) -> None:
-        saved_s = time.monotonic()
-        while True:
-            await asyncio.sleep(FOLD_EVERY_S)
-            await self.fold()
-            if time.monotonic() - saved_s >= SAVE_EVERY_S:
-                saved_s = time.monotonic()
-                await self._counts.save()
+    @cached_property
+    def run(self) -> Worker:
+        return Worker(self._step, Wait(FOLD_EVERY_S))
 
-    def jobs(self) -> Mapping[str, Job]:
+    async def _step(self) -> None:
+        await self.fold()
+        if time.monotonic() - self._saved_s >= SAVE_EVERY_S:
+            self._saved_s = time.monotonic()
+            await self._counts.save()
+
+    def jobs(self) -> Mapping[str, Worker]:
         return {"popularity": self.run}
 
     async def stop(self) -> None:
@@ -152,10 +156,9 @@ class ContentCounter:
         now_ms = self._clock_ms()
         return [self._counts.reads(content, now_ms) for content in contents]
 
-    async def run(self) -> None:
-        while True:
-            await asyncio.sleep(SAVE_EVERY_S)
-            await self.save()
+    @cached_property
+    def run(self) -> Worker:
+        return Worker(self.save, Wait(SAVE_EVERY_S))
 
     async def save(self) -> None:
         await self._counts.save()

@@ -12,6 +12,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Executor
+from functools import cached_property
 from typing import Final
 
 from dds.ledger_client.watch import EpochClock, LedgerPort
@@ -21,6 +22,7 @@ from dds.primitives.ids import ID_BYTES
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN, format_tokens
 from dds.runtime.logs import event
+from dds.runtime.workers import Wait, Worker
 from dds.storage.node_state.reader_accounts import HeldVoucher, ReaderAccountStore
 from dds.wire.ledger import BATCH_MAX, RedeemVouchers
 from dds.wire.vouchers import Grant, open_grant, stated_networks
@@ -51,34 +53,27 @@ class Redeemer:
         self._every = every_epochs
         self._clock = EpochClock(ledger)
         self._enough = asyncio.Event()
+        self._epoch: int | None = None  # of the last redemption, or of the start
 
     def wake_for(self, open_amount: int) -> None:
         """A voucher that is worth so much was taken."""
         if open_amount >= ENOUGH:
             self._enough.set()
 
-    async def run(self) -> None:
-        """
-        Raises:
-            DDSError: the ledger cannot be asked at the start; to be run again.
-        """
-        epoch = await self._clock.start()
-        while True:
-            await self._pause_until(epoch + self._every)
-            self._enough.clear()
-            try:
-                epoch = await self._clock.start()
-                await self.redeem()
-            except DDSError as error:
-                event(_log, logging.WARNING, "vouchers could not be redeemed", epoch=epoch, error=error)
-                await self._clock.pause()
+    @cached_property
+    def run(self) -> Worker:
+        return Worker(self._step)
 
-    async def _pause_until(self, epoch: int) -> None:
-        try:
-            async with asyncio.timeout(max(0.0, self._clock.seconds_until(epoch, AT_PART))):
-                await self._enough.wait()
-        except TimeoutError:
-            return
+    async def _step(self) -> Wait:
+        async def redeem() -> None:
+            self._epoch = await self._clock.start()
+            await self.redeem()
+
+        if self._epoch is None:
+            self._epoch = await self._clock.start()
+        elif isinstance(await self.run.attempt(redeem, logging.WARNING), DDSError):
+            await self._clock.pause()
+        return Wait(max(0.0, self._clock.seconds_until(self._epoch + self._every, AT_PART)), self._enough)
 
     async def redeem(self) -> int:
         """Redeem all that is worth something now; how much came.

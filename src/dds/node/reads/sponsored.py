@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Executor
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Final
 
 from dds.ledger import rent
@@ -26,6 +27,7 @@ from dds.primitives.keys import SigningKey
 from dds.primitives.units import KIB
 from dds.runtime.logs import event
 from dds.runtime.tasks import cancel_all
+from dds.runtime.workers import Wait, Worker
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.reader import FragmentUse
 from dds.wire.ledger import BATCH_MAX, EPOCH_MAX, ClaimReads, ReadClaim
@@ -176,17 +178,18 @@ class SponsoredReads:
 
     # ---- claiming
 
-    async def run(self) -> None:
-        clock = EpochClock(self._ledger)
-        while True:
-            await self._has_served.wait()
-            try:
-                await clock.start()
+    @cached_property
+    def run(self) -> Worker:
+        clock, served = EpochClock(self._ledger), Wait(event=self._has_served, clears=False)
+
+        async def step() -> None:
+            await clock.start()
+            with worker.idle(clock.epoch_s):  # one claim covers an epoch of reads
                 await asyncio.sleep(clock.epoch_s)
-                await self.claim()
-            except DDSError as error:
-                event(_log, logging.WARNING, "sponsored reads could not be claimed", error=error)
-                await asyncio.sleep(OUTAGE_MS / 1000)
+            await self.claim()
+
+        worker = Worker(step, served, tolerate=logging.WARNING, retry=Wait(OUTAGE_MS / 1000))
+        return worker
 
     async def claim(self) -> None:
         """Claim what is due, and forget the slots that will pay no more.

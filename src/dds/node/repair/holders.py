@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
+from functools import cached_property
 from pathlib import Path
 from typing import Final
 
@@ -11,6 +12,7 @@ from dds.ledger.records import Segment
 from dds.primitives.ids import SegmentID
 from dds.protocol.neighbours import Neighbours, Row, just_before, row_of
 from dds.runtime.tasks import finished
+from dds.runtime.workers import Wait, Worker
 from dds.storage.node_state.holder_files import HolderFiles
 
 NEWCOMERS_MAX: Final = 1 << 17  # segments; the repairer of a further one still gives its manifests to the new holders
@@ -25,19 +27,20 @@ class HolderIndex:
         self._pending: list[tuple[bytes, bytes, dict[SegmentID, Row]]] = []
         self._has_pending, self._writing = asyncio.Event(), asyncio.Lock()
 
-    def heard(self, after: bytes, last: bytes, entries: Mapping[SegmentID, Segment | None]) -> None:
+    def on_entries(self, after: bytes, last: bytes, entries: Mapping[SegmentID, Segment | None]) -> None:
         """The ledger's entries of all segments held here with after < id <= last."""
         rows = {each: row for each, entry in entries.items() if (row := row_of(each, entry)) is not None}
         self._pending.append((after, last, rows))
         self._has_pending.set()
 
-    def heard_of(self, segment_id: SegmentID, entry: Segment | None) -> None:
-        self.heard(just_before(segment_id), segment_id, {segment_id: entry})
+    heard = on_entries  # released name
 
-    async def run(self) -> None:
-        while True:
-            await self._has_pending.wait()
-            await self.flush()
+    def heard_of(self, segment_id: SegmentID, entry: Segment | None) -> None:
+        self.on_entries(just_before(segment_id), segment_id, {segment_id: entry})
+
+    @cached_property
+    def run(self) -> Worker:
+        return Worker(self.flush, Wait(event=self._has_pending))
 
     async def flush(self) -> None:
         async with self._writing:

@@ -11,7 +11,6 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Mapping
-from functools import partial
 from typing import Final
 
 from dds.client.maintenance.repair.contents import Repair
@@ -19,7 +18,7 @@ from dds.client.maintenance.repair.results import RepairResult
 from dds.client.objects.health import Seen
 from dds.node.home.session import HomeSession
 from dds.node.home.watching import WATCH
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.node.repair.workers import drain
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
@@ -27,7 +26,7 @@ from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.protocol.repair.policy import Urgency, ppm, publisher_repairs, urgency
 from dds.protocol.repair.queue import Entry, RepairQueue
 from dds.runtime.logs import event
-from dds.runtime.supervisor import every
+from dds.runtime.workers import Wait, Worker
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.node_state.repair_state import Outcome, RepairRecorder
 
@@ -49,11 +48,8 @@ class HomeRepair(Part):
         self._silent: frozenset[NodeID] = frozenset()  # at the last look
         self._has_begun = False
 
-    def jobs(self) -> Mapping[str, Job]:
-        return {"home-repair": partial(every, WORK_EVERY_S, self._work_now, first_s=FIRST_S)}
-
-    async def _work_now(self) -> None:
-        await self.work(wall_clock_ms())
+    def jobs(self) -> Mapping[str, Worker]:
+        return {"home-repair": Worker(lambda: self.work(wall_clock_ms()), Wait(WORK_EVERY_S), first=Wait(FIRST_S))}
 
     async def see(self, seen: Seen, now_ms: int) -> None:
         """Put what is to be repaired into the queue."""

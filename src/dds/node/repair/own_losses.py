@@ -14,20 +14,21 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from functools import cached_property
 from pathlib import Path
 from typing import Final
 
 from dds.client.maintenance.repair.segment import repair_segment
 from dds.ledger.records import CHAIN, PARAMS, SEGMENTS, Holding, Node, NodeStatus, Segment
 from dds.ledger_client.client import LedgerClient
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.node.repair.inventory import assigned_here, own_entry
 from dds.node.repair.own_client import OwnClient, RepairContext
 from dds.primitives.errors import DDSError, LedgerRefused, StorageError
 from dds.primitives.ids import SegmentID, id_text
 from dds.runtime.logs import event
-from dds.runtime.supervisor import next_beat
 from dds.runtime.tasks import gather_all
+from dds.runtime.workers import NOW, Wait, Worker
 from dds.storage.node_state.loss_decision import LossDecision, forget_lost_word, read_loss_decision
 from dds.wire.ledger import BATCH_MAX, Loss, ReportLoss, SetAsk, Settle, TakeUp
 
@@ -69,10 +70,10 @@ class OwnLosses(Part):
         missing = {"missing": {"shares": len(self.missing), "waits_for_operator": not self.is_sure}} if self.missing else {}
         return {**missing, **({"unchecked_shares": self._unchecked} if self._unchecked else {})}
 
-    def jobs(self) -> Mapping[str, Job]:
+    def jobs(self) -> Mapping[str, Worker]:
         return {"own-losses": self.run}
 
-    def heard(self, entries: Mapping[SegmentID, Segment | None]) -> None:
+    def on_entries(self, entries: Mapping[SegmentID, Segment | None]) -> None:
         """What the ledger has of segments held here."""
         for segment_id, entry in entries.items():
             for lost in () if entry is None or self._number is None or not entry.sponsors else entry.lost:
@@ -80,31 +81,31 @@ class OwnLosses(Part):
                 if lost.node == self._number and is_free and not lost.is_barred:
                     self._given_up[segment_id, lost.index] = None
 
+    heard = on_entries  # released name
+
     def damaged(self, shares: Iterable[Share]) -> None:
         """The disk does not give back what was stored. Who is quick is whole again before a witness asks twice."""
         new = set(shares) - self._damaged
         self._damaged |= new
         self._is_urgent = self._is_urgent or bool(new)
 
-    async def run(self) -> None:
-        """For ever."""
+    @cached_property
+    def run(self) -> Worker:
         now = asyncio.get_running_loop().time
-        all_at, again_at, word = now(), now(), read_loss_decision(self._root)
-        while True:
-            is_said = read_loss_decision(self._root) != word
+        all_at, again_at, decision = now(), now(), None
+
+        async def poll() -> None:
+            nonlocal all_at, again_at, decision
+            before, decision = decision, read_loss_decision(self._root)
             has_work = self.missing or self._damaged or self._given_up or self._unlisted_in is not None
-            is_due = now() >= again_at and (has_work or now() >= all_at)
-            if is_said or self._is_urgent or is_due:
-                word, self._is_urgent, is_all = read_loss_decision(self._root), False, now() >= all_at
-                try:
-                    again_at = now() + min(
-                        await self.look(is_all=is_all), EPOCH_S_MAX if self._unlisted_in is None else UNLISTED_S
-                    )
-                    all_at = now() + ALL_S if is_all else all_at
-                except DDSError as error:
-                    event(_log, logging.INFO, "what this node has lost is not known now", error=error)
-                    again_at = now() + FAILED_S
-            await next_beat(LOOK_S)
+            began_s, is_all = now(), now() >= all_at
+            if decision != before or self._is_urgent or (began_s >= again_at and (has_work or is_all)):
+                self._is_urgent, again_at = False, began_s + FAILED_S
+                epoch_s = await self.look(is_all=is_all)
+                again_at = began_s + min(epoch_s, EPOCH_S_MAX if self._unlisted_in is None else UNLISTED_S)
+                all_at = now() + ALL_S if is_all else all_at
+
+        return Worker(poll, Wait(LOOK_S, aligned=True), first=NOW, tolerate=logging.INFO)
 
     async def look(self, *, is_all: bool = True) -> float:
         """Once through everything, or through what is known to be wrong; how long an epoch lasts.

@@ -15,14 +15,16 @@ import asyncio
 import logging
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import cached_property
 from typing import Final
 
 from dds.client.discovery.network import Network
 from dds.client.maintenance.repair.segment import SegmentReport, repair_segment
 from dds.ledger.records import SEGMENTS, Segment
 from dds.ledger_client.client import LedgerClient
+from dds.ledger_client.epoch_worker import EpochWorker
 from dds.ledger_client.watch import EpochClock
-from dds.node.part import Job, Part
+from dds.node.part import Part
 from dds.node.repair.absence import AbsenceWatcher
 from dds.node.repair.holders import HolderIndex
 from dds.node.repair.manifests import hand_on
@@ -37,7 +39,7 @@ from dds.protocol.repair.checker import Checker
 from dds.protocol.repair.policy import Policy, Urgency
 from dds.protocol.repair.queue import Entry
 from dds.runtime.logs import event
-from dds.runtime.tasks import wait_for_event
+from dds.runtime.workers import Wait, Worker
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.node_state.holder_files import DIRECTORY
 from dds.storage.node_state.repair_state import Outcome, RepairRecorder
@@ -49,7 +51,7 @@ _log: Final = logging.getLogger("dds.repair")
 
 
 class NodeRepair(Part):
-    """One node's. `heard` is to be told what the ledger says of the segments that it holds."""
+    """One node's. `on_entries` is told what the ledger says of the segments that it holds."""
 
     def __init__(self, node: RepairContext, ledger: LedgerClient) -> None:
         config = node.config
@@ -90,7 +92,7 @@ class NodeRepair(Part):
         queued, hopeless = len(self.queue.entries), self.health_now.get(Urgency.HOPELESS.text, 0)
         return {"repairs": {"queued": queued, "hopeless": hopeless}} if queued or hopeless else {}
 
-    def jobs(self) -> Mapping[str, Job]:
+    def jobs(self) -> Mapping[str, Worker]:
         return {
             "repair-holders": self.holders.run,
             "repair-check": self.watch,
@@ -101,27 +103,24 @@ class NodeRepair(Part):
     async def stop(self) -> None:
         await self.client.stop()
 
-    def heard(self, after: bytes, last: bytes, entries: Mapping[SegmentID, Segment | None]) -> None:
+    def on_entries(self, after: bytes, last: bytes, entries: Mapping[SegmentID, Segment | None]) -> None:
         """What the ledger has of the segments held here, with after < id <= last."""
-        self.holders.heard(after, last, entries)
+        self.holders.on_entries(after, last, entries)
+
+    heard = on_entries  # released name
 
     # -- what is to be done -----------------------------------------------------------------------------------------------
 
-    async def watch(self) -> None:
-        """
-        Raises:
-            DDSError: the ledger cannot be asked at the start; to be run again.
-        """
-        epoch = await self._clock.start()
-        while True:
-            try:
-                await self.look(epoch, wall_clock_ms())
-                self._looked.set()
-                await self._clock.until(epoch, HEARD_PART)
-                await self.absence.hear(epoch)
-            except DDSError as error:
-                event(_log, logging.WARNING, "who is gone could not be looked up", epoch=epoch, error=error)
-            epoch = await self._clock.after(epoch)
+    @cached_property
+    def watch(self) -> Worker:
+        return EpochWorker(self._clock, self._check_epoch)
+
+    async def _check_epoch(self, epoch: int) -> None:
+        await self.look(epoch, wall_clock_ms())
+        self._looked.set()
+        with self.watch.idle(self._clock.seconds_until(epoch, HEARD_PART)):
+            await self._clock.until(epoch, HEARD_PART)
+        await self.absence.hear(epoch)
 
     async def look(self, epoch: int, now_ms: int) -> None:
         """Put into the queue what is this node's to repair in this epoch, and take out what is not.
@@ -171,15 +170,10 @@ class NodeRepair(Part):
             if not newcomers[each]:
                 del newcomers[each]
 
-    async def hand_on_each_epoch(self) -> None:
-        """Beside `watch`, which must not miss its time in an epoch for a new holder that hangs."""
-        while True:
-            await self._looked.wait()
-            self._looked.clear()
-            try:
-                await self.hand_on_manifests()
-            except DDSError as error:
-                event(_log, logging.WARNING, "manifests could not be handed on", error=error)
+    @cached_property
+    def hand_on_each_epoch(self) -> Worker:
+        """Separate from `watch`, so that a new holder that hangs cannot delay the check of an epoch."""
+        return Worker(self.hand_on_manifests, Wait(event=self._looked), tolerate=logging.WARNING)
 
     async def hand_on_supplied(self) -> None:
         """At once after the repairs: until then a fragment's new holder does not help readers who come without the manifest."""
@@ -191,14 +185,15 @@ class NodeRepair(Part):
 
     # -- doing it ---------------------------------------------------------------------------------------------------------
 
-    async def work(self) -> None:
-        """Repair what is in the queue, for ever."""
-        while True:
-            await drain(self.queue, self.repair, self.node.config.repair_workers, wall_clock_ms, self._more)
-            await self.hand_on_supplied()
-            next_ms = self.queue.next_ms()
-            wait_s = None if next_ms is None else max(1.0, (next_ms - wall_clock_ms()) / 1000)
-            await wait_for_event(self._more, wait_s)
+    @cached_property
+    def work(self) -> Worker:
+        return Worker(self._drain_queue)
+
+    async def _drain_queue(self) -> Wait:
+        await drain(self.queue, self.repair, self.node.config.repair_workers, wall_clock_ms, self._more)
+        await self.hand_on_supplied()
+        next_ms = self.queue.next_ms()
+        return Wait(None if next_ms is None else max(1.0, (next_ms - wall_clock_ms()) / 1000), self._more)
 
     async def repair(self, entry: Entry) -> SegmentReport | None:
         """None: it is not due any more, or could not even be inspected."""

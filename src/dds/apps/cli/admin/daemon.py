@@ -15,6 +15,7 @@ from dds.apps.cli.common import exits
 from dds.apps.cli.common.ends_notice import contents_text
 from dds.apps.cli.common.session import Session, command, command_hint, fields, group, printable, progress_on, with_client
 from dds.apps.cli.content.held import held_lines, held_rows
+from dds.apps.cli.nodes.node_workers import workers
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError
 
@@ -34,7 +35,7 @@ READY_TIMEOUT_S: Final = 60.0
 def app() -> typer.Typer:
     """The `daemon` group."""
     made = group("daemon", "Monitor, renew and upload your content in the background.")
-    for run in (start, status, send, stop):
+    for run in (start, status, workers, send, stop):
         command(made)(run)
     return made
 

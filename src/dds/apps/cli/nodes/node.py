@@ -18,6 +18,7 @@ from dds.apps.cli.nodes import (
     node_set,
     node_status,
     node_usage,
+    node_workers,
 )
 
 
@@ -32,6 +33,7 @@ def app() -> typer.Typer:
     command(made, "refuse")(node_refuse.refuse)
     command(made, "rollback")(node_rollback.rollback)
     command(made, "status")(node_status.status)
+    command(made, "workers")(node_workers.workers)
     command(made, "earnings")(node_earnings.earnings)
     command(made, "set")(node_set.set_node)
     command(made, "fsck")(node_fsck.fsck)
