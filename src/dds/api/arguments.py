@@ -42,10 +42,7 @@ _OPTION_TYPES: Final[dict[str, tuple[type, str]]] = {
 
 
 def put_options(options: Options) -> PutOptions:
-    """
-    Raises:
-        InputError: an option is unknown, or of the wrong type.
-    """
+    """Convert the options. Raises InputError if one is unknown or of the wrong type."""
     unknown = sorted(set(options) - set(Options.__annotations__))
     if unknown:
         raise InputError(f"no such option: {', '.join(unknown)}", hint="valid options: " + ", ".join(Options.__annotations__))
@@ -63,10 +60,7 @@ def put_options(options: Options) -> PutOptions:
 
 
 def checked_term(term: object) -> str:
-    """
-    Raises:
-        InputError: not a string.
-    """
+    """Validate a term. Raises InputError if it is not a string."""
     if term is None:
         return ""
     if not isinstance(term, str):
@@ -81,10 +75,7 @@ def site_or_content(text: str) -> CID | str:
 
 
 def content_id(text: str) -> CID:
-    """
-    Raises:
-        InputError: not a ContentID, or it has a path.
-    """
+    """Parse a ContentID. Raises InputError if it is invalid or has a path."""
     link = parse_path(text)
     if link.path:
         raise InputError("expected a ContentID without a path", hint=f"the whole content is {cid_text(link.cid)}")

@@ -67,8 +67,8 @@ class ClientSession(ContentWriter):
         """Return each object's class, its read count and its recommended class."""
         from dds.client.maintenance.tiering.status import TierReporter
 
-        desk = TierReporter(self.network, self._catalog, self._home.client_config().archive_after_days)
-        return [row async for row in desk.all()]
+        reporter = TierReporter(self.network, self._catalog, self._home.client_config().archive_after_days)
+        return [row async for row in reporter.all()]
 
     @upkeep
     async def move(
@@ -106,11 +106,15 @@ class ClientSession(ContentWriter):
         options = on_network(PutOptions(class_name=class_name, k=k, m=m), config)
         target, address = Target(class_name, class_geometry(class_name, options.k, options.m)), config.ledger
         with quoted(confirm, may_pay_for_reads=True) as limiting:
-            desk = None
+            payment = None
             if address:
                 name, ledger = target.contract_name, self.network.ledger(address)
-                desk = PutPayment(ledger, key, name, target.geometry, term, price_max, limiting, self._claims, self._standing)
-            moved = await Move(self.network, self._catalog, self._home.spool_dir, note, target, desk, on_plan, progress).run()
+                payment = PutPayment(
+                    ledger, key, name, target.geometry, term, price_max, limiting, self._claims, self._standing
+                )
+            moved = await Move(
+                self.network, self._catalog, self._home.spool_dir, note, target, payment, on_plan, progress
+            ).run()
         return self._changed(moved)
 
     async def stat(self, content: CID, *, as_listed: bool = False) -> ContentStat:

@@ -100,7 +100,7 @@ class ContentWriter(Reader):
         return Posting(self.network, self._catalog, self.posts, self.storing, self.batching)
 
     async def pack(self, contents: Sequence[CID] | None = None) -> None:
-        """Move the objects that are in the log into a segment; with `contents`, only if one of these is among them.
+        """Move the log's objects into a segment; with `contents`, only if the log has one of those.
 
         Raises:
             NotFoundError: the log has expired. As `put`.
@@ -108,10 +108,10 @@ class ContentWriter(Reader):
         await self._log.pack(contents)
 
     async def parts_of(self, content: CID) -> Adopted:
-        """Where anybody's object lies, to sponsor or endow it. One of this home's that is in the log gets a segment first.
+        """Find any object's stripes, to sponsor or endow it. An object in this home's log is packed first.
 
         Raises:
-            InputError: it has too many segments. DDSError: nobody has it.
+            InputError: it has too many segments. DDSError: it is unavailable.
         """
         from dds.client.objects.sponsoring import locate
 
@@ -140,9 +140,9 @@ class ContentWriter(Reader):
         """Merge other homes' changes, if the catalog is on the network. Returns notes for the user if that fails.
 
         Raises:
-            DDSError: with `to_list`, no holder answers a restored home that has never read it: an empty list would be a lie.
+            DDSError: with `to_list`, if a restored home has never read it and no holder answers. An empty list would mislead.
         """
-        notes = await self._log.refresh() if to_list else []  # first: what has left the log is in the catalog by then
+        notes = await self._log.refresh() if to_list else []  # first, so that what left the log is in the pulled catalog
         try:
             if catalog_mode(self._home).is_on and not self._catalog.refusal:
                 await self.catalog_sync.pull()
@@ -175,18 +175,19 @@ class ContentWriter(Reader):
         total_bytes: int | None = None,
         confirm: Confirm = accept,
     ) -> PutResult:
-        """Store a file, directory or stream; returns when every fragment has a durable receipt, or with ack "fast" when so
-        many have that this home's origin daemon, which it is handed over to, may be left alone with the rest. With ack "local"
-        it returns once the daemon has a durable copy: `on_network` is False then, and small ones are sent together, which
-        costs the ledger no more than one (`send_held` has them sent now, and waits). A path that is a symbolic link is
-        followed, and one to a pipe is read as a stream.
+        """Store a file, directory or stream. A symbolic link is followed, and a pipe is read as a stream.
 
-        Where the network is paid, `confirm` is asked with the quote before anything is sent.
+        By default, returns when every fragment has a durable receipt. With ack "fast", the home's origin daemon takes over, and
+        this returns once enough fragments have one. With ack "local", it returns once the daemon has a durable copy, and
+        `on_network` is False; the daemon uploads small puts together, for the ledger cost of one (`send_held` uploads them
+        now).
+
+        On a paid network, `confirm` is called with the quote before anything is sent.
 
         Raises:
-            InputError, SourceChangedError: about the source or the options, or the quote was declined.
-            ConfigError: the home's rule file of class policy does not hold.
-            NotEnoughNodes: too few nodes took their fragments; running it again resumes where it stopped.
+            InputError, SourceChangedError: the source or the options are invalid, or the quote was declined.
+            ConfigError: the home's class policy file is invalid.
+            NotEnoughNodes: too few nodes accepted their fragments. Running it again resumes.
         """
         from dds.client.write.slow_paths import warn_if_chunking_is_slow
         from dds.content.chunking import FASTCDC
@@ -210,14 +211,14 @@ class ContentWriter(Reader):
 
     @property
     def keys(self) -> Keys:
-        """Of this home's private contents. No read uses them unasked: a program may read what strangers name."""
+        """The keys of this home's private content. Reads never use them implicitly: a program may read untrusted links."""
         return Keys(self.network.key.seed)
 
     async def link(self, content: CID) -> str:
-        """The link of a private content that was put with this home's identity, here or elsewhere.
+        """Return the link of a private object that any home of this identity put.
 
         Raises:
-            InputError: it is public, or another's. NotFoundError, UnavailableError: as of `open`.
+            InputError: it is public, or another identity's. NotFoundError, UnavailableError: as `open`.
         """
         return link_text(content, self.keys.key_of(await self._own_salt(content)))
 
@@ -240,21 +241,21 @@ class ContentWriter(Reader):
         return found.salt
 
     async def send_held(self, progress: Callable[[Progress], None] = silent) -> list[CID]:
-        """Have this home's daemon send now what was put with ack "local", and wait until it is on the network.
+        """Make this home's daemon upload the puts with ack "local" now, and wait until they are on the network.
 
         Raises:
-            InputError: no daemon runs. UnavailableError: a try has failed; the daemon goes on trying.
+            InputError: no daemon is running. UnavailableError: an attempt failed; the daemon keeps retrying.
         """
         from dds.client.write.local_puts import send_held
 
         return self._changed(await send_held(self._home, self.network, progress))
 
     async def explain(self, source: Path | BinaryIO, options: PutOptions | None = None) -> Explanation:
-        """What a put of `source` would be: its class and why, how safe, how large, what it costs. Stores nothing.
+        """Preview a put of `source`: its class and the reason, its durability, size and cost. Stores nothing.
 
         Raises:
-            InputError, SourceChangedError: about the source or the options.
-            ConfigError: the home's rule file does not hold.
+            InputError, SourceChangedError: the source or the options are invalid.
+            ConfigError: the home's class policy file is invalid.
         """
         options = options or PutOptions()
         may_post, may_pay = await self._log.may_post(options)
@@ -271,12 +272,12 @@ class ContentWriter(Reader):
         confirm: Confirm = accept,
         partial: bool = False,
     ) -> AsyncGenerator[ImportedRoot, None]:
-        """Store the DAG of each root that one or more CAR files name; a DAG may be split across the files. Nothing is stored
-        before every DAG is known to be complete, unless `partial` is set.
+        """Store the DAG of each root in one or more CAR files; a DAG may be split across the files. Nothing is stored until
+        every DAG is known to be complete, unless `partial` is set.
 
         Raises:
-            InputError: blocks are missing, or nothing in it says where a DAG begins. FormatError: it is no CAR, or damaged.
-            As `put` does.
+            InputError: blocks are missing, or the file names no root. FormatError: it is not a CAR, or is damaged.
+            Otherwise as `put`.
         """
         roots = self.storing.import_car(source, options or PutOptions(), progress, confirm, gaps=partial)
         async with aclosing(roots):
@@ -285,8 +286,8 @@ class ContentWriter(Reader):
 
     @upkeep
     async def index(self, content: CID, *, again: bool = False) -> int:
-        """Let any home read each file, directory and chunk of this home's content by its own CID. Returns how many blocks it
-        has. `again`: also send what this home has sent before.
+        """Let any home read each file, directory and chunk of this home's object by its own CID. Returns the number of blocks.
+        `again`: also resend what this home has sent before.
 
         Raises:
             InputError: it is not this home's, or is private.
@@ -308,13 +309,13 @@ class ContentWriter(Reader):
         confirm: Callable[[RenewalOffer], bool] = lambda offer: True,
         adopt: bool = False,
     ) -> RenewalResult:
-        """Pay for contents `term` longer ("30d", the default, "5y", or a number of epochs), each from its present end. With
-        `adopt` others' contents too: from then on they are of this home like its own. What has ended is revived for `term`
-        from now, if nodes still hold it.
+        """Extend each object from its current end by `term` ("30d", the default, "5y", or a number of epochs). With `adopt`,
+        other publishers' objects are renewed too, and become this home's. An expired object is revived for `term` from now, if
+        nodes still hold it.
 
         Raises:
-            InputError: not this home's, no such term, too little money, a quote that was declined, or nobody pays here.
-            RemoteError: the ledger does not answer; running it again goes on where it stopped.
+            InputError: not this home's, the term is invalid, funds are short, the quote was declined, or there is no ledger.
+            RemoteError: the ledger is unreachable. Running it again resumes.
         """
         from dds.client.objects.revival import Reviver
 

@@ -98,7 +98,7 @@ class StoredSegments:
 
     async def look_ahead(self, holders: Holders) -> None:
         """Check several segments with one request per node, for the next `look` at each to use. Raises as `look`."""
-        self._ahead |= await self._look_at(holders)
+        self._ahead |= await self._check(holders)
 
     async def look(self, segment_id: SegmentID, holders: Sequence[NodeID]) -> Stored:
         """Check a segment. `holders`: the listed holders by index; on a paid network the ledger's are used instead.
@@ -108,7 +108,7 @@ class StoredSegments:
         """
         if segment_id in self.fresh:
             return Stored(tuple(holders), len(holders), len(holders))
-        return self._ahead.pop(segment_id, None) or (await self._look_at({segment_id: holders}))[segment_id]
+        return self._ahead.pop(segment_id, None) or (await self._check({segment_id: holders}))[segment_id]
 
     async def on_ledger(self, segment_id: SegmentID) -> Stored | None:
         """Check a segment with the holders on the ledger. Returns None if it is not there, or the network is unpaid.
@@ -116,10 +116,10 @@ class StoredSegments:
         Raises:
             RemoteError: the ledger is unreachable.
         """
-        stored = None if self.desk is None else (await self._look_at({segment_id: ()}))[segment_id]
+        stored = None if self.desk is None else (await self._check({segment_id: ()}))[segment_id]
         return None if stored is None or stored.is_ended else stored
 
-    async def _look_at(self, holders: Holders) -> dict[SegmentID, Stored]:
+    async def _check(self, holders: Holders) -> dict[SegmentID, Stored]:
         """Assume that all holders are live, then poll the holders of the segments that could be reused."""
         if self.desk is None:
             found = {each: Stored(tuple(nodes), len(nodes), len(nodes)) for each, nodes in holders.items()}

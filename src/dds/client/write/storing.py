@@ -248,18 +248,18 @@ class Storing:
         total_bytes: int | None,
         confirm: Confirm,
     ) -> PutResult:
-        desk = self.payment(options, confirm)
-        packed_bytes = None if desk is None else await dag_bytes(source, options)
+        payment = self.payment(options, confirm)
+        packed_bytes = None if payment is None else await dag_bytes(source, options)
         if options.ack == "all" or isinstance(source, KeptSource):
-            put = Put(self.network, self._catalog, self._home.spool_dir, options, progress, desk=desk, mend=self._repair)
-            with self._watching_size(options, desk), limited(confirm, has_total=packed_bytes is not None) as limiting:
-                if desk is not None:
-                    desk.confirm = limiting
+            put = Put(self.network, self._catalog, self._home.spool_dir, options, progress, desk=payment, mend=self._repair)
+            with self._watching_size(options, payment), limited(confirm, has_total=packed_bytes is not None) as limiting:
+                if payment is not None:
+                    payment.confirm = limiting
                 result = await put.run(source, total_bytes, packed_bytes)
             result = replace(result, notes=[*result.notes, *await self.fund_renewals()])
         else:
             with surviving_outages():
-                offer = None if desk is None else await desk.offer(packed_bytes)
+                offer = None if payment is None else await payment.offer(packed_bytes)
             if offer is not None and not confirm(offer):
                 raise InputError("the quote was not accepted: nothing was stored", hint="accept it with --yes")
             async with own_daemon(self._home, self.network) as daemon:
@@ -288,8 +288,10 @@ class Storing:
 
     def new_put(self, options: PutOptions) -> Put:
         """Create a put for content whose class is chosen and quote accepted, and which need not be served meanwhile."""
-        catalog, spool_dir, desk = self._catalog, self._home.spool_dir, self.payment(options, accept)
-        return Put(self.network, catalog, spool_dir, options, lambda progress: None, serve=False, desk=desk, mend=self._repair)
+        catalog, spool_dir, payment = self._catalog, self._home.spool_dir, self.payment(options, accept)
+        return Put(
+            self.network, catalog, spool_dir, options, lambda progress: None, serve=False, desk=payment, mend=self._repair
+        )
 
     async def fund_renewals(self) -> list[str]:
         """Fund renewals and return notes for the put, which succeeds whatever happens here."""
@@ -310,11 +312,11 @@ class Storing:
 
     async def explain_choice(self, source: Path | BinaryIO, choice: Choice) -> Explanation:
         found = await explain_put(source, choice)
-        desk = self.payment(choice.options, accept)
-        if desk is None:
+        payment = self.payment(choice.options, accept)
+        if payment is None:
             return found
         try:
-            return replace(found, offer=await desk.offer(found.packed_bytes))
+            return replace(found, offer=await payment.offer(found.packed_bytes))
         except InputError as error:  # the price is above the limit, or the account has too little
             return replace(found, no_offer=error.message)
 
@@ -385,14 +387,14 @@ class Storing:
         return widen(choice, supply.nodes, self._counts.at_most(supply.available - len(choice.options.avoid)), data_bytes)
 
     @contextmanager
-    def _watching_size(self, options: PutOptions, desk: PutPayment | None = None) -> Iterator[None]:
+    def _watching_size(self, options: PutOptions, payment: PutPayment | None = None) -> Iterator[None]:
         """After a failure for lack of nodes, the next put counts them again."""
         try:
             yield
         except (NotEnoughNodes, LedgerRefused) as error:
             self._counts.forget()
-            if options.class_name == WIDE_CLASS and desk is not None:
-                error.fields["segments_paid"] = desk.spent.segments + desk.spent.sponsored
+            if options.class_name == WIDE_CLASS and payment is not None:
+                error.fields["segments_paid"] = payment.spent.segments + payment.spent.sponsored
             if options.class_name == SMALL_CLASS and isinstance(error, NotEnoughNodes):
                 error.hint = OUTAGE_HINT
             raise

@@ -103,7 +103,7 @@ class Upgrader:
         journal = UpgradeJournal(self.home.root)
         with journal.locked():
             await self._finish(journal)
-            found = await self._look()
+            found = await self._read_terms()
             plan = await _plan(self.ledger, found)
             steps, failed = approve(plan) if plan.steps else [], dict[CID, DDSError]()
             for step in steps:
@@ -114,10 +114,10 @@ class Upgrader:
                 finally:  # after Ctrl-C too
                     await self._finish(journal)
         done = dict.fromkeys(note.cid for step in steps for note in step.contents if note.cid not in failed)
-        allowed = await self._allow_widening(await self._look() if steps else found, failed)
+        allowed = await self._allow_widening(await self._read_terms() if steps else found, failed)
         return UpgradeResult(list(done), failed, plan.waiting, allowed)
 
-    async def _look(self) -> HomeTerms:
+    async def _read_terms(self) -> HomeTerms:
         notes = await asyncio.to_thread(upgradable_contents, self.catalog)
         return await look_at_terms(self.network, self.catalog, self.ledger, notes)
 
@@ -150,9 +150,11 @@ class Upgrader:
         handover = plan_handover(step.segment, entry, source, name, target, step.cost * COST_HEADROOM)
         await asyncio.to_thread(journal.write, handover)
         term = str(max(1, handover.end_epoch - books.epoch - 1))  # rent begins with the next epoch
-        desk = PutPayment(self.ledger, key, name, step.target.geometry, term, (target or source).price_max, accept)
+        payment = PutPayment(self.ledger, key, name, step.target.geometry, term, (target or source).price_max, accept)
         spool = self.home.spool_dir
-        await Move(self.network, self.catalog, spool, note, step.target, desk, progress=self.progress, only=step.segment).run()
+        await Move(
+            self.network, self.catalog, spool, note, step.target, payment, progress=self.progress, only=step.segment
+        ).run()
 
     async def _finish(self, journal: UpgradeJournal) -> None:
         handover = await asyncio.to_thread(journal.read)
