@@ -11,12 +11,12 @@ from dds.client.discovery.network import Network
 from dds.client.maintenance.compaction.compaction import AFTER_REMOVAL_BYTES_MAX, Compaction
 from dds.client.objects.adoption import Adoption, find_adopted
 from dds.client.objects.dependencies import Dependencies
-from dds.client.objects.home_terms import all_contents, look_at_terms
+from dds.client.objects.home_terms import all_contents, load_terms
 from dds.client.objects.recovery import Recovering, RecoveryResult
 from dds.client.objects.removal import Removal, RemovalPlan
 from dds.client.objects.renewal import Renewal, RenewalOffer, RenewalResult
 from dds.client.objects.segment_lock import using_segments
-from dds.client.objects.term import tell_end, tell_unpaid
+from dds.client.objects.term import explain_expiry, explain_unpaid
 from dds.client.results import Progress
 from dds.client.write.local_puts import give_up, held_here, hint_of, removal_of_held
 from dds.ledger_client.client import LedgerClient
@@ -53,7 +53,7 @@ class Lifecycle:
             raise InputError("storage on this network is unpaid, so content has no term")
         needed = (await asyncio.to_thread(Dependencies.read, self._catalog)).dependents(notes)
         implied = [note for note in needed if note not in notes]
-        found = await look_at_terms(self.network, self._catalog, ledger, [*notes, *implied], wanted=own)
+        found = await load_terms(self.network, self._catalog, ledger, [*notes, *implied], wanted=own)
         others = await find_adopted(self.network, self._catalog, ledger, foreign, replace(found, notes=notes)) if adopt else []
         one = Renewal(ledger, self.network.key, self._catalog, found, term, confirm)
         one.dependents, one.implied = {note.cid: each for note, each in needed.items()}, {note.cid for note in implied}
@@ -71,7 +71,7 @@ class Lifecycle:
             raise InputError("this network has no ledger: there is nothing to register")
         notes = await asyncio.to_thread(all_contents, self._catalog)
         if also := await asyncio.to_thread(Dependencies.needed_by, self._catalog, contents) if contents else notes:
-            found = await look_at_terms(self.network, self._catalog, self._ledger, also)
+            found = await load_terms(self.network, self._catalog, self._ledger, also)
             contents = [*(cid for cid, each in found.terms.items() if each.is_unregistered), *contents]
         known, wanted = {note.cid: note for note in notes}, dict.fromkeys(contents)
         own, foreign = [known[cid] for cid in wanted if cid in known], [cid for cid in wanted if cid not in known]
@@ -113,7 +113,7 @@ class Lifecycle:
         chosen, ledger = await asyncio.to_thread(self._own, contents), self._ledger
         async with using_segments(self._catalog):
             notes = await asyncio.to_thread(all_contents, self._catalog)
-            found = await look_at_terms(self.network, self._catalog, ledger, notes, wanted=contents)
+            found = await load_terms(self.network, self._catalog, ledger, notes, wanted=contents)
             plan = await Removal(ledger, self.network.key, self._catalog, found, chosen, confirm).run(self.network.now_ms())
         await give_up(self._home, self.network, put_again)
         if plan.shared and self._home.client_config().auto_compact:
@@ -159,10 +159,10 @@ class Lifecycle:
             error.hint = hint
             return
         end = await asyncio.to_thread(self._catalog.terms.end, content)
-        tell_end(error, end, self.network.now_ms())
+        explain_expiry(error, end, self.network.now_ms())
         ledger = self._ledger
         if end is None and ledger is not None:
-            await tell_unpaid(error, self.network, ledger, content)
+            await explain_unpaid(error, self.network, ledger, content)
 
     def _own(self, contents: Sequence[CID]) -> list[ContentNote]:
 

@@ -10,9 +10,9 @@ import pytest
 
 from dds.client.discovery.resolver import Resolver, own_manifest
 from dds.client.objects.expiry import over
-from dds.client.objects.home_terms import all_contents, look_at_terms, needs_of_home, note_put, read_needs
+from dds.client.objects.home_terms import all_contents, load_terms, needs_of_home, note_put, read_needs
 from dds.client.objects.listing import health_of, list_rows, live_fragments
-from dds.client.objects.term import tell_end, tell_unpaid
+from dds.client.objects.term import explain_expiry, explain_unpaid
 from dds.client.results import PutOptions
 from dds.ledger.params import Params
 from dds.ledger_client.client import open_ledger
@@ -50,7 +50,7 @@ async def test_a_content_needs_the_stripes_of_its_own_blocks_and_is_as_healthy_a
                 catalog.terms.set_needs(note.cid, {})
                 note_put(catalog, NETWORK, manifest, 5)  # as a put notes it, without asking anybody
                 assert catalog.terms.needs()[note.cid] == needs[note.cid] == await read_needs(network, catalog, note)
-            found = await look_at_terms(network, catalog, None, notes)
+            found = await load_terms(network, catalog, None, notes)
             assert await live_fragments(network, catalog, None, found) == {segment: 5}
             catalog.forget_segment(segment)  # as a put does that may not rely on it any more
             assert await live_fragments(network, catalog, None, found) == {segment: 5}
@@ -72,7 +72,7 @@ async def test_a_reader_learns_from_the_ledger_that_nobody_pays_any_more(tmp_pat
         async with sites(tmp_path, 5) as nodes, reader(nodes) as network:
             content = (await put(network, tmp_path / "home", source, CLASS)).content
             async with open_ledger(desk.home.client_config().ledger, network=NETWORK) as ledger:
-                await tell_unpaid(error, network, ledger, content)
+                await explain_unpaid(error, network, ledger, content)
     assert error.message == "nobody has it; its term has ended: 1 of its 1 segments are no longer paid for"
     assert error.hint is not None and PUT_AGAIN in error.hint
 
@@ -96,9 +96,9 @@ def test_who_cannot_renew_hears_until_when_it_is_still_there_and_never_to_forget
 def test_who_looks_for_what_has_ended_is_told_when_and_not_to_try_again() -> None:
     now = time.time_ns() // 1_000_000
     error = NotFoundError("nobody has it", hint="try again")
-    tell_end(error, End(now + 1_000, 0), now)
-    tell_end(error, None, now)
+    explain_expiry(error, End(now + 1_000, 0), now)
+    explain_expiry(error, None, now)
     assert (error.message, error.hint) == ("nobody has it", "try again")
-    tell_end(error, End(now - 1_000, 0), now)
+    explain_expiry(error, End(now - 1_000, 0), now)
     assert error.message == f"nobody has it; its term ended on {date_text(now - 1_000)}"
     assert error.hint is not None and PUT_AGAIN in error.hint

@@ -127,7 +127,7 @@ async def test_a_content_is_found_as_soon_as_it_is_there_and_again_where_it_has_
             await film.read(MIB)
         async with reader(new) as second:
             await put(second, tmp_path / "other", tmp_path / "film", OPTIONS)
-        monkeypatch.setattr(held, "ANEW_S", 0.0)  # long ago
+        monkeypatch.setattr(held, "SEARCH_AGAIN_S", 0.0)  # long ago
         assert await film.read(MIB) == data[MIB:]
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from dds.apps.cli.common import exits
 from dds.client.payment.escrow_claims import EscrowClaims
-from dds.client.payment.put_payment import open_desk
+from dds.client.payment.put_payment import open_payment
 from dds.client.results import PutOptions
 from dds.ledger.records import ACCOUNTS, CONTRACTS, contract_id
 from dds.ledger_client.client import open_ledger
@@ -212,7 +212,7 @@ def test_the_daemon_tells_what_renews_itself(desk: LedgerDesk, capsys: Capture) 
 
 def test_a_custom_contract_that_is_opened_by_hand_is_the_one_that_puts_pay_from(desk: LedgerDesk, capsys: Capture) -> None:
     opened = answer(desk, capsys, "contract", "open", "custom", "-k", "4", "-m", "2")["contract"]
-    put = open_desk(None, CREATOR, PutOptions(class_name="custom", k=4, m=2), lambda offer: True, EscrowClaims())
+    put = open_payment(None, CREATOR, PutOptions(class_name="custom", k=4, m=2), lambda offer: True, EscrowClaims())
     assert opened == id_text(contract_id(CREATOR.public, put.class_name))
     assert desk.run("endow", "custom", "1", "-y") == exits.BAD_INPUT
     assert "custom-2-1, custom-4-2" in capsys.readouterr().err

@@ -19,10 +19,10 @@ from dds.client.maintenance.tiering.consent import NO_WAIT, AutoTiering
 from dds.client.maintenance.tiering.move import Move, Target
 from dds.client.objects import sponsoring as patronage
 from dds.client.objects.adoption import Adoption
-from dds.client.objects.home_terms import HomeTerms, all_contents, look_at_terms
+from dds.client.objects.home_terms import HomeTerms, all_contents, load_terms
 from dds.client.payment.escrow_claims import EscrowClaims
 from dds.client.payment.offers import accept
-from dds.client.payment.put_payment import open_desk
+from dds.client.payment.put_payment import open_payment
 from dds.client.payment.stored_share import Share, shares_owed
 from dds.client.results import PutOptions
 from dds.client.transfer.restripe import restripe
@@ -161,7 +161,7 @@ async def check_late_payers(it: Tiers, old: EncodingRecord) -> None:
     assert any(site.store.manifest_of(it.content, PublisherID(gift.manifest_key)) for site in it.holders())
     adoption = await Adoption(paid.network, catalog, paid.ledger, [found]).beside(HomeTerms([], {}, None))
     assert adoption.needs[it.content][it.segment_id].stripes == 1
-    desk = open_desk(paid.ledger, CREATOR, OPTIONS, accept, EscrowClaims())
+    desk = open_payment(paid.ledger, CREATOR, OPTIONS, accept, EscrowClaims())
     await desk.offer(1)
     (share,) = await shares_owed(paid.ledger, replace(desk.terms, contract=bytes(32)), [(old, {1})])
     assert isinstance(share, Share) and share.body == Sponsor(bytes(32), it.segment_id, (1).to_bytes(8, "little"))
@@ -174,7 +174,7 @@ async def test_a_segment_of_several_stripes_goes_and_returns_and_its_publisher_k
         await it.work()
         assert (it.entry.role, rent.stripe_count(before.stripes), rent.stripe_count(it.entry.stripes)) == ("asn", 2, 1)
         assert set(it.holders()) <= set(holders_of(it.paid.nodes, it.content))
-        found = await look_at_terms(it.paid.network, catalog, it.paid.ledger, all_contents(catalog))
+        found = await load_terms(it.paid.network, catalog, it.paid.ledger, all_contents(catalog))
         assert not found.terms[it.content].is_over and found.terms[it.content].end_epoch
         await check_late_payers(it, record)
         await it.paid.pass_epochs(2)
@@ -303,7 +303,7 @@ async def test_withdrawn_consent_stops_moves_and_the_publisher_moves_the_content
             await it.count_reads(site, 4)
         await it.work()
         assert it.entry.role == "asn"
-        note, desk = catalog.content(it.content), open_desk(paid.ledger, CREATOR, OPTIONS, accept, EscrowClaims())
+        note, desk = catalog.content(it.content), open_payment(paid.ledger, CREATOR, OPTIONS, accept, EscrowClaims())
         assert note is not None
         moved = await Move(paid.network, catalog, tmp_path / "spool", note, Target("custom", WARM), desk).run()
         size = stored_bytes(

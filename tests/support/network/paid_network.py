@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from dds.client.discovery.network import Network
 from dds.client.payment.escrow_claims import EscrowClaims
 from dds.client.payment.offers import accept
-from dds.client.payment.put_payment import open_desk
+from dds.client.payment.put_payment import open_payment
 from dds.client.results import PutOptions, PutResult
 from dds.ledger.genesis import Genesis, GenesisAccount, GenesisNode, GenesisOperator, new_genesis
 from dds.ledger.params import Params
@@ -78,7 +78,7 @@ class PaidNetwork:
     directory: Path
 
     async def put(self, source: Path, options: PutOptions) -> PutResult:
-        desk = open_desk(self.ledger, CREATOR, options, accept, EscrowClaims())
+        desk = open_payment(self.ledger, CREATOR, options, accept, EscrowClaims())
         return await put(self.network, self.directory / "creator", source, options, desk=desk)
 
     async def pass_epochs(self, count: int, *, without: Collection[Site] = ()) -> None:

@@ -15,7 +15,7 @@ from dds.client.discovery.network import Network
 from dds.client.discovery.own_manifests import without_manifest
 from dds.client.discovery.upkeep import upkeep
 from dds.client.objects.expiry import RECOVER, RESCUE, UNREGISTERED
-from dds.client.objects.home_terms import HomeTerms, all_contents, look_at_terms, noted_terms
+from dds.client.objects.home_terms import HomeTerms, all_contents, load_terms, noted_terms
 from dds.client.objects.listing import ContentRow, health_of, list_rows, live_fragments, look_of, renew_command, word_for
 from dds.client.objects.stored_until import is_estimate, until_text
 from dds.ledger_client.client import LedgerClient
@@ -58,10 +58,10 @@ async def look(
     """
     notes, said = await asyncio.to_thread(all_contents, catalog), []
     try:
-        found = await look_at_terms(network, catalog, ledger, notes, patience_s)
+        found = await load_terms(network, catalog, ledger, notes, patience_s)
     except DDSError as error:
         said = [f"showing the last known terms: {error.message}"]
-        found = await look_at_terms(network, catalog, None, notes, 0)
+        found = await load_terms(network, catalog, None, notes, 0)
     if not health:
         return Seen(found, None, said)
     answers: dict[NodeID, bool] = {}

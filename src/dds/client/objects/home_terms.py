@@ -265,7 +265,7 @@ class HomeTerms:
     unfindable: Collection[CID] = ()  # no node had their manifest at the last health check
 
 
-async def look_at_terms(
+async def load_terms(
     network: Network,
     catalog: Catalog,
     ledger: LedgerClient | None,
@@ -285,7 +285,7 @@ async def look_at_terms(
 async def terms_of(
     catalog: Catalog, ledger: LedgerClient | None, publisher: bytes, found: HomeTerms, clock_ms: Callable[[], int]
 ) -> HomeTerms:
-    """Like `look_at_terms`, for objects whose stripes are known. Contacts no node."""
+    """Like `load_terms`, for objects whose stripes are known. Contacts no node."""
     if ledger is not None:
         books = await read_books(ledger, publisher, [segment for each in found.needs.values() for segment in each], clock_ms)
         found = replace(found, books=books, needs=await asyncio.to_thread(_following_moves, catalog, found.needs, books))

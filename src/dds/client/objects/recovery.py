@@ -19,7 +19,7 @@ from msgspec.structs import replace as replace_fields
 from dds.client.discovery.network import Network
 from dds.client.objects.adoption import PRICE_HEADROOM, Adopted, find_foreign, take_over
 from dds.client.objects.expiry import STORE_AGAIN
-from dds.client.objects.home_terms import look_at_terms, present_need
+from dds.client.objects.home_terms import load_terms, present_need
 from dds.client.objects.receipts import HeldReceipts
 from dds.client.objects.renewal import TERM, Renewal, RenewalOffer, RenewalResult, Renewed, require_balance
 from dds.client.payment.books import find_all, read_books
@@ -105,7 +105,7 @@ class Recovering:
         InputError: the term is invalid, the account has too little, or the quote was declined.
         UnavailableError: the ledger does not allow recovery now. RemoteError: it is unreachable.
         """
-        found = await look_at_terms(self.network, self.catalog, self.ledger, own, wanted=[note.cid for note in own])
+        found = await load_terms(self.network, self.catalog, self.ledger, own, wanted=[note.cid for note in own])
         others = {cid: await find_foreign(self.network, self.catalog, cid) for cid in foreign}
         needs = {**found.needs, **{cid: each.needs for cid, each in others.items()}}
         segments = [segment for each in needs.values() for segment in each]
@@ -322,7 +322,7 @@ class Recovering:
         renewed = RenewalResult([], 0, 0, 0)
         if done:
             ends = {each.note.cid: each.end_epoch for each in done}
-            found = await look_at_terms(self.network, self.catalog, self.ledger, [each.note for each in done], wanted=ends)
+            found = await load_terms(self.network, self.catalog, self.ledger, [each.note for each in done], wanted=ends)
             confirm = accepting_up_to(self._renewal_max, self.confirm)
             renewal = Renewal(self.ledger, self.network.key, self.catalog, found, "", confirm, self.network.now_ms)
             renewal.until = ends

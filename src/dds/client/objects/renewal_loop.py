@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dds.client.discovery.network import Network
-from dds.client.objects.home_terms import HomeTerms, contract_of, look_at_terms
+from dds.client.objects.home_terms import HomeTerms, contract_of, load_terms
 from dds.client.objects.listing import health_of
 from dds.client.objects.recovery import Recovering
 from dds.client.objects.renewal import Renewal
@@ -110,7 +110,7 @@ class Keeper:
     async def _pay(self, cids: Sequence[CID], term: str, now_ms: int) -> list[CID]:
         """Raises InputError if the account has too little; nothing has changed then."""
         notes = [note for note in await asyncio.to_thread(lambda: [self.catalog.content(cid) for cid in cids]) if note]
-        found = await look_at_terms(self.network, self.catalog, self.ledger, notes, wanted=cids)
+        found = await load_terms(self.network, self.catalog, self.ledger, notes, wanted=cids)
         ends, kept = await asyncio.to_thread(lambda: (self.catalog.terms.ends(cids), self.catalog.terms.kept()))
         lost = {note.cid: problem for note in notes if (problem := _lost(found.looks.get(note.cid)))}
         due = [note for note in notes if is_due(ends.get(note.cid), now_ms, kept.get(note.cid))]

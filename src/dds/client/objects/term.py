@@ -135,16 +135,16 @@ def term_text(stat: ContentStat, now_ms: int) -> str | None:
     return until + ("" if stat.renews is None else "; nothing renews it")
 
 
-def tell_end(error: DDSError, end: End | None, now_ms: int) -> None:
+def explain_expiry(error: DDSError, end: End | None, now_ms: int) -> None:
     """If a missing object's term has ended, add that to the error, since retrying will not help."""
     if end is not None and end.ends_ms <= now_ms:
         error.message = f"{error.message}; its term ended on {date_text(end.ends_ms)}"
         error.hint = GONE_HINT
 
 
-async def tell_unpaid(error: DDSError, network: Network, ledger: LedgerClient, content: CID) -> None:
-    """Like `tell_end`, for another publisher's object. Its manifest may still exist, and the ledger knows whether its segments
-    are paid for. Leaves the error unchanged if that cannot be determined quickly.
+async def explain_unpaid(error: DDSError, network: Network, ledger: LedgerClient, content: CID) -> None:
+    """Like `explain_expiry`, for another publisher's object. Its manifest may still exist, and the ledger knows whether its
+    segments are paid for. Leaves the error unchanged if that cannot be determined quickly.
     """
     with suppress(DDSError, TimeoutError):
         async with asyncio.timeout(UNPAID_PATIENCE_S):

@@ -475,7 +475,7 @@ def _entry(reserved: Reserved, record: EncodingRecord, payload: bytes, receipts:
     )
 
 
-def open_desk(
+def open_payment(
     ledger: LedgerClient,
     key: SigningKey,
     options: PutOptions,

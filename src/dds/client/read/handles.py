@@ -40,7 +40,7 @@ from dds.storage.client_state.catalog import Catalog
 
 CONTENTS_HELD_MAX: Final = 1024
 KEPT: Final = Kept(segments=64, entries=16_384)  # per object; about 10 MB at most
-ANEW_S: Final = 10.0  # a failure after this long starts a new search before it is reported
+SEARCH_AGAIN_S: Final = 10.0  # a failure after this long starts a new search before it is reported
 
 
 class ContentHandles:
@@ -171,7 +171,7 @@ class _Search:
     @property
     def is_old(self) -> bool:
         """Whether the object may have moved since the search began."""
-        return asyncio.get_running_loop().time() > self._began + ANEW_S
+        return asyncio.get_running_loop().time() > self._began + SEARCH_AGAIN_S
 
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
         """Fetch from the first source that has all the blocks, starting with the one that served last."""

@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import Final
 
 from dds.client.discovery.network import Network
-from dds.client.objects.home_terms import HomeTerms, look_at_terms
+from dds.client.objects.home_terms import HomeTerms, load_terms
 from dds.client.objects.removal import end_rent, sponsorships
 from dds.client.objects.renewal import Renewal, RenewalResult, Renewed
 from dds.client.objects.revival import Reviver
@@ -118,7 +118,7 @@ class InternalPacks:
         notes = await asyncio.to_thread(lambda: [note for cid in packs if (note := self._catalog.content(cid))])
         if (ledger := self._network.configured_ledger()) is None or not notes:
             return HomeTerms([], {}, None)
-        return await look_at_terms(self._network, self._catalog, ledger, notes, wanted=wanted)
+        return await load_terms(self._network, self._catalog, ledger, notes, wanted=wanted)
 
 
 async def anchor_ends_ms(network: Network, anchor: SegmentID) -> tuple[int, int]:

@@ -47,7 +47,7 @@ from dds.client.write.put_source import listed_name as listed_name
 from dds.client.write.renaming import renaming_notes
 from dds.client.write.reuse_cost import Copies
 from dds.client.write.reuse_paid import cheaper_to_copy, pay_for_reused
-from dds.client.write.stored_segments import Mend, StoredSegments
+from dds.client.write.stored_segments import RepairSegment, StoredSegments
 from dds.content.block import Block
 from dds.erasure.geometry import Geometry, class_geometry
 from dds.erasure.segment_builder import ClosedSegment
@@ -92,7 +92,7 @@ class Put:
     desk: PutPayment | None = None  # None on an unpaid network
     packed: Packed = field(default_factory=Packed)  # just stored by `run_pack`, and reused without any check
     manifest_holders: list[NodeID] = field(default_factory=list)  # set by `run`
-    mend: Mend | None = None  # repairs degraded paid segments for reuse; without it, their blocks are sent again
+    mend: RepairSegment | None = None  # repairs degraded paid segments for reuse; without it, their blocks are sent again
     _loop: asyncio.AbstractEventLoop = field(default_factory=asyncio.get_running_loop)
     _ahead: LookAhead | None = None
     _rows: dict[SegmentID, SegmentRow] = field(default_factory=dict)

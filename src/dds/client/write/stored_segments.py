@@ -45,11 +45,11 @@ from dds.runtime.tasks import gather_all
 from dds.wire.segment import EncodingRecord
 
 ASKED_TIMES_MAX: Final = 2  # a node may just be busy, and asking again is cheaper than uploading again
-MENDED_BYTES_FREE: Final = 16 * MIB  # any put may read this much to repair a segment,
-MENDED_TIMES_MAX: Final = 2  # plus this multiple of its own size, so that a small put does not wait for a large segment
+REPAIR_BYTES_FREE: Final = 16 * MIB  # any put may read this much to repair a segment,
+REPAIR_SIZE_FACTOR_MAX: Final = 2  # plus this multiple of its own size, so that a small put does not wait for a large segment
 
 Holders = Mapping[SegmentID, Sequence[NodeID]]  # by fragment index
-Mend = Callable[[Network, LedgerClient, SegmentID], Awaitable[int]]  # returns the number of fragments rebuilt
+RepairSegment = Callable[[Network, LedgerClient, SegmentID], Awaitable[int]]  # returns the number of fragments rebuilt
 
 log = logging.getLogger(__name__)
 
@@ -86,7 +86,7 @@ class StoredSegments:
     network: Network
     desk: PutPayment | None = None
     fresh: Collection[SegmentID] = ()
-    mend: Mend | None = None
+    mend: RepairSegment | None = None
     put_bytes: int = 0  # the put's size, if known
     _node_ids: dict[int, NodeID] = field(default_factory=dict)  # excludes faulted nodes
     _ahead: dict[SegmentID, Stored] = field(default_factory=dict)
@@ -162,7 +162,7 @@ class StoredSegments:
     async def repair(self, record: EncodingRecord) -> int:
         """Repair a degraded paid segment and return the number of fragments rebuilt. Call `look` again to see the result."""
         read_bytes = sum(shape.k * shape.slot_bytes for shape in record.stripes)
-        if self.desk is None or self.mend is None or read_bytes > MENDED_BYTES_FREE + MENDED_TIMES_MAX * self.put_bytes:
+        if self.desk is None or self.mend is None or read_bytes > REPAIR_BYTES_FREE + REPAIR_SIZE_FACTOR_MAX * self.put_bytes:
             return 0
         try:
             return await self.mend(self.network, self.desk.ledger, record.segment_id)
@@ -223,3 +223,12 @@ def _assigned(entry: LedgerSegment) -> list[int]:
 
 def _pays(contract: Contract | None) -> bool:
     return contract is not None and contract.cancelled_epoch < 0
+
+
+Mend = RepairSegment  # released name
+
+
+MENDED_BYTES_FREE = REPAIR_BYTES_FREE  # released name
+
+
+MENDED_TIMES_MAX = REPAIR_SIZE_FACTOR_MAX  # released name

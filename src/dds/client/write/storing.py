@@ -19,7 +19,7 @@ from dds.client.links import link_text
 from dds.client.payment.auto_renewal import fund_renewals
 from dds.client.payment.escrow_claims import EscrowClaims
 from dds.client.payment.offers import Confirm, accept
-from dds.client.payment.put_payment import NO_NODES, PutPayment, open_desk
+from dds.client.payment.put_payment import NO_NODES, PutPayment, open_payment
 from dds.client.payment.registry import NodeCounts, Supply
 from dds.client.results import Progress, PutOptions, PutResult, on_network
 from dds.client.write.anchor_source import Filler, has_rooms
@@ -32,7 +32,7 @@ from dds.client.write.private import LINK_BYTES_MAX, PrivateSource, name_of
 from dds.client.write.put import Blocks, KeptSource, Put, Source, listed_name
 from dds.client.write.renaming import renaming_notes
 from dds.client.write.stoppable_input import read_ahead
-from dds.client.write.stored_segments import Mend
+from dds.client.write.stored_segments import RepairSegment
 from dds.content.anchors import anchor_bytes, find_anchor
 from dds.content.builder import FILE_LINKS_MAX, Sink
 from dds.content.private import Keys
@@ -98,7 +98,7 @@ class Storing:
         home: Home,
         claims: EscrowClaims,
         standing: StandingTerms,
-        repair: Mend | None = None,
+        repair: RepairSegment | None = None,
     ) -> None:
         """`repair` lets a put reuse an earlier segment that lacks holders; without it, its blocks are uploaded again."""
         self.network, self._catalog, self._home = network, catalog, home
@@ -405,7 +405,7 @@ class Storing:
             raise InputError("sealing requires a ledger, and this home has none configured", hint="omit --sealed")
         if not address:
             return None
-        return open_desk(self.network.ledger(address), self.network.key, options, confirm, self._claims, self._standing)
+        return open_payment(self.network.ledger(address), self.network.key, options, confirm, self._claims, self._standing)
 
 
 def _may_narrow(choice: Choice) -> bool:

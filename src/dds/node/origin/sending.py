@@ -13,7 +13,7 @@ from dds.client.discovery.network import Network
 from dds.client.maintenance.repair.segment import repair_for_put
 from dds.client.payment.escrow_claims import EscrowClaims
 from dds.client.payment.offers import accept
-from dds.client.payment.put_payment import PutPayment, open_desk
+from dds.client.payment.put_payment import PutPayment, open_payment
 from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.write.dedup import HOME
 from dds.client.write.put import KeptPack, KeptSource, Packed, Put
@@ -76,7 +76,7 @@ class Sending:
 
     def _payment(self, network: Network, options: PutOptions) -> PutPayment | None:
         ledger, standing = self._session.ledger(network), StandingTerms(self._session.home.terms_dir)
-        return None if ledger is None else open_desk(ledger, self._session.identity, options, accept, self._claims, standing)
+        return None if ledger is None else open_payment(ledger, self._session.identity, options, accept, self._claims, standing)
 
     def _source(self, job: Job) -> KeptSource:
         assert job.blocks is not None, "copied before it is sent"

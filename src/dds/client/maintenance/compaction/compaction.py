@@ -19,7 +19,7 @@ from dds.client.discovery.holders import find_addresses
 from dds.client.discovery.network import Network
 from dds.client.maintenance.compaction.repack import Repacked, Repacking, changed
 from dds.client.maintenance.compaction.usage import Job, plan_jobs, survey
-from dds.client.objects.home_terms import MANIFESTS_PATIENCE_S, HomeTerms, all_contents, look_at_terms
+from dds.client.objects.home_terms import MANIFESTS_PATIENCE_S, HomeTerms, all_contents, load_terms
 from dds.client.objects.removal import end_rent, needed_segments, sponsorships
 from dds.client.objects.segment_lock import changing_segments, only_compaction
 from dds.client.payment.books import find_all, read_books
@@ -99,7 +99,7 @@ class Compaction:
 
     async def _read_terms(self) -> HomeTerms:
         notes = await asyncio.to_thread(all_contents, self.catalog)
-        return await look_at_terms(self.network, self.catalog, self.ledger, notes)
+        return await load_terms(self.network, self.catalog, self.ledger, notes)
 
     async def _jobs(self, near: Collection[SegmentID] | None) -> tuple[HomeTerms, list[Job]]:
         found, only = await self._read_terms(), None

@@ -27,7 +27,7 @@ from dds.client.maintenance.tiering.upgrade_plan import (
     plan_upgrades,
     without_consent,
 )
-from dds.client.objects.home_terms import HomeTerms, all_contents, look_at_terms, needs_of_home
+from dds.client.objects.home_terms import HomeTerms, all_contents, load_terms, needs_of_home
 from dds.client.payment.books import read_books
 from dds.client.payment.offers import accept
 from dds.client.payment.put_payment import PutPayment
@@ -119,7 +119,7 @@ class Upgrader:
 
     async def _read_terms(self) -> HomeTerms:
         notes = await asyncio.to_thread(upgradable_contents, self.catalog)
-        return await look_at_terms(self.network, self.catalog, self.ledger, notes)
+        return await load_terms(self.network, self.catalog, self.ledger, notes)
 
     async def _allow_widening(self, found: HomeTerms, failed: dict[CID, DDSError]) -> int:
         """Consent to widening segments that predate the renewal budget or have just moved. Returns their number."""

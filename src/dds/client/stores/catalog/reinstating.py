@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from dds.client.discovery.network import Network
-from dds.client.objects.home_terms import look_at_terms
+from dds.client.objects.home_terms import load_terms
 from dds.client.objects.renewal import Renewal, RenewalResult
 from dds.client.payment.books import read_books
 from dds.ledger.records import Course
@@ -36,7 +36,7 @@ async def reinstate(network: Network, catalog: Catalog, ledger: LedgerClient, en
     if not cut:
         return RenewalResult([], 0, 0, 0)
     notes = await asyncio.to_thread(lambda: [note for cid in cut if (note := catalog.content(cid))])
-    found = await look_at_terms(network, catalog, ledger, notes, wanted=cut)
+    found = await load_terms(network, catalog, ledger, notes, wanted=cut)
     return await Renewal(ledger, network.key, catalog, found, clock_ms=network.now_ms, until=far).run()
 
 
