@@ -64,9 +64,9 @@ def spawn_nodes(consoles: Mapping[Path, Path], *, timeout_s: float) -> list[int]
         return [spawn(daemon.__name__, home, console=console)[1] for home, console in consoles.items()]
     pipes = [os.pipe() for _ in consoles]
     told = [write for _, write in pipes]
-    seedlings = [NodeRequest(str(home), str(at), ready) for (home, at), ready in zip(consoles.items(), told, strict=True)]
+    requests = [NodeRequest(str(home), str(at), ready) for (home, at), ready in zip(consoles.items(), told, strict=True)]
     try:
-        _sow(seedlings, timeout_s)
+        _run_server(requests, timeout_s)
     except BaseException:
         for ready, _ in pipes:
             os.close(ready)
@@ -77,35 +77,35 @@ def spawn_nodes(consoles: Mapping[Path, Path], *, timeout_s: float) -> list[int]
     return [ready for ready, _ in pipes]
 
 
-def _sow(seedlings: Sequence[NodeRequest], timeout_s: float) -> None:
+def _run_server(requests: Sequence[NodeRequest], timeout_s: float) -> None:
     """Run the fork server until it has forked every node."""
-    longest = max((each.home for each in seedlings), key=len)  # leaves space for every node's command line
+    longest = max((each.home for each in requests), key=len)  # leaves space for every node's command line
     argv = python_command(NURSERY, "--home", longest, "--ready-fd", str(READY_FD))
     with ExitStack() as stack:
-        console = stack.enter_context(open(seedlings[0].console, "ab"))
-        nursery = stack.enter_context(
+        console = stack.enter_context(open(requests[0].console, "ab"))
+        server = stack.enter_context(
             subprocess.Popen(
                 argv,
                 stdin=subprocess.PIPE,
                 stdout=console,
                 stderr=console,
-                pass_fds=[each.ready for each in seedlings],
+                pass_fds=[each.ready for each in requests],
                 start_new_session=True,
             )
         )
-        stack.callback(nursery.kill)
+        stack.callback(server.kill)
         with suppress(subprocess.TimeoutExpired):  # it is killed, and the pipes show which nodes are missing
-            nursery.communicate(msgspec.json.encode(seedlings), timeout_s)
+            server.communicate(msgspec.json.encode(requests), timeout_s)
 
 
 def main() -> int:
     """Run the fork server, and then a node in each child."""
-    seedlings = msgspec.json.decode(sys.stdin.buffer.read(), type=list[NodeRequest])
+    requests = msgspec.json.decode(sys.stdin.buffer.read(), type=list[NodeRequest])
     _load()
-    for seedling in seedlings:
+    for request in requests:
         if os.fork() == 0:
-            _part(seedling, [each.ready for each in seedlings])
-            code = daemon.main(["--home", seedling.home, "--ready-fd", str(READY_FD)])
+            _become_node(request, [each.ready for each in requests])
+            code = daemon.main(["--home", request.home, "--ready-fd", str(READY_FD)])
             os._exit(code)  # interpreter cleanup would copy every shared page
     return 0
 
@@ -121,17 +121,17 @@ def _load() -> None:
         client_context(None)  # the first one makes OpenSSL load its algorithms
 
 
-def _part(seedling: NodeRequest, pipes: Sequence[int]) -> None:
+def _become_node(request: NodeRequest, pipes: Sequence[int]) -> None:
     """Set up this child as a node's own process."""
-    _rename(seedling.home)
+    _rename(request.home)
     os.setsid()
-    ready = fcntl.fcntl(seedling.ready, fcntl.F_DUPFD_CLOEXEC, READY_FD + 1)
+    ready = fcntl.fcntl(request.ready, fcntl.F_DUPFD_CLOEXEC, READY_FD + 1)
     for pipe in pipes:
         os.close(pipe)
     os.dup2(ready, READY_FD)
     os.close(ready)
     empty = os.open(os.devnull, os.O_RDONLY)
-    console = os.open(seedling.console, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+    console = os.open(request.console, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     for descriptor, standard in ((empty, 0), (console, 1), (console, 2)):
         os.dup2(descriptor, standard)
     os.close(empty)
@@ -145,7 +145,7 @@ def _rename(home: str) -> None:
     fields = Path("/proc/self/stat").read_text().rpartition(") ")[2].split()
     start, end = int(fields[ARG_START]), int(fields[ARG_END])
     line = b"\0".join(argv) + b"\0"
-    assert len(line) <= end - start, "the nursery has the longest of all command lines"
+    assert len(line) <= end - start, "the server has the longest of all command lines"
     ctypes.memmove(start, line.ljust(end - start, b"\0"), end - start)
 
 

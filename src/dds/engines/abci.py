@@ -123,7 +123,7 @@ class AbciEngine:
                 async with asyncio.timeout(self._submit_timeout_s):
                     known = await self._rpc.broadcast(raws)
                     await self._judge([waits[at] for at in sorted(known)], height_before)
-                    await self._see_through(waits, height_before)
+                    await self._resubmit_until_final(waits, height_before)
                     return [wait.answer.result() for wait in waits]
             except TimeoutError:
                 raise UnavailableError(
@@ -132,7 +132,7 @@ class AbciEngine:
                     hint="validators with over two thirds of the voting power must be up; sending the same bytes again is safe",
                 ) from None
 
-    async def _see_through(self, waits: Sequence[_Wait], height_before: int) -> None:
+    async def _resubmit_until_final(self, waits: Sequence[_Wait], height_before: int) -> None:
         """Resubmit unanswered transactions until each has an outcome: after a block that may lift a refusal, or a timeout."""
         loop = asyncio.get_running_loop()
         again_at_s = loop.time() + AGAIN_S
@@ -149,12 +149,12 @@ class AbciEngine:
             if loop.time() >= again_at_s or any(wait.refusal is not None and wait.refused_at < height for wait in left):
                 again_at_s = loop.time() + AGAIN_S
                 await self._judge(left, height_before)
-                await self._hand_over_again([wait for wait in left if not wait.answer.done()])
+                await self._resubmit([wait for wait in left if not wait.answer.done()])
             with suppress(TimeoutError):
                 async with asyncio.timeout(max(0.0, again_at_s - loop.time())):
                     await news.wait()
 
-    async def _hand_over_again(self, waits: Sequence[_Wait]) -> None:
+    async def _resubmit(self, waits: Sequence[_Wait]) -> None:
         """Resubmit in order: the refused ones, and all the others if the first has left the mempool."""
         if not waits:
             return

@@ -129,7 +129,7 @@ class NatsEngine:
 
     async def _catch_up(self, height: int) -> None:
         while self._settled < height:
-            await self._beyond(self._settled, APPLY_S)
+            await self._wait_past(self._settled, APPLY_S)
             if self.fault is not None:
                 raise self.fault
 
@@ -217,12 +217,12 @@ class NatsEngine:
     async def _propose(self, txs: list[_Waiting]) -> None:
         """Propose these as the next block, until a next block exists. `_settle` finds out whether it is ours."""
         self._proposal = proposal = _Proposal(b"", txs)  # any entry now is another host's, and requeues them
-        await self._beyond(self._log.last - 1, APPLY_S)  # catch up first, or the append would be refused
+        await self._wait_past(self._log.last - 1, APPLY_S)  # catch up first, or the append would be refused
         # Use our clock even if the ledger is ahead of it (a clock was wrong once): replicas never let time go backwards, and a
         # block that is ahead of the log would have no effect.
         base, time_ms = self._replica.height, self._now_ms()
         raws = [each.raw for each in txs]
-        count = await asyncio.get_running_loop().run_in_executor(self._worker, self._bearable, time_ms, raws)
+        count = await asyncio.get_running_loop().run_in_executor(self._worker, self._applicable_count, time_ms, raws)
         if self._proposal is not proposal:
             return
         self._proposal = None
@@ -236,15 +236,15 @@ class NatsEngine:
 
     async def _append(self, base: int, raw: bytes) -> None:
         while self._settled <= base:
-            patience_s = APPLY_S
+            timeout_s = APPLY_S
             try:
                 await self._log.append(raw, after=base)
             except UnavailableError as error:
                 self._log.trouble = error.message
-                patience_s = RETRY_S
-            await self._beyond(base, patience_s)
+                timeout_s = RETRY_S
+            await self._wait_past(base, timeout_s)
 
-    def _bearable(self, time_ms: int, raws: list[bytes]) -> int:
+    def _applicable_count(self, time_ms: int, raws: list[bytes]) -> int:
         """Return how many of the leading transactions can be applied: all, only the first, or none.
 
         Runs in a thread. A transaction that triggers a bug must not enter the log, where it would stop every host at every
@@ -332,10 +332,10 @@ class NatsEngine:
         moved, self._moved = self._moved, asyncio.Event()
         moved.set()
 
-    async def _beyond(self, height: int, patience_s: float) -> None:
-        """Wait up to `patience_s` for a block after `height` to be applied and answered. Returns early if none can be."""
+    async def _wait_past(self, height: int, timeout_s: float) -> None:
+        """Wait up to `timeout_s` for a block after `height` to be applied and answered. Returns early if none can be."""
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(patience_s):
+            async with asyncio.timeout(timeout_s):
                 while self._settled <= height and self.fault is None:
                     await self._moved.wait()
 

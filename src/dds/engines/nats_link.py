@@ -134,9 +134,9 @@ class NatsLink:
         self._told = tuple(f"nats://{login}{at}{found.netloc}" for found in client.discovered_servers)
         self._client, self._left, self.denied = client, server, ""
         self._context = client.jetstream(timeout=self._request_s)
-        self._watch = asyncio.create_task(self._stay(client, server))
+        self._watch = asyncio.create_task(self._keep_alive(client, server))
 
-    async def _stay(self, client: Client, server: str) -> None:
+    async def _keep_alive(self, client: Client, server: str) -> None:
         """Disconnect from a server that sends nothing, even after a ping. Any data counts, since the pong may be queued behind
         many blocks.
         """

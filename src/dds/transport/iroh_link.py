@@ -72,7 +72,7 @@ class IrohLink:
         self._key, self._hints, self._relays = key, hints, tuple(relays)
         self._endpoint: iroh.Endpoint | None = None
         self._connections: dict[NodeID, asyncio.Task[iroh.Connection]] = {}
-        self._doors: dict[NodeID, asyncio.Task[asyncio.Server]] = {}
+        self._tunnels: dict[NodeID, asyncio.Task[asyncio.Server]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._callers: set[_Caller] = set()
 
@@ -102,13 +102,13 @@ class IrohLink:
         return [*self._relays, *self._endpoint.addr().direct_addresses()]
 
     async def stop(self) -> None:
-        for door in self._doors.values():
-            _close(door)
+        for tunnel in self._tunnels.values():
+            _close(tunnel)
         waiting = [*self._tasks, *self._connections.values()]
         for task in waiting:
             task.cancel()
         await asyncio.gather(*waiting, return_exceptions=True)
-        self._doors.clear()
+        self._tunnels.clear()
         self._connections.clear()
         if self._endpoint is not None:
             with contextlib.suppress(TimeoutError):
@@ -189,23 +189,23 @@ class IrohLink:
         """Return a local address that tunnels to the node's server, or None if the node has no known endpoint."""
         if not self._hints(node) or self._endpoint is None:
             return None
-        door = self._doors.get(node)
-        if door is None:
-            if len(self._doors) >= NODES_MAX:
-                self._shut(next(iter(self._doors)))
-            door = self._doors[node] = asyncio.create_task(self._open_door(node))
-        await asyncio.wait((door,))  # it may be cancelled or fail: no tunnel now, but a later call may succeed
-        if door.cancelled() or door.exception() is not None:
-            if self._doors.get(node) is door:
-                del self._doors[node]
+        tunnel = self._tunnels.get(node)
+        if tunnel is None:
+            if len(self._tunnels) >= NODES_MAX:
+                self._close_tunnel(next(iter(self._tunnels)))
+            tunnel = self._tunnels[node] = asyncio.create_task(self._open_tunnel(node))
+        await asyncio.wait((tunnel,))  # it may be cancelled or fail: no tunnel now, but a later call may succeed
+        if tunnel.cancelled() or tunnel.exception() is not None:
+            if self._tunnels.get(node) is tunnel:
+                del self._tunnels[node]
             return None
-        host, port = door.result().sockets[0].getsockname()[:2]
+        host, port = tunnel.result().sockets[0].getsockname()[:2]
         return str(host), int(port)
 
-    async def _open_door(self, node: NodeID) -> asyncio.Server:
+    async def _open_tunnel(self, node: NodeID) -> asyncio.Server:
         async def enter(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             try:
-                stream, answer = await self._greet(node, _Heard(reader))
+                stream, answer = await self._greet(node, _ReplayBuffer(reader))
                 writer.write(answer)
             except PeerUnreachable as error:
                 log.info("%s", error.message)
@@ -215,12 +215,12 @@ class IrohLink:
 
         return await asyncio.start_server(enter, "127.0.0.1", 0)
 
-    def _shut(self, node: NodeID) -> None:
-        door = self._doors.pop(node)
+    def _close_tunnel(self, node: NodeID) -> None:
+        tunnel = self._tunnels.pop(node)
         self._connections.pop(node, None)  # it ends with its last stream
-        _close(door)
+        _close(tunnel)
 
-    async def _greet(self, node: NodeID, local: _Heard) -> tuple[iroh.BiStream, bytes]:
+    async def _greet(self, node: NodeID, local: _ReplayBuffer) -> tuple[iroh.BiStream, bytes]:
         """Open a stream, and return it with the node's first bytes. If the connection has died unnoticed because the node
         restarted, the TLS ClientHello is replayed on a new one.
 
@@ -229,7 +229,7 @@ class IrohLink:
         """
         for _ in range(2):
             stream = await self._stream_to(node)
-            speaking = asyncio.create_task(local.say_to(stream.send()))
+            speaking = asyncio.create_task(local.replay_to(stream.send()))
             answer = asyncio.create_task(stream.recv().read(PIECE_BYTES))
             try:
                 await asyncio.wait((speaking, answer), return_when=asyncio.FIRST_COMPLETED)
@@ -285,7 +285,7 @@ class IrohLink:
         """Replace an unresponsive connection. QUIC needs half a minute to give up, and a restarted node does not reset its old
         connections.
         """
-        if not await self._falls_silent(node, connection):
+        if not await self._stops_responding(node, connection):
             return
         log.info("%s stopped responding over iroh; reconnecting", id_text(node))
         heard = connection.stats().udp_rx_datagrams
@@ -294,7 +294,7 @@ class IrohLink:
         if _result(renewed) is not None and connection.stats().udp_rx_datagrams == heard:
             connection.close(0, b"silent")  # pending requests fail now, and can be retried
 
-    async def _falls_silent(self, node: NodeID, connection: iroh.Connection) -> bool:
+    async def _stops_responding(self, node: NodeID, connection: iroh.Connection) -> bool:
         """Wait until the connection stops responding. Returns False if it is closed or replaced first; drop it then."""
         loop = asyncio.get_running_loop()
         sent = heard = 0
@@ -318,17 +318,17 @@ class IrohLink:
         task.add_done_callback(self._tasks.discard)
 
 
-class _Heard:
+class _ReplayBuffer:
     """The bytes that a local client sent before the first reply, kept for replay."""
 
     def __init__(self, reader: asyncio.StreamReader) -> None:
-        self._reader, self._said = reader, b""
+        self._reader, self._sent = reader, b""
 
-    async def say_to(self, sink: iroh.SendStream) -> None:
-        if self._said:
-            await sink.write_all(self._said)
+    async def replay_to(self, sink: iroh.SendStream) -> None:
+        if self._sent:
+            await sink.write_all(self._sent)
         while piece := await self._reader.read(PIECE_BYTES):
-            self._said += piece
+            self._sent += piece
             await sink.write_all(piece)
 
 
@@ -336,10 +336,10 @@ def _result(task: asyncio.Task[iroh.Connection]) -> iroh.Connection | None:
     return None if task.cancelled() or task.exception() is not None else task.result()
 
 
-def _close(door: asyncio.Task[asyncio.Server]) -> None:
-    door.cancel()
-    if door.done() and not door.cancelled() and door.exception() is None:
-        door.result().close()
+def _close(tunnel: asyncio.Task[asyncio.Server]) -> None:
+    tunnel.cancel()
+    if tunnel.done() and not tunnel.cancelled() and tunnel.exception() is None:
+        tunnel.result().close()
 
 
 async def _splice(stream: iroh.BiStream, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

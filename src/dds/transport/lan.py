@@ -85,7 +85,7 @@ class Lan:
         Raises:
             ConfigError: multicast is unavailable on the interface now. It is retried until `stop`.
         """
-        self._watch = asyncio.create_task(self._stay())
+        self._watch = asyncio.create_task(self._supervise())
         await self._open()
 
     async def stop(self) -> None:
@@ -102,12 +102,12 @@ class Lan:
         """
         self._hosts = self._own_hosts()
         try:
-            await self._speak()
+            await self._announce()
         except ConfigError:
             await self._close()
             raise
 
-    async def _speak(self) -> None:
+    async def _announce(self) -> None:
         from zeroconf import Error as ZeroconfError
         from zeroconf import InterfaceChoice, IPVersion
         from zeroconf.asyncio import AsyncServiceBrowser, AsyncZeroconf
@@ -141,7 +141,7 @@ class Lan:
                 await speaker.async_unregister_all_services()
             await speaker.async_close()
 
-    async def _stay(self) -> None:
+    async def _supervise(self) -> None:
         """Restart discovery when this machine's addresses change or the last start failed. A flood of names pauses discovery
         for a while, instead of filling memory.
         """

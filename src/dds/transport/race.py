@@ -40,10 +40,10 @@ async def first_of(
                 task.add_done_callback(lambda done: _settle(done, give_back))
 
 
-async def _winner(tasks: Sequence[asyncio.Future[T]], patience_s: float | None) -> asyncio.Future[T] | None:
+async def _winner(tasks: Sequence[asyncio.Future[T]], timeout_s: float | None) -> asyncio.Future[T] | None:
     """Return the first task that succeeds; None if all fail or the timeout expires."""
     loop = asyncio.get_running_loop()
-    until_s = None if patience_s is None else loop.time() + patience_s
+    until_s = None if timeout_s is None else loop.time() + timeout_s
     while True:
         for task in tasks:
             if task.done() and not task.cancelled() and task.exception() is None:

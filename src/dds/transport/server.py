@@ -174,7 +174,7 @@ class PeerServer:
                 route, params, query = self._route(head)
                 label = f"{route.method} {route.path}"
                 size = self._check(head, route, connection.peer)
-                taken = await self._take_room(size + route.max_reply_bytes)
+                taken = await self._reserve_memory(size + route.max_reply_bytes)
                 stream = body if route.streams and not head.is_chunked else None
                 whole = await _read(body, size) if stream is None else b""
                 asked = Request(params, query, Headers(head.fields), connection.peer, connection.address, whole, stream)
@@ -219,7 +219,7 @@ class PeerServer:
             raise _Refusal(_too_large(route.max_body_bytes))
         return route.max_body_bytes if head.is_chunked else head.length
 
-    async def _take_room(self, size: int) -> int:
+    async def _reserve_memory(self, size: int) -> int:
         if not self._room.try_take(size):
             try:
                 await self._room.take(size)

@@ -88,5 +88,5 @@ async def test_a_way_that_could_not_be_opened_is_tried_again(monkeypatch: pytest
     monkeypatch.setattr(asyncio, "start_server", start_server)
     way = await link.way_to(NODE)
     assert way is not None and way[0] == "127.0.0.1"
-    link._shut(NODE)
-    assert not link._doors
+    link._close_tunnel(NODE)
+    assert not link._tunnels

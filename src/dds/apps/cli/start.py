@@ -106,7 +106,7 @@ def hand_over(argv: list[str]) -> int | None:
     try:
         line.settimeout(None)
         line.send(GO)
-        return _hear(line, ENDED)
+        return _receive(line, ENDED)
     except (OSError, ValueError):
         from dds.apps.cli.common import exits
 
@@ -148,10 +148,10 @@ def _offer(line: _socket.socket, home: str, argv: list[str]) -> int:
         line.sendmsg([request], [(_socket.SOL_SOCKET, _socket.SCM_RIGHTS, files)])
     finally:
         os.close(here)
-    return pidfds.open_pidfd(_hear(line, READY))
+    return pidfds.open_pidfd(_receive(line, READY))
 
 
-def _hear(line: _socket.socket, word: bytes) -> int:
+def _receive(line: _socket.socket, word: bytes) -> int:
     """Receive `word` and return the number after it. Raises ValueError on any other message."""
     return int(line.recv(MESSAGE_BYTES_MAX).removeprefix(word))
 

@@ -101,7 +101,7 @@ class CommandListener:
         os.chmod(socket_path(lock), 0o600)
         self._listening.listen()
         self._selector = selectors.PollSelector()
-        self._selector.register(self._listening, selectors.EVENT_READ, self._let_in)
+        self._selector.register(self._listening, selectors.EVENT_READ, self._accept)
         self._selector.register(daemon, selectors.EVENT_READ, self._shut)
 
     def serve(self) -> socket.socket | None:
@@ -119,7 +119,7 @@ class CommandListener:
         except OSError:
             return []
 
-    def _let_in(self) -> socket.socket | None:
+    def _accept(self) -> socket.socket | None:
         caller, _ = self._listening.accept()
         is_current = self._written_now() == self._written
         if not is_current:
@@ -177,7 +177,7 @@ def _become(caller: socket.socket, ours: list[object], home: Path) -> bool:
         os.dup2(files[standard], standard)
     for descriptor in files:
         os.close(descriptor)
-    sys.stdin, sys.stdout, sys.stderr = _anew(sys.stdin, "r"), _anew(sys.stdout, "w"), _anew(sys.stderr, "w")
+    sys.stdin, sys.stdout, sys.stderr = _reopen(sys.stdin, "r"), _reopen(sys.stdout, "w"), _reopen(sys.stderr, "w")
     os.environ.clear()
     os.environ.update(environment)
     time.tzset()
@@ -207,12 +207,12 @@ def _die_with(caller: socket.socket) -> None:
         signal.raise_signal(signal.SIGKILL)
 
 
-def _anew(stream: TextIO, mode: Literal["r", "w"]) -> TextIO:
+def _reopen(stream: TextIO, mode: Literal["r", "w"]) -> TextIO:
     """Reopen a stream, because the old one remembers what kind of file it was opened on."""
     return open(stream.fileno(), mode, 1, stream.encoding, stream.errors, "\n", closefd=False)
 
 
-def _knock(home: int) -> None:
+def _probe_server(home: int) -> None:
     """Connect to a running server, which makes it check whether its program is outdated, and exit if so."""
     with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as line:
         line.settimeout(KNOCK_TIMEOUT_S)
@@ -238,7 +238,7 @@ def main() -> None:
     parser.add_argument("--with-pid", type=int, required=True, help="the daemon")
     arguments, ours = parser.parse_args(), circumstances()
     lock = os.open(arguments.home, os.O_RDONLY | os.O_DIRECTORY)
-    _knock(lock)
+    _probe_server(lock)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:  # a server is already running
@@ -248,9 +248,9 @@ def main() -> None:
     load(WARM_COMMANDS)
     Session.is_warm = True
     os.chdir("/")
-    door = CommandListener(lock, daemon)
+    listener = CommandListener(lock, daemon)
     announce(READY_FD)
-    caller = door.serve()
+    caller = listener.serve()
     try:
         is_wanted = caller is not None and _become(caller, ours, Path(arguments.home))
     except OSError:

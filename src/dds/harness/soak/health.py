@@ -26,7 +26,7 @@ class SegmentHolders:
 
 
 @dataclass(slots=True)
-class _Hurt:
+class _Degraded:
     """A degraded segment."""
 
     since_s: float
@@ -40,7 +40,7 @@ class Health:
     record: Record
     policy: Policy = field(default_factory=lambda: Policy(after_losses=1))  # the nodes' repair policy
     segments: Mapping[bytes, SegmentHolders] = field(default_factory=dict)
-    _hurt: dict[bytes, _Hurt] = field(default_factory=dict)
+    _hurt: dict[bytes, _Degraded] = field(default_factory=dict)
     _seen: set[tuple[str, int, bytes]] = field(default_factory=set)
 
     def see(self, segments: Mapping[bytes, SegmentHolders], at_fault: Mapping[str, float], now_s: float) -> None:
@@ -49,7 +49,7 @@ class Health:
         for segment, held in segments.items():
             lost = [at_fault[name] for name in held.holders if name is not None and name in at_fault]
             if lost or None in held.holders:
-                self._hurt.setdefault(segment, _Hurt(min(lost, default=now_s)))
+                self._hurt.setdefault(segment, _Degraded(min(lost, default=now_s)))
             else:
                 self._hurt.pop(segment, None)
         for segment in self._hurt.keys() - segments.keys():

@@ -90,7 +90,7 @@ class Soak:
     async def _strain(self, ledger: LedgerClient, faults: Sequence[Fault], seconds: float, writing: Awaitable[None]) -> None:
         async with cables(self.devnet, ever_cut(faults)) as laid:
             self._cables = laid
-            looking = asyncio.create_task(self._look_on(ledger, time.monotonic()))
+            looking = asyncio.create_task(self._monitor(ledger, time.monotonic()))
             try:
                 await self._live(faults, seconds)
                 await writing
@@ -158,9 +158,9 @@ class Soak:
 
     # -- health checks ----------------------------------------------------------------------------------------------------
 
-    async def _look_on(self, ledger: LedgerClient, began: float) -> None:
+    async def _monitor(self, ledger: LedgerClient, began: float) -> None:
         while True:
-            await self._look(ledger)
+            await self._check_health(ledger)
             seconds = int(time.monotonic() - began)
             record, out = self.record, ", ".join(f"{name} {kind}" for name, kind in sorted(self._doing.items()))
             flips = f", bits flipped on {', '.join(flip.node for flip in self._flips)}" if self._flips else ""
@@ -170,17 +170,17 @@ class Soak:
             )
             await asyncio.sleep(LOOK_EVERY_S)
 
-    async def _look(self, ledger: LedgerClient) -> None:
+    async def _check_health(self, ledger: LedgerClient) -> None:
         for name, problem in (await asyncio.to_thread(self._read_nodes)).items():
             self.record.problems.append(f"{name} exited unexpectedly: {problem}")
-        open_flips = [flip for flip in self._flips if self._is_to_mend(flip)]
+        open_flips = [flip for flip in self._flips if self._is_repairable(flip)]
         for flip in self._flips:
             if flip not in open_flips and flip.node not in self._doing:
                 self._at_fault.pop(flip.node, None)
         self._flips = open_flips
         self._health.see(await self._holders(ledger), self._at_fault, time.time())
 
-    def _is_to_mend(self, flip: Flip) -> bool:
+    def _is_repairable(self, flip: Flip) -> bool:
         """Nodes keep removed data for another hour, but do not repair it."""
         segments = flip.segments()
         return flip.is_open and not (segments and segments.isdisjoint(self._health.segments))
@@ -240,7 +240,7 @@ class Soak:
         """Describe what is unhealthy. Holders are queried only once the ledger has enough of them, because repeated queries
         would keep a small machine from repairing.
         """
-        found = [f"a flipped bit on {flip.node} was not repaired" for flip in self._flips if self._is_to_mend(flip)]
+        found = [f"a flipped bit on {flip.node} was not repaired" for flip in self._flips if self._is_repairable(flip)]
         found += [f"segment {id_text(SegmentID(each))} has {why}" for each, why in self._health.lacking().items()]
         found += self._health.not_handed_over()
         if found:

@@ -409,7 +409,7 @@ class Catalog:
         return self._contents("WHERE name GLOB ? ORDER BY put_ms DESC, cid", (pattern,))
 
     def rename(self, cid: CID, name: str) -> None:
-        self._db.run("renaming a content", lambda: self._db.execute("UPDATE contents SET name = ? WHERE cid = ?", (name, cid)))
+        self._db.run("renaming an object", lambda: self._db.execute("UPDATE contents SET name = ? WHERE cid = ?", (name, cid)))
 
     def namesakes(self, cid: CID) -> list[ContentNote]:
         """List the other objects with the same name, newest first."""
@@ -483,7 +483,7 @@ class Catalog:
             self.terms.forget(cid)
             self.care.forget(cid)
 
-        self._db.write("deleting a content record", forget)
+        self._db.write("deleting an object record", forget)
 
     def _contents(self, where: str, values: tuple[object, ...]) -> list[ContentNote]:
         query = "SELECT cid, name, size, class, kind, put_ms, holders FROM contents " + where  # noqa: S608 - only the texts below

@@ -141,12 +141,12 @@ class Database:
         """
         with self._errors(doing), self._lock:
             try:
-                return self._patiently(action)
+                return self._retry_locked(action)
             except sqlite3.Error as error:
                 if not is_damage(error):
                     raise
                 self._recover(error)
-            return self._patiently(action)
+            return self._retry_locked(action)
 
     @contextmanager
     def using(self, doing: str) -> Iterator[None]:
@@ -190,7 +190,7 @@ class Database:
     def _errors(self, doing: str) -> AbstractContextManager[None]:
         return disk_errors(doing, database=f"{self._layout.what} {self.path}")
 
-    def _patiently(self, action: Callable[[], T]) -> T:
+    def _retry_locked(self, action: Callable[[], T]) -> T:
         for _ in range(LOCKED_RETRIES_MAX):
             try:
                 with self._connected():

@@ -236,13 +236,13 @@ class FragmentStore(FragmentReader):
                 place = self._reader.place_of(root)
             if place is None:
                 continue
-            if self._is_there(image, place):
+            if self._is_stored(image, place):
                 present.add(root)
             elif place.size > len(image.data):
                 images[root] = build_image(bytes(image.data).ljust(place.size, b"\0"))
         return Wanted(images, frozenset(present))
 
-    def _is_there(self, image: Image, place: FragmentPlace) -> bool:
+    def _is_stored(self, image: Image, place: FragmentPlace) -> bool:
         """Return whether identical bytes can be read back. A damaged copy does not count, and is then replaced."""
         if place.size < len(image.data):
             return False

@@ -296,7 +296,7 @@ class _Scanner:
                 return
         while at < self._size:
             record = self._record_at(at)
-            if record is not None and (at < proven or self._body_is_whole(record)):
+            if record is not None and (at < proven or self._body_is_intact(record)):
                 yield record
                 at = record.end
                 continue
@@ -330,7 +330,7 @@ class _Scanner:
             return None
         return Record(self._number, at, end - body_bytes, end, durable, operations)
 
-    def _body_is_whole(self, record: Record) -> bool:
+    def _body_is_intact(self, record: Record) -> bool:
         return next(blob_faults(record.operations, self.body_reader(record)), None) is None
 
     def body_reader(self, record: Record) -> Callable[[int, int], bytes]:

@@ -179,7 +179,7 @@ class FragmentReader:
             return [(self._blob(blob, f"encoding record of segment {segment_id.hex()}"), at) for blob, at in found]
 
         with disk_errors("reading an encoding record"):
-            return _again_when_moved(take)
+            return _retry_if_moved(take)
 
     def holds(self, segment_ids: Sequence[SegmentID]) -> list[HoldKey]:
         """Every share of these segments that is held and not in the trash."""
@@ -336,7 +336,7 @@ class FragmentReader:
 
         with disk_errors(f"reading fragment {root.hex()[:16]}"):
             try:
-                return _again_when_moved(attempt)
+                return _retry_if_moved(attempt)
             except FileNotFoundError:
                 raise images.corrupt(root, "its file is missing") from None
 
@@ -397,7 +397,7 @@ class FragmentReader:
                 raise bad
             return good
 
-        return _again_when_moved(take)
+        return _retry_if_moved(take)
 
     def read_back(self, blob: Blob) -> bytes | None:
         """Read an indexed record; None if it is damaged or has just been moved."""
@@ -452,7 +452,7 @@ def _check_leaves(place: FragmentPlace, first: int, count: int) -> None:
         raise InputError(f"leaves {first}+{count} are not within a fragment of {place.size} bytes")
 
 
-def _again_when_moved(attempt: Callable[[], T]) -> T:
+def _retry_if_moved(attempt: Callable[[], T]) -> T:
     """Retry a read with a fresh lookup if compaction has moved the fragment and removed its old pack."""
     for _ in range(_ATTEMPTS - 1):
         try:

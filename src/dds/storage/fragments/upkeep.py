@@ -173,7 +173,7 @@ class Upkeep:
             if isinstance(item, Damage):
                 self._keep_damage(index, item)
             else:
-                self._say_again(index, item, draft)
+                self._rewrite_live(index, item, draft)
             at = item.end
             if at >= stop:
                 break
@@ -187,14 +187,14 @@ class Upkeep:
         quarantine(self._store.home, self._store.ops, self._store.log, found)
         index.set("damaged", 1)
 
-    def _say_again(self, index: Index, record: Record, draft: Draft[tuple[bool, bool]]) -> None:
+    def _rewrite_live(self, index: Index, record: Record, draft: Draft[tuple[bool, bool]]) -> None:
         for op in record.operations:
             if isinstance(op, Put | PutFile):
-                self._put_again(index, op.root, record.pack, draft)
+                self._rewrite_fragment(index, op.root, record.pack, draft)
             else:
-                self._name_again(index, op, record.pack, draft)
+                self._rewrite_references(index, op, record.pack, draft)
 
-    def _put_again(self, index: Index, root: bytes, pack: int, draft: Draft[tuple[bool, bool]]) -> None:
+    def _rewrite_fragment(self, index: Index, root: bytes, pack: int, draft: Draft[tuple[bool, bool]]) -> None:
         place = index.place_of(root)
         if place is None or place.home not in (OWN_FILE, pack):
             return
@@ -204,7 +204,7 @@ class Upkeep:
             at = draft.add_blob(self._store.log.read(pack, place.length, place.place))
             draft.operations.append(Put(root, place.size, at, place.length))
 
-    def _name_again(self, index: Index, op: Op, pack: int, draft: Draft[tuple[bool, bool]]) -> None:
+    def _rewrite_references(self, index: Index, op: Op, pack: int, draft: Draft[tuple[bool, bool]]) -> None:
         match op:
             case Stage():
                 at_ms = index.staged_at(op.upload, op.owner, op.root)

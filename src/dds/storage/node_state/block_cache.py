@@ -147,10 +147,10 @@ class BlockCache:
         block = _read_file(self._path(cid), now)
         if block is not None and matches(cid, block):
             return block
-        self._drop_unless_whole(cid)
+        self._drop_if_damaged(cid)
         return None
 
-    def _drop_unless_whole(self, cid: CID) -> None:
+    def _drop_if_damaged(self, cid: CID) -> None:
         """Recheck a bad block under the lock: it may have been evicted and cached again in between."""
         with self._changing:
             try:

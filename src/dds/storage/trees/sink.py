@@ -134,15 +134,15 @@ class TreeWriter:
                     assert self._file is not None
                     self._file.write(event.data)
                 case OpenFile():
-                    self._look(event.name, stat.S_IFREG)
+                    self._check_entry(event.name, stat.S_IFREG)
                     self._file = OutputFile(FileOps(), os.open(name, _CREATE, 0o666, dir_fd=self._cwd), event.size)
                     self._file_name = name
                     self._hold(self._file.fd)
                 case OpenDirectory():
-                    self._look(event.name, stat.S_IFDIR)
+                    self._check_entry(event.name, stat.S_IFDIR)
                     self._enter(name)
                 case Symlink():
-                    self._look(event.name, stat.S_IFLNK)
+                    self._check_entry(event.name, stat.S_IFLNK)
                     self._symlink(name, event.target)
                 case Close():
                     self._leave() if self._file is None else self._finish_file(self._file)
@@ -227,14 +227,14 @@ class TreeWriter:
 
     # --- the target -------------------------------------------------------------------------------------------------------
 
-    def _look(self, name: bytes, mode: int) -> None:
+    def _check_entry(self, name: bytes, mode: int) -> None:
         """Check an entry for conflicts before its bytes are fetched."""
         if not self._links:
-            self._look_at_root(mode)
+            self._check_target(mode)
         elif self._ground is not None:
             self._ground.enter(name) if stat.S_ISDIR(mode) else self._ground.check(name, mode)
 
-    def _look_at_root(self, mode: int) -> None:
+    def _check_target(self, mode: int) -> None:
         if self._is_into and stat.S_ISDIR(mode):
             self._ground = ConflictChecker(self._base_fd, str(self._target), overwrite=self._overwrite)
             return

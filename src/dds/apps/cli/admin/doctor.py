@@ -297,7 +297,7 @@ async def _departed(config: ClientConfig, nodes: list[NodeID]) -> set[NodeID]:
 
 def check_lan(config: ClientConfig) -> Check:
     """Check which nodes announce themselves on the LAN, and which of them prove their NodeID."""
-    found, answered = run_async(_look_on_lan(config))
+    found, answered = run_async(_search_lan(config))
     shown = f"{len(answered)} of {len(found)} discovered nodes respond" + "".join(
         f"; {each}" for each in answered[:LAN_SHOWN_MAX]
     )
@@ -307,7 +307,7 @@ def check_lan(config: ClientConfig) -> Check:
     return Check("lan", "warn" if config.bootstrap else "fail", shown, todo)
 
 
-async def _look_on_lan(config: ClientConfig) -> tuple[list[str], list[str]]:
+async def _search_lan(config: ClientConfig) -> tuple[list[str], list[str]]:
     """Return the nodes found and those that answered, as NODEID@host:port."""
     import asyncio
 

@@ -55,7 +55,7 @@ def status(session: Session) -> None:
     lines = [f"{name:<10} {_text(value)}" for name, value in data.items() if name != "health" and value not in (None, "")]
     lines += [f"{name:<10} {text}" for name, text in health_facts(data.get("health", {}))]
     lines += [f"{'kept':<10} {why}" for why in _kept(data.get("health", {}))]
-    lines += _to_know(data.get("health", {}), session)
+    lines += _attention_lines(data.get("health", {}), session)
     if store := list(check_store_of(node, config, data.get("health"))):
         data["store"] = store
         lines += [f"{'store':<10} {each.found}; {each.todo}" for each in store]
@@ -170,7 +170,7 @@ def _kept(health: dict[str, Any]) -> list[str]:
     return lines
 
 
-def _to_know(health: dict[str, Any], session: Session) -> list[str]:
+def _attention_lines(health: dict[str, Any], session: Session) -> list[str]:
     """List the problems that need the operator's attention, and any graceful exit."""
     lines = [f"{'problem':<10} {each['found']}; {each['todo']}" for each in health.get("problems", ())]
     if leaving := health.get("leaving"):
