@@ -91,7 +91,7 @@ def _sound_coder() -> Coder | None:
     if KERNEL.code is None:
         return None
     expected, expected_levels = in_two_passes(3, 9, slots)
-    for m in (7, 9):  # groups of six rows, of one and of three
+    for m in (7, 8, 9):  # groups of six rows, and of one, two and three
         parity, levels = in_one_pass(KERNEL.code, m, slots)
         if (list(parity), levels) != (expected[:m], expected_levels[: 3 + m]):
             return None

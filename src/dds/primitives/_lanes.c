@@ -10,7 +10,7 @@
 #include <string.h>
 
 enum { BLOCK_BYTES = 64, DIGEST_BYTES = 32, LANES_MAX = 16, PREFIX_BYTES_MAX = 63, WITH_GIL_BYTES_MAX = 128 << 10 };
-enum { FRAGMENTS_MAX = 128, TABLE_BYTES = 32, VECTOR_BYTES = 32, PARITIES_AT_ONCE = 6, STRIP_ROWS = 4 };
+enum { FRAGMENTS_MAX = 128, TABLE_BYTES = 32, VECTOR_BYTES = 64, TILE_BYTES = 256, PARITIES_AT_ONCE = 6, STRIP_ROWS = 4 };
 enum { SHORT_ROW_BYTES_MAX = 16 << 10, LONG_ROW_AHEAD_BYTES = 2 << 10 };
 
 typedef uint32_t Lanes[LANES_MAX]; /* one word of each lane; a state is eight of these, so vectors load it as it is */
@@ -230,52 +230,80 @@ __attribute__((target("avx2,gfni"))) static inline __m256i times_gfni(Row row, s
     return _mm256_gf2p8affine_epi64_epi8(bytes, _mm256_set1_epi64x(row.matrices[slot]), 0);
 }
 
-/* Columns [from, to) of `count` parity rows, from row `first` on. Rows beyond the stripe's last repeat it. `count` and `times`
- * must be constants, so that the sums stay in registers. */
-__attribute__((target("avx2"))) INLINED void code_group(const Stripe *stripe, size_t first, int count, size_t from, size_t to,
-                                                        __m256i (*times)(Row, size_t, __m256i))
+AVX512 static inline __m512i times_avx512(Row row, size_t slot, __m512i bytes)
 {
-    const size_t k = stripe->k;
-    Row rows[PARITIES_AT_ONCE];
-    UNROLLED for (int i = 0; i < count; i++) {
-        const size_t row = first + i < stripe->m ? first + i : stripe->m - 1;
-        rows[i] = (Row){stripe->tables + row * k * TABLE_BYTES, stripe->matrices + row * k, stripe->fragments[k + row]};
-    }
-    for (size_t at = from; at < to; at += VECTOR_BYTES) {
-        __m256i sums[PARITIES_AT_ONCE] = {{0}};
-        for (size_t slot = 0; slot < k; slot++) {
-            const __m256i bytes = _mm256_loadu_si256((const __m256i *)(stripe->fragments[slot] + at));
-            UNROLLED for (int i = 0; i < count; i++)
-                sums[i] ^= times(rows[i], slot, bytes);
-        }
-        UNROLLED for (int i = 0; i < count; i++)
-            _mm256_storeu_si256((__m256i *)(rows[i].parity + at), sums[i]);
-    }
+    const __m512i nibble = _mm512_set1_epi8(0x0f);
+    const uint8_t *table = row.tables + slot * TABLE_BYTES;
+    return _mm512_shuffle_epi8(_mm512_broadcast_i32x4(LOAD(table)), bytes & nibble) ^
+           _mm512_shuffle_epi8(_mm512_broadcast_i32x4(LOAD(table + 16)), _mm512_srli_epi16(bytes, 4) & nibble);
 }
 
-/* The parity of columns [from, to), a whole number of vectors. A repair mostly needs one to three rows. */
-#define CODE_GROUPS(times)                                                                                                     \
-    for (size_t first = 0; first < stripe->m; first += PARITIES_AT_ONCE) {                                                     \
-        if (stripe->m - first == 1)                                                                                            \
-            code_group(stripe, first, 1, from, to, times);                                                                     \
-        else if (stripe->m - first <= 3)                                                                                       \
-            code_group(stripe, first, 3, from, to, times);                                                                     \
-        else                                                                                                                   \
-            code_group(stripe, first, PARITIES_AT_ONCE, from, to, times);                                                      \
+/* Computes `count` parity rows of a tile, from row `first` on. Rows beyond the stripe's last repeat it. `count` must be a
+ * constant, so that the sums stay in registers. */
+#define CODE_GROUP(Vector, times, count)                                                                                       \
+    do {                                                                                                                       \
+        Row rows[count];                                                                                                       \
+        UNROLLED for (int i = 0; i < count; i++) {                                                                             \
+            const size_t row = first + i < m ? first + i : m - 1;                                                              \
+            rows[i] = (Row){stripe->tables + row * k * TABLE_BYTES, stripe->matrices + row * k, stripe->fragments[k + row]};   \
+        }                                                                                                                      \
+        for (size_t at = 0; at < size; at += sizeof(Vector)) {                                                                 \
+            Vector sums[count] = {{0}};                                                                                        \
+            for (size_t slot = 0; slot < k; slot++) {                                                                          \
+                Vector bytes;                                                                                                  \
+                memcpy(&bytes, tile[slot] + at, sizeof bytes);                                                                 \
+                UNROLLED for (int i = 0; i < count; i++)                                                                       \
+                    sums[i] ^= times(rows[i], slot, bytes);                                                                    \
+            }                                                                                                                  \
+            UNROLLED for (int i = 0; i < count; i++)                                                                           \
+                memcpy(rows[i].parity + from + at, &sums[i], sizeof(Vector));                                                  \
+        }                                                                                                                      \
+    } while (0)
+
+/* The body of a coder: the parity of columns [from, to), a multiple of VECTOR_BYTES. A repair mostly needs one to three rows.
+ *
+ * Every group of rows reads all k slots. Slots tend to start at the same offset in a page, so more than a few of them evict
+ * each other from the first-level cache. The columns are therefore copied into one tile first. */
+#define CODE_TILES(Vector, times)                                                                                              \
+    const size_t k = stripe->k, m = stripe->m;                                                                                 \
+    _Alignas(VECTOR_BYTES) uint8_t tile[FRAGMENTS_MAX][TILE_BYTES];                                                            \
+    for (size_t size; from < to; from += size) {                                                                               \
+        size = to - from < TILE_BYTES ? to - from : TILE_BYTES;                                                                \
+        for (size_t slot = 0; slot < k; slot++) {                                                                              \
+            for (size_t at = 0; at < size; at += VECTOR_BYTES) {                                                               \
+                PREFETCH(stripe->fragments[slot], from + at + TILE_BYTES);                                                     \
+                memcpy(tile[slot] + at, stripe->fragments[slot] + from + at, VECTOR_BYTES);                                    \
+            }                                                                                                                  \
+        }                                                                                                                      \
+        for (size_t first = 0; first < m; first += PARITIES_AT_ONCE) {                                                         \
+            if (m - first == 1)                                                                                                \
+                CODE_GROUP(Vector, times, 1);                                                                                  \
+            else if (m - first == 2)                                                                                           \
+                CODE_GROUP(Vector, times, 2);                                                                                  \
+            else if (m - first == 3)                                                                                           \
+                CODE_GROUP(Vector, times, 3);                                                                                  \
+            else                                                                                                               \
+                CODE_GROUP(Vector, times, PARITIES_AT_ONCE);                                                                   \
+        }                                                                                                                      \
     }
 
 __attribute__((target("avx2"))) static void code_avx2(const Stripe *stripe, size_t from, size_t to)
 {
-    CODE_GROUPS(times_avx2)
+    CODE_TILES(__m256i, times_avx2)
 }
 
 __attribute__((target("avx2,gfni"))) static void code_gfni(const Stripe *stripe, size_t from, size_t to)
 {
-    CODE_GROUPS(times_gfni)
+    CODE_TILES(__m256i, times_gfni)
 }
 
-/* Intel's SHA extensions are slower than its AVX-512, and AMD's are not. The AVX2 kernel never codes with GFNI, so that a
- * processor that has it runs the tests of both coders. */
+AVX512 static void code_avx512(const Stripe *stripe, size_t from, size_t to)
+{
+    CODE_TILES(__m512i, times_avx512)
+}
+
+/* Intel's SHA extensions are slower than its AVX-512, and AMD's are not. The AVX2 kernel never codes with GFNI or AVX-512, so
+ * that a processor that has them runs the tests of both coders. */
 static void find_kernels(void)
 {
     static Kernel sha, avx2, eight, avx512;
@@ -286,7 +314,7 @@ static void find_kernels(void)
                            __builtin_cpu_supports("avx512vl");
     const int is_avx512_first = __builtin_cpu_is("intel");
     sha = (Kernel){"sha", 2, __builtin_cpu_supports("avx") ? compress_sha_after_avx : compress_sha,
-                   !has_avx2 ? NULL : c & bit_GFNI ? code_gfni : code_avx2, NULL};
+                   !has_avx2 ? NULL : c & bit_GFNI ? code_gfni : has_avx512 ? code_avx512 : code_avx2, NULL};
     avx2 = (Kernel){"avx2", 8, compress_avx2, code_avx2, NULL};
     eight = (Kernel){"avx512", 8, compress_avx512_eight, sha.code, has_sha ? &sha : NULL};
     avx512 = (Kernel){"avx512", 16, compress_avx512, sha.code, &eight};

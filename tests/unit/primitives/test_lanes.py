@@ -45,7 +45,7 @@ def test_cids_side_by_side_are_those_of_each_block():
 
 @pytest.mark.parametrize("kernel", [kernel for kernel in kernels() if kernel.code], ids=lambda kernel: kernel.name)
 def test_one_pass_gives_the_parity_of_isa_l_and_the_same_leaf_hashes(kernel):
-    for k, m in [(2, 0), (2, 1), (4, 2), (3, 3), (5, 4), (10, 6), (9, 7), (20, 13), (64, 64)]:
+    for k, m in [(2, 0), (2, 1), (4, 2), (3, 3), (5, 4), (10, 6), (9, 7), (20, 13), (30, 20), (64, 64)]:
         for size in (1, 33, LEAF_BYTES, 4 * LEAF_BYTES, 5 * LEAF_BYTES + 45):
             slots = [DATA[at * 997 :][:size] for at in range(k)]
             parity, levels = in_one_pass(kernel.code, m, slots)
