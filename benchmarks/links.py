@@ -40,6 +40,9 @@ class Case:
     direction: str
     host: Host
     needed_bytes: int
+    content: str
+    options: tuple[str, ...]  # of a put
+    geometry: str
     http_s: float = 0.0
 
     def measure_http(self, server: Host) -> None:
@@ -47,38 +50,40 @@ class Case:
         moved, seconds = map(float, done.stdout.split())
         self.http_s = seconds * self.needed_bytes / moved
 
-    def measure_dds(self, content: str, data: bytes) -> str:
+    def measure_dds(self, data: bytes) -> str:
         """A row of the table. Extra bytes are all beyond the fragments: resent data, TLS, lookups and the ledger."""
         host, link, is_get = self.host, self.link, self.direction == "get"
         if not is_get:
             (host.directory / "file").write_bytes(os.urandom(len(data)))
         before, began = host.traffic()[is_get], time.monotonic()
-        result = host.json(*(("get", content, "-o", "file") if is_get else ("put", "file", "--yes")), timeout_s=TIMEOUT_S)
+        command = ("get", self.content, "-o", "file") if is_get else ("put", "file", "--yes", *self.options)
+        result = host.json(*command, timeout_s=TIMEOUT_S)
         command_s, wire_bytes = time.monotonic() - began, host.traffic()[is_get] - before
         assert not is_get or (host.directory / "file").read_bytes() == data
         times = " | ".join(f"{seconds:.1f} | {seconds / self.http_s:.2f}" for seconds in (result["seconds"], command_s))
         extra = 100 * (wire_bytes / FRAME_PER_PAYLOAD / self.needed_bytes - 1)
-        named = f"{link.up_mbit:g} | {link.rtt_ms} | {link.loss_percent:g} % | {self.direction}"
+        named = f"{link.up_mbit:g} | {link.rtt_ms} | {link.loss_percent:g} % | {self.direction} {self.geometry}"
         return f"| {named} | {self.http_s:.1f} | {times} | {extra:.1f} % |"
 
 
-def run(lab: Lab, links: list[Link], size: int, nodes: int) -> list[str]:
-    server, data = lab.host("web"), os.urandom(size)
+def run(lab: Lab, links: list[Link], size: int, nodes: int, beside: str | None = None) -> list[str]:
+    server = lab.host("web")
     server.start("python", "-P", PLAIN_HTTP, "serve")
     community = found(lab, nodes)
-    (community.nodes[0].directory / "file").write_bytes(data)
-    content = community.nodes[0].dds("put", "file", "--yes")
-    stat = community.nodes[0].json("stat", content)
-    k, n = stat["segments"][0]["k"], stat["segments"][0]["n"]
-    lab.say(f"the default on {nodes} nodes is {k}+{n - k}")
-    cases = []
-    for number, link in enumerate(links):
-        cases.append(Case(link, "put", community.creator(f"creator{number}", link), size * n // k))
-        cases.append(Case(link, "get", community.stranger(f"reader{number}", link), size))
+    publisher, data, cases = community.nodes[0], dict[str, bytes](), list[Case]()
+    for options in [(), *([("--class", beside)] if beside else [])]:
+        (publisher.directory / "file").write_bytes(stored := os.urandom(size))
+        content = publisher.dds("put", "file", "--yes", *options)
+        data[content], segment = stored, publisher.json("stat", content)["segments"][0]
+        k, n = segment["k"], segment["n"]
+        for link in links:
+            creator, reader = community.creator(f"creator{len(cases)}", link), community.stranger(f"reader{len(cases)}", link)
+            cases.append(Case(link, "put", creator, size * n // k, content, options, f"{k}+{n - k}"))
+            cases.append(Case(link, "get", reader, size, content, options, f"{k}+{n - k}"))
 
     def measure(case: Case) -> str:
         case.measure_http(server)
-        row = case.measure_dds(content, data)
+        row = case.measure_dds(data[case.content])
         lab.say(row)
         return row
 
@@ -98,11 +103,12 @@ def main() -> None:
     parser.add_argument("links", nargs="*", type=link, default=[link(each) for each in LINKS.split()], metavar="MBIT/MS/LOSS")
     parser.add_argument("--megabytes", type=int, default=20)
     parser.add_argument("--nodes", type=int, default=NODES, help="from 63 on the default is 30+20")
+    parser.add_argument("--beside", metavar="CLASS", help="measure this class too, on the same network")
     arguments = parser.parse_args()
     if reason := missing():
         parser.error(reason)
     with tempfile.TemporaryDirectory(prefix="dds-lab-") as directory, Lab(Path(directory)) as lab:
-        print(HEADER, *run(lab, arguments.links, arguments.megabytes * 1_000_000, arguments.nodes), sep="\n")
+        print(HEADER, *run(lab, arguments.links, arguments.megabytes * 1_000_000, arguments.nodes, arguments.beside), sep="\n")
 
 
 if __name__ == "__main__":

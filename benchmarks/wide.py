@@ -1,7 +1,8 @@
 """`python -m benchmarks.wide [MEGABYTES]`: a put and a get at the default of 70 nodes, against class standard there.
 
 A paid devnet with production parameters. Each operation is a client process of its own. CPU is user + system of that process
-and of every node; the classes take turns, and the medians are compared.
+and of every node, including the work that the nodes do afterwards, such as announcing a put. The classes take turns, and the
+medians are compared.
 """
 
 from __future__ import annotations
@@ -11,7 +12,9 @@ import filecmp
 import os
 import subprocess
 import sys
+import time
 from collections import defaultdict
+from itertools import pairwise
 from pathlib import Path
 from statistics import median
 from typing import Final
@@ -28,6 +31,8 @@ MEGABYTE: Final = 1_000_000
 SIZE_BYTES: Final = 1_000 * MEGABYTE
 EPOCH_MS: Final = 3_600_000  # no audit falls into a measurement
 ROUNDS: Final = 3
+FOLLOW_UP_STEPS: Final = 6  # nodes announce what they stored within about 10 s
+FOLLOW_UP_STEP_S: Final = 2.0
 CPU_RATIO_MAX: Final = 1.3
 PEAK_MEGABYTES_MAX: Final = 400
 
@@ -59,7 +64,19 @@ def _measure(bench: Bench, operation: str, class_name: str, source: Path) -> tup
     command = [sys.executable, "-m", "benchmarks.wide", operation, class_name, str(bench.home.root), str(source)]
     before = bench.cpu_s() + sum(os.times()[2:4])
     peak = int(subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout)
-    return bench.cpu_s() + sum(os.times()[2:4]) - before, peak
+    seconds, follow_up_s = bench.cpu_s() + sum(os.times()[2:4]) - before, _follow_up_s(bench)
+    print(f"{operation} {class_name}: {seconds:.1f} s, and {follow_up_s:.1f} s afterwards", file=sys.stderr)
+    return seconds + follow_up_s, peak
+
+
+def _follow_up_s(bench: Bench) -> float:
+    """CPU seconds that the nodes use from now on beyond their idle rate, which is that of the quietest step."""
+    readings = [bench.cpu_s()]
+    for _ in range(FOLLOW_UP_STEPS):
+        time.sleep(FOLLOW_UP_STEP_S)
+        readings.append(bench.cpu_s())
+    steps = [after - before for before, after in pairwise(readings)]
+    return sum(steps) - len(steps) * min(steps)
 
 
 async def _child(operation: str, class_name: str, home: Path, source: Path) -> None:
