@@ -43,7 +43,8 @@ FAILURES_MAX: Final = 3  # failed requests after which a node is no longer used
 LAST_CHANCE_FAILURES: Final = 2  # after this many, a node is retried only as a last resort, after LAST_CHANCE_PAUSE_S
 LAST_CHANCE_PAUSE_S: Final = 3.0
 RECENT_MAX: Final = 64
-BATCH_BYTES_MAX: Final = 64 * MIB  # of all lanes together
+BATCH_BYTES_MAX: Final = 200 * MIB  # of all lanes together: four stripes of 30+20
+READ_AHEAD_BYTES_MAX: Final = 64 * MIB  # the window holds a second batch as far as both fit into this
 WINDOW_STRIPES_MIN: Final = 3  # 16 MiB each at 10+6
 BATCH_S_MAX: Final = 2.0  # the longest that a batch takes to send, or waits to be filled
 
@@ -128,7 +129,7 @@ def stripes_per_batch(width: int, slot_bytes: int, link_bytes_per_s: float) -> i
 
 def stripes_in_window(width: int, slot_bytes: int, batch_stripes: int) -> int:
     """How many stripes the host keeps in memory. One batch is enough: a stripe that has been sent makes room for the next."""
-    return max(WINDOW_STRIPES_MIN, min(2 * batch_stripes, BATCH_BYTES_MAX // (width * slot_bytes)))
+    return max(WINDOW_STRIPES_MIN, batch_stripes, min(2 * batch_stripes, READ_AHEAD_BYTES_MAX // (width * slot_bytes)))
 
 
 @dataclass(slots=True)

@@ -22,6 +22,7 @@ from dds.client.transfer import fragment
 from dds.client.transfer.stripe import Piece
 from dds.content.reader import Window
 from dds.devnet.hostile import LyingStore
+from dds.node.keep.service import NodeService
 from dds.primitives.units import MIB
 from dds.transport.routes import Request, Response, Route, refusal
 from dds.wire.api import REPAIR_READ_PATH, ReadRequest, encode_frames
@@ -92,6 +93,34 @@ async def test_whatever_a_node_makes_of_a_request_for_several_fragments_the_read
         del odd.lies[READ]
         stripe_count = sum(shape.k > 1 for shape in record_of(nodes, segment).stripes)
         assert (await read(await lose(nodes, segment, 0, 1, 2))).decoded_stripes == stripe_count
+
+
+@pytest.mark.parametrize(("stripe_mib", "batch_mib"), [(0, 30), (3, 30), (10, 30), (18, 54), (30, 90), (64, 90)])
+def test_a_bulk_batch_spans_three_stripes_within_its_memory(
+    monkeypatch: pytest.MonkeyPatch, stripe_mib: int, batch_mib: int
+) -> None:
+    monkeypatch.undo()
+    batch_bytes, window = dag_host.bulk_sizes(stripe_mib * MIB)
+    assert (batch_bytes, window.bytes_max) == (batch_mib * MIB, 2 * batch_mib * MIB)
+
+
+async def test_stripes_wider_than_the_usual_batch_are_still_read_three_at_a_time(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def counted(service: NodeService, message: ReadRequest) -> object:
+        ranges.append(len(message.items))
+        return read_many(service, message)
+
+    ranges, read_many = list[int](), NodeService.read_many
+    monkeypatch.setattr(NodeService, "read_many", counted)
+    monkeypatch.setattr(dag_host, "BATCH_BYTES", MIB)  # a third of a stripe, as at 30+20
+    monkeypatch.setattr(dag_host, "BULK_BATCH_BYTES", 3 * MIB)
+    monkeypatch.setattr(dag_host, "BULK_WINDOW", Window(6 * MIB))
+    async with sites(tmp_path, 6) as nodes, reader(nodes) as network:
+        content, _ = await stored(network, nodes, tmp_path, BYTES)
+        await Reading(network, content).to_stream(out := io.BytesIO(), "", None)
+    assert out.getvalue() == (tmp_path / "file").read_bytes()
+    assert max(ranges, default=0) >= 3
 
 
 async def test_a_read_outlasts_as_many_liars_as_there_are_parity_fragments(tmp_path: Path) -> None:

@@ -131,13 +131,19 @@ async def test_a_receipt_for_another_contract_or_expired_is_none(tmp_path: Path,
 
 @pytest.mark.parametrize(
     ("width", "bytes_per_s", "stripes"),
-    [(16, 0, 1), (16, 12_500_000, 1), (16, 20 * MIB, 2), (16, 10**10, 4), (3, 10**10, 4), (128, 10**10, 1)],
+    [
+        *[(16, 0, 1), (16, 12_500_000, 1), (16, 20 * MIB, 2), (16, 10**10, 4), (3, 10**10, 4), (128, 10**10, 1)],
+        *[(50, 12_500_000, 1), (50, 50 * MIB, 2), (50, 10**10, 4)],
+    ],
 )
 def test_only_a_fast_link_sends_batches(width: int, bytes_per_s: int, stripes: int) -> None:
     assert stripes_per_batch(width, MIB, bytes_per_s) == stripes
 
 
-@pytest.mark.parametrize(("width", "batch", "window"), [(16, 1, 3), (16, 2, 4), (16, 4, 4), (6, 4, 8), (30, 2, 3), (128, 1, 3)])
+@pytest.mark.parametrize(
+    ("width", "batch", "window"),
+    [(16, 1, 3), (16, 2, 4), (16, 4, 4), (6, 4, 8), (30, 2, 3), (50, 1, 3), (50, 4, 4), (128, 1, 3)],
+)
 def test_the_window_has_room_for_a_batch_and_little_more(width: int, batch: int, window: int) -> None:
     assert stripes_in_window(width, MIB, batch) == window
 

@@ -2,7 +2,7 @@
 
 A batch is up to BATCH_BYTES of neighbouring blocks, fetched with one request per slot. Several batches are in flight at once,
 so the next one downloads while one is consumed. In a bulk read, batches and the window are larger, so that a node is asked
-for several fragments at a time.
+for several fragments at a time. They grow with the stripes, because a node holds only one fragment of each.
 """
 
 from __future__ import annotations
@@ -23,12 +23,16 @@ BATCH_BYTES: Final = 10 * MIB  # a full stripe of whole chunks
 BATCH_REQUESTS: Final = 256
 BULK_BATCH_BYTES: Final = 3 * BATCH_BYTES  # a reply has room for four slots, but the fourth saves no measurable time
 BULK_WINDOW: Final = Window(bytes_max=2 * BULK_BATCH_BYTES, requests_max=READ_WINDOW.requests_max)
+BULK_STRIPE_BYTES_MAX: Final = 30 * MIB  # of 30+20; larger stripes get the same window, which bounds memory
 
 Fetch = Callable[[Sequence[Ref]], Awaitable[list[bytes]]]
 
 
-async def drive(reader: DagReader, fetch: Fetch, is_bulk: Callable[[], bool] | None = None) -> AsyncGenerator[Event, None]:
-    """Yield the reader's events, in order. `is_bulk`, if given, adjusts the reader's window during the read.
+async def drive(
+    reader: DagReader, fetch: Fetch, is_bulk: Callable[[], bool] | None = None, stripe_bytes: Callable[[], int] = lambda: 0
+) -> AsyncGenerator[Event, None]:
+    """Yield the reader's events, in order. `is_bulk`, if given, adjusts the reader's window during the read, to the
+    size of the stripes that `stripe_bytes` reports.
 
     Raises:
         Whatever `fetch` and the reader raise; requests in flight are cancelled.
@@ -57,10 +61,11 @@ async def drive(reader: DagReader, fetch: Fetch, is_bulk: Callable[[], bool] | N
     try:
         while not reader.done:
             in_bulk = is_bulk is not None and is_bulk()
+            batch_bytes, window = bulk_sizes(stripe_bytes()) if in_bulk else (BATCH_BYTES, READ_WINDOW)
             if is_bulk is not None:
-                reader.set_window(BULK_WINDOW if in_bulk else READ_WINDOW)
-            groups = batches([*held, *reader.requests()], BULK_BATCH_BYTES if in_bulk else BATCH_BYTES)
-            held = groups.pop() if in_bulk and groups and (running or groups[1:]) and _may_grow(groups[-1]) else []
+                reader.set_window(window)
+            groups = batches([*held, *reader.requests()], batch_bytes)
+            held = groups.pop() if in_bulk and groups and (running or groups[1:]) and _may_grow(groups[-1], batch_bytes) else []
             for batch in groups:
                 start(batch)
             for event in reader.events():
@@ -106,9 +111,15 @@ def bounded(request: Request) -> Ref:
     return Ref(ref.cid, ref.start, request.bytes_max if is_leaf else ref.tsize, request.bytes_max)
 
 
-def _may_grow(batch: Sequence[Request]) -> bool:
+def bulk_sizes(stripe_bytes: int) -> tuple[int, Window]:
+    """Return the batch size in bytes and the window for a bulk read of stripes with `stripe_bytes` of data."""
+    scale = min(max(stripe_bytes, BATCH_BYTES), BULK_STRIPE_BYTES_MAX) / BATCH_BYTES
+    return int(scale * BULK_BATCH_BYTES), Window(int(scale * BULK_WINDOW.bytes_max), BULK_WINDOW.requests_max)
+
+
+def _may_grow(batch: Sequence[Request], bytes_max: int) -> bool:
     """Whether a short batch can wait for more requests. Only leaves can: an inner node leads to further requests."""
-    has_room = len(batch) < BATCH_REQUESTS and sum(request.bytes_max for request in batch) + MIB <= BULK_BATCH_BYTES
+    has_room = len(batch) < BATCH_REQUESTS and sum(request.bytes_max for request in batch) + MIB <= bytes_max
     return has_room and all(codec_of(request.ref.cid) == RAW for request in batch)
 
 

@@ -92,6 +92,7 @@ class Fetcher:
     network: Network
     patience: Retry = NONE
     decoded_stripes: int = 0
+    stripe_bytes: int = field(init=False, default=0)  # of data in the first stripe of the segment that was read last
     pieces: PieceCache = field(default_factory=PieceCache)
     culprits: list[Culprit] = field(default_factory=list)
     downloader: Downloader = field(init=False)
@@ -136,6 +137,7 @@ class Fetcher:
         return await asyncio.to_thread(derive, room)
 
     async def _read_both(self, segment: Segment, entries: Sequence[IndexEntry]) -> list[tuple[bytes, bytes | memoryview]]:
+        self.stripe_bytes = segment.record.stripes[0].data_bytes
         found: dict[int, tuple[bytes, bytes | memoryview]] = {}
         for group in neighbours(entries, max(shape.slot_bytes for shape in segment.record.stripes)):
             found |= zip(group, await self._neighbours(segment, [entries[at] for at in group]), strict=True)

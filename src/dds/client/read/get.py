@@ -257,7 +257,7 @@ class Reading:
             downloader.journal.output_bytes = total or 0
         where: list[bytes] = []  # names of the open files and directories
         async with WriteBehind(writer) as out:
-            async for event in drive(reader, blocks.fetch, downloader.is_bulk):
+            async for event in drive(reader, blocks.fetch, downloader.is_bulk, lambda: self.fetcher.stripe_bytes):
                 self._kind = self._kind or _kind_of(event)
                 guard.see(event)
                 if isinstance(event, Unreadable):
