@@ -15,14 +15,15 @@ from dds.primitives.ids import NodeID, SegmentID
 
 
 def losers(segment: Segment) -> set[int]:
-    """The nodes that lost an index of it, or hand one over: no node of their operators is paid for a repair."""
+    """The nodes that lost an index or are handing one over. No node of their operators is paid for a repair."""
     return {each.node for each in segment.lost} | {segment.assignments[each.index].node for each in segment.successors}
 
 
 def repairer(segment_id: bytes, segment: Segment, epoch: int, params: Params, node_of: Callable[[int], Node]) -> NodeID | None:
-    """The holder that is paid for repairs of the segment in `epoch`. None: nobody is left.
+    """The holder that is paid for repairs of the segment in `epoch`; None if no holder is eligible.
 
-    Turns go by epochs alone, so that a holder knows before it draws anybody. `node_of` is asked for active holders and losers.
+    Turns depend only on the epoch, so a holder knows its turn before it selects any node. `node_of` is called for active and
+    failed holders.
     """
     out = {node_of(number).operator for number in losers(segment)}
     held = (node_of(each.node) for each in segment.assignments if each.state == Holding.ACTIVE)

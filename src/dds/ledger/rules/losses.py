@@ -1,10 +1,10 @@
 """Indices that lost their holder through a fault (rules 3): the collateral withheld, and who finally receives it.
 
-Decides how much of a slash stays with the segment, and its three possible outcomes:
+Part of a slash stays with the segment, with three possible outcomes:
 
-    a holder repairs it in its turn      it has the repair's part, the rest is burned
-    somebody else does, or nobody will   the repair's part goes into the repair reserve, the rest is burned
-    the last holder has it again         everything comes back, once it has shown a leaf of it
+    the scheduled repairer repairs it       it gets the repair share, and the rest is burned
+    another repairs it, or it is unneeded   the repair share goes to the repair reserve, and the rest is burned
+    the failed holder takes it back         everything is refunded, once it has proven a leaf of it
 
 So a repairer never earns more than part of the failed holder's forfeited collateral. holding.py decides when an index is lost
 and when it is held again.
@@ -29,26 +29,26 @@ from dds.primitives.money import MILLION, share_ppm
 
 MENDED: Final = Rules.V3  # released name
 SHOWN: Final = "it is back, and has shown it"
-ANSWERED_AFTER: Final = 3  # epochs that count: the present one, the next in which it is asked, and one more to report on that
+ANSWERED_AFTER: Final = 3  # judged epochs: the present one, the challenge's, and one for the reports
 
 
 def is_remembered(state: State, segment: Segment, assignment: Assignment, slash_ppm: int) -> bool:
-    """Whether a holder that is let go with such a slash leaves something behind. What rules 1 keep has no place for it."""
+    """Whether releasing a holder with this slash leaves a loss record. Segments in the rules 1 format have no field for one."""
     return state.rules >= Rules.V3 and is_rated(segment) and assignment.state == Holding.ACTIVE and slash_ppm > 0
 
 
 def remember(
     state: State, segment_id: bytes, segment: Segment, index: int, holder: Assignment, slash_ppm: int, withheld: int
 ) -> Segment:
-    """`withheld`: what the slash left after its reporters were paid; it is the segment's from now on."""
+    """Record a loss. `withheld` is the slash minus the reporters' reward; the segment holds it from now on."""
     repair = min(withheld, share_ppm(share_ppm(holder.collateral, slash_ppm), state.params.slash_repair_ppm))
     is_barred = slash_ppm >= MILLION
     if is_barred:
         _burn(state, segment_id, index, holder.node, withheld - repair)
         withheld = repair
     if segment.room is not None and state.node(holder.node).status != NodeStatus.FAULTED:
-        is_barred |= slash_ppm >= state.params.loss_slash_ppm  # who dropped a log could take its empty room up for nothing
-    before = find(segment, index)  # it had come back, and lost it again before it had proven anything
+        is_barred |= slash_ppm >= state.params.loss_slash_ppm  # or dropping and retaking a log would cost nothing
+    before = find(segment, index)  # the holder had taken it back, and lost it again before proving it
     if before is not None:
         withheld, repair, is_barred = withheld + before.withheld, repair + before.repair, is_barred or before.is_barred
     return _with(segment, index, Lost(index, holder.node, holder.draw, withheld, repair, is_barred))
@@ -59,7 +59,7 @@ def find(segment: Segment, index: int) -> Lost | None:
 
 
 def settle_repair(state: State, sender: bytes, segment_id: bytes, before: Segment, segment: Segment, index: int) -> Segment:
-    """An index that was awaited `before` is held now, by a receipt that `sender` brought: who loses and who is paid."""
+    """Settle the loss of an index that a receipt from `sender` has just activated. `before` is the segment until then."""
     lost = find(segment, index)
     if lost is None:
         return segment
@@ -69,7 +69,7 @@ def settle_repair(state: State, sender: bytes, segment_id: bytes, before: Segmen
 
 
 def end_loss(state: State, segment_id: bytes, segment: Segment, index: int, repairer: int | None = None) -> Segment:
-    """Somebody else has the index, or nobody needs it any more. `repairer`: the node that has earned the repair's part."""
+    """Close a loss whose index has a new holder or is no longer needed. `repairer` is the node that earned the repair share."""
     lost = find(segment, index)
     if lost is None:
         return segment
@@ -84,7 +84,7 @@ def end_loss(state: State, segment_id: bytes, segment: Segment, index: int, repa
 
 
 def end_unneeded(state: State, segment_id: bytes, segment: Segment, *, all_of_them: bool = False) -> Segment:
-    """Forget the losses of indices that nobody pays for any more. Who has one again needs to show no more for its money."""
+    """Close the losses of indices that are no longer paid for. A holder that took one back is refunded without a proof."""
     for lost in segment.lost:
         if all_of_them or not rent.stripes_bytes(segment.stripes, lost.index, segment.released):
             if _is_back(segment, lost):
@@ -94,13 +94,13 @@ def end_unneeded(state: State, segment_id: bytes, segment: Segment, *, all_of_th
     return segment
 
 
-# -- who comes back ---------------------------------------------------------------------------------------------------------
+# -- returning holders ------------------------------------------------------------------------------------------------------
 
 
 def ask(state: State, segment_id: bytes, segment: Segment, index: int) -> Segment:
-    """The last holder has it again: have it asked for a leaf of it, and remember when to see what it answered.
+    """Challenge a returning holder on a leaf of its share, and schedule the check of its answer.
 
-    An epoch asks a node for so many and no more; the others' turns are spread, so that each is asked soon.
+    A node gets a limited number of such challenges per epoch; the rest are spread over the next epochs.
     """
     lost, held = find(segment, index), segment.assignments[index]
     assert lost is not None
@@ -112,7 +112,7 @@ def ask(state: State, segment_id: bytes, segment: Segment, index: int) -> Segmen
 
 
 def see_answers(state: State, segment_id: bytes, segment: Segment) -> Segment:
-    """Who came back and has passed the epoch in which it was asked for it has its money again; who has not is asked anew."""
+    """Refund returning holders that passed the epoch of their challenge, and challenge the others again."""
     for lost in segment.lost:
         if _is_back(segment, lost) and lost.due_clock <= rent_of(state).clock:
             passed, _ = passes_in(standing_of(state, lost.node), lost.asked_epoch, lost.asked_epoch + 1)
@@ -129,7 +129,7 @@ def _is_back(segment: Segment, lost: Lost) -> bool:
 
 
 def _give_back(state: State, segment_id: bytes, segment: Segment, lost: Lost, reason: str) -> Segment:
-    """Into its free pool; a small share may have had no collateral to lose."""
+    """Refund the withheld collateral to the node's free pool; a small share may have had none."""
     if lost.withheld:
         node = state.node(lost.node)
         state.put_node(replace(node, pool_free=node.pool_free + lost.withheld))

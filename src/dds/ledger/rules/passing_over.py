@@ -1,8 +1,8 @@
 """The nodes that later selections for a segment skip because they are probably offline (rules 4).
 
 Selection favours the regions with the fewest fragments of a segment, which is where nodes have just failed. Audits do not
-detect an offline node that holds nothing, so the segment records the nodes that it selected in vain. Being skipped costs
-nothing, because the repairer may have been at fault, and it never makes a selection fail.
+detect an offline node that holds nothing, so the segment records the selected nodes that never sent a receipt. Being skipped
+carries no penalty, because the repairer may have been at fault, and it never makes a selection fail.
 Source: docs/spec/ledger.md, "Handover and repair".
 """
 
@@ -21,16 +21,16 @@ from dds.placement.explain import Drawing
 
 SINCE_RULES: Final = Rules.V4  # released name
 LOSERS_SINCE_RULES: Final = Rules.V6  # released name
-REMEMBERED_MAX: Final = 32  # nodes a segment
+REMEMBERED_MAX: Final = 32  # nodes per segment
 
 
 def without_the_absent(
     state: State, segment: Segment, first: Drawing, draw_without: Callable[[Collection[int]], Drawing]
 ) -> Drawing:
-    """`first`, or another draw where it came to somebody who was drawn in vain or missed its last audit.
+    """Return `first`, or select again if it includes a node that once sent no receipt or missed its last audit.
 
-    Who only missed an audit may be back, so no spread rule bends to avoid it. For who did not come one does: a fragment in a
-    crowded region is better than none.
+    A node that only missed an audit may be back, so no spread rule is relaxed to avoid it. For a node that sent no receipt, one
+    is: a fragment in a crowded region is better than none.
     """
     if state.rules < Rules.V4:
         return first
@@ -49,12 +49,12 @@ def without_the_absent(
 
 
 def has_tried_all(state: State, segment: Segment, drawing: Drawing) -> bool:
-    """Whether passing over had to come back to somebody who was drawn in vain: then those who lost an index have a turn."""
+    """Whether the selection had to reuse a node that once sent no receipt; failed holders then get another chance."""
     return state.rules >= Rules.V6 and any(state.node_number(each) in segment.drawn for each in drawing.found.chosen)
 
 
 def with_drawn(state: State, segment: Segment, numbers: Sequence[int]) -> Segment:
-    """These were drawn now; who comes is forgotten then (holding.py)."""
+    """Record newly selected nodes; holding.py removes each when its receipt arrives."""
     if state.rules < Rules.V4:
         return segment
     earlier = (number for number in segment.drawn if number not in numbers)

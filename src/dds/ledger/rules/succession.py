@@ -37,7 +37,7 @@ def hand_over(state: State, tx: Tx, body: HandOver) -> None:
 
 
 def handed_over(state: State, tx: Tx, body: HandOver, *, explained: bool = False) -> Drawing:
-    """What `hand_over` does; how it was drawn, for whoever explains it: then with every node that was not."""
+    """Like `hand_over`, but returns the selection; with `explained`, including every node that was left out."""
     require_ascending(body.indices, "indices")
     segment = touch_living(state, body.segment_id)
     urgent = _urgent(state, segment).intersection(body.indices)
@@ -66,10 +66,10 @@ def _urgent(state: State, segment: Segment) -> set[int]:
 
 
 def _is_forced(state: State, sender: bytes, segment: Segment, index: int, *, is_urgent: bool) -> bool:
-    """Whether somebody else than the holder wants another holder.
+    """Whether the handover is requested by someone other than the holder.
 
     Raises:
-        Refused: nobody holds the index, a successor is awaited, or the sender has no say in it.
+        Refused: the index has no holder, a successor is already pending, or the sender may not request it.
     """
     require(index < len(segment.assignments), "no-such-index", f"the segment has {len(segment.assignments)} indices")
     holder = segment.assignments[index]
@@ -97,11 +97,11 @@ def _sponsors(state: State, publisher: bytes, segment: Segment) -> bool:
     return any(found is not None and found.cancelled_epoch < 0 and found.publisher == publisher for found in contracts)
 
 
-# -- coming back ------------------------------------------------------------------------------------------------------------
+# -- taking a lost index back -----------------------------------------------------------------------------------------------
 
 
 def take_up(state: State, tx: Tx, body: TakeUp) -> None:
-    """By the last holder, as long as no other has it. What was withheld comes back when it has shown a leaf of it."""
+    """Sent by the last holder while no other has the index. Its withheld collateral is refunded once it proves a leaf."""
     require_ascending([(loss.segment_id, loss.index) for loss in body.losses], "losses")
     number = state.node_number(tx.sender)
     if number is None:
