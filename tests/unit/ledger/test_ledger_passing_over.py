@@ -107,7 +107,7 @@ def test_no_spread_rule_bends_for_a_missed_audit():
 
 
 def test_a_segment_remembers_so_many_and_no_more(monkeypatch):
-    monkeypatch.setattr("dds.ledger.rules.passing_over.REMEMBERED_MAX", 2)
+    monkeypatch.setattr("dds.ledger.rules.skipped_nodes.REMEMBERED_MAX", 2)
     ledger, _ = stored(4)
     lose(ledger, 0)
     drawn = drawn_in_vain(ledger, Redraw(ONE, [0]), 3)

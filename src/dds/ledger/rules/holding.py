@@ -30,7 +30,7 @@ from dds.ledger.records import (
 from dds.ledger.rules.endowments import return_gift
 from dds.ledger.rules.funding import count_sponsored
 from dds.ledger.rules.gaps import return_aid
-from dds.ledger.rules.losses import end_unneeded, is_remembered, remember, see_answers
+from dds.ledger.rules.losses import check_challenges, end_unneeded, is_remembered, remember
 from dds.ledger.rules.rates import begin_rate, charge, charge_open_epochs, due_key, is_rated, keep, pay_part, rent_of
 from dds.ledger.rules.renewal import go_on, is_pools_alone
 from dds.ledger.rules.settlement import closed_before, put_at, settle, settle_unjudged, with_carry
@@ -57,7 +57,7 @@ def touch(state: State, segment_id: bytes) -> Segment:
     segment = _end_late_successors(state, segment_id, segment)
     for index in range(len(segment.assignments)):
         segment = _free_if_due(state, segment_id, segment, index)
-    segment = see_answers(state, segment_id, segment)
+    segment = check_challenges(state, segment_id, segment)
     segment = _end_sponsors(state, segment_id, segment)
     if state.rules >= Rules.V2 and not is_rated(segment):
         segment = begin_rate(state, segment)

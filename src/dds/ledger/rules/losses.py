@@ -111,7 +111,7 @@ def ask(state: State, segment_id: bytes, segment: Segment, index: int) -> Segmen
     return _with(segment, index, replace(lost, asked_epoch=asked_epoch, due_clock=rent_of(state).clock + wait))
 
 
-def see_answers(state: State, segment_id: bytes, segment: Segment) -> Segment:
+def check_challenges(state: State, segment_id: bytes, segment: Segment) -> Segment:
     """Refund returning holders that passed the epoch of their challenge, and challenge the others again."""
     for lost in segment.lost:
         if _is_back(segment, lost) and lost.due_clock <= rent_of(state).clock:
@@ -145,3 +145,6 @@ def _with(segment: Segment, index: int, lost: Lost | None) -> Segment:
 
 def _burn(state: State, segment_id: bytes, index: int, node: int, amount: int) -> None:
     money.burn(state, amount, "slash-burned", node=node, segment=segment_id, index=index, detail="not given back")
+
+
+see_answers = check_challenges  # released name

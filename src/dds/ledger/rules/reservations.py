@@ -32,9 +32,9 @@ from dds.ledger.rules.gaps import asks_above, with_asks
 from dds.ledger.rules.holding import AWAY, is_absent, promise, release, touch_living
 from dds.ledger.rules.market import ceiling, wide_ask_max
 from dds.ledger.rules.node_selection import Draws
-from dds.ledger.rules.passing_over import has_tried_all, with_drawn, without_the_absent
 from dds.ledger.rules.rates import keep
 from dds.ledger.rules.settlement import put_at
+from dds.ledger.rules.skipped_nodes import has_tried_all, skip_offline, with_drawn
 from dds.ledger.rules.standing import is_vetted, standing_of
 from dds.ledger.rules.weights import Wanted
 from dds.ledger.state import State
@@ -197,14 +197,14 @@ def redrawn(state: State, _tx: Tx, body: Redraw, *, explained: bool = False) -> 
         require(
             rent.stripes_bytes(segment.stripes, index, segment.released) > 0, "index-released", f"index {index} is not needed"
         )
-    segment, drawing, drawn = draw_anew(state, body.segment_id, segment, body.indices, explained=explained)
+    segment, drawing, drawn = reselect(state, body.segment_id, segment, body.indices, explained=explained)
     for index, pending in drawn.items():
         segment = replace(segment, assignments=put_at(segment.assignments, index, pending))
     keep(state, body.segment_id, segment)
     return drawing
 
 
-def draw_anew(
+def reselect(
     state: State,
     segment_id: bytes,
     segment: Segment,
@@ -270,7 +270,7 @@ def _draw_at(
         return draws.draw(len(indices), segment.loss_tolerance, seed_of)
 
     def draw_without(out: Collection[int]) -> Drawing:
-        return without_the_absent(state, segment, draw_once(out), lambda absent: draw_once({*out, *absent}))
+        return skip_offline(state, segment, draw_once(out), lambda absent: draw_once({*out, *absent}))
 
     silent = {each for each in losers if standing_of(state, each).missed_in_row}
     try:
@@ -337,3 +337,6 @@ def numbers_of(state: State, node_ids: Sequence[bytes]) -> tuple[int, ...]:
     numbers = tuple(state.node_number(node_id) for node_id in node_ids)
     assert None not in numbers, "candidates are registered"
     return tuple(number for number in numbers if number is not None)
+
+
+draw_anew = reselect  # released name

@@ -22,7 +22,7 @@ from dds.ledger.rules.holding import could_have_passed, end_pending, hold, promi
 from dds.ledger.rules.losses import ask, find
 from dds.ledger.rules.operators import require_free
 from dds.ledger.rules.rates import keep
-from dds.ledger.rules.reservations import draw_anew
+from dds.ledger.rules.reservations import reselect
 from dds.ledger.rules.standing import standing_of
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
@@ -45,7 +45,7 @@ def handed_over(state: State, tx: Tx, body: HandOver, *, explained: bool = False
     leaving = {state.node(segment.assignments[index].node).operator for index in body.indices if index not in urgent}
     barred = {number for operator in leaving if (found := state.find(OPERATORS, operator)) for number in found.nodes}
     barred |= {segment.assignments[index].node for index in urgent}  # a lost region may have a node of every operator
-    segment, drawing, drawn = draw_anew(
+    segment, drawing, drawn = reselect(
         state, body.segment_id, segment, body.indices, leaving=body.indices, barred=barred, explained=explained
     )
     new = [Successor(index, pending, forced[index]) for index, pending in drawn.items()]

@@ -24,9 +24,7 @@ LOSERS_SINCE_RULES: Final = Rules.V6  # released name
 REMEMBERED_MAX: Final = 32  # nodes per segment
 
 
-def without_the_absent(
-    state: State, segment: Segment, first: Drawing, draw_without: Callable[[Collection[int]], Drawing]
-) -> Drawing:
+def skip_offline(state: State, segment: Segment, first: Drawing, draw_without: Callable[[Collection[int]], Drawing]) -> Drawing:
     """Return `first`, or select again if it includes a node that once sent no receipt or missed its last audit.
 
     A node that only missed an audit may be back, so no spread rule is relaxed to avoid it. For a node that sent no receipt, one
