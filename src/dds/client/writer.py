@@ -22,7 +22,7 @@ from dds.client.payment.offers import Confirm, accept
 from dds.client.read.private import find_envelope
 from dds.client.reader import Reader, silent
 from dds.client.results import Progress, PutOptions, PutResult
-from dds.client.stores.catalog.schedule import Batching
+from dds.client.stores.catalog.schedule import SyncScheduler
 from dds.content.private import Envelope, Keys
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, PrivateError
@@ -56,7 +56,7 @@ class ContentWriter(Reader):
     def __init__(self, network: Network, catalog: Catalog, home: Home) -> None:
         super().__init__(network, catalog, home)
         self._claims, self._standing = EscrowClaims(), StandingTerms(home.terms_dir)
-        self.batching = Batching(lambda: self.catalog_sync.sync_unattended(), home)
+        self.batching = SyncScheduler(lambda: self.catalog_sync.sync_unattended(), home)
 
     @cached_property
     def _log(self) -> PostRouting:

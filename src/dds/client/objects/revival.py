@@ -75,7 +75,7 @@ class Reviver:
         self, contents: Sequence[CID], term: str, confirm: Confirm, renew: Renew, *, anchors: Mapping[CID, CID], adopt: bool
     ) -> RenewalResult:
         """Revive the objects that have ended and `renew` the others, on one quote. `anchors` maps each object in a log to the
-        anchor whose term it shares. Raises as `Client.renew`.
+        anchor whose term it shares. Raises as `ClientSession.renew`.
         """
         stored = list(dict.fromkeys(anchors.get(cid, cid) for cid in contents))
         if not adopt:

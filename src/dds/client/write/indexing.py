@@ -30,7 +30,7 @@ from dds.wire.api import ContentReply
 
 
 async def index_content(network: Network, catalog: Catalog, content: CID, *, again: bool) -> int:
-    """Returns the number of blocks. See `Client.index`."""
+    """Returns the number of blocks. See `ClientSession.index`."""
     note = await asyncio.to_thread(catalog.content, content)
     if note is None:
         raise InputError(f"{cid_text(content)} was not put from this home", hint="list this home's content with: dds list")

@@ -13,7 +13,7 @@ from dds.storage.homes.home import Home
 BATCH_S: Final = 30.0
 
 
-class Batching:
+class SyncScheduler:
     """Runs `sync` after changes. `sync` must not raise a DDSError."""
 
     def __init__(self, sync: Callable[[], Awaitable[None]], home: Home) -> None:
@@ -42,3 +42,6 @@ class Batching:
 
     async def cancel(self) -> None:
         await cancel_all([] if self._task is None else [self._task])
+
+
+Batching = SyncScheduler  # released name

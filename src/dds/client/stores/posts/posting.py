@@ -26,7 +26,7 @@ from dds.client.payment.put_terms import PutTerms
 from dds.client.replicated.log.holders import has_log_nodes
 from dds.client.replicated.log.writer import Log
 from dds.client.results import Payment, Progress, PutOptions, PutResult
-from dds.client.stores.catalog.schedule import Batching
+from dds.client.stores.catalog.schedule import SyncScheduler
 from dds.client.stores.posts.choice import ANCHOR_NAME, ROOM_BYTES, noted_anchor
 from dds.client.stores.posts.post_format import NewPost, make_post
 from dds.client.stores.posts.post_log import LoggedPost
@@ -82,7 +82,7 @@ class _Prices:
 class Posting:
     """The puts of one session that may use the log."""
 
-    def __init__(self, network: Network, catalog: Catalog, posts: Posts, storing: Storing, batching: Batching) -> None:
+    def __init__(self, network: Network, catalog: Catalog, posts: Posts, storing: Storing, batching: SyncScheduler) -> None:
         self._network, self._catalog, self._posts, self._storing, self._batching = network, catalog, posts, storing, batching
         self._log, self._term = posts.log, posts.term
         self._prices: _Prices | None = None
