@@ -97,6 +97,7 @@ class Assembly:
         self._committee = Committee() if audits is None or audits.auditor is None else audits.auditor.committee
         self._manifests = make_manifest_sync(context, audits, self._service, self._published)
         self._heads = make_heads(context, audits, self._service)
+        own_client = None if self._heads is None else self._heads.client  # the head keeper stops last, and closes it
         self._logs = self._make_logs(audits)
         meter, let_go = make_meter(context, audits), make_letting_go(context, audits)
         keepers = [each for each in (self._heads, self._logs) if each is not None]
@@ -110,7 +111,7 @@ class Assembly:
         self.routes.serve_blocks(*(source.block for source in (None if origin is None else origin.origin, self.edge) if source))
         if self.edge is not None:
             self.routes.count_contents(self.edge.popularity.served_bytes)
-        repair = make_repair(context, audits, let_go)
+        repair = make_repair(context, audits, let_go, own_client)
         losses = make_own_losses(context, audits, repair, let_go, self._refused)
         recheck = partial(keep_without_ledger, store, context.announcer) if let_go is None else let_go.recheck
         pace = replace(
@@ -141,7 +142,7 @@ class Assembly:
             let_go,
             recovery,
             repair,
-            *make_exit(context, repair, self._refused, keepers, recovery),
+            *make_exit(context, repair, self._refused, keepers, recovery, own_client),
             losses,
             self._tiering(repair, let_go, popularity),
             None if audits is None or let_go is None else audits.sealing(store, let_go, context.repairs.others_wait),

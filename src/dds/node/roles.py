@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from dds.node.audit.audits import NodeAudits
     from dds.node.edge.part import EdgePart
     from dds.node.heads import HeadKeeper
+    from dds.node.home.session import HomeSession
     from dds.node.keep.garbage_collector import GarbageCollector
     from dds.node.keep.manifest_sync import ManifestSync
     from dds.node.keep.recovery import Recovery
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
     from dds.node.origin.part import OriginPart
     from dds.node.reads.meter import PaidMeter
     from dds.node.reads.paying import PaysForReads
-    from dds.node.repair.own_client import RepairContext
+    from dds.node.repair.own_client import OwnClient, RepairContext
     from dds.node.repair.own_losses import OwnLosses
     from dds.node.repair.service import NodeRepair
     from dds.wire.manifest import Manifest
@@ -93,14 +94,14 @@ def make_rendezvous(node: NodeContext, audits: NodeAudits | None) -> Part | None
 
 def make_home(node: NodeContext) -> tuple[OriginPart | None, list[Part]]:
     """Of the home's own daemon: its origin, and all that it does for the home, that one too."""
-    gateway = _make_gateway(node)
-    if "origin" not in node.config.roles:
-        return None, gateway
+    session = _make_session(node)
+    gateway = _make_gateway(node, session)
+    if session is None or "origin" not in node.config.roles:
+        return None, gateway if session is None else [session, *gateway]
     from dds.node.home.compacting import Compacting
     from dds.node.home.lending import Lending
     from dds.node.home.packing import Packing
     from dds.node.home.renewing import Renewing
-    from dds.node.home.session import HomeSession
     from dds.node.home.syncing import Syncing
     from dds.node.home.upgrading import Upgrading
     from dds.node.home.watching import Watching
@@ -108,8 +109,6 @@ def make_home(node: NodeContext) -> tuple[OriginPart | None, list[Part]]:
     from dds.node.origin.puts import Origin, OriginParts
     from dds.node.repair.home import HomeRepair
 
-    home = Home(node.files.root.parent)
-    session = HomeSession(home, node.config, node.bandwidth, node.dht, node.peers.shared)
     repair = HomeRepair(session)
     watching = Watching(session, NodeID(node.key.public), repair)
     origin = OriginPart(Origin(session, node.config, OriginParts(node.key, node.dht, node.addresses)))
@@ -123,17 +122,26 @@ def make_home(node: NodeContext) -> tuple[OriginPart | None, list[Part]]:
         Compacting(session),
         Packing(session),
         Syncing(session),
-        Lending(home, node.peers.shared),
+        Lending(session.home, node.peers.shared),
         *gateway,
     ]
 
 
-def _make_gateway(node: NodeContext) -> list[Part]:
+def _make_session(node: NodeContext) -> HomeSession | None:
+    home = Home(node.files.root.parent)
+    if home.node != node.files or {"origin", "gateway"}.isdisjoint(node.config.roles):
+        return None
+    from dds.node.home.session import HomeSession
+
+    return HomeSession(home, node.config, node.bandwidth, node.dht, node.peers.shared)
+
+
+def _make_gateway(node: NodeContext, session: HomeSession | None) -> list[Part]:
     if "gateway" not in node.config.roles:
         return []
     from dds.node.home.gateway import GatewayPart
 
-    return [GatewayPart(node.config, node.files)]
+    return [GatewayPart(node.config, node.files, session)]
 
 
 def make_edge(node: NodeContext, meter: PaidMeter | None) -> EdgePart | None:
@@ -231,14 +239,16 @@ def _repair_context(node: NodeContext) -> RepairContext:
     )
 
 
-def make_repair(node: NodeContext, audits: NodeAudits | None, let_go: GarbageCollector | None) -> NodeRepair | None:
+def make_repair(
+    node: NodeContext, audits: NodeAudits | None, let_go: GarbageCollector | None, client: OwnClient | None = None
+) -> NodeRepair | None:
     """Of a node that is paid for what it keeps; `let_go` hears of each segment what the ledger has of it."""
     if audits is None or let_go is None:
         return None
     from dds.node.reads.repairs import LedgerHolders
     from dds.node.repair.service import NodeRepair
 
-    repair = NodeRepair(_repair_context(node), audits.ledger)
+    repair = NodeRepair(_repair_context(node), audits.ledger, client)
     let_go.subscribe(lambda page: repair.on_entries(page.after, page.last, page.entries))
     node.repairs.holders = LedgerHolders(repair.neighbours, audits.ledger)
     return repair
@@ -274,6 +284,7 @@ def make_exit(
     refused: DenylistFile,
     keepers: Sequence[AnchorKeeper] = (),
     recovery: Recovery | None = None,
+    client: OwnClient | None = None,
 ) -> list[Part]:
     """Of a node that keeps something for others: giving all of it away, or what its operator does not want to serve."""
     from dds.node.denylist import Denylist
@@ -292,7 +303,7 @@ def make_exit(
     from dds.node.repair.own_client import OwnClient
 
     parts = _repair_context(node)
-    client = OwnClient(parts)
+    client = client or OwnClient(parts)
     return [UnpaidExit(files, parts, client), Denylist(refused, parts, client, None)]
 
 

@@ -265,3 +265,19 @@ async def test_a_client_begins_with_nodes_that_answered_lately(tmp_path: Path) -
         with pytest.raises(UnavailableError, match="any of the 1 bootstrap nodes"):
             async with open_network(PUBLISHER, config):
                 pass
+
+
+async def test_all_jobs_share_one_session_until_the_configuration_changes(tmp_path: Path) -> None:
+    home = Home(private_directory(tmp_path / "home"))
+    write_client_config(home.config_file, ClientConfig(NETWORK))
+    session = HomeSession(home, NodeConfig("home", NETWORK), Bandwidth(), DHTNode(NETWORK))
+    try:
+        async with session.client() as first, session.client() as second:
+            assert first.network is second.network is await session.network()
+            assert first.catalog is second.catalog is await session.catalog()
+        assert session.ledger(first.network) is None
+        ledger = f"{id_text(OWN)}@127.0.0.1:1"
+        write_client_config(home.config_file, ClientConfig(NETWORK, ledger=ledger))
+        assert session.ledger(await session.network()) is not None
+    finally:
+        await session.stop()

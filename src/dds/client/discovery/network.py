@@ -475,14 +475,16 @@ async def open_network(
     remembered: Sequence[bytes] = (),
     cache: Path | None = None,
     daemon: str = "",
+    dht: DHTNode | None = None,
+    clock_ms: Callable[[], int] = wall_clock_ms,
 ) -> AsyncIterator[Network]:
-    """Start a network, and stop it cleanly on exit. `purse` pays the nodes that charge for reads. `remembered`, `cache`: as in
-    Network. `daemon`: the socket through which to borrow connections.
+    """Start a network, and stop it cleanly on exit. `purse` pays the nodes that charge for reads. `daemon`: the socket through
+    which to borrow connections. The other arguments are those of `Network`.
     """
     known: list[Network] = []
     distance = (lambda node: known[0].distance_s(node)) if config.simulated_rtt_ms else None
     async with BorrowingClient(key, network=config.network, distance=distance, payer=purse) as client:
-        network = Network(key, config, client, purse=purse, remembered=remembered, cache=cache)
+        network = Network(key, config, client, dht, purse, remembered=remembered, cache=cache, clock_ms=clock_ms)
         if purse is not None:
             purse.start(client, (lambda: network.ledger(config.ledger)) if config.ledger else None)
         known.append(network)

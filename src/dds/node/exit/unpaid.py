@@ -36,9 +36,6 @@ class UnpaidExit(GracefulExit):
         super().__init__(files)
         self._node, self._client = node, client
 
-    async def stop(self) -> None:
-        await self._client.stop()
-
     async def stay(self) -> None:
         """Nothing was said to anybody."""
 

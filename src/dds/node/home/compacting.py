@@ -36,7 +36,7 @@ class Compacting(Part):
             UnavailableError, RemoteError: the home is busy, or the network or the ledger does not answer.
         """
         home, catalog = self._session.home, await self._session.catalog()
-        if not home.config_file.exists() or not (config := home.client_config()).ledger or not config.auto_compact:
+        if not (config := await self._session.config()).ledger or not config.auto_compact:
             return
         if not await asyncio.to_thread(lambda: catalog.contents(limit=1) or catalog.compaction.retiring()):
             return

@@ -12,18 +12,19 @@ import logging
 from collections.abc import Mapping
 from typing import Final
 
-from dds.client.session import open_client
 from dds.gateway.hosting import Settings, hosting
+from dds.node.home.session import HomeSession
 from dds.node.part import Part
 from dds.runtime.logs import event
 from dds.runtime.workers import Worker
-from dds.storage.homes.home import Home, NodeConfig, NodeHome
+from dds.storage.homes.home import NodeConfig, NodeHome
 
 _log: Final = logging.getLogger("dds.node")
 
 
 class GatewayPart(Part):
-    def __init__(self, config: NodeConfig, files: NodeHome) -> None:
+    def __init__(self, config: NodeConfig, files: NodeHome, session: HomeSession | None = None) -> None:
+        """`session` is None for a node outside a home, which cannot have a gateway."""
         self._settings = Settings(
             config.gateway_host,
             (config.gateway_port,),
@@ -31,7 +32,7 @@ class GatewayPart(Part):
             config.gateway_dns,
             config.gateway_trusted_proxies,
         )
-        self._files, self._port = files, 0
+        self._files, self._session, self._port = files, session, 0
 
     def jobs(self) -> Mapping[str, Worker]:
         return {"gateway": Worker(self._serve)}
@@ -40,11 +41,10 @@ class GatewayPart(Part):
         return {"gateway": {"serving": bool(self._port), "port": self._port}}
 
     async def _serve(self) -> None:
-        home = Home(self._files.root.parent)
-        if home.node != self._files:
-            event(_log, logging.WARNING, "no gateway: this is not the node of a home")
+        if self._session is None:
+            event(_log, logging.WARNING, "no gateway: this is not the node of a home", node=self._files.root)
             return
-        async with open_client(home) as client, hosting(client, home, self._settings) as port:
+        async with self._session.client() as client, hosting(client, self._session.home, self._settings) as port:
             event(_log, logging.INFO, "gateway serves", host=self._settings.host, port=port)
             self._port = port
             try:

@@ -1,6 +1,7 @@
 """The daemon keeps connections open for its home's commands (transport/borrowing.py).
 
-They are separate from the connections of the daemon's own uploads, so a command never queues behind those.
+They carry the commands' traffic, not the daemon's, so they are not part of its session (session.py): a command must neither
+queue behind the daemon's uploads nor fall under the node's bandwidth limits just because a daemon is running.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ class Lending(Part):
         return {"home-connections": Worker(self.run)} if sys.platform == "linux" and self._home.config_file.exists() else {}
 
     async def run(self) -> None:
-        key, config = self._home.identity(), self._home.client_config()
+        key, config = await asyncio.to_thread(lambda: (self._home.identity(), self._home.client_config()))
         async with PeerClient(key, network=config.network) as client:
             network = Network(key, replace(config, lan=False, iroh=False), client)
             try:

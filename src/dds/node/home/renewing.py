@@ -74,8 +74,7 @@ class Renewing(Part):
             await keeper.renew([cid for cid in due if cid not in lost], now_ms)
 
     async def _fund(self, catalog: Catalog, now_ms: int) -> None:
-        home = self.session.home
-        if not home.config_file.exists() or not (limit := home.client_config().renew_limit):
+        if not (limit := (await self.session.config()).renew_limit):
             return
         network = await self.session.network()
         if (ledger := self.session.ledger(network)) is None:

@@ -1,6 +1,9 @@
-"""The home of a daemon: the identity, catalog and network view that its background jobs share.
+"""The daemon's one session under its home's identity, shared by uploads, scheduled jobs and the gateway.
 
-They are opened on first use, and again after a failure. This part starts before the parts that use it, so it stops after them.
+They share connections, the catalog, the ledger's nonces, and the node's DHT and bandwidth limits. Traffic under the node's own
+key is separate (repair/own_client.py), and so are the connections lent to commands (lending.py).
+
+Everything opens on first use, and again after a failure. This part starts before the parts that use it, so it stops after them.
 """
 
 from __future__ import annotations
@@ -8,9 +11,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from dds.client.discovery.network import Network
+from dds.client.discovery.network import Network, open_network
+from dds.client.payment.channels import Purse, PurseTerms
 from dds.ledger_client.client import LedgerClient
 from dds.node.part import Part
 from dds.protocol.addresses import all_loopback
@@ -18,7 +23,6 @@ from dds.storage.client_state.catalog import Catalog
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.home import ClientConfig, Home, NodeConfig, parse_host_port, parse_node_address
 from dds.transport.bandwidth import Bandwidth
-from dds.transport.client import PeerClient
 from dds.transport.dht import DHTNode
 
 if TYPE_CHECKING:
@@ -43,6 +47,7 @@ class HomeSession(Part):
         self._opening = asyncio.Lock()
         self._stack = AsyncExitStack()
         self._network: Network | None = None
+        self._opened_with: ClientConfig | None = None
         self._catalog: Catalog | None = None
 
     async def stop(self) -> None:
@@ -59,15 +64,23 @@ class HomeSession(Part):
                 self._stack.callback(self._catalog.close)
             return self._catalog
 
+    async def config(self) -> ClientConfig:
+        """Read the home's config.toml. A home without one has the defaults. Raises ConfigError."""
+        home, default = self.home, ClientConfig(self._config.network)
+        return await asyncio.to_thread(lambda: home.client_config() if home.config_file.exists() else default)
+
     async def network(self) -> Network:
-        """With nodes as they are known now.
+        """Return the network with a current node list. After config.toml changes it is a new one; running jobs keep the old.
 
         Raises:
             UnavailableError: no bootstrap node answers. The next call tries again.
         """
         async with self._opening:
-            is_new = self._network is None
-            network = self._network = self._network or await self._connect()
+            config = await self.config()
+            is_new = config != self._opened_with
+            if self._network is None or is_new:
+                self._network, self._opened_with = await self._connect(config), config
+            network = self._network
         if not is_new:
             await network.refresh()
         network.learn(self._peers())
@@ -75,31 +88,47 @@ class HomeSession(Part):
 
     @asynccontextmanager
     async def client(self) -> AsyncIterator[ClientSession]:
-        """For one job that needs logs or heads, and so a session that knows the ledger. The node's bandwidth limits apply."""
-        from dds.client.session import open_client
+        """The whole client API over this session, for one job. Raises as `network` does."""
+        from dds.client.session import ClientSession, open_client
 
-        async with open_client(self.home) as client:
-            client.network.client.share_limits(self._bandwidth)
+        if (await self.config()).iroh:  # an iroh endpoint is named by the home's key, which commands use too: open it briefly
+            async with open_client(self.home) as client:
+                client.network.client.share_limits(self._bandwidth)
+                yield client
+            return
+        client = ClientSession(await self.network(), await self.catalog(), self.home)
+        try:
             yield client
+            await client.batching.finish()
+        finally:
+            await client.close()
 
     def ledger(self, network: Network) -> LedgerClient | None:
-        """Where this home pays; config.toml is read each time, so that a change holds at once."""
-        address = self.home.client_config().ledger_access if self.home.config_file.exists() else None
-        return network.ledger(address) if address else None
+        """The ledger on which this home pays, if any."""
+        return network.configured_ledger()
 
-    async def _connect(self) -> Network:
-        config = self._config
+    async def _connect(self, home: ClientConfig) -> Network:
+        node = self._config
+        config = replace(
+            home,
+            network=node.network,
+            bootstrap=tuple(dict.fromkeys((*node.bootstrap, *home.bootstrap))),
+            dht_bootstrap=tuple(dict.fromkeys((*node.dht_bootstrap, *home.dht_bootstrap))),
+            lan=home.lan and not node.lan,  # the node passes on the peers that it finds
+            iroh=False,
+        )
+        seeds = [*map(parse_host_port, config.dht_bootstrap), *(parse_node_address(text)[1:] for text in config.bootstrap)]
+        is_cut_off = all_loopback([(node.host, 0)]) and not all_loopback(seeds)  # a DHT node on loopback cannot reach them
+        dht = None if is_cut_off else self._dht
+        remembered = self._peers()[1:]  # without this node, which answers even when the machine is offline
+        terms = PurseTerms(config.reading_deposit, config.reading_price_max)
         async with AsyncExitStack() as opened:
-            client = PeerClient(self.identity, network=config.network, bandwidth=self._bandwidth)
-            await opened.enter_async_context(client)
-            known = ClientConfig(config.network, config.bootstrap, config.dht_bootstrap)
-            ways_in = [parse_host_port(text) for text in config.dht_bootstrap]
-            ways_in += [parse_node_address(text)[1:] for text in config.bootstrap]
-            is_cut_off = all_loopback([(config.host, 0)]) and not all_loopback(ways_in)  # the node's: a command has its own
-            dht = None if is_cut_off else self._dht
-            remembered = self._peers()[1:]  # without this node, which answers offline too
-            network = Network(self.identity, known, client, dht, remembered=remembered, clock_ms=self._clock_ms)
-            await network.start()
-            opened.push_async_callback(network.stop)
+            purse = await asyncio.to_thread(
+                Purse, self.identity, node.network, self.home.catalog_file, terms, config.ledger_access
+            )
+            opened.push_async_callback(purse.close)
+            opening = open_network(self.identity, config, purse, remembered=remembered, dht=dht, clock_ms=self._clock_ms)
+            network = await opened.enter_async_context(opening)
+            network.client.share_limits(self._bandwidth)
             self._stack.push_async_callback(opened.pop_all().aclose)
             return network

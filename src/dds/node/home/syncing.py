@@ -31,7 +31,7 @@ class Syncing(Part):
 
     async def sync(self, now_ms: int) -> None:
         home = self._session.home
-        if not (home.config_file.exists() and catalog_mode(home).is_on):
+        if not await asyncio.to_thread(lambda: home.config_file.exists() and catalog_mode(home).is_on):
             return
         from dds.storage.client_state.sync_state import SyncState
 
@@ -51,7 +51,7 @@ class Syncing(Part):
 @asynccontextmanager
 async def releasing(session: HomeSession) -> AsyncIterator[None]:
     """See `CatalogSync.releasing`."""
-    if not catalog_mode(session.home).is_on:
+    if not (await asyncio.to_thread(catalog_mode, session.home)).is_on:
         yield
         return
     async with session.client() as client, client.catalog_sync.releasing():

@@ -41,7 +41,7 @@ class Upgrading(Part):
         network = await self._session.network()
         if (ledger := self._session.ledger(network)) is None:
             return
-        accepts_all = home.client_config().accept_quotes
+        accepts_all = (await self._session.config()).accept_quotes
         upgrader = Upgrader(network, catalog, home, ledger)
         result = await upgrader.run(lambda plan: [step for step in plan.steps if step.is_within_limit or accepts_all])
         if result.upgraded:

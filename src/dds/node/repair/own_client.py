@@ -1,6 +1,7 @@
 """The client that a node uses to move fragments, at lower priority than its readers and with direct access to its own store.
 
-Used for repair, graceful exit and the denylist; the callers decide what to move.
+A node has one, shared by repair, tiering, graceful exit, the denylist, heads and logs. It signs with the node's key; the home's
+identity has its own session (home/session.py). It is not the node's main client, whose audit answers must never be slowed.
 """
 
 from __future__ import annotations

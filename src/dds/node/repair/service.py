@@ -53,7 +53,8 @@ _log: Final = logging.getLogger("dds.repair")
 class NodeRepair(Part):
     """One node's. `on_entries` is told what the ledger says of the segments that it holds."""
 
-    def __init__(self, node: RepairContext, ledger: LedgerClient) -> None:
+    def __init__(self, node: RepairContext, ledger: LedgerClient, client: OwnClient | None = None) -> None:
+        """A `client` that is passed in stays its owner's to stop."""
         config = node.config
         self.node, self.ledger, self._clock = node, ledger, EpochClock(ledger)
         self.holders = HolderIndex(node.repairs_file.with_name(DIRECTORY))
@@ -61,7 +62,7 @@ class NodeRepair(Part):
         self.absence = AbsenceWatcher(ledger, self.absences)
         self.checker = Checker(NodeID(node.key.public), self.absences)
         self.neighbours, self.queue = self.holders.neighbours, self.checker.queue
-        self.client = OwnClient(node)
+        self.client, self._owns_client = client or OwnClient(node), client is None
         self.book = RepairRecorder(node.repairs_file)
         self.health_now: dict[str, int] = {}  # segments by their health
         self._supplied: dict[SegmentID, list[NodeID]] = {}  # new holders by this node's repairs, who lack the manifests
@@ -101,7 +102,8 @@ class NodeRepair(Part):
         }
 
     async def stop(self) -> None:
-        await self.client.stop()
+        if self._owns_client:
+            await self.client.stop()
 
     def on_entries(self, after: bytes, last: bytes, entries: Mapping[SegmentID, Segment | None]) -> None:
         """What the ledger has of the segments held here, with after < id <= last."""
