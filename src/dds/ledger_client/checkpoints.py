@@ -21,12 +21,12 @@ from dds.storage.ledger_state.checkpoint_file import CheckpointWriter
 from dds.wire.ledger_api import Head
 from dds.wire.ledger_checkpoint import FIRST_PART, HEAD_PART, INDEX_PART
 
-GENESIS_PIECE: Final = 0  # of a file; the parts come behind it
+GENESIS_PIECE: Final = 0  # its position in the file; the parts follow
 
 
 @dataclass(frozen=True, slots=True)
 class Offered:
-    """A checkpoint that a host has, its index checked."""
+    """A host's checkpoint, with its index verified."""
 
     client: LedgerClient
     head: Head
@@ -95,12 +95,12 @@ async def fetch(
     *,
     height: int | None = None,
 ) -> Head:
-    """Have a checkpoint at `path`: the one that an earlier call has begun with, that of `height`, or the host's newest.
-    `report`: parts done, of all.
+    """Download a checkpoint to `path`: the one that an earlier call started, that of `height`, or the host's newest. `report`
+    receives the parts done and their total.
 
     Raises:
-        NotFoundError: the host has none. PeerProtocolError: what it sent does not hold; nothing stays.
-        RemoteError: it could not be had any more; the same call goes on.
+        NotFoundError: the host has none. PeerProtocolError: its data is invalid; the file is discarded.
+        RemoteError: the download was interrupted; the same call resumes it.
     """
     writer = CheckpointWriter(path, resume=True)
     goes_on = True
@@ -122,7 +122,7 @@ async def fetch(
 
 
 async def _begin(client: LedgerClient, writer: CheckpointWriter, wanted_height: int | None) -> Offered:
-    """The checkpoint that is in the file already, as far as it holds; else the one wanted, from its beginning."""
+    """Resume the valid part of the checkpoint in the file, or else start the requested one."""
     found = await _chosen(client, wanted_height)
     begun = GENESIS_PIECE + 1 + FIRST_PART
     if writer.pieces >= begun:
@@ -130,7 +130,7 @@ async def _begin(client: LedgerClient, writer: CheckpointWriter, wanted_height: 
             height = client.past_head(writer.piece(GENESIS_PIECE + 1 + HEAD_PART)).height
             if height in {offer.height for offer in (await client.kept()).checkpoints}:
                 found = await offered(client, height)
-        except PeerProtocolError:  # of another ledger, or damaged: begin anew
+        except PeerProtocolError:  # from another ledger, or damaged: start again
             pass
         wanted = [found.head_raw, found.index_raw]
         if [writer.piece(GENESIS_PIECE + 1 + number) for number in (HEAD_PART, INDEX_PART)] == wanted:
@@ -143,7 +143,7 @@ async def _begin(client: LedgerClient, writer: CheckpointWriter, wanted_height: 
 
 
 def _holding(found: Offered, writer: CheckpointWriter, begun: int) -> int:
-    """How many of the parts with entries that are in the file hold: a power loss may have left others."""
+    """Count the valid parts in the file. A power loss may have left invalid ones."""
     for number in range(min(writer.pieces - begun, found.checkpoint.parts)):
         try:
             found.checkpoint.buckets(number, writer.piece(begun + number))

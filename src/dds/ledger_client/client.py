@@ -1,8 +1,8 @@
-"""A ledger seen from outside: transactions go in, proven entries and events come out.
+"""The ledger client: sends transactions, and returns proven entries and events.
 
-reader.py does the reading, and sender.py assigns nonces. Outcomes are a host's word; a replay checks them.
-Sending the same transaction again, to any host, is safe: a nonce counts once. A program has one client for each ledger, so that
-its parts share requests and nonces; another program that uses the same key costs both of them a few attempts.
+reader.py does the reading, and sender.py assigns nonces. Outcomes are not proven; a replay checks them. Resending a transaction
+to any host is safe, because a nonce counts once. A program has one client per ledger, so that its parts share requests and
+nonces; another program with the same key costs both a few retries.
 
     async with open_ledger("NODEID@127.0.0.1:4100", network="devnet") as ledger:
         done = await ledger.submit(key, Transfer(to, amount))
@@ -67,9 +67,9 @@ _told: Final = logging.getLogger(TOLD)
 async def open_ledger(
     address: str | LedgerAccess, *, network: str, key: SigningKey | None = None, journal: Path | None = None
 ) -> AsyncIterator[LedgerClient]:
-    """A client of the ledger at `address`: its hosts, or one "NODEID@host:port". `key` is only for TLS; None is anonymous.
+    """Open a client of the ledger at `address`: its hosts, or one "NODEID@host:port". `key` is only for TLS; None is anonymous.
 
-    `journal`: a directory to remember in what is sent, so that a program that is cut off can be repeated (`repeat`).
+    `journal` is a directory that records sent transactions, so that an interrupted program can be rerun safely (`repeat`).
 
     Raises:
         InputError: not an address.
@@ -105,19 +105,19 @@ class LedgerClient(LedgerReader):
     def __init__(self, peers: PeerClient, host: NodeID, *further: NodeID, network: str, genesis: bytes | None = None) -> None:
         super().__init__(peers, host, *further, network=network, genesis=genesis)
         self.upgrade = Upgrade()  # as of the last time that anything was signed
-        self._names: tuple[str, ...] = (network,)  # what is signed for
-        self._named_epoch: int | None = None  # as of which epoch
+        self._names: tuple[str, ...] = (network,)  # the network names to sign for
+        self._named_epoch: int | None = None  # the epoch in which they were read
         self.prefetches: list[Prefetch] = []
         self._senders: dict[bytes, AccountSender] = {}
-        self.journal_dir: Path | None = None  # where what is sent is remembered
+        self.journal_dir: Path | None = None  # where sent transactions are recorded
         self._journals: list[Journal] = []
 
     async def submit(self, key: SigningKey, body: AnyBody, *, escrow_max: int | None = None) -> TxDone:
-        """Send one transaction; returns when it is final and durable. `escrow_max`: the most that it takes from an escrow,
+        """Send one transaction, and return when it is final and durable. `escrow_max` is the most that it takes from an escrow,
         which a body that pays rent must state under a spending limit.
 
         Raises:
-            LedgerRefused: the rules say no; `refusal` is their code. OverLimit: it was not sent.
+            LedgerRefused: the rules refuse it; `refusal` is their code. OverLimit: it was not sent.
         """
         (outcome,) = await self.submit_many(key, [body], escrow_max=None if escrow_max is None else [escrow_max])
         if isinstance(outcome, LedgerRefused):
@@ -127,8 +127,9 @@ class LedgerClient(LedgerReader):
     async def submit_many(
         self, key: SigningKey, bodies: Sequence[AnyBody], *, escrow_max: Sequence[int] | None = None
     ) -> list[TxDone | LedgerRefused]:
-        """Send transactions in this order; a refused one does not hold up those behind it. Each is done once at most.
-        `escrow_max`: as in `submit`, for each body."""
+        """Send transactions in order, each at most once. A refused one does not block later ones. `escrow_max` is as in
+        `submit`, for each body.
+        """
         done: list[TxDone | LedgerRefused] = []
         sender = self._sender_of(key)
         for start in range(0, len(bodies), SUBMIT_TXS_MAX):
@@ -138,15 +139,16 @@ class LedgerClient(LedgerReader):
         return done
 
     async def repeat(self, key: SigningKey, is_same: Callable[[AnyBody], bool]) -> TxDone | None:
-        """What such a transaction did that a program sent which was cut off before it knew; None: none was done. To be asked
-        before anything else is submitted with the key."""
+        """Return the result of an equal transaction that an interrupted program sent, or None if none was applied. Call this
+        before submitting anything else with the key.
+        """
         sent = await self._sender_of(key).repeat(is_same)
         done = None if sent is None else self._outcome(*sent)
         return replace(done, is_repeated=True) if isinstance(done, TxDone) else None
 
     @property
     def is_unsettled(self) -> bool:
-        """Something was sent of which nobody knows what became."""
+        """Whether a sent transaction has an unknown outcome."""
         return any(journal.is_open for journal in self._journals)
 
     def close_journals(self) -> None:
@@ -177,7 +179,7 @@ class LedgerClient(LedgerReader):
         return found.nonce if found is not None else 0
 
     async def signed_networks(self) -> tuple[str, ...]:
-        """The names that promises of money may be signed for on this ledger, first the one to sign for.
+        """Return the network names that vouchers may be signed for, the preferred one first.
 
         Raises:
             UnsupportedVersion: it follows rules that this release does not know.
@@ -187,13 +189,13 @@ class LedgerClient(LedgerReader):
         return self._names
 
     async def find_before_signing(self, key: SigningKey, wanted: Sequence[Wanted]) -> list[Any]:
-        """The chain, the key's account and `wanted` as stored, in a request that also brings what signing needs."""
+        """Return the chain, the key's account and `wanted` as stored, in a request that also fetches what signing needs."""
         chain, account, *others = await self._ask_names([(ACCOUNTS, key.public), *wanted], is_shown=True)
         self._sender_of(key).note_nonce(0 if account is None else account.nonce)
         return [chain, account, *others]
 
     async def _ask_names(self, beside: Sequence[Wanted], *, is_shown: bool = False) -> list[Any]:
-        """What is signed for on this ledger, in one request with entries that are needed anyway; the chain and those."""
+        """Fetch the names to sign for, together with other entries. Returns the chain and those entries."""
         wanted: list[Wanted] = [(UPGRADE, b""), (CHAIN, b""), *beside]
         found: list[Any] = []
         while len(found) < len(wanted):
@@ -206,7 +208,7 @@ class LedgerClient(LedgerReader):
         return [chain, *others]
 
     def _tell_coming(self, upgrade: Upgrade) -> None:
-        """Once: until when this release will do."""
+        """Warn once about upcoming rules that this release does not support."""
         if (
             upgrade.next_version > NEWEST
             and self.upgrade.next_version != upgrade.next_version

@@ -72,7 +72,7 @@ class Failover:
         self.order.sort(key=lambda each: each != host)
 
     async def ask(self, request: Callable[[HostLink], Awaitable[T]], usable: Collection[NodeID], hedge_s: float) -> T:
-        """The first result of `request` at a `usable` host; a further one is asked after each `hedge_s` without any.
+        """Return the first result of `request` from a `usable` host. Another host is asked after each `hedge_s` without one.
 
         Raises:
             RemoteError: every host has failed.
@@ -93,7 +93,7 @@ class Failover:
             failures += 1
 
     async def _round(self, request: Callable[[HostLink], Awaitable[T]], hosts: Sequence[NodeID], hedge_s: float) -> T:
-        """Ask each host once. One that is out of sync is asked again last: without a quorum, old state is all there is."""
+        """Ask each host once. A host that is out of sync is asked again last, since without a quorum only old state exists."""
         loop = asyncio.get_running_loop()
         waiting = deque(HostLink(self._peers, host, in_sync=len(hosts) > 1) for host in hosts)
         running: dict[asyncio.Task[T], tuple[HostLink, float]] = {}
@@ -135,7 +135,7 @@ def _is_transient(error: RemoteError) -> bool:
 
 
 def _most_telling(errors: Collection[RemoteError]) -> RemoteError:
-    """A 404 is an answer. Otherwise any host that may recover is a reason to try again."""
+    """Choose the error to raise: a 404 is an answer; otherwise prefer one that is worth a retry."""
     return max(errors, key=lambda error: (is_missing(error), _is_transient(error), isinstance(error, PeerRefused)))
 
 

@@ -50,13 +50,13 @@ def broken(host: NodeID, problem: str) -> PeerProtocolError:
 
 class TrustedHeads:
     def __init__(self, hosts: Sequence[NodeID], network: str, genesis: bytes | None) -> None:
-        """`genesis`: the hash to insist on; None pins that of the first accepted head."""
+        """`genesis` is the required hash; None pins that of the first accepted head."""
         self.hosts, self.genesis, self._network = tuple(hosts), genesis, network
         self.latest: dict[NodeID, Head] = {}  # the newest accepted head of each host
         self.dispute: Dispute | None = None  # not settled yet
         self.outvoted: dict[NodeID, Dispute] = {}
-        self._reached = dict.fromkeys(hosts, 0)  # by heads and by outcomes of transactions
-        self.went_back = False  # a host's head was refused as older than what was seen: it lags, or was restored
+        self._reached = dict.fromkeys(hosts, 0)  # each host's height, from heads and transaction outcomes
+        self.went_back = False  # a head was refused as too old: its host lags, or was restored
         self._verified: tuple[bytes, Head, bytes] | None = None  # most answers repeat the last head
 
     def start_over(self) -> None:
@@ -70,7 +70,7 @@ class TrustedHeads:
 
     @property
     def floor(self) -> int:
-        """No answer that is requested from now on may be older than this height."""
+        """The minimum height of any answer requested from now on."""
         return max(self._reached.values())
 
     @property
@@ -85,7 +85,7 @@ class TrustedHeads:
             self._reached[host] = max(self._reached[host], height)
 
     def open(self, host: NodeID, raw: bytes, *, any_signer: bool = False) -> Head:
-        """A head of any height that came from `host`, signed by it or, with `any_signer`, by any trusted host.
+        """Verify a head of any height from `host`, signed by it or, with `any_signer`, by any trusted host.
 
         Raises:
             PeerProtocolError: it is malformed, signed by another key, or of another ledger.
@@ -104,7 +104,7 @@ class TrustedHeads:
         return head
 
     def accept(self, host: NodeID, raw: bytes, floor: int) -> Head:
-        """The current head of `host`. `floor`: as of when it was requested.
+        """Accept the current head of `host`. `floor` is the value from when it was requested.
 
         Raises:
             PeerProtocolError: as `open`, or the host contradicts itself.

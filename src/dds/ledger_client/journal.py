@@ -2,8 +2,9 @@
 
     DIR/<account>-<random>.txs     [sent ms, transactions as signed]; held by flock(2) while its program lives
 
-Decides what is remembered, and for how long the same request is taken for that one, repeated. Does not decide what became of a
-transaction (sender.py). A file that is no record was not finished, so what it would name was never sent.
+Decides what is recorded, and for how long an equal request counts as a retry. sender.py determines the outcomes. An invalid
+file was never completed, so its transactions were never sent.
+
 Source: docs/manual/money.md, "Interrupted payments".
 """
 
@@ -25,8 +26,8 @@ from dds.storage.homes.home import private_directory
 from dds.wire.codec import Message, decode, encode
 from dds.wire.ledger_api import SUBMIT_BYTES_MAX
 
-REPEAT_MS_MAX: Final = 20 * 3_600_000  # after that an equal request is a new one: what is paid daily must not stay out
-KEPT_MS_MAX: Final = 24 * 3_600_000  # of a record that nobody asked for
+REPEAT_MS_MAX: Final = 20 * 3_600_000  # after this an equal request is new, so that a daily payment is not skipped
+KEPT_MS_MAX: Final = 24 * 3_600_000  # for a record that nobody adopts
 _FILE_MODE: Final = 0o600
 
 
@@ -36,16 +37,16 @@ class Record(Message, frozen=True):
 
 
 class Journal:
-    """Of one account, in one program. Writes are synced: they take a few ms each."""
+    """One account's journal in one program. Writes are synced, and take a few ms each."""
 
     def __init__(self, directory: Path, account: bytes) -> None:
         self._directory, self._name = directory, id_text(account)
         self._path: Path | None = None
         self._descriptor = -1
-        self.is_open = False  # something was sent, and nobody knows its end
+        self.is_open = False  # a sent transaction has an unknown outcome
 
     def note(self, txs: Sequence[bytes]) -> None:
-        """They are about to be sent; what was noted before is settled. Where the disk says no, they are sent unremembered."""
+        """Record transactions before they are sent, replacing the settled ones. If the disk fails, they are sent unrecorded."""
         self.is_open = True
         with suppress(OSError, ConfigError):
             if self._path is None:
@@ -55,7 +56,7 @@ class Journal:
             sync_file(self._descriptor)
 
     def settle(self) -> None:
-        """What became of them is known. The file stays until `close`: whoever asked has not been told yet."""
+        """Mark the outcomes as known. The file stays until `close`, because the caller has not been told yet."""
         self.is_open = False
 
     def close(self) -> None:
@@ -74,9 +75,9 @@ class Journal:
         return self._directory.glob(f"{self._name}-*.txs")
 
     def adopt(self, is_wanted: Callable[[bytes], bool]) -> bytes | None:
-        """A transaction that a program left, which ended without knowing what became of it: now it is under way here."""
+        """Take over a transaction that another program left with an unknown outcome."""
         for path in sorted(self._left()) if self._path is None else ():
-            with suppress(OSError):  # gone meanwhile, or its program lives
+            with suppress(OSError):  # deleted meanwhile, or its program is still running
                 descriptor = os.open(path, os.O_RDWR)
                 if self._take_over(path, descriptor, is_wanted):
                     self._path, self._descriptor, self.is_open = path, descriptor, True
@@ -96,14 +97,14 @@ class Journal:
         return age_ms < REPEAT_MS_MAX and len(record.txs) == 1 and is_wanted(record.txs[0]) and path.exists()
 
     def _create(self) -> None:
-        """Under its name only once it is locked: nobody shall take it for one that was left."""
+        """Give the file its name only once it is locked, so that nobody takes it for abandoned."""
         private_directory(self._directory)
         path = self._directory / f"{self._name}-{secrets.token_hex(8)}.txs"
         new = path.with_suffix(".new")
         self._descriptor = os.open(new, os.O_RDWR | os.O_CREAT | os.O_EXCL, _FILE_MODE)
         fcntl.flock(self._descriptor, fcntl.LOCK_EX)
         new.rename(path)
-        FileOps().sync_directory(self._directory)  # or a power cut takes the name, and with it what was sent
+        FileOps().sync_directory(self._directory)  # or a power cut could lose the file
         self._path = path
 
 

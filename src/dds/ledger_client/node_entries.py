@@ -11,10 +11,10 @@ from dds.protocol.repair.absence import NodeEntries
 
 
 async def node_entries(ledger: LedgerPort, numbers: Sequence[int]) -> NodeEntries:
-    """The registration and the audit record of each.
+    """Return each node's registration and audit record.
 
     Raises:
-        DDSError: the ledger cannot be asked.
+        DDSError: the ledger is unreachable.
     """
     keys: list[Key] = [(table, number_key(number)) for number in numbers for table in (NODES, STANDINGS)]
     found = await ledger.find_many(keys) if keys else []

@@ -32,7 +32,7 @@ class Prefetch:
 
     @contextmanager
     def riding(self, queue: list[Prefetch]) -> Iterator[None]:
-        """Wait in a ledger client's queue, whose first member goes with each submission."""
+        """Wait in a ledger client's queue, whose first member is sent with each submission."""
         queue.append(self)
         try:
             yield
@@ -40,7 +40,7 @@ class Prefetch:
             queue.remove(self)
 
     def proven(self, wanted: Sequence[Wanted]) -> tuple[list[Any], bytes] | None:
-        """As `LedgerClient.proven`, if these are the first entries that came and all of them exist."""
+        """Like `LedgerClient.proven`, if these were the first entries received and all of them exist."""
         count = len(wanted)
         if self.verified is None or self.wanted[:count] != list(wanted):
             return None
@@ -55,11 +55,11 @@ class NodeNumbers:
 
     def __init__(self) -> None:
         self.ids: dict[int, NodeID] = {}
-        self.count = NODES_AHEAD_MAX  # registered ever; a guess until the ledger has told
+        self.count = NODES_AHEAD_MAX  # nodes ever registered; an estimate until the ledger reports it
 
     def unknown(self, numbers: Sequence[int]) -> list[Wanted]:
         return [(NODES, number_key(number)) for number in numbers if number not in self.ids]
 
     def ahead(self) -> list[Wanted]:
-        """Entries to add to another request, so that they need none of their own later."""
+        """Return entries to add to another request, which saves a request later."""
         return self.unknown(range(self.count))[:NODES_AHEAD_MAX] if self.count <= NODES_PREFETCHED_MAX else []

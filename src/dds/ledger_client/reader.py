@@ -1,7 +1,7 @@
-"""Reading a ledger from outside: proven entries, heads, events, blocks and checkpoints.
+"""Reads a ledger: proven entries, heads, events, blocks and checkpoints.
 
-An entry is accepted when its proof leads to a head that heads.py accepts. Events are a host's word; a replay checks
-them. failover.py chooses the host, survey.py compares hosts, and client.py adds transactions.
+An entry is accepted when its proof leads to a head that heads.py accepts. Events are not proven; a replay checks them.
+failover.py chooses the host, survey.py compares hosts, and client.py adds transactions.
 
 Source: docs/spec/ledger.md, "App hash and proofs".
 """
@@ -57,7 +57,7 @@ from dds.wire.ledger_api import (
 )
 from dds.wire.ledger_checkpoint import KEPT_BYTES_MAX, PART_BYTES_MAX, KeptReply
 
-BULK_TIMEOUT_S: Final = 120.0  # a block, the genesis
+BULK_TIMEOUT_S: Final = 120.0  # for a block or the genesis
 READ_HEDGE_S: Final = 0.75  # until the next host is asked too; a new connection at 200 ms round trip takes 0.6 s
 BULK_HEDGE_S: Final = 15.0
 
@@ -73,14 +73,14 @@ class LedgerReader:
     """
 
     def __init__(self, peers: PeerClient, host: NodeID, *further: NodeID, network: str, genesis: bytes | None = None) -> None:
-        """`genesis`: the genesis hash to insist on; else that of the first head that is seen."""
+        """`genesis` is the required genesis hash; by default, that of the first head seen."""
         self.network, self._peers = network, peers
         self._heads = TrustedHeads((host, *further), network, genesis)
         self._failover = Failover(peers, self._heads.hosts)
         self.survey = Survey(peers, self._heads, self._failover)
-        self._looked_height = 0  # of the newest head under which this program was shown entries
+        self._looked_height = 0  # of the newest head whose entries this program has seen
         self.numbers = NodeNumbers()
-        self.rollbacks = 0  # noticed so far: what was read before one may be wrong
+        self.rollbacks = 0  # noticed so far; entries read before one may be wrong
 
     @property
     def host(self) -> NodeID:
@@ -93,20 +93,20 @@ class LedgerReader:
         return frozenset(self._heads.trusted)
 
     def trusts(self, signer: bytes, head: Head) -> bool:
-        """Whether a head that somebody else presents is of this ledger."""
+        """Whether a head presented by a third party belongs to this ledger."""
         return signer in self.signers and self._heads.genesis in (None, head.genesis_hash)
 
     # ---- entries
 
     async def find(self, table: Table[V], identifier: bytes = b"") -> V | None:
-        """An entry, proven to be there, or None, proven to be absent."""
+        """Return an entry, or None if it is absent. Both are proven."""
         (found,) = await self.find_many([(table, identifier)])
         return cast("V | None", found)
 
     async def find_many(self, wanted: Sequence[Wanted]) -> list[Any]:
-        """Entries in the order asked. Those of one answer are as of one head; long lists take several answers.
+        """Return the entries in order. Long lists take several replies, which may have different heads.
 
-        The ends of a segment's sponsorships are epochs, also where the ledger counts them otherwise.
+        The ends of a segment's sponsorships are returned as epochs, even if the ledger stores them otherwise.
         """
         clock: list[Wanted] = [(CHAIN, b""), (RENT, b"")] if any(each[0] is SEGMENTS for each in wanted) else []
         found: list[Any] = []
@@ -135,7 +135,7 @@ class LedgerReader:
         return await self._ask(read, READ_HEDGE_S)
 
     def _checked(self, host: NodeID, reply: EntriesReply, wanted: Sequence[Wanted], floor: int, *, is_shown: bool) -> list[Any]:
-        """`is_shown`: whoever uses this client learns what the entries say."""
+        """`is_shown`: the entries are returned to this client's user."""
         keys = [table.key(identifier) for table, identifier in wanted]
         head = self._heads.accept(host, reply.head, floor)
         if not 0 < len(reply.entries) <= len(keys):
@@ -154,14 +154,14 @@ class LedgerReader:
         return values
 
     async def node_ids(self, numbers: Sequence[int]) -> list[NodeID]:
-        """Of nodes that the ledger has named. Only a rollback changes what a number means, so each is asked for once."""
+        """Return the IDs of numbered nodes. Only a rollback changes a number's meaning, so they are cached."""
         while unknown := self.numbers.unknown(numbers):  # a rollback meanwhile empties the cache
             if None in await self.find_many(unknown):
                 raise UnavailableError("the ledger no longer has a node that it named: it was restored", hint="try again")
         return [self.numbers.ids[number] for number in numbers]
 
     async def proven(self, wanted: Sequence[Wanted]) -> tuple[list[Any], bytes]:
-        """A few entries under one head, and an EntriesReply's bytes that prove them to whoever trusts the same host."""
+        """Return a few entries under one head, and the EntriesReply that proves them to anyone who trusts the same host."""
         values, reply = await self._entries(wanted, is_shown=True)
         if len(values) < len(wanted):
             raise broken(self.host, f"{len(values)} of {len(wanted)} entries")
@@ -190,7 +190,7 @@ class LedgerReader:
         return await self.head(), True
 
     async def _continues(self, earlier: Head, newest: Head) -> bool:
-        """Also true where the block is pruned, so that nobody can tell."""
+        """Also true if the block is pruned, so that it cannot be checked."""
         lineage = compare(earlier, newest)
         if lineage != Lineage.AHEAD:
             return lineage == Lineage.SAME
@@ -217,9 +217,9 @@ class LedgerReader:
         after: int = 0,
         limit: int = EVENTS_PER_QUERY_MAX,
     ) -> list[LedgerEvent]:
-        """Events that fit every filter given, behind the cursor `after`, oldest first, at most `limit` and at most a page.
+        """Return up to `limit` events, and at most a page, that match all filters and follow the cursor `after`, oldest first.
 
-        Fewer than `limit` need not mean the end; an empty list does.
+        Only an empty list marks the end.
         """
         request = EventsRequest(account, node, contract, segment, tx_id, after, min(limit, EVENTS_PER_QUERY_MAX))
 
@@ -241,7 +241,7 @@ class LedgerReader:
             after = page[-1].seq
 
     async def block(self, height: int) -> BlockReply:
-        """One block as it is kept, for whoever replays the ledger.
+        """Return a block as stored, for a replay.
 
         Raises:
             PeerRefused: there is no such block (404).
@@ -250,17 +250,17 @@ class LedgerReader:
         return self._parse(raw, BlockReply, BLOCK_REPLY_BYTES_MAX)
 
     async def genesis(self) -> Genesis:
-        """What the ledger began with; its hash is that of the heads."""
+        """Return the genesis, whose hash the heads carry."""
         await self.head()
         raw = await self._get("/v1/ledger/genesis", GENESIS_BYTES_MAX, BULK_TIMEOUT_S)
         if genesis_hash(raw) != self._heads.genesis:
             raise broken(self.host, "a genesis that does not match its heads")
         return self._parse(raw, Genesis, GENESIS_BYTES_MAX)
 
-    # ---- what the host keeps of the past
+    # ---- history
 
     async def kept(self) -> KeptReply:
-        """From where on there are blocks and events, and which checkpoints."""
+        """Return the host's first retained block and event, and its checkpoints."""
         try:
             raw = await self._get("/v1/ledger/kept", KEPT_BYTES_MAX, READ_TIMEOUT_S)
         except PeerRefused as error:
@@ -270,7 +270,7 @@ class LedgerReader:
         return self._parse(raw, KeptReply, KEPT_BYTES_MAX)
 
     async def checkpoint_part(self, height: int, number: int) -> bytes:
-        """A part of a checkpoint as it came, to be checked.
+        """Return a part of a checkpoint, unverified.
 
         Raises:
             PeerRefused: the host has no such checkpoint, or not any more (404).
@@ -296,7 +296,7 @@ class LedgerReader:
         return raw
 
     def past_head(self, raw: bytes) -> Head:
-        """A head of this ledger that any trusted host has signed, of whatever height."""
+        """Verify a head of any height, signed by any trusted host."""
         return self._heads.open(self.host, raw, any_signer=True)
 
     def _parse(self, raw: bytes, kind: type[T], max_bytes: int = ENTRIES_REPLY_BYTES_MAX) -> T:
@@ -305,7 +305,7 @@ class LedgerReader:
         except FormatError as error:
             raise broken(self.host, error.message) from None
 
-    # ---- asking
+    # ---- requests
 
     async def _ask(self, request: Callable[[HostLink], Awaitable[T]], hedge_s: float) -> T:
         rollbacks = self.rollbacks
@@ -340,7 +340,7 @@ class LedgerReader:
         return self._heads.accept(link.host, await link.signed_head(), floor)
 
     async def _require_current(self, link: HostLink) -> None:
-        """For answers that carry no head: the host must be of this ledger and not lag. Free unless the host is a new one."""
+        """For replies without a head: check that the host is current and on this ledger. Only a new host costs a request."""
         is_unchecked = self._heads.genesis is not None and link.host not in self._heads.latest
         if is_unchecked or self._heads.may_lag(link.host):
             await self._head_of(link)

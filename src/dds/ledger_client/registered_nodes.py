@@ -16,7 +16,7 @@ SAMPLE_MAX: Final = 64
 
 
 async def registered_nodes(ledger: LedgerClient) -> list[NodeID]:
-    """All that are not offline, or a random sample in a large network.
+    """Return all nodes that are not offline, or a random sample in a large network.
 
     Raises:
         DDSError: the ledger cannot be read.
@@ -33,7 +33,7 @@ async def registered_nodes(ledger: LedgerClient) -> list[NodeID]:
 
 
 async def departed_nodes(ledger: LedgerClient, nodes: Sequence[NodeID]) -> set[NodeID]:
-    """Those that were registered, and have retired or completed a graceful exit, which closes a node's offer.
+    """Return the nodes that have retired or completed a graceful exit, which closes a node's offer.
 
     Raises:
         DDSError: the ledger cannot be read.

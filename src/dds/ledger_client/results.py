@@ -1,4 +1,4 @@
-"""What the ledger's client reports of transactions and events."""
+"""The ledger client's result types for transactions and events."""
 
 from dataclasses import dataclass
 
@@ -7,18 +7,18 @@ from dds.ledger.events import Event
 
 @dataclass(frozen=True, slots=True)
 class TxDone:
-    """A transaction that did what it says. `events`: what it did; `whole` is False where the host left some out."""
+    """An applied transaction and its events. `whole` is False if the host omitted some."""
 
     tx_id: bytes
     height: int
     events: tuple[Event, ...]
     whole: bool = True
-    is_repeated: bool = False  # a program had sent it that was cut off
+    is_repeated: bool = False  # an interrupted program had already sent it
 
 
 @dataclass(frozen=True, slots=True)
 class LedgerEvent:
-    """`seq` is the cursor to go on from; `tx_id` is empty for an epoch's change."""
+    """`seq` is the cursor to continue from. `tx_id` is empty for an epoch change."""
 
     seq: int
     height: int

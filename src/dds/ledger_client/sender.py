@@ -40,27 +40,27 @@ from dds.wire.ledger_api import OTHER_RULES, OUTCOME_PRUNED, SUBMIT_BYTES_MAX, S
 from dds.wire.seal import plain_name
 
 BAD_NONCE: Final = "bad-nonce"
-NONCE_ATTEMPTS_MAX: Final = 24  # of one transaction
-CONTENDED_PAUSE_S: Final = 0.004  # the longest before the second attempt; doubled each time
+NONCE_ATTEMPTS_MAX: Final = 24  # per transaction
+CONTENDED_PAUSE_S: Final = 0.004  # the longest pause before the second attempt; doubled each time
 CONTENDED_PAUSE_S_MAX: Final = 0.25
 
-SAME_ATTEMPTS_MAX: Final = 40  # to have the same bytes settled: half a minute, beside what each answer takes
-SAME_PAUSE_S: Final = 0.05  # before the second of these; doubled each time
+SAME_ATTEMPTS_MAX: Final = 40  # resends of the same bytes: half a minute, plus the round trips
+SAME_PAUSE_S: Final = 0.05  # before the first resend; doubled each time
 SAME_PAUSE_S_MAX: Final = 1.0
 
 AskNonce = Callable[[bytes], Awaitable[int]]
-Sent = tuple[bytes, TxOutcome]  # the signed bytes, and what became of them
+Sent = tuple[bytes, TxOutcome]  # the signed bytes and their outcome
 
 
 class Submit(Protocol):
-    """Sends signed bytes, again where the answer was lost; what became of each. `again`: they may have been sent before."""
+    """Sends signed bytes, resending if the reply is lost, and returns the outcomes. `again`: they may have been sent before."""
 
     async def __call__(self, raws: Sequence[bytes], *, again: bool = False) -> list[TxOutcome]: ...
 
 
 @dataclass(slots=True, eq=False)
 class _Item:
-    """One body; `call` is shared by those that were handed in together."""
+    """One body. Bodies that were submitted together share `call`."""
 
     body: AnyBody
     call: object
@@ -70,7 +70,7 @@ class _Item:
 
 @dataclass(frozen=True, slots=True)
 class _Unknown:
-    """What was under way when the ledger could not be had any more."""
+    """The transactions in flight when the ledger became unreachable."""
 
     bodies: Sequence[AnyBody]
     raws: Sequence[bytes]
@@ -78,9 +78,9 @@ class _Unknown:
 
 
 class AccountSender:
-    """Of one key, in one event loop. `ask_nonce` gives the account's next nonce, as proven by the last block; asking brings
-    `signed_for` up to date, the name that transactions are signed for. `journal` remembers what is under way beyond the end of
-    this program."""
+    """The sender of one key, in one event loop. `ask_nonce` returns the account's next nonce as proven by the last block, and
+    refreshes `signed_for`, the network name to sign for. `journal` records transactions in flight for a later program.
+    """
 
     def __init__(
         self,
@@ -97,7 +97,7 @@ class AccountSender:
         self._looked_height = looked_height  # of the newest block whose entries this program has asked for
         self._unknown: _Unknown | None = None
         self._waiting: list[_Item] = []
-        self._nonce: int | None = None  # the next, where it is known
+        self._nonce: int | None = None  # the next nonce, if known
         self._task: asyncio.Task[None] | None = None
 
     @property
@@ -113,13 +113,12 @@ class AccountSender:
         self._nonce = None
 
     async def send(self, bodies: Sequence[AnyBody], escrow_max: Sequence[int] | None = None) -> list[Sent]:
-        """Returns when all of them are final. Who is cancelled does not learn what becomes of those under way; those that
-        still waited are not sent. `escrow_max`: for each body, the most that it takes from an escrow.
+        """Return when all transactions are final. On cancellation, queued ones are not sent, and the outcomes of those in
+        flight stay unknown. `escrow_max` is the most that each body takes from an escrow.
 
         Raises:
             OverLimit: they exceed a spending limit, and none is sent.
-            RemoteError, UnavailableError: the ledger cannot be had, or settles nothing; nobody can say what became of those
-                that were under way.
+            RemoteError, UnavailableError: the ledger is unreachable or stalled; the outcomes of those in flight are unknown.
         """
         charges = Charges(bodies, escrow_max)
         loop, call = asyncio.get_running_loop(), object()
@@ -135,38 +134,38 @@ class AccountSender:
                 )
             return sent
         finally:
-            for item in items:  # one has failed, or the caller is cancelled: nobody waits for the others
+            for item in items:  # after a failure or cancellation, nobody waits for the others
                 if not item.done.cancel() and not item.done.cancelled():
                     item.done.exception()
 
     async def _run(self) -> None:
-        """Round after round, until nothing waits."""
+        """Send rounds until the queue is empty."""
         batch: list[_Item] = []
         try:
             while batch := self._take():
                 await self._pause(batch)
                 await self._round(batch)
-        finally:  # cancelled, with its loop: nobody will send what is left
+        finally:  # cancelled with its event loop, so the rest will never be sent
             self._task = None
             for item in (*batch, *self._waiting):
                 item.done.cancel()
             self._waiting.clear()
 
     def _take(self) -> list[_Item]:
-        """As many as a request may have."""
+        """Take as many items as fit one request."""
         self._waiting = [item for item in self._waiting if not item.done.cancelled()]
         batch, self._waiting = self._waiting[:SUBMIT_TXS_MAX], self._waiting[SUBMIT_TXS_MAX:]
         return batch
 
     async def _pause(self, batch: Sequence[_Item]) -> None:
-        """Programs that met in a nonce must not meet again: each waits for a random while."""
+        """Back off for a random time after a nonce conflict."""
         attempts = max(item.attempts for item in batch)
         if attempts:
             longest_s = min(CONTENDED_PAUSE_S * 2 ** (attempts - 1), CONTENDED_PAUSE_S_MAX)
             await asyncio.sleep(random.SystemRandom().uniform(0, longest_s))
 
     async def _round(self, batch: list[_Item]) -> None:
-        """One request: sign, send, settle what is final, put the rest back in front."""
+        """Send one request: sign, submit, settle what is final, and requeue the rest at the front."""
         try:
             await self._clear_up(batch)
             if not batch:
@@ -180,7 +179,7 @@ class AccountSender:
             self._unknown = _Unknown([item.body for item in batch], raws, nonce)
             outcomes = await self._final(raws, nonce, is_reached=True)
             self._unknown = None
-        except Exception as error:  # whoever waits for it decides
+        except Exception as error:  # passed on to the callers
             for item in batch:
                 if not item.done.done():
                     item.done.set_exception(error)
@@ -191,31 +190,31 @@ class AccountSender:
         self._waiting[:0] = late
 
     async def _clear_up(self, batch: list[_Item]) -> None:
-        """Find out what became of those that nobody knew of; who asked for the same again has it, and leaves the batch."""
+        """Resolve the unknown outcomes. A queued item with the same body gets that outcome and leaves the batch."""
         left, looked = self._unknown, self._looked_height()
         if left is None:
             return
         try:
             outcomes = await self._final(left.raws, left.first_nonce, again=True, is_reached=True)
-        except UnavailableError:  # it takes too long: it must not hold up this program for ever
+        except UnavailableError:  # a timeout; it must not block this program forever
             self._unknown = None
             raise
         self._unknown = None
         for body, raw, outcome in zip(left.bodies, left.raws, outcomes, strict=True):
             same = next((item for item in batch if item.body == body), None)
             is_done = not outcome.code and outcome.height > looked
-            if same is not None and (is_done or outcome.code == OUTCOME_PRUNED):  # nobody can say that it was not done
+            if same is not None and (is_done or outcome.code == OUTCOME_PRUNED):  # it may have been applied
                 batch.remove(same)
                 if not same.done.done():
                     same.done.set_result((raw, outcome))
 
     async def _next_nonce(self) -> int:
-        """Known from before, or asked; taken out of memory until it is known what became of it."""
+        """Return the cached or fetched nonce, and clear the cache until the outcome is known."""
         known, self._nonce = self._nonce, None
         return await self._ask_nonce(self._key.public) if known is None else known
 
     def _signed(self, batch: Sequence[_Item], nonce: int) -> list[bytes]:
-        """As many of them as fit into a request."""
+        """Sign as many items as fit one request."""
         raws: list[bytes] = []
         size = 0
         for place, item in enumerate(batch):
@@ -228,22 +227,22 @@ class AccountSender:
 
     @property
     def _names(self) -> tuple[str, str]:
-        """What a transaction of an earlier program may have been signed for."""
+        """Return the names that an earlier program may have signed for."""
         name = self._signed_for()
         return name, plain_name(name)
 
     async def repeat(self, is_same: Callable[[AnyBody], bool]) -> Sent | None:
-        """Where a program that was cut off had sent such a body: what became, or now becomes, of it. None: it is not done.
+        """Return the outcome of an equal body that an interrupted program sent, or None if it was not applied.
 
         Raises:
             As `send`.
         """
         if self._journal is None or not self._journal.has_left():
             return None
-        await self._ask_nonce(self._key.public)  # or nobody here knows yet what it was signed for
+        await self._ask_nonce(self._key.public)  # fetches the names to sign for
 
         def opened(raw: bytes) -> Tx | None:
-            """None: it is no transaction, or one of another ledger."""
+            """Returns None if it is malformed, or for another ledger."""
             try:
                 return open_tx(raw, self._names)
             except DDSError:
@@ -258,16 +257,17 @@ class AccountSender:
         except UnavailableError:
             if tx.nonce <= await self._ask_nonce(self._key.public):
                 raise
-            return None  # the ledger was set back to before it: what it did is undone, and nothing leads up to it any more
+            return None  # a rollback undid it, and its nonce is out of reach
         return None if outcome.code else (raw, outcome)
 
     async def _final(
         self, raws: Sequence[bytes], first_nonce: int, *, again: bool = False, is_reached: bool = False
     ) -> list[TxOutcome]:
-        """Send them, and stay with those whose nonce did not fit until each is done, refused by its rule, or lost for good.
+        """Send the transactions, and resend those with a bad nonce until each is applied, refused by its rule, or definitely
+        lost.
 
         `is_reached`: this program saw the account reach `first_nonce`. A lower nonce then means that the ledger was restored,
-        and that nothing leads up to these transactions any more.
+        and these transactions can no longer be applied.
 
         Raises:
             UnavailableError: that took too long.
@@ -280,7 +280,9 @@ class AccountSender:
                 if self._journal is not None:
                     self._journal.settle()
                 return outcomes
-            next_nonce = await self._ask_nonce(self._key.public)  # first: the host is then asked for what may have passed them
+            next_nonce = await self._ask_nonce(
+                self._key.public
+            )  # read first, so that the host then knows of any block that passed them
             if is_reached and next_nonce < first_nonce:
                 left.clear()
                 continue
@@ -301,13 +303,14 @@ class AccountSender:
         )
 
     def _blank(self, nonce: int) -> bytes:
-        """Uses a nonce up and does nothing: a transfer of nothing, which the rules refuse. For a nonce that one of ours left
-        unused (the host could not read it, say), for which those behind it would wait for ever."""
+        """Use up a nonce with an empty transfer, which the rules refuse. This fills a gap that one of our transactions left,
+        for example because it was unreadable, and that would block later ones forever.
+        """
         nothing = Transfer(self._key.public, 0)
         return sign_tx(self._key, self._signed_for(), nonce, nothing, os.urandom(TX_SALT_BYTES_MAX))
 
     def _settle(self, batch: Sequence[_Item], raws: Sequence[bytes], outcomes: Sequence[TxOutcome]) -> list[_Item]:
-        """Those that are to go again, in their order."""
+        """Return the items to send again, in order."""
         late: list[_Item] = []
         late_calls: set[object] = set()
         for item, raw, outcome in zip(batch, raws, outcomes, strict=True):

@@ -33,7 +33,7 @@ _COST_PARTS: Final = {"rent": "rent", "fee": "fee", "fee-burned": "fee", "repair
 class Priced(Protocol):
     @property
     def total(self) -> int:
-        """The most that it costs, in base units."""
+        """The maximum cost, in base units."""
 
 
 P = TypeVar("P", bound=Priced)
@@ -55,7 +55,7 @@ class Limit:
     amount: int
     name: str  # for messages
     debited: int = 0
-    spent: int = 0  # without what is reported
+    spent: int = 0  # excluding `reported`
     reported: Counter[str] = field(default_factory=Counter)  # "rent", "fee" and "reserve", by the ledger's events
     may_pay_for_reads: bool = False  # see `paying_for_reads`
     is_open: bool = True
@@ -72,7 +72,7 @@ _limits: Final[ContextVar[tuple[Limit, ...]]] = ContextVar("spending_limits", de
 
 
 def open_limits() -> list[Limit]:
-    """Those that apply here, the innermost last."""
+    """Return the limits in effect, innermost last."""
     return [limit for limit in _limits.get() if limit.is_open]
 
 
@@ -113,12 +113,12 @@ def counting() -> Iterator[Counter[str]]:
 
 
 def separately() -> AbstractContextManager[None]:
-    """Leave the caller's limits, for a payment that the user agreed to elsewhere and is told about by itself."""
+    """Suspend the caller's limits, for a payment that the user agreed to elsewhere and that is reported separately."""
     return _only(())
 
 
 def paying_for_reads() -> AbstractContextManager[None]:
-    """Around a deposit for reads. Leaves the limits of operations that must read; the others charge it like any payment."""
+    """Wrap a deposit for reads. Suspends the limits of operations that must read; other limits are charged as usual."""
     return _only(limit for limit in open_limits() if not limit.may_pay_for_reads)
 
 
@@ -132,7 +132,7 @@ def _only(limits: Iterable[Limit]) -> Iterator[None]:
 
 
 def amount_left(wanted: int) -> int:
-    """`wanted`, or as much of it as the limits leave."""
+    """Return `wanted`, reduced to what the limits allow."""
     return min([wanted, *(limit.left for limit in open_limits())])
 
 
@@ -146,8 +146,9 @@ def require_within(amount: int) -> None:
 
 
 def discount_deposit(amount: int) -> None:
-    """Another program of the same account has spent so much of this operation's deposit, within a quote of its own. A quote
-    lets the operation replace it; an amount that the user named does not."""
+    """Note that another program of the same account has spent part of this operation's deposit, within its own quote. A quote
+    lets the operation replace it; an amount that the user named does not.
+    """
     for limit in open_limits():
         if limit.name == QUOTE:
             limit.debited -= amount

@@ -24,7 +24,7 @@ from dds.wire.ledger_api import Head
 
 SURVEY_EVERY_S: Final = 60.0
 UNREPLICATED: Final = "embedded"  # the engine whose only host cannot lag
-CATCH_UP_S: Final = 1.0  # a host that has not reached another's height this much later lags
+CATCH_UP_S: Final = 1.0  # a host lags if it has not reached another's height after this long
 
 HostState = Literal["ok", "behind", "unreachable", "invalid", "forked"]
 
@@ -42,7 +42,7 @@ class HostReport:
 class Survey:
     def __init__(self, peers: PeerClient, heads: TrustedHeads, failover: Failover) -> None:
         self._peers, self._heads, self._failover = peers, heads, failover
-        self.task: asyncio.Task[None] | None = None  # the last one in the background
+        self.task: asyncio.Task[None] | None = None  # the latest background survey
         self.answered = asyncio.Event()  # the client sets it after each of its own requests
         self._due_s = 0.0
         self._alarmed: Dispute | None = None
@@ -64,7 +64,7 @@ class Survey:
             self._failover.prefer(healthy[0])
 
     async def run(self, busy: NodeID | None = None) -> list[HostReport]:
-        """A report on each host, in configured order. `busy` is being asked anyway, and its connection is left alone."""
+        """Return a report on each host, in configured order. `busy` is already being asked, so its connection is left alone."""
         earlier: list[tuple[NodeID, Head]] = []
 
         async def examine(host: NodeID) -> HostReport:
@@ -112,7 +112,7 @@ class Survey:
         return report
 
     async def _compare(self, *pair: tuple[NodeID, Head]) -> None:
-        """At the lower of the two heights."""
+        """Compare two hosts at the lower of their heights."""
         (low_host, low), (high_host, high) = sorted(pair, key=lambda each: each[1].height)
         if low.genesis_hash != high.genesis_hash:
             return
@@ -131,7 +131,7 @@ class Survey:
         return self._heads.open(host, await HostLink(self._peers, host).signed_head(height)).root
 
     async def has_lost(self, earlier: Head) -> bool:
-        """Whether a majority of the configured hosts has a history without `earlier`. A host that merely lags has not."""
+        """Whether a majority of the configured hosts has a history without `earlier`. A lagging host does not count."""
         floor = max(earlier.height, self._heads.floor)
 
         async def vote(host: NodeID) -> bool:

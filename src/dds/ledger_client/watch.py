@@ -1,7 +1,7 @@
-"""The ledger as auditors and witnesses read it: entries on demand, and notice of each new epoch.
+"""Ledger access for auditors and witnesses: entries on demand, and notice of each new epoch.
 
-Decides how often the ledger is asked: once when an epoch should have begun, a few times more where it is late, and otherwise
-only for the entries of a challenge. Does not decide how entries are proven (reader.py).
+The ledger is queried once when an epoch should have begun, a few more times if it is late, and otherwise only for the entries
+of a challenge. reader.py verifies the entries.
 """
 
 from __future__ import annotations
@@ -24,42 +24,42 @@ T = TypeVar("T")
 _log: Final = logging.getLogger("dds.audits")
 CHAIN_KEY: Final[Key] = (CHAIN, b"")
 
-ROUNDS_MAX: Final = 64  # of fetching what the next look lacks; an inventory's trie is a few pages deep
-LATE_POLLS: Final = 8  # an epoch, while the ledger does not say that the next one has begun
-PAST_BOUNDARY: Final = 100  # parts of an epoch: so much later than its beginning the ledger is asked
-APART_EPOCHS_MAX: Final = 3  # between this clock and the ledger: one that is further off keeps a time of its own
+ROUNDS_MAX: Final = 64  # of fetching missing entries; an inventory's trie is a few pages deep
+LATE_POLLS: Final = 8  # per epoch, while the next epoch is late
+PAST_BOUNDARY: Final = 100  # the ledger is polled 1/N of an epoch after the boundary
+APART_EPOCHS_MAX: Final = 3  # if the ledger's time differs by more, it is tracked separately
 
 
 class LedgerPort(Protocol):
-    """What is asked of a ledger client (`LedgerClient` is one)."""
+    """The subset of `LedgerClient` that workers use."""
 
     async def find_many(self, wanted: Sequence[Key], /) -> list[Any]:
-        """The entries in order, None for what is not there.
+        """Return the entries in order, with None for absent ones.
 
         Raises:
-            DDSError: the ledger cannot be asked, or its answer is not proven.
+            DDSError: the ledger is unreachable, or its answer is not proven.
         """
         ...
 
     async def submit(self, key: SigningKey, body: AnyBody, /) -> object:
-        """Returns when it is final.
+        """Return when the transaction is final.
 
         Raises:
-            LedgerRefused: the rules say no.
-            DDSError: nobody can say what became of it.
+            LedgerRefused: the rules refuse it.
+            DDSError: its outcome is unknown.
         """
         ...
 
 
 async def look_up(port: LedgerPort, look: Callable[[Reader], T], known: Entries | None = None) -> T:
-    """`look` over proven entries, which are fetched as it asks for them.
+    """Run `look` over proven entries, fetching them as it needs them.
 
-    Each request ends with the chain's entry, so that none is needed for the epoch alone. `known`: where entries are kept for
-    other looks in the same epoch; after an error it is to be given up.
+    Each request ends with the chain's entry, so the epoch needs no request of its own. `known` caches entries for other lookups
+    in the same epoch; discard it after an error.
 
     Raises:
         UnavailableError: the epoch changed meanwhile, so that entries of two epochs may have been mixed; try again.
-        DDSError: the ledger cannot be asked.
+        DDSError: the ledger is unreachable.
     """
     entries = Entries() if known is None else known
     for _ in range(ROUNDS_MAX):
@@ -71,7 +71,7 @@ async def look_up(port: LedgerPort, look: Callable[[Reader], T], known: Entries 
 
 
 async def _fetch(port: LedgerPort, entries: Entries, keys: list[Key]) -> None:
-    """A long list takes several answers, so the first one begins with the chain, and every one ends with it."""
+    """A long list takes several replies, so the first begins with the chain, and each ends with it."""
     before: Chain | None
     try:
         before, asked = entries.find(CHAIN), [*keys, CHAIN_KEY]
@@ -87,20 +87,20 @@ async def _fetch(port: LedgerPort, entries: Entries, keys: list[Key]) -> None:
 
 
 class EpochClock:
-    """When epochs begin, by this machine's clock; that one has begun is for the ledger to say.
+    """Predicts epochs by this machine's clock; only the ledger confirms that one has begun.
 
-    A ledger whose host had a wrong clock once may be ahead of all others for long, and this machine's may be wrong itself. Then
-    epochs are counted from when they were seen to begin, and the ledger is asked all along when the next one has.
+    A ledger whose host once had a wrong clock may stay ahead for long, and this machine's clock may be wrong too. Then epochs
+    are timed from when they were seen to begin, and the ledger is polled throughout.
     """
 
     def __init__(self, port: LedgerPort, clock_ms: Callable[[], int] = wall_clock_ms) -> None:
         self._port, self._clock_ms = port, clock_ms
         self._params = Params()
-        self._epoch = -1  # the last that the ledger named
-        self._apart_ms = 0  # the ledger's time less this clock's, where they are far apart
+        self._epoch = -1  # the last one that the ledger reported
+        self._apart_ms = 0  # the ledger's time minus this clock's, if they are far apart
 
     async def start(self) -> int:
-        """The present epoch.
+        """Fetch and return the current epoch.
 
         Raises:
             DDSError
@@ -112,9 +112,8 @@ class EpochClock:
         return self._compared(int(chain.epoch), 1)
 
     def _compared(self, epoch: int, part: int) -> int:
-        """The epoch, with the clocks compared where it is a new one: `part` of it is over, 0 or 1.
-
-        It is 1 where nobody saw it begin: what was said in it may have been missed.
+        """Return the epoch, and compare the clocks if it is new. `part` of it is over: 0, or 1 if its start was not observed,
+        since its messages may have been missed.
         """
         if epoch != self._epoch:
             self._epoch = epoch
@@ -123,7 +122,7 @@ class EpochClock:
         return epoch
 
     async def after(self, epoch: int) -> int:
-        """Sleep until an epoch later than `epoch` has begun, however long the ledger is away; which one it is."""
+        """Sleep until an epoch after `epoch` has begun, through any ledger outage, and return it."""
         if self._apart_ms:
             await self.pause()
         else:
@@ -139,15 +138,15 @@ class EpochClock:
             await self.pause()
 
     async def pause(self) -> None:
-        """Before the ledger is asked again."""
+        """Sleep before polling the ledger again."""
         await asyncio.sleep(self.epoch_s / LATE_POLLS)
 
     async def until(self, epoch: int, part: float) -> None:
-        """Sleep until `part` (0..1) of an epoch is over; at once where that is past."""
+        """Sleep until the fraction `part` of an epoch has passed."""
         await asyncio.sleep(max(0.0, self.seconds_until(epoch, part)))
 
     def seconds_until(self, epoch: int, part: float) -> float:
-        """Negative: so long ago."""
+        """Negative if that time has passed."""
         at_ms = self._params.genesis_ms + (epoch + part) * self._params.epoch_ms
         return (at_ms - self._clock_ms() - self._apart_ms) / 1000
 

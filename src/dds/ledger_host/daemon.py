@@ -1,7 +1,8 @@
 """The process around one ledger host: `python -m dds.ledger_host.daemon --home ROOT [--today YYYY-MM-DD]`.
 
-Decides the order of starting and stopping, and when the host counts as ready: then state.json is written and the starter told.
-Exit codes: 0 stopped as asked, 1 failed, 2 bad usage or configuration.
+Decides the order of starting and stopping. Once the host is ready, it writes state.json and notifies its parent. Exit codes: 0
+stopped on request, 1 failed, 2 bad usage or configuration.
+
 Source: docs/manual/engines.md.
 """
 
@@ -61,7 +62,7 @@ def serve(root: Path, ready: Callable[[], None], *, today: date | None = None) -
     try:
         home = LedgerHome(private_directory(root))
         home.config()
-        os.chdir(root)  # hold no other directory open for as long as the host lives
+        os.chdir(root)  # so that the host keeps no other directory open
         import uvloop
 
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
@@ -82,7 +83,7 @@ async def run_ledger(home: LedgerHome, *, ready: Callable[[], None], today: date
     log = log_to_file(home.log_file, home.config().log_level)
     try:
         with stop_requests() as asked:
-            await _run_until(asked, home, cache(ready), today)  # a member may start over; its starter is told once
+            await _run_until(asked, home, cache(ready), today)  # a member may restart; its parent is notified once
         event(_log, logging.INFO, "stopped")
     except BaseException as error:
         event(_log, logging.ERROR, "ledger failed", error=error)
@@ -126,7 +127,7 @@ async def _start(
     keeper = Keeper(engine.replica, genesis, key, shelf, config.keep_ms, checkpoint_period_ms(config.keep_ms))
     host = LedgerHost(key, engine, genesis, keeper=keeper, routes=routes)
     port = await host.start(stack, config.host, config.port)
-    if port != config.port:  # chosen at the first start, kept from now on: others remember it
+    if port != config.port:  # chosen at the first start and kept, because others remember it
         keep_ports(home.config_file, Ports(port))
     stack.callback(home.state_file.unlink, missing_ok=True)
     address = format_address(config.host, port)

@@ -1,4 +1,4 @@
-"""Which address a new ledger host binds, and which it hands out. A wildcard address is never handed out."""
+"""Chooses the address that a new ledger host binds, and the one that it advertises, which is never a wildcard."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def _bound_for(name: str) -> str:
 
 
 def _dialable(host: str) -> str:
-    """`host`, or for a wildcard this machine's best address, which is what a node advertises too."""
+    """Return `host`, or for a wildcard this machine's best address, as a node does."""
     if not is_wildcard(host):
         return host
     return next(iter(interface_addresses(host)), "::1" if ":" in host else "127.0.0.1")

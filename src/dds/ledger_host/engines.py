@@ -23,9 +23,9 @@ ABCI_SOCKET: Final = "abci.sock"  # beside the ledger's file
 
 
 def open_engine(config: LedgerConfig, path: Path, genesis: Genesis, key: SigningKey, *, today: date | None = None) -> Engine:
-    """The engine of a host whose ledger is the file `path`; `key` is the host's. It is not started yet. May take seconds.
+    """Create the engine for the ledger file `path` and the host's `key`, without starting it. May take seconds.
 
-    `today`: the day that the operator says it is, for the engine whose time is this machine's alone.
+    `today` is the date as the operator confirms it, for the engine that relies on this machine's clock alone.
 
     Raises:
         ConfigError: what the engine needs is missing, or the file is another network's ledger, or in use.
@@ -60,7 +60,7 @@ def _open_nats(config: LedgerConfig, path: Path, genesis: Genesis, key: SigningK
 
 
 def abci_address(host: Path, port: int) -> str:
-    """Where the host listens for its validator: a socket that only its user can dial, if a socket can have that name."""
+    """Return where the host listens for its validator: a socket private to its user, if the path is valid for one."""
     from dds.engines.abci_server import SOCKET_PATH_BYTES_MAX
 
     path = host / ABCI_SOCKET

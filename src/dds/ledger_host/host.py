@@ -71,17 +71,17 @@ from dds.wire.ledger_checkpoint import KEPT_BYTES_MAX, PART_BYTES_MAX, KeptReply
 
 READ_THREADS: Final = 2
 METRICS_REPLY_BYTES_MAX: Final = 128 * KIB
-BODIES_BYTES_MAX: Final = 192 * MIB  # requests and answers in memory, together
-STOP_GRACE_S: Final = 8.0  # for requests under way
+BODIES_BYTES_MAX: Final = 192 * MIB  # requests and replies in memory, together
+STOP_GRACE_S: Final = 8.0  # for running requests
 ANOTHERS: Final = Outcome(0, BAD_NONCE, "an identical transaction with this nonce was already submitted")
-ROW_OVERHEAD_BYTES: Final = 160  # of an event or entry in an answer, beside its own bytes
+ROW_OVERHEAD_BYTES: Final = 160  # per event or entry in a reply, besides its own bytes
 
 Params = ParamSpec("Params")
 T = TypeVar("T")
 
 
 class LedgerHost:
-    """Serves one engine. `start` starts the engine too, and the stack that it is given stops both."""
+    """Serves one engine. `start` also starts the engine, and the stack passed to it stops both."""
 
     def __init__(
         self,
@@ -93,7 +93,7 @@ class LedgerHost:
         keeper: Keeper | None = None,
         routes: Sequence[Route] = (),
     ) -> None:
-        """`keeper`: takes checkpoints, and lets old blocks go; without one the host keeps all and has no checkpoint."""
+        """`keeper` takes checkpoints and prunes old blocks. Without one, the host keeps every block and has no checkpoints."""
         self.node_id, self.engine, self.metrics = NodeID(key.public), engine, Registry()
         self._key, self._keeper = key, keeper
         self._genesis = genesis_bytes(genesis)
@@ -113,10 +113,10 @@ class LedgerHost:
         return self.engine.replica
 
     async def start(self, stack: AsyncExitStack, host: str = "127.0.0.1", port: int = 0) -> int:
-        """Take part and serve; returns the port.
+        """Start the engine and the server. Returns the port.
 
         Raises:
-            ConfigError, StorageError, UnavailableError: the engine or the address cannot be had.
+            ConfigError, StorageError, UnavailableError: the engine or the address is unavailable.
         """
         self._pool = stack.enter_context(ThreadPoolExecutor(READ_THREADS, thread_name_prefix="ledger-read"))
         stack.callback(self.replica.close)
@@ -188,17 +188,17 @@ class LedgerHost:
         return SubmitReply(replies)
 
     async def _first(self, raws: Sequence[bytes]) -> list[Outcome]:
-        """Transactions that were not sent before, as their sender says."""
+        """Submit transactions that their sender marks as new."""
         height_before = self.replica.height
         outcomes = await self.engine.submit(raws)
         return [ANOTHERS if 0 < outcome.height <= height_before else outcome for outcome in outcomes]
 
     async def _settled(self, raws: Sequence[bytes]) -> list[Outcome]:
-        """Transactions that may have been here before: what became of them. Only those that are in no block are submitted."""
+        """Return the outcomes of retried transactions, submitting only those that are in no block."""
         fates = await self._run(self._fates, raws)
         left = [raw for raw, fate in zip(raws, fates, strict=True) if fate is None]
         outcomes = await self.engine.submit(left) if left else []
-        if any(outcome.code for outcome in outcomes):  # perhaps the first sending was under way until now
+        if any(outcome.code for outcome in outcomes):  # the first attempt may have been in flight until now
             known = await self._run(self._fates, left)
             outcomes = [fate or outcome for fate, outcome in zip(known, outcomes, strict=True)]
         submitted = iter(outcomes)
@@ -217,7 +217,7 @@ class LedgerHost:
         return self._sign(self.engine.head())
 
     def _sign(self, head: Head) -> bytes:
-        """Once a block, not once an answer: the same head has the same bytes."""
+        """Sign once per block, not per reply, since the same head has the same bytes."""
         if self._signed[0] != head.height:
             self._signed = (head.height, sign_head(self._key, head))
         return self._signed[1]
@@ -295,7 +295,7 @@ class LedgerHost:
     async def _run(self, work: Callable[Params, T], *args: Params.args, **kwargs: Params.kwargs) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._pool, partial(work, *args, **kwargs))
 
-    # ---- what the host says of itself
+    # ---- reporting
 
     def health(self) -> dict[str, object]:
         head = self.engine.head()
@@ -314,7 +314,7 @@ class LedgerHost:
         }
 
     def epochs_behind(self) -> int:
-        """Epochs that this machine's clock has begun and the ledger has not. More than one: it stands still."""
+        """Return how many epochs the ledger lags behind this machine's clock. More than one means that it has stalled."""
         now_ms = wall_clock_ms()
         return max(0, self.replica.params.epoch_of(now_ms) - self.replica.epoch)
 

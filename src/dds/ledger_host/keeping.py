@@ -4,9 +4,8 @@ Decides when, by ledger time, and how far; ledger_pruning.py does the pruning. A
 retention window and two checkpoints are newer, so a checkpoint with all later blocks always exists. After each batch, pruning
 pauses for as long as the batch took.
 
-    every 3 hours       a checkpoint of the first block of the period, the same on every host; more often in a short window
-    the last two stay   whoever fetches the older one can finish
-    of older ones       a few in even distances, for who applies a part of the history anew
+Every 3 hours, or more often in a short window, each host checkpoints the period's first block. The last two checkpoints are
+kept, so that a download of the older one can finish. A few evenly spaced older ones are kept for partial replays.
 
 Source: docs/spec/ledger.md, "What a host keeps"; docs/manual/engines.md, "Retention".
 """
@@ -39,11 +38,11 @@ from dds.wire.ledger_checkpoint import HEAD_PART, CheckpointOffer, KeptReply
 
 CHECKPOINT_EVERY_MS: Final = 3 * 3_600_000
 SHORTER_PERIODS_MS: Final = (600_000, 10_000)  # each divides the one before, so hosts with different windows share heights
-PERIODS_MIN: Final = 4  # in a window: nothing is pruned until two checkpoints are newer
-LATEST: Final = 2  # checkpoints that stay whatever their distance
-SPREAD: Final = 8  # older ones are at least this part of the window apart
-LOOK_S: Final = 30.0  # between two looks at what there is to do
-PAUSE_S_MIN: Final = 0.002  # after a piece of pruning
+PERIODS_MIN: Final = 4  # per window; nothing is pruned until two checkpoints are newer
+LATEST: Final = 2  # checkpoints that are kept regardless of their spacing
+SPREAD: Final = 8  # older ones are at least 1/N of the window apart
+LOOK_S: Final = 30.0  # between checks for work
+PAUSE_S_MIN: Final = 0.002  # after a batch of pruning
 
 LetGo = Callable[[int], Awaitable[None]]
 
@@ -66,7 +65,7 @@ class _Pinned:
 
 @dataclass(frozen=True, slots=True)
 class Keeper:
-    """Of one host. `keep_ms`: for how long blocks and events stay; None: for ever."""
+    """`keep_ms` is how long blocks and events are kept; None means forever."""
 
     replica: Replica
     genesis: Genesis
@@ -78,14 +77,14 @@ class Keeper:
     _stopping: threading.Event = field(default_factory=threading.Event)
 
     async def run(self, let_go: LetGo) -> None:
-        """Until it is cancelled. `let_go` is told up to where blocks are pruned."""
+        """Run until cancelled. `let_go` receives the height up to which blocks were pruned."""
         before, self.replica.on_durable = self.replica.on_durable, self.pin
         try:
             await self._run(let_go)
         finally:
             self.replica.on_durable = before
             self._unpin()
-            self._stopping.set()  # a checkpoint that is being written is given up: nobody waits for its end
+            self._stopping.set()  # abandons a checkpoint that is being written
 
     def pin(self, head: StoredHead) -> None:
         """Hold the state of the first block of a period: state sync can combine only snapshots of one height."""
@@ -107,16 +106,16 @@ class Keeper:
                 if height:
                     await let_go(height)
                 trouble = ""
-            except DDSError as error:  # the disk, or the engine: it is tried again
+            except DDSError as error:  # a disk or engine error; retried later
                 if error.message != trouble:
                     _log.error("pruning or checkpointing failed: %s", error.message)
                 trouble = error.message
-            except Exception:  # a bug of ours: the ledger itself goes on
+            except Exception:  # our bug; the ledger keeps running
                 _log.exception("unexpected error; old blocks were not pruned")
             await asyncio.sleep(min(LOOK_S, self.period_ms / 1000))
 
     async def once(self) -> int:
-        """All that there is to do now; the last block that is pruned, 0: none had to go."""
+        """Do all due work. Returns the last block pruned, or 0."""
         await asyncio.to_thread(self.take_due)
         to_height = await asyncio.to_thread(self.prunable)
         pieces, began_s = 0, time.monotonic()
@@ -131,14 +130,14 @@ class Keeper:
         return to_height
 
     def take_due(self) -> None:
-        """A new checkpoint, if it is time for one, and without those that it makes superfluous.
+        """Take a checkpoint if one is due, and delete those that it supersedes.
 
         Raises:
-            StorageError, DiskFullError: there is none, and the older ones stay.
+            StorageError, DiskFullError: none was taken, and the older ones are kept.
         """
         height, time_ms = self.replica.height, self.replica.time_ms
         known = [(offer.height, offer.time_ms) for offer in self.offers() if offer.height <= height]
-        whole = {each for each, _ in known}  # one from before the ledger was set back to an older copy is of another history
+        whole = {each for each, _ in known}  # a checkpoint from before a rollback belongs to another history
         self.shelf.remove(each for each in self.shelf.heights() if each not in whole)
         try:
             pinned = self._pinned.pop()
@@ -172,7 +171,7 @@ class Keeper:
         return sign_head(self.key, self.replica.head_of(head))
 
     def prunable(self) -> int:
-        """The last block that may go; 0: none."""
+        """Return the last block that may be pruned, or 0."""
         heights = [offer.height for offer in self.offers()]
         if self.keep_ms is None or len(heights) < LATEST:
             return 0
@@ -185,13 +184,13 @@ class Keeper:
         return first
 
     def offers(self) -> list[CheckpointOffer]:
-        """The checkpoints that there are, the oldest first."""
+        """Return the available checkpoints, oldest first."""
         found = []
         for height in self.shelf.heights():
             file = self.shelf.open(height)
             if file is not None:
                 head, _ = open_head(file.part(HEAD_PART), self.genesis.network)
-                if head.height == height:  # else it has the name of an earlier block: nobody could have its parts
+                if head.height == height:  # otherwise it is named after an earlier block, and its parts cannot be fetched
                     found.append(CheckpointOffer(height, head.time_ms, file.parts, file.size))
                 file.close()
         return found
@@ -202,7 +201,7 @@ class Keeper:
 
 
 def superfluous(checkpoints: Sequence[tuple[int, int]], now_ms: int, keep_ms: int) -> list[int]:
-    """The heights of those that can go, of (height, time), the oldest first."""
+    """Return the heights of the checkpoints to delete, given (height, time) pairs, oldest first."""
     gone, last_ms = [], None
     for height, time_ms in checkpoints[:-LATEST]:
         if time_ms < now_ms - keep_ms or (last_ms is not None and time_ms < last_ms + keep_ms // SPREAD):

@@ -1,4 +1,4 @@
-"""The latest records of registered nodes, for whoever can reach the ledger but no node.
+"""The latest records of registered nodes, for clients that can reach the ledger but no node.
 
 They are kept in memory and are no part of the ledger's state. Source: docs/spec/discovery.md, "The ledger as a rendezvous".
 """

@@ -1,7 +1,9 @@
-"""What a node's parts for heads and for append logs share: its standing for each anchor, and when it compares with the others.
+"""The base of the head keeper and the log keeper: tracks this node's standing for each anchor and schedules synchronization.
 
-It compares soon after a share arrives and after every start, when a client asks it to, and daily. It deletes a replica once the
-share is gone and the present holders have theirs. protocol/group.py decides. Source: docs/spec/heads.md, "Who counts".
+A replica is synchronized soon after its share arrives, after every start, on request, and daily. It is deleted once the share
+is gone and the current holders have their own. protocol/group.py makes the decisions.
+
+Source: docs/spec/heads.md, "Who counts".
 """
 
 from __future__ import annotations
@@ -37,26 +39,26 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 log = logging.getLogger("dds.anchors")
 
-FIRST_SYNC_MS: Final = 5_000  # after a share arrives or the node starts; then twice as long after each failure
+FIRST_SYNC_MS: Final = 5_000  # after a share arrives or the node starts; doubled after each failure
 SYNC_EVERY_MS: Final = 24 * 3_600_000
 RETRY_MS_MAX: Final = 3_600_000
-DOUBT_MS: Final = 60_000  # of failed comparisons, after which a bare quorum has to do
+DOUBT_MS: Final = 60_000  # after synchronization has failed this long, a bare quorum suffices
 SYNCED_AT_ONCE: Final = 4
-COMPARE_WAIT_S: Final = 12.0  # that a request waits for a comparison; less than its sender waits
-WELCOME_WAIT_S: Final = 2.0  # the same for the ledger's word on a share that has just arrived
+COMPARE_WAIT_S: Final = 12.0  # how long a request waits for a sync; below the sender's timeout
+WELCOME_WAIT_S: Final = 2.0  # how long it waits for the ledger's entry of a new share
 
 
 class Comparison(NamedTuple):
     anchor: SegmentID
-    group: Group | None = None  # None: the holders are those who claim to be
-    joining: bytes = FIRST  # the assignment to catch up for, if the node is new
+    group: Group | None = None  # None: trust the nodes' own claims to be holders
+    joining: bytes = FIRST  # the assignment to catch up on, if the node is a new holder
     is_overdue: bool = False
     is_scheduled: bool = True  # False: a request waits for it
-    is_wide: bool = False  # writes may have gone to holders that the ledger has forgotten: copy from whoever has a share
+    is_wide: bool = False  # copy from every node with a share: the ledger may have forgotten some holders
 
 
 class AnchorKeeper(Part, ABC):
-    """`ledger`: None where nobody is paid."""
+    """`ledger` is None on an unpaid network."""
 
     serves_requests = True
 
@@ -69,12 +71,12 @@ class AnchorKeeper(Part, ABC):
         clock_ms: Callable[[], int],
     ) -> None:
         self._replicas, self._store, self._service, self._ledger, self._clock_ms = replicas, store, service, ledger, clock_ms
-        self.is_rolled_back: Callable[[], bool] = lambda: False  # whether the alarm for a ledger rollback stands
+        self.is_rolled_back: Callable[[], bool] = lambda: False  # whether the rollback alarm is active
         self._arrivals: set[SegmentID] = set()  # to be scheduled
-        self._noticed: set[SegmentID] = set()  # in doubt, and scheduled because somebody asked for them
-        self._overtaken: set[SegmentID] = set()  # a share has arrived since their comparison began
+        self._noticed: set[SegmentID] = set()  # in doubt, and scheduled because of a request
+        self._overtaken: set[SegmentID] = set()  # a share arrived during their sync
         self._failing_since_ms: dict[SegmentID, int] = {}
-        self._unheard: dict[SegmentID, set[NodeID]] = {}  # holders without whom a bare quorum had to do
+        self._unheard: dict[SegmentID, set[NodeID]] = {}  # holders that a bare quorum left out
         self._welcoming: dict[SegmentID, asyncio.Task[None]] = {}
         self._comparing: dict[SegmentID, asyncio.Task[bool]] = {}
         self._asked = asyncio.Semaphore(SYNCED_AT_ONCE)
@@ -85,11 +87,11 @@ class AnchorKeeper(Part, ABC):
 
     @abstractmethod
     def _quorum(self, width: int, copies: int) -> int:
-        """The holders that a reader needs."""
+        """The number of holders that a reader needs."""
 
     @abstractmethod
     async def _catch_up(self, asked: Comparison) -> Collection[NodeID] | None:
-        """Copy what the others have. Returns those that were heard; None if this node may not vote yet."""
+        """Copy from the other holders. Returns those that answered, or None if this node may not vote yet."""
 
     @abstractmethod
     async def _is_handed_over(self, anchor: SegmentID, group: Group) -> bool: ...
@@ -97,7 +99,7 @@ class AnchorKeeper(Part, ABC):
     async def start(self) -> None:
         try:
             await asyncio.to_thread(self._replicas.hasten, self._clock_ms() + FIRST_SYNC_MS)
-        except DDSError as error:  # the job reports it too, and is begun again
+        except DDSError as error:  # the worker reports it too, and restarts
             log.info("comparisons were not brought forward: %s", error.message)
 
     async def stop(self) -> None:
@@ -106,13 +108,13 @@ class AnchorKeeper(Part, ABC):
     # -- arrivals ---------------------------------------------------------------------------------------------------------
 
     def committed(self, done: Receipted) -> None:
-        """A share is durable."""
+        """Called once a share is durable."""
         self.arrived(done.encoding)
         if self._may_be_anchor(done.encoding) and not done.is_repair:
             _track(self._welcoming, done.encoding.segment_id, self._welcome(done.encoding, done.index))
 
     def arrived(self, encoding: EncodingRecord) -> None:
-        """The node may be a new holder."""
+        """Note that the node may have become a holder."""
         if self._may_be_anchor(encoding):
             anchor = encoding.segment_id
             self._replicas.doubt(anchor)
@@ -125,9 +127,9 @@ class AnchorKeeper(Part, ABC):
         self._news.set()
 
     async def _welcome(self, encoding: EncodingRecord, share: int) -> None:
-        """A first holder of a new anchor has missed nothing."""
+        """Confirm the first holder of a new anchor at once, since it has missed nothing."""
         anchor, width = encoding.segment_id, encoding.width
-        with suppress(DDSError):  # then it compares
+        with suppress(DDSError):  # then it synchronizes instead
             group = None if self._ledger is None else await self._group(anchor)
             is_known = (await asyncio.to_thread(self._replicas.standing, anchor)).seat is not None
             if group is not None and (group.former or not group.encoding or group.encoding.root != encoding.root()):
@@ -140,7 +142,7 @@ class AnchorKeeper(Part, ABC):
     # -- requests ---------------------------------------------------------------------------------------------------------
 
     async def _prepare(self, anchor: SegmentID, query: Query, peer: NodeID | None, *, is_read: bool) -> None:
-        """Before a request is answered. `is_read`: the sender takes the answer for what this node knows.
+        """Prepare to answer a request. `is_read`: the sender will trust the answer to be current.
 
         Raises:
             UnavailableError: the node is in doubt, and cannot say so to a sender of an older release.
@@ -152,7 +154,7 @@ class AnchorKeeper(Part, ABC):
             await asyncio.wait([welcome], timeout=WELCOME_WAIT_S)
         if (replicas.is_sure(anchor) and not query.compare) or not await asyncio.to_thread(self._holds, anchor):
             return
-        if anchor not in self._noticed:  # with its file the node may have lost its schedule
+        if anchor not in self._noticed:  # the schedule may have been lost with the file
             self._noticed.add(anchor)
             self._soon(anchor)
         must_be_sure = is_read and not query.standing and not replicas.is_retired(anchor)
@@ -167,13 +169,13 @@ class AnchorKeeper(Part, ABC):
         return any(self._may_be_anchor(own_encoding(raw)) for raw, _ in self._store.segment(anchor))
 
     def _standing(self, anchor: SegmentID) -> Standing:
-        """Blocks."""
+        """Blocks on the disk."""
         standing, (held, trashed) = self._replicas.standing(anchor), self._store.shares_of(anchor)
         roots = tuple(dict.fromkeys(each.root for each in (*held, *trashed)))[:ROOTS_MAX]
         return replace(standing, is_retired=standing.is_retired or not held, roots=roots)
 
     async def _meet_successor(self, anchor: SegmentID, peer: NodeID | None) -> Group | None:
-        """A node says that it is a new holder. Returns the holders, and retires this node if it is none of them.
+        """Check a peer's claim to be a new holder. Returns the holders, and retires this node if it is not among them.
 
         Raises:
             InputError: the ledger does not say so. DDSError: it cannot be read.
@@ -208,7 +210,7 @@ class AnchorKeeper(Part, ABC):
         return Worker(step)
 
     async def sync_due(self) -> int:
-        """Compare those that are due with their other holders. Returns the milliseconds until the next is.
+        """Synchronize the replicas that are due. Returns the milliseconds until the next one is due.
 
         Raises:
             StorageError, ConfigError
@@ -240,7 +242,7 @@ class AnchorKeeper(Part, ABC):
         await asyncio.to_thread(self._replicas.schedule, anchor, self._clock_ms() + pause_ms, failures)
 
     async def count_awaited(self) -> int:
-        """The replicas of which this node is no longer a holder, and which its successors have yet to copy. They are asked to.
+        """Count the retired replicas that their new holders have yet to copy, and ask those holders to copy them.
 
         Raises:
             DDSError: the ledger cannot be read.
@@ -253,7 +255,7 @@ class AnchorKeeper(Part, ABC):
         return count
 
     async def _may_delete(self, anchor: SegmentID) -> bool:
-        """Of which no share is left."""
+        """Whether a replica whose share is gone may be deleted."""
         try:
             group = None if self._ledger is None else await self._group(anchor)
             is_gone = group is None or (
@@ -272,12 +274,12 @@ class AnchorKeeper(Part, ABC):
                 return await self._compare(anchor, is_scheduled=False)
 
         if (running := self._comparing.get(anchor)) is not None and await asyncio.shield(running):
-            return  # one that fails may have begun before the others were ready
+            return  # a running sync may have started before the others were ready
         running = self._comparing.get(anchor)
         await asyncio.shield(_track(self._comparing, anchor, compare()) if running is None or running.done() else running)
 
     async def _compare(self, anchor: SegmentID, *, is_scheduled: bool) -> bool:
-        """Whether nothing is left to do."""
+        """Synchronize one replica. Returns whether nothing is left to do."""
         self._overtaken.discard(anchor)
         now_ms = self._clock_ms()
         is_overdue = now_ms - self._failing_since_ms.setdefault(anchor, now_ms) >= DOUBT_MS
@@ -305,7 +307,7 @@ class AnchorKeeper(Part, ABC):
             raise
         if group is None or group.encoding is None or not group.holders:  # not registered yet, or ended
             if seat is not None and not replicas.is_sure(anchor) and await has_lapsed(self._ledger, anchor):
-                await self._confirm(asked, seat)  # it is read until it is revived
+                await self._confirm(asked, seat)  # it stays readable until it is revived
             return False
         if (own := group.place_of(self._service.node_id)) is None:
             await self._retire_unless_in(group, anchor)
@@ -339,7 +341,7 @@ class AnchorKeeper(Part, ABC):
 
 
 def _track(tasks: dict[SegmentID, asyncio.Task[T]], anchor: SegmentID, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-    """The task is among `tasks` while it runs."""
+    """Keep the task in `tasks` while it runs."""
     task = tasks[anchor] = asyncio.create_task(work)
     task.add_done_callback(lambda _: tasks.get(anchor) is task and tasks.pop(anchor))
     return task

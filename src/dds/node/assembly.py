@@ -1,4 +1,4 @@
-"""Which parts a node has, in which order they start, and how they are connected to each other and to the routes.
+"""Assembles a node: which parts it has, their start order, and how they connect to each other and to the routes.
 
 roles.py makes each part; node.py starts and stops them.
 """
@@ -91,7 +91,7 @@ class Assembly:
         return [*self._committee.routes(own), *(route for part in self.parts for route in part.routes())]
 
     def _make_parts(self, context: NodeContext, purse: Purse | None, reach: NodeReach) -> list[Part]:
-        """Everything that the node does, in the order in which it starts."""
+        """Build all parts, in start order."""
         config, store = context.config, context.store
         audits = make_audits(context)
         self._committee = Committee() if audits is None or audits.auditor is None else audits.auditor.committee
@@ -165,7 +165,7 @@ class Assembly:
         return [part for part in parts if part is not None]
 
     def _make_logs(self, audits: NodeAudits | None) -> LogKeeper | None:
-        """Of a node that keeps heads, whose connections it shares."""
+        """The log keeper shares the head keeper's connections."""
         if self._heads is None:
             return None
         from dds.node.log import LogKeeper
@@ -173,13 +173,13 @@ class Assembly:
         context, ledger = self._context, None if audits is None else audits.ledger
 
         def posted(content: CID) -> None:
-            """Only the provider index is told: the DHT would be told again when the post is packed."""
+            """Announce to the provider index only; the DHT is told when the post is packed."""
             context.announcer.on_stored(content_key(content))
 
         return LogKeeper(context.logs, context.store, self._service, context.config.network, self._heads.client, ledger, posted)
 
     def _rooms(self, audits: NodeAudits | None, let_go: GarbageCollector | None) -> list[Part]:
-        """Of a node that is paid for the heads and logs that it keeps."""
+        """Only for a node that is paid to keep heads and logs."""
         context, heads, logs = self._context, self._heads, self._logs
         if audits is None or let_go is None or heads is None or logs is None:
             return []
@@ -199,7 +199,7 @@ class Assembly:
     def _tiering(
         self, repair: NodeRepair | None, let_go: GarbageCollector | None, popularity: PopularityCounter | None
     ) -> Part | None:
-        """Of a node that is paid for what it keeps. It moves segments with the client of its repairs."""
+        """Only for a paid storage node. Tiering uses the repair client."""
         if repair is None or let_go is None or popularity is None:
             return None
         from dds.node.tiering import SPOOL_DIRECTORY, NodeTiering
@@ -216,7 +216,7 @@ class Assembly:
         let_go: GarbageCollector | None,
     ) -> NodeRoutes:
         context, service = self._context, self._service
-        if not context.config.ledger:  # a ledger draws it no more, and what was drawn before is taken and handed over
+        if not context.config.ledger:  # with a ledger, earlier assignments are still accepted, then handed over
             service.is_leaving = ExitFiles(context.files.root).is_wished
         faces = NodeFaces(
             context.peers.own_record,
@@ -233,7 +233,7 @@ class Assembly:
         )
         return NodeRoutes(service, context.pool, self._quota, faces)
 
-    # ---- news from requests
+    # ---- events from requests
 
     def _committed(self, done: Receipted) -> None:
         segment_id, manifest = done.encoding.segment_id, done.manifest

@@ -26,16 +26,14 @@ from dds.transport.dialling import Distance
 
 @dataclass(frozen=True, slots=True)
 class NodeContext:
-    """One node's."""
-
     config: NodeConfig
     files: NodeHome
     key: SigningKey
-    seed: bytes  # 32 secret bytes of this node, for draws of its own
+    seed: bytes  # 32 secret bytes for this node's random choices
     store: FragmentStore
     heads: HeadStore
     logs: LogStore
-    pool: Executor  # for whatever waits for the disk
+    pool: Executor  # for disk access
     metrics: Registry
     bandwidth: Bandwidth
     dht: DHTNode
@@ -44,10 +42,10 @@ class NodeContext:
     questions: PeerQuestions
     announcer: Announcer
     purse: Purse | None
-    port: Callable[[], int]  # that the server listens at
-    addresses: Callable[[], list[str]]  # where the node is dialled, now
-    distance: Distance | None  # of a simulated network
-    repairs: Repairs  # that others read for here
+    port: Callable[[], int]  # the server's port
+    addresses: Callable[[], list[str]]  # the node's current public addresses
+    distance: Distance | None  # on a simulated network
+    repairs: Repairs  # serves other nodes' repair reads
 
     @property
     def stores(self) -> bool:

@@ -1,7 +1,7 @@
 """The process around one node: `python -m dds.node.daemon --home ROOT`.
 
-What `dds node run` becomes and what a devnet starts. It parses three options by hand and imports the node only then: a daemon
-carries no command-line or terminal library. Exit codes: 0 stopped as asked, 1 failed, 2 bad usage or configuration.
+`dds node run` and devnets start it. It parses its options before it imports the node, and loads no command-line or terminal
+library. Exit codes: 0 stopped on request, 1 failed, 2 bad usage or configuration.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def loading() -> AbstractContextManager[None]:
-    """Around the imports of a node."""
+    """Enter this around the node's imports."""
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # or numpy starts a spinning thread per core, which folds never use
     return loading_modules()
 
@@ -38,7 +38,7 @@ def serve(root: Path, ready: Callable[[], None]) -> int:
     """Run the node in `root` until SIGTERM or SIGINT."""
     try:
         config = load_node_config(NodeHome(root).config_file)
-        os.chdir(root)  # hold no other directory open for as long as the node lives
+        os.chdir(root)  # so that the node keeps no other directory open
         with loading():
             import asyncio
 

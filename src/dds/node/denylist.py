@@ -31,23 +31,23 @@ from dds.runtime.workers import NOW, Wait, Worker
 from dds.storage.node_state.denylist import DenylistFile, Refused
 
 SEGMENTS_AT_ONCE: Final = 16
-LOOK_S: Final = 1.0  # between looks at the list
-AGAIN_S: Final = 15.0  # until what could not be given away is tried again; each time twice as long
-AGAIN_S_MAX: Final = 3600.0  # so often all of it is looked at: more may have come by a repair
+LOOK_S: Final = 1.0  # between checks of the list
+AGAIN_S: Final = 15.0  # before retrying a failed handover; doubled each time
+AGAIN_S_MAX: Final = 3600.0  # the interval of full checks, since a repair may bring more shares
 
 _log: Final = logging.getLogger("dds.refuse")
 
 
 class Denylist(Part):
-    """One node's. `ledger`: None where nobody pays it."""
+    """`ledger` is None on an unpaid network."""
 
     def __init__(self, refused: DenylistFile, node: RepairContext, client: OwnClient, ledger: LedgerClient | None) -> None:
         self._refused, self._node, self._client, self._ledger = refused, node, client, ledger
         self._listed, self._retry_at_s, self._pause_s = Refused(), 0.0, AGAIN_S
-        self.left = 0  # shares that nobody has taken yet
+        self.left = 0  # shares not handed over yet
 
     def health(self) -> Mapping[str, object]:
-        """Nothing where nothing is refused."""
+        """Empty if the denylist is empty."""
         listed = self._refused.look()
         return {"refused": {"listed": len(listed.contents) + len(listed.segments), "left": self.left}} if listed else {}
 
@@ -71,7 +71,7 @@ class Denylist(Part):
             self._retry_at_s = now() + (AGAIN_S_MAX if await self.give_away() else self._pause_s)
 
     async def give_away(self) -> bool:
-        """Whether others have all of it now."""
+        """Hand over the listed shares. Returns whether none is left."""
         is_known = True
         for content in sorted(self._refused.unknown()):
             try:
@@ -94,10 +94,10 @@ class Denylist(Part):
         return is_known and not left
 
     async def _segments_of(self, content: CID) -> Sequence[SegmentID]:
-        """By its manifest, from whoever has one; if nobody has, by the one that is here, or as a part of indexed content.
+        """Find an object's segments in a manifest from the network, else in a local one, else through the block index.
 
         Raises:
-            DDSError: nobody knows.
+            DDSError: none is found.
         """
         from dds.client.read.get import Reading  # few nodes ever need these
         from dds.client.read.indexed_part import segments_of_part
@@ -111,7 +111,7 @@ class Denylist(Part):
         return [row.segment_id for row in rows]
 
     async def _hand_over(self, batch: Sequence[SegmentID], ledger: LedgerClient) -> int:
-        """How many nobody took."""
+        """Returns the number of shares that no node took."""
         node, network = await own_entry(ledger, self._node.key.public), await self._client.network()
         handing = HandingOver(self._node.key, node.number, self._node.store, ledger, network, self._client.at_hand)
         outcomes = await handing.hand_over(batch)
@@ -122,7 +122,7 @@ class Denylist(Part):
         return sum(bool(each.problem) for each in outcomes)
 
     async def _copy(self, batch: Sequence[SegmentID]) -> int:
-        """The same where nobody pays."""
+        """Like `_hand_over`, on an unpaid network."""
         made, problems = 0, []
         for segment in batch:
             for raw, indices in await asyncio.to_thread(self._node.store.segment, segment):

@@ -1,6 +1,8 @@
-"""A storing node keeps the head of every anchor that it holds a share of, and nothing for anybody else.
+"""A storage node keeps the head of each anchor of which it holds a share, and no others.
 
-It answers readers and writers, and merges what the other holders have. anchored.py says when. Source: docs/spec/heads.md.
+It answers readers and writers, and merges the other holders' records when anchored.py schedules it.
+
+Source: docs/spec/heads.md.
 """
 
 from __future__ import annotations
@@ -43,12 +45,12 @@ from dds.wire.standing import Query, Standing, parse_query
 if TYPE_CHECKING:
     from dds.ledger_client.client import LedgerClient
 
-GOSSIP_PEERS: Final = 2  # that a holder which is up to date compares with
+GOSSIP_PEERS: Final = 2  # peers that an up-to-date holder synchronizes with
 DISK_THREADS: Final = 2
 
 
 class HeadKeeper(AnchorKeeper):
-    """`client`: this node as a client. `ledger`: None where nobody is paid."""
+    """`client` is the node's own client. `ledger` is None on an unpaid network."""
 
     def __init__(
         self,
@@ -96,7 +98,7 @@ class HeadKeeper(AnchorKeeper):
     # -- answering --------------------------------------------------------------------------------------------------------
 
     def _exchange(self, asked: HeadRequest, query: Query) -> HeadReply:
-        """A former holder claims no share, and only reads once the share is gone."""
+        """A former holder claims no share, and is read-only once its share is gone."""
         anchor = SegmentID(asked.anchor)
         is_known = bool(self._store.known([anchor]))
         if not is_known and not (query.seal and self._heads.standing(anchor).seat):
@@ -107,7 +109,7 @@ class HeadKeeper(AnchorKeeper):
         if is_known and (asked.promise not in (b"", promise) or asked.record not in (b"", record)):
             stored = self._merge(anchor, asked)
         encodings = self._store.segment(anchor)
-        if encodings and not any(self._may_be_anchor(own_encoding(raw)) for raw, _ in encodings):  # a log's, say
+        if encodings and not any(self._may_be_anchor(own_encoding(raw)) for raw, _ in encodings):  # such as a log's anchor
             standing = Standing(is_sure=True)
         fields = (
             max((own_encoding(raw).width for raw, _ in encodings), default=1),

@@ -1,7 +1,9 @@
-"""A storing node keeps the append log of every log anchor that it holds a share of, up to twice the share's size.
+"""A storage node keeps the append log of each log anchor of which it holds a share, up to twice the share's size.
 
-It answers writers and readers, seals and copies the log when it replaces another holder, and restores missing copies.
-anchored.py says when. Source: docs/spec/log.md.
+It answers writers and readers, seals and copies the log when it replaces another holder, and restores missing copies when
+anchored.py schedules it.
+
+Source: docs/spec/log.md.
 """
 
 from __future__ import annotations
@@ -83,12 +85,12 @@ SHARES_OF_CAPACITY: Final = 2  # 7 of 16 holders have a batch, so on average a h
 CONTENT_ROUTE: Final = ("GET", "/v1/content/{cid}")
 DISK_THREADS: Final = 2
 SHAPES_CACHED_MAX: Final = 1024
-SEAL_EVERY_MS: Final = 5_000  # at most, for one sender: sealing without end would stop the writer
+SEAL_EVERY_MS: Final = 5_000  # per sender, since constant sealing would block the writer
 SEALS_REMEMBERED_MAX: Final = 4096
 
 
 class Shape(NamedTuple):
-    """What follows from an anchor's encoding."""
+    """The log's limits, derived from its anchor's encoding."""
 
     room_bytes: int
     copies: int
@@ -96,7 +98,7 @@ class Shape(NamedTuple):
 
 
 class LogKeeper(AnchorKeeper):
-    """`client`: this node as a client. `ledger`: None where nobody is paid. `posted` hears of each post that arrives."""
+    """`client` is the node's own client. `ledger` is None on an unpaid network. `posted` is called for each new post."""
 
     def __init__(
         self,
@@ -135,7 +137,7 @@ class LogKeeper(AnchorKeeper):
         return [rpc_route(LOG_PATH, LogRequest, exchange, max_body_bytes=MESSAGE_BYTES_MAX, max_reply_bytes=MESSAGE_BYTES_MAX)]
 
     def with_posts(self, routes: Sequence[Route]) -> list[Route]:
-        """The node's routes, with the posts of its logs in the replies about a ContentID."""
+        """Wrap the routes so that replies about a ContentID include posts from this node's logs."""
 
         def extended(route: Route) -> Route:
             async def handle(request: Request) -> Response:
@@ -154,7 +156,7 @@ class LogKeeper(AnchorKeeper):
         return [extended(each) if (each.method, each.path) == CONTENT_ROUTE else each for each in routes]
 
     def _served(self, content: CID) -> list[Post]:
-        """Of logs whose anchors are held and not on the denylist."""
+        """Return only posts of logs whose anchors are held and not denied."""
         posts = []
         for anchor, post in self._logs.posts(content, MANIFESTS_PER_REPLY_MAX):
             with suppress(ContentRefused):
@@ -185,7 +187,7 @@ class LogKeeper(AnchorKeeper):
     # -- sealing ----------------------------------------------------------------------------------------------------------
 
     async def _seal(self, anchor: SegmentID, asked: LogRequest, peer: NodeID | None) -> None:
-        """Take no more writes of the request's fence. Without a share the node takes none anyway."""
+        """Reject further writes under the request's fence. A node without a share accepts none anyway."""
         if (shape := await asyncio.to_thread(self._held_shape, anchor)) is None:
             return
         await self._meet_successor(anchor, peer)
@@ -201,7 +203,7 @@ class LogKeeper(AnchorKeeper):
             await asyncio.to_thread(self._logs.seal, anchor, epoch)
 
     async def _seal_for_older_release(self, anchor: SegmentID, peer: NodeID | None) -> None:
-        """Such a node copies without sealing. If the log has moved, this node seals the epoch that it knows."""
+        """An older node copies without sealing, so if the log has moved, seal the epoch that this node knows."""
         if peer not in (await self._client.network()).storing_nodes() or not await asyncio.to_thread(self._holds, anchor):
             return
         with suppress(DDSError):  # it is only a reader
@@ -213,7 +215,7 @@ class LogKeeper(AnchorKeeper):
     # -- answering --------------------------------------------------------------------------------------------------------
 
     def _exchange(self, asked: LogRequest, query: Query) -> tuple[LogReply, list[CID]]:
-        """With the posts that it has stored. A node whose share is in the trash, or gone, only reads, for its successors."""
+        """Return the reply and the new posts. A node whose share is trashed or gone is read-only, for its successors."""
         anchor, posts, is_behind = SegmentID(asked.anchor), list[CID](), False
         shape, is_offer = self._held_shape(anchor), bool(asked.fence) and not query.seal
         if shape is None and (is_offer or not (self._store.known([anchor]) or self._logs.standing(anchor).seat)):
@@ -260,7 +262,9 @@ class LogKeeper(AnchorKeeper):
         if offer.batches or asked.marks or not asked.report:
             if self._logs.is_retired(anchor):
                 raise LogSealed("this node no longer holds the log", hint="open it again")
-            is_recovery = any(each.header.epoch < epoch for each in offer.batches)  # of a writer that has heard all holders
+            is_recovery = any(
+                each.header.epoch < epoch for each in offer.batches
+            )  # by a writer that has heard from all holders
             offer = offer._replace(writer=_progress(offer, held, asked, query.end), overrides=is_recovery and query.standing)
         held = self._logs.merge(anchor, offer, shape.capacity_bytes, self._clock_ms() + FIRST_SYNC_MS)
         return held, posts if held.fence.raw == asked.fence else []
@@ -269,7 +273,7 @@ class LogKeeper(AnchorKeeper):
         return self._shape(anchor) if self._store.holding([anchor])[0] else None
 
     def _shape(self, anchor: SegmentID) -> Shape | None:
-        """Of a segment that is held; None if it is no anchor of a log."""
+        """Return the shape of a held segment, or None if it is not a log's anchor."""
         if (shape := self._shapes.get(anchor)) is None:
             shapes = (_shape_of(own_encoding(raw), indices) for raw, indices in self._store.segment(anchor))
             if len(self._shapes) >= SHAPES_CACHED_MAX:
@@ -286,9 +290,8 @@ class LogKeeper(AnchorKeeper):
         return Offer(key, fence, marks, [] if asked.batch is None else [verify_batch(key, network, asked.batch)])
 
     def _posts_in(self, batches: Sequence[VerifiedBatch]) -> list[CID]:
-        """
-        Raises:
-            ContentRefused: the operator does not want one of them. FormatError: one has no ContentID.
+        """Raises:
+        ContentRefused: a post is on the denylist. FormatError: a post has no ContentID.
         """
         posts = _contents(batches)
         for content in posts:
@@ -360,7 +363,7 @@ class LogKeeper(AnchorKeeper):
         return width, bytes(self._store.holding([anchor])[0])
 
     async def _fence_out_the_writer(self, anchor: SegmentID, holders: Holders, answers: Answers) -> Answers:
-        """What the nodes list once they take no more writes from any writer that may not know this holder."""
+        """Seal the holders against writers that may not know this node, and return their listings."""
         fence = highest_fence(
             [(await asyncio.to_thread(self._logs.held, anchor)).fence, *(each.fence for each in answers.values())]
         )
@@ -370,8 +373,9 @@ class LogKeeper(AnchorKeeper):
         return await holders.seal(fence, answers)
 
     async def _copy(self, asked: Comparison, shape: Shape, holders: Holders, answers: Answers) -> None:
-        """A new holder copies every batch, as all do after a rollback. Another one copies those that lack copies, of which it
-        lacks a post, or in whose place it has the wrong one. Who does not give all that it lists is taken out of `answers`."""
+        """Copy batches: all of them on a new holder or after a rollback; otherwise those that are under-replicated, incomplete
+        here or wrong here. A holder that fails to serve what it lists is removed from `answers`.
+        """
         if not holders.key:
             return  # never opened
         anchor, own = asked.anchor, self._service.node_id
@@ -385,7 +389,7 @@ class LogKeeper(AnchorKeeper):
                     return _contents(batches)
 
         def intact() -> dict[BatchID, bool]:
-            """Whether each is whole. A request does not wait for all signatures to be checked."""
+            """Whether each batch is intact. A request does not wait for all signatures to be checked."""
             store([])
             held, listing = self._logs.held(anchor), self._logs.listing(anchor)
             if not asked.is_scheduled:
@@ -419,7 +423,7 @@ class LogKeeper(AnchorKeeper):
 
 
 def _progress(offer: Offer, held: LogState, asked: LogRequest, end: int | None) -> Progress:
-    """What the writer of this request believes. One of an older release says where the log ends only by what it writes."""
+    """Return the writer's view of the log. An older writer reveals the log's end only through what it writes."""
     epoch = offer.fence.value.epoch
     marks = Marks().merge([*offer.marks, *(each for each in held.marks if each.raw in asked.marks)])
     mark = marks.newest.value if asked.marks else None
@@ -435,7 +439,7 @@ def _contents(batches: Sequence[VerifiedBatch]) -> list[CID]:
 
 
 def _with_posts(reply: ContentReply, posts: Sequence[Post], *, is_probe: bool) -> ContentReply:
-    """Stored manifests come first. A post is of no use without its fragment, so one that does not fit is left out."""
+    """Stored manifests come first. A post is useless without its fragment, so one that does not fit is left out."""
     for post in posts:
         inline = [*reply.inline, InlineFragment(post.root, post.fragment)]
         if len(reply.manifests) < MANIFESTS_PER_REPLY_MAX and sum(len(each.data) for each in inline) <= INLINE_BYTES_MAX:

@@ -1,7 +1,6 @@
-"""The metrics page of a node: names, and where numbers are read (docs/manual/monitoring.md).
+"""Defines a node's general metrics (docs/manual/monitoring.md).
 
-Decides names and help texts. Reads other modules' own counters at the scrape; only the time of syncs is measured here, where
-the store's file operations pass by.
+Values are read from other modules' counters at each scrape. Only the duration of syncs is measured here.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ class TimedFileOps(FileOps):
 
 
 def add_node_metrics(metrics: Registry, counters: ServerCounters, stats: Callable[[], Stats], peers: PeerTable) -> None:
-    """`stats`: what the store held at the last look."""
+    """`stats` returns the store's last known statistics."""
     add_request_metrics(metrics, counters)
     _add_store(metrics, stats)
     add_process_metrics(metrics)

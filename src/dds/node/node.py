@@ -1,11 +1,11 @@
-"""The storage node daemon: opens what a node is made of, in order, and closes it in the opposite order.
+"""The storage node daemon: starts a node's components in order and stops them in reverse.
 
-Decides the order of starting and stopping, what counts as ready and what is reported. Does not decide what a request means
-(keep/routes.py, keep/service.py), nor which parts there are (assembly.py); part.py is the shape of all of them.
+Decides that order, when the node is ready, and what it reports. keep/routes.py and keep/service.py handle requests, assembly.py
+chooses the parts, and part.py is their interface.
 
-Starting: log, key, store (with its recovery), DHT, port, then the parts in their order; then state.json is
-written and the starter is told. Stopping: state.json goes, jobs are left as a restart can take them up, no new connections,
-requests under way get their grace, the background work ends, the DHT is left, the store is closed.
+Start: log, key, store (with recovery), DHT, port, parts, workers; then state.json is written and the parent is notified. Stop:
+state.json is removed, workers and most parts stop, running requests get a grace period, the remaining parts stop, and the DHT
+and the store are closed.
 
 Source: docs/manual/node.md.
 """
@@ -79,7 +79,7 @@ from dds.wire.discovery import RECORD_VERSION, NodeRecord, format_address
 from dds.wire.providers import INDEX_FEATURE
 from dds.wire.workers import WORKERS_PATH
 
-STOP_GRACE_S: Final = 8.0  # for requests under way; a devnet waits 10 s before it kills
+STOP_GRACE_S: Final = 8.0  # for running requests; a devnet kills a node after 10 s
 STORE_THREADS: Final = 4
 MEMORY_BYTES_MIN: Final = 16 * MIB  # room for two of the largest requests
 FREE_STEP_BYTES: Final = 64 * MIB  # the published free space is rounded down to this, so that records change seldom
@@ -89,7 +89,7 @@ _log: Final = logging.getLogger("dds.node")
 
 
 async def run_node(config: NodeConfig, home: Path, *, ready: Callable[[], None]) -> None:
-    """Serve as the node whose files lie in `home` until SIGTERM or SIGINT; a second signal ends the process at once.
+    """Run the node in `home` until SIGTERM or SIGINT; a second signal ends the process at once.
 
     `ready` is called once everything is up. Returns after a clean stop.
 
@@ -116,7 +116,7 @@ async def run_node(config: NodeConfig, home: Path, *, ready: Callable[[], None])
 
 @asynccontextmanager
 async def open_node(config: NodeConfig, files: NodeHome) -> AsyncIterator[Node]:
-    """A node that serves; left in good order whatever happens inside.
+    """Start a node, and stop it cleanly on exit.
 
     Raises:
         ConfigError, StorageError
@@ -156,7 +156,7 @@ async def _open_store(
 
 
 class Node:
-    """One node's parts. Use `open_node`."""
+    """Create it with `open_node`."""
 
     def __init__(
         self,
@@ -169,7 +169,7 @@ class Node:
     ) -> None:
         self.config, self.files, self.store, self.metrics = config, files, store, metrics
         self.node_id = NodeID(key.public)
-        self.stats = store.stats()  # as of the last look
+        self.stats = store.stats()  # refreshed after each sweep and scrape
         self.refused = DenylistFile(files.root)
         self.addresses: list[str] = []
         self._key, self._pool = key, pool
@@ -255,11 +255,11 @@ class Node:
         )
 
     def _requests_now(self) -> int:
-        """Whose answers somebody needs soon, and repairs until they are sent."""
+        """Count the urgent requests in flight. A repair read counts until its reply starts."""
         return self.server.counters.requests_now - self.server.counters.can_wait_now
 
     def _distance_s(self, node: NodeID) -> float:
-        """Of a simulated network: seconds of a round trip that are added to what this machine takes."""
+        """Return the seconds that a simulated network adds to a round trip to this node."""
         peer = self.peers.table.get(node)
         region = peer.record.region if peer is not None and peer.record is not None else self.config.region
         return self.config.simulated_rtt_ms / 1000 if region != self.config.region else 0.0
@@ -267,7 +267,7 @@ class Node:
     # ---- starting
 
     async def start(self, stack: AsyncExitStack) -> None:
-        """Start all parts; `stack` stops them, those last that requests under way need."""
+        """Start all parts. `stack` stops them, those that serve requests last."""
         await self.dht.start(
             self.config.host, self.config.dht_port, [parse_host_port(text) for text in self.config.dht_bootstrap]
         )
@@ -307,7 +307,7 @@ class Node:
         )
 
     def say_ready(self) -> None:
-        """From now on the node is found: state.json is there, /healthz says that it is ready."""
+        """Write state.json and report readiness in /healthz."""
         self._ready = True
         own, dht = format_address(self.config.host, self.config.port), format_address(self.dht.host, self.dht.port)
         state = NodeState(os.getpid(), id_text(self.node_id), own, dht, self._started_ms, self.config.roles)
@@ -315,11 +315,11 @@ class Node:
         event(_log, logging.INFO, "ready", node=state.id, address=own, dht=dht, version=__version__, pid=state.pid)
 
     def _ports(self) -> tuple[int, int]:
-        """Of the server and of the DHT, once they listen."""
+        """The server's and the DHT's ports, once they listen."""
         return self.config.port, self.config.dht_port
 
     def _keep_ports(self, port: int) -> None:
-        """Ports that were chosen at the first start stay: others remember them."""
+        """Save the ports chosen at the first start, because other nodes remember them."""
         chosen = replace(self.config, port=port, dht_port=self.dht.port)
         if chosen != self.config:
             keep_ports(self.files.config_file, Ports(port, self.dht.port))
@@ -331,7 +331,7 @@ class Node:
         self.peers.moved()
         self.announcer.addresses_changed()
 
-    # ---- what the node says of itself
+    # ---- reporting
 
     def health(self) -> dict[str, object]:
         parts = {name: said for part in self._parts for name, said in part.health().items()}
@@ -380,7 +380,7 @@ class Node:
         return free // FREE_STEP_BYTES * FREE_STEP_BYTES
 
     async def _look(self) -> None:
-        """Ask the store what it holds now, in a thread: it waits for the writer's turn."""
+        """Refresh the store's statistics, in a thread because that waits for the write lock."""
         self.stats = await asyncio.get_running_loop().run_in_executor(self._pool, self.store.stats)
 
     async def _look_again(self) -> None:

@@ -15,24 +15,24 @@ Job = Callable[[], Awaitable[None]]  # released name
 
 
 class Part:
-    """`routes` is asked for once, before the server listens; then come `start`, `jobs` and, at the end, `stop`."""
+    """The node calls `routes` once before the server listens, then `start`, `jobs` and finally `stop`."""
 
-    serves_requests: ClassVar[bool] = False  # requests under way may need it: it stops after the server
+    serves_requests: ClassVar[bool] = False  # running requests may need it, so it stops after the server
 
     def routes(self) -> Sequence[Route]:
-        """What it answers."""
+        """The requests that it handles."""
         return ()
 
     async def start(self) -> None:
-        """The server listens now."""
+        """Called once the server listens."""
 
     async def stop(self) -> None:
-        """Its jobs have ended. Also called where `start` failed or never came."""
+        """Called after its workers have stopped, even if `start` failed or was never called."""
 
     def jobs(self) -> Mapping[str, Worker]:
         """Its background workers, by name. Called once, after `start`."""
         return {}
 
     def health(self) -> Mapping[str, object]:
-        """For /healthz, which anybody may read: counts, sizes and days only."""
+        """Its entries in the public /healthz: counts, sizes and dates only."""
         return {}

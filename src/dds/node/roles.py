@@ -45,7 +45,7 @@ WITNESS_DIRECTORY: Final = "witness"
 
 
 def make_purse(config: NodeConfig, files: NodeHome, key: SigningKey) -> Purse | None:
-    """Of a node that pays for what it reads."""
+    """Only for a node that pays for its reads."""
     if not config.ledger or not config.reading_deposit:
         return None
     from dds.client.payment.channels import Purse, PurseTerms
@@ -93,7 +93,7 @@ def make_rendezvous(node: NodeContext, audits: NodeAudits | None) -> Part | None
 
 
 def make_home(node: NodeContext) -> tuple[OriginPart | None, list[Part]]:
-    """Of the home's own daemon: its origin, and all that it does for the home, that one too."""
+    """Build the origin and all parts that work for the home, including the origin."""
     session = _make_session(node)
     gateway = _make_gateway(node, session)
     if session is None or "origin" not in node.config.roles:
@@ -145,7 +145,7 @@ def _make_gateway(node: NodeContext, session: HomeSession | None) -> list[Part]:
 
 
 def make_edge(node: NodeContext, meter: PaidMeter | None) -> EdgePart | None:
-    """`meter`: keeps the accounts of those who read."""
+    """`meter` keeps the readers' accounts."""
     if "ecn" not in node.config.roles:
         return None
     from dds.client.discovery.network import Network
@@ -167,7 +167,7 @@ def make_edge(node: NodeContext, meter: PaidMeter | None) -> EdgePart | None:
 
 
 def make_audits(node: NodeContext) -> NodeAudits | None:
-    """Proving what is held and, for a witness, judging what others prove: of a node that names a ledger."""
+    """Only for a node with a ledger."""
     config = node.config
     if not config.ledger:
         return None
@@ -175,7 +175,7 @@ def make_audits(node: NodeContext) -> NodeAudits | None:
     from dds.node.audit.audits import AuditParts, NodeAudits
 
     def learn(other: NodeID) -> None:
-        """A witness that stores proves that to itself too."""
+        """A witness that stores data also audits itself."""
         if other == node.key.public:
             node.client.learn(other, [parse_host_port(address) for address in node.addresses()])
         else:
@@ -189,7 +189,7 @@ def make_audits(node: NodeContext) -> NodeAudits | None:
 
 
 def make_asking(node: NodeContext, audits: NodeAudits | None) -> Part | None:
-    """Of a node that is paid for what it keeps."""
+    """Only for a paid storage node."""
     if audits is None or not node.stores:
         return None
     from dds.node.asking import AskFollower
@@ -198,7 +198,7 @@ def make_asking(node: NodeContext, audits: NodeAudits | None) -> Part | None:
 
 
 def make_provider_index(node: NodeContext, audits: NodeAudits | None) -> list[Part]:
-    """A node that stores keeps a part of the provider index, and lists there what it holds."""
+    """A storage node keeps a part of the provider index, and lists its own holdings there."""
     if not node.stores:
         return []
     from dds.node.peers.index_node import IndexNode, index_bytes_max
@@ -217,7 +217,7 @@ def make_provider_index(node: NodeContext, audits: NodeAudits | None) -> list[Pa
 
 
 def make_letting_go(node: NodeContext, audits: NodeAudits | None) -> GarbageCollector | None:
-    """Of a node that is paid for what it keeps."""
+    """Only for a paid storage node."""
     return None if audits is None else audits.letting_go(node.store, node.files.root, node.announcer)
 
 
@@ -242,7 +242,7 @@ def _repair_context(node: NodeContext) -> RepairContext:
 def make_repair(
     node: NodeContext, audits: NodeAudits | None, let_go: GarbageCollector | None, client: OwnClient | None = None
 ) -> NodeRepair | None:
-    """Of a node that is paid for what it keeps; `let_go` hears of each segment what the ledger has of it."""
+    """Only for a paid storage node. It subscribes to the garbage collector's ledger entries."""
     if audits is None or let_go is None:
         return None
     from dds.node.reads.repairs import LedgerHolders
@@ -261,7 +261,7 @@ def make_own_losses(
     let_go: GarbageCollector | None,
     refused: DenylistFile,
 ) -> OwnLosses | None:
-    """Of a node that is paid for what it keeps: it hears of each segment what the ledger has of it, as repairs do."""
+    """Only for a paid storage node. It subscribes to the garbage collector's ledger entries."""
     if audits is None or repair is None or let_go is None:
         return None
     from dds.node.repair.own_losses import OwnLosses
@@ -286,7 +286,7 @@ def make_exit(
     recovery: Recovery | None = None,
     client: OwnClient | None = None,
 ) -> list[Part]:
-    """Of a node that keeps something for others: giving all of it away, or what its operator does not want to serve."""
+    """Build a storage node's graceful exit and denylist."""
     from dds.node.denylist import Denylist
 
     files = ExitFiles(node.files.root)
@@ -310,7 +310,7 @@ def make_exit(
 def make_manifest_sync(
     node: NodeContext, audits: NodeAudits | None, service: NodeService, published: Callable[[Manifest], None]
 ) -> ManifestSync | None:
-    """Of a node that keeps something for others. Without a ledger any storing node may hold the same segment."""
+    """Only for a storage node. Without a ledger, any storage node may hold the same segment."""
     if not node.stores:
         return None
     from dds.node.keep.manifest_exchange import ManifestExchange
@@ -326,7 +326,7 @@ def make_manifest_sync(
 
 
 def make_heads(node: NodeContext, audits: NodeAudits | None, service: NodeService) -> HeadKeeper | None:
-    """Of a node that keeps something for others."""
+    """Only for a storage node."""
     if not node.stores:
         return None
     from dds.node.heads import HeadKeeper
@@ -339,7 +339,7 @@ def make_heads(node: NodeContext, audits: NodeAudits | None, service: NodeServic
 def make_recovery(
     node: NodeContext, audits: NodeAudits | None, let_go: GarbageCollector | None, refused: DenylistFile
 ) -> Recovery | None:
-    """Of a node that is paid for what it keeps."""
+    """Only for a paid storage node."""
     if audits is None or let_go is None:
         return None
     from dds.node.keep.recovery import Recovery
@@ -348,7 +348,7 @@ def make_recovery(
 
 
 def make_meter(node: NodeContext, audits: NodeAudits | None) -> PaidMeter | None:
-    """Of a node that is paid for reads: without a ledger, or at a price of nothing, it serves for nothing."""
+    """Only for a node that is paid for reads. Without a ledger, or at a price of 0, reads are free."""
     config = node.config
     if audits is None or not config.read_price:
         return None

@@ -37,7 +37,7 @@ DISK_THREADS: Final = 2  # for witnesses, and as many for all others
 
 
 class RoomHolder(Part):
-    """`is_witness`: of the present epoch. `emptied` hears of each room of which this node has nothing, though others do."""
+    """`is_witness` refers to the current epoch. `emptied` is called for each room that is empty here but not elsewhere."""
 
     serves_requests = True
 
@@ -69,7 +69,7 @@ class RoomHolder(Part):
         return [rpc_route(ROOMS_PATH, RoomRequest, exchange, max_body_bytes=most, max_reply_bytes=most)]
 
     def room_known(self, anchor: SegmentID) -> Room | None:
-        """Of an anchor whose writer has shown this node the key. Blocks on the disk."""
+        """Return an anchor's room if its writer has shown this node the key. Blocks on the disk."""
         if key := self._heads.get(anchor).key:
             return Room(key)
         key = self._logs.held(anchor).key
@@ -77,7 +77,7 @@ class RoomHolder(Part):
         return next((Room(key, size) for size in sizes if size), None)
 
     def _exchange(self, asked: RoomRequest, *, is_witness: bool) -> RoomReply:
-        """Witnesses are shown what is on the denylist too, until another node has the room."""
+        """Witnesses also see denied content, until another node has the room."""
         anchor, room = SegmentID(asked.anchor), asked.room
         if not self._store.holds([anchor]):
             raise NotFoundError(f"this node holds no part of segment {id_text(anchor)}")
@@ -103,7 +103,7 @@ class RoomHolder(Part):
         return open_replica(room, self._network_name, offer)
 
     def _keep(self, anchor: SegmentID, room: Room, offer: Shown) -> bool:
-        """Whether the batch was taken. Marks always are."""
+        """Returns whether the batch was stored. Marks always are."""
         sizes = (own_encoding(raw).stripes for raw, _ in self._store.segment(anchor))
         owed = owed_bytes(room, max((sum(shape.slot_bytes for shape in stripes) for stripes in sizes), default=0))
 
@@ -124,7 +124,7 @@ class RoomHolder(Part):
         return True
 
     def _batches(self, anchor: SegmentID, asked: RoomRequest, *, is_witness: bool) -> Iterator[Batch]:
-        """A damaged one is deleted, so that it can be stored again."""
+        """A damaged batch is deleted, so that it can be stored again."""
         key, room_bytes = self._logs.held(anchor).key, BODY_BYTES_MAX + BATCH_OVERHEAD_BYTES
         for each in self._asked_for(anchor, asked):
             if (raw := self._logs.batch(anchor, each)) is None:

@@ -1,11 +1,12 @@
-"""A paid node's part in automatic tiering and widening: it votes by its own read counts or by the network's size, and moves a
-segment when it is its turn.
+"""A paid node's part in automatic tiering and widening.
 
-    its pass over the ledger -> segments with a consent -> votes
-                                                        -> a majority has voted, and it is this node's turn -> lease -> move
+For segments whose publishers consent, the node votes by its own read counts or by the network's size. Once a majority has voted
+and it is this node's turn, it takes the lease and moves the segment.
 
 It keeps nothing on disk: consent, votes and lease are on the ledger. protocol/tiering.py decides on a vote, ledger/tiering.py
-on what may move, and client/maintenance/tiering/leased.py moves. Source: docs/spec/tiering.md, "Automatic tiering".
+on what may move, and client/maintenance/tiering/leased.py moves.
+
+Source: docs/spec/tiering.md, "Automatic tiering".
 """
 
 from __future__ import annotations
@@ -55,24 +56,24 @@ from dds.runtime.logs import event
 from dds.runtime.workers import Wait, Worker
 from dds.wire.ledger import BATCH_MAX, BeginMove, VoteMoves
 
-WAITING_MAX: Final = 1024  # segments to look at, and as many to move; the next pass brings the others again
-SPOOL_DIRECTORY: Final = "moving"  # in the node's: the segment that is being sent
+WAITING_MAX: Final = 1024  # segments to check, and as many to move; the next scan brings the rest
+SPOOL_DIRECTORY: Final = "moving"  # in the node's directory; holds the segment being sent
 ATTEMPTS_MAX: Final = 3  # under one lease
 
 _log: Final = logging.getLogger("dds.tiering")
 
 
 class NodeTiering(Part):
-    """One node's. `on_entries` is told what the ledger says of the segments that it holds."""
+    """`on_entries` receives the ledger's entries of the segments that the node holds."""
 
     def __init__(
         self, node: RepairContext, client: OwnClient, ledger: LedgerClient, popularity: PopularityCounter, spool_dir: Path
     ) -> None:
         self._node, self._client, self._ledger, self._popularity, self._spool_dir = node, client, ledger, popularity, spool_dir
         self._heard: dict[SegmentID, Segment] = {}
-        self.due: dict[SegmentID, None] = {}  # this node's to move, the oldest first
+        self.due: dict[SegmentID, None] = {}  # segments for this node to move, oldest first
         self._attempts = Counter[bytes]()  # by lease
-        self._counted = -1, 0, 0  # in which epoch, up to how many, and how many established nodes there were
+        self._counted = -1, 0, 0  # (epoch, counting limit, established nodes)
         self._has_heard, self._has_due = asyncio.Event(), asyncio.Event()
         self._moves = node.metrics.counter("dds_moves_total", "Segments that this node moved to another class.", "outcome")
 
@@ -93,13 +94,13 @@ class NodeTiering(Part):
 
     heard = on_entries  # released name
 
-    # -- what is to be done -----------------------------------------------------------------------------------------------
+    # -- voting -----------------------------------------------------------------------------------------------------------
 
     async def look(self) -> None:
-        """Vote on what was heard of, and queue what is this node's to move.
+        """Vote on the segments received, and queue those that this node should move.
 
         Raises:
-            DDSError: the ledger cannot be asked.
+            DDSError: the ledger is unreachable.
         """
         heard, self._heard = self._heard, {}
         chain, params, own = await self._ledger.find_many([(CHAIN, b""), (PARAMS, b""), (NUMBERS, self._node.key.public)])
@@ -123,7 +124,9 @@ class NodeTiering(Part):
                 await self._ledger.submit(self._node.key, VoteMoves(votes[at : at + BATCH_MAX]))
 
     async def _established(self, entries: Iterable[Segment], chain: Chain, params: Params) -> int:
-        """The network's size, as far as it decides on widening these. Newcomers do not count: all of a segment goes to them."""
+        """Count the nodes as far as widening these segments needs. New nodes do not count, since a whole segment would go to
+        them.
+        """
         enough = max((needed for each in entries if (needed := _nodes_needed(each)) <= chain.nodes), default=0)
         if enough and (chain.epoch != self._counted[0] or enough > self._counted[1]):
             self._counted = chain.epoch, enough, await count_established(self._ledger, chain, params, enough)
@@ -140,7 +143,7 @@ class NodeTiering(Part):
         )
 
     async def _free(self, entries: Mapping[SegmentID, Segment], chain: Chain, params: Params) -> set[SegmentID]:
-        """Those whose move their publishers' terms allow now."""
+        """Return the segments that their publishers' terms allow to move now."""
         consents = {each: entry.tiering for each, entry in entries.items() if entry.tiering is not None}
         names = sorted({consent.contract for consent in consents.values()})
         contracts = dict(zip(names, await self._ledger.find_many([(CONTRACTS, name) for name in names]), strict=True))
@@ -164,7 +167,7 @@ class NodeTiering(Part):
         nodes = dict(zip(numbers, await self._ledger.find_many([(NODES, number_key(each)) for each in numbers]), strict=True))
         return repairer(segment_id, entry, epoch, params, nodes.__getitem__) == own
 
-    # -- doing it ---------------------------------------------------------------------------------------------------------
+    # -- moving -----------------------------------------------------------------------------------------------------------
 
     async def _move_due(self) -> None:
         while self.due:
@@ -212,7 +215,7 @@ class NodeTiering(Part):
 
 
 def _nodes_needed(entry: Segment) -> int:
-    """For its next widening; 0 if there is none."""
+    """Return the nodes that the segment's next widening needs; 0 if there is none."""
     if entry.tiering is None or not entry.tiering.widens:
         return 0
     wider = entry.tiering.other.stripes
@@ -220,7 +223,7 @@ def _nodes_needed(entry: Segment) -> int:
 
 
 def _votes(entry: Segment, number: int, reads: int, nodes: int, chain: Chain, params: Params) -> bool:
-    """Whether node `number` has a vote to cast. `nodes`: the network's established ones."""
+    """Whether node `number` should vote. `nodes` is the number of established nodes."""
     if entry.tiering is None or number not in tiering.voters(entry) - tiering.voted(entry, entry.tiering, chain.epoch):
         return False
     if entry.tiering.widens:

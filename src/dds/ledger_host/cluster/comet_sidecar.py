@@ -1,8 +1,8 @@
-"""A member's own CometBFT node, and state sync for one whose next block the others have pruned.
+"""A member's own CometBFT node, with state sync for a member whose next block the others have pruned.
 
-The host's key is also the node's validator and peer key, so a member is fully described by NODEID@host:port. All that DDS
+The host's key is also the node's validator and peer key, so NODEID@host:port fully describes a member. Everything that DDS
 signs begins with a tag, which no CometBFT message does. State sync starts from a block hash that more than a third of the
-validators name, so at least one honest one.
+validators report, so at least one honest one.
 
 Source: docs/manual/engines.md, "CometBFT"; CometBFT v0.38, statesync/stateprovider.go.
 """
@@ -154,12 +154,12 @@ discovery_time = "5s"
             self.set_store_aside()
         write_atomic(self._syncing, b"")
         with disk_errors(f"discarding the old state in {self.files.root}"), suppress(FileNotFoundError):
-            for suffix in ("", "-wal", "-shm"):  # of a sync that was interrupted
+            for suffix in ("", "-wal", "-shm"):  # left by an interrupted sync
                 self.files.store_file.with_name(self.files.store_file.name + suffix).unlink(missing_ok=True)
             shutil.rmtree(self._home / "data")
 
     async def _find_anchor(self) -> Anchor:
-        """At the newest checkpoint that enough validators vouch for."""
+        """Return the anchor at the newest checkpoint that enough validators vouch for."""
         kept = await self.ask_others(self.kept_by)
         for height in sorted({reply.checkpoints[-1].height for reply in kept.values() if reply.checkpoints}, reverse=True):
             hashes = await self.ask_others(partial(self._block_hash, height))

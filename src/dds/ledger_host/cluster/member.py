@@ -1,4 +1,4 @@
-"""The life of a member: wait for a quorum, serve, and start over from the others' state when its next block has been pruned."""
+"""A member's main loop: wait for a quorum, serve, and resynchronize from the others if its next block has been pruned."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _log: Final = logging.getLogger("dds.ledger.cluster")
 
 
 async def run_member(files: LedgerHome, serving: Serving) -> None:
-    """Until it is cancelled. `serving` runs the host itself.
+    """Run until cancelled. `serving` runs the host itself.
 
     Raises:
         LocalError: its configuration, disk or state cannot be used.

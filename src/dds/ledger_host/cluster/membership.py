@@ -1,4 +1,4 @@
-"""Who hosts a replicated ledger, and the ticket that tells a new host. No I/O.
+"""The members of a replicated ledger, and the ticket that describes them to a new host. No I/O.
 
 A ticket is public: the only secret in it is encrypted to each member's key. Members are never removed or reordered, because
 old blocks are valid by their keys. Source: docs/manual/engines.md, "Replicated ledgers".
@@ -90,9 +90,8 @@ def ticket_text(ticket: Ticket) -> str:
 
 
 def parse_ticket(text: str) -> Ticket:
-    """
-    Raises:
-        InputError: it is none, is damaged, or comes from a newer release.
+    """Raises:
+    InputError: the ticket is malformed, damaged, or from a newer release.
     """
     word = "".join(text.split())
     if not word.startswith(PREFIX):

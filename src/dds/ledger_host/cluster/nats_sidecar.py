@@ -40,7 +40,7 @@ from dds.wire.codec import Message, decode
 from dds.wire.ledger import ID
 
 MEMBERS_PATH: Final = "/v1/ledger/members"
-ROUTE_TIMEOUT_S: Final = 5  # of a TLS handshake, and between pings; a route that misses two is dialled again
+ROUTE_TIMEOUT_S: Final = 5  # for a TLS handshake, and between pings; a route that misses two is redialled
 
 
 class MembersReply(Message, frozen=True):
@@ -73,7 +73,7 @@ class NatsSidecar(Sidecar):
                 "name": "ledger",
                 "listen": self.listen,
                 "advertise": self.own.replication_address,
-                "no_advertise": True,  # of client addresses: they are on loopback
+                "no_advertise": True,  # client addresses are on loopback
                 "ping_interval": f"{ROUTE_TIMEOUT_S}s",
                 "routes": [f"nats://{member.replication_address}" for member in self.others],
                 "tls": tls,

@@ -20,7 +20,7 @@ from dds.storage.ledger_state.ledger_home import LedgerConfig, LedgerHome
 
 
 def make_ticket(files: LedgerHome, config: LedgerConfig, genesis: Genesis, addresses: Sequence[str]) -> Ticket:
-    """For the members of `config` and those at `addresses`.
+    """Make a ticket for the members of `config` and the hosts at `addresses`.
 
     Raises:
         InputError: they cannot host a ledger together.
@@ -67,7 +67,7 @@ def join(home: Home, files: LedgerHome, config: LedgerConfig, ticket: Ticket) ->
         _check_update(files, config, genesis, members)
     files.write_config(replace(config, members=ticket.members, program=str(program_of(config))))
     if is_new:
-        files.cluster_key_file.unlink(missing_ok=True)  # of an attempt that was interrupted
+        files.cluster_key_file.unlink(missing_ok=True)  # left by an interrupted attempt
     if secret and not files.cluster_key_file.exists():
         create_key(files.cluster_key_file, secret)
     write_atomic(files.genesis_file, ticket.genesis)

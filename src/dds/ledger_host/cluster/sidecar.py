@@ -1,4 +1,4 @@
-"""The NATS server or CometBFT node beside a ledger host: what both have in common.
+"""The common part of the NATS server and the CometBFT node that run beside a ledger host.
 
 Runs the program, restarts it when it exits, and copies its output into the host's log.
 """
@@ -59,11 +59,11 @@ class Sidecar(ABC):
 
     @abstractmethod
     def running(self) -> AbstractAsyncContextManager[LedgerConfig]:
-        """Configure and run the program; gives the configuration with which an engine reaches it."""
+        """Configure and run the program. Yields the configuration with which an engine reaches it."""
 
     @abstractmethod
     def routes(self) -> Sequence[Route]:
-        """What the host serves to other members."""
+        """The routes that the host serves to other members."""
 
     @abstractmethod
     async def is_left_behind(self, engine: Engine) -> bool:
@@ -82,7 +82,7 @@ class Sidecar(ABC):
             await asyncio.sleep(CHECK_EVERY_S)
 
     async def ask_others(self, ask: Callable[[Member], Awaitable[T]]) -> dict[Member, T]:
-        """The answers of those that give one."""
+        """Return the answers of the members that respond."""
         answers: dict[Member, T] = {}
 
         async def one(member: Member) -> None:
@@ -109,7 +109,7 @@ class Sidecar(ABC):
 
 @asynccontextmanager
 async def supervised(argv: Sequence[str], home: Path, on_line: Callable[[str], None] = lambda _: None) -> AsyncIterator[None]:
-    """Keep a program running whose directory is `home`. One that a killed host left there is ended first."""
+    """Keep a program running in `home`. A process left there by a killed host is ended first."""
     await asyncio.to_thread(lambda: processes.terminate(processes.find([home]).values(), grace_s=STOP_GRACE_S))
     task = asyncio.create_task(supervise(home.name, lambda: _run(argv, home.name, on_line)))
     try:

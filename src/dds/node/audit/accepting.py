@@ -36,10 +36,10 @@ class RulesAcceptor:
         return Worker(self.look, Wait(LOOK_EVERY_S), first=NOW, tolerate=logging.DEBUG)
 
     async def look(self) -> bool:
-        """Say what is accepted where the ledger does not know it yet; whether it was said now.
+        """Report the accepted version if the ledger does not have it yet. Returns whether a transaction was sent.
 
         Raises:
-            DDSError: the ledger cannot be asked.
+            DDSError: the ledger is unreachable.
         """
         upgrade, number, params = await self._ledger.find_many([(UPGRADE, b""), (NUMBERS, self._key.public), (PARAMS, b"")])
         upgrade = upgrade or Upgrade()

@@ -44,23 +44,23 @@ from dds.wire.scan import SCAN_VERSION, ScanMessage, ScanReply
 from dds.wire.segment import EncodingRecord, decode_encoding
 from dds.wire.signed import ENVELOPE_BYTES_MAX, Signed
 
-SPREAD_PART: Final = 0.25  # of the epoch: nodes begin to answer within it
+SPREAD_PART: Final = 0.25  # of the epoch; answers start within it
 ANSWERS_UNTIL_PART: Final = 1.04  # no attempt begins later: witnesses close their round at 1.05
-HEALED_BY_PART: Final = 0.4  # so long a scan waits for what it found damaged to be rebuilt
+HEALED_BY_PART: Final = 0.4  # of the epoch; how long a scan waits for damaged data to be rebuilt
 ATTEMPTS_MAX: Final = 5
-FIRST_PAUSE_PART: Final = 0.02  # of the epoch, before a witness is tried again; doubled each time
+FIRST_PAUSE_PART: Final = 0.02  # of the epoch, before retrying a witness; doubled each time
 WITNESSES_AT_ONCE: Final = 8
 
 Send = Callable[[NodeID, bytes], Awaitable[AuditReply]]  # raises DDSError
 SendScan = Callable[[NodeID, ScanMessage], Awaitable[ScanReply]]  # raises DDSError
-Step = Callable[[], Awaitable[bool]]  # whether a witness has taken it
+Step = Callable[[], Awaitable[bool]]  # returns whether the witness accepted it
 LeftOut = Callable[[set[tuple[SegmentID, int]]], None]
 
 _log: Final = logging.getLogger("dds.auditor")
 
 
 class Auditor:
-    """One node's side of the audits. `left_out` is told of shares that could not be proven, before witnesses look."""
+    """Answers a node's audits. `left_out` receives the shares that could not be proven, before witnesses check them."""
 
     left_out: LeftOut | None = None
 
@@ -87,10 +87,10 @@ class Auditor:
         return EpochWorker(self._clock, self.answer_epoch, retry_until=ANSWERS_UNTIL_PART)
 
     async def answer_epoch(self, epoch: int) -> None:
-        """Answer the challenge of the present epoch to all its witnesses, as far as they can be had in time.
+        """Send the answer to this epoch's challenge to every witness that can be reached in time.
 
         Raises:
-            DDSError: the ledger cannot be asked.
+            DDSError: the ledger is unreachable.
         """
         found = await look_up(self._ledger, lambda reader: _own_part(reader, self._key.public, epoch))
         if found is None:
@@ -121,7 +121,7 @@ class Auditor:
         await self._push_all(asked, [[partial(self._opened, to, asked.epoch, scan)] for to in witnesses], self._scans)
 
     async def _read(self, asked: Asked, scan: Scan, numbers: Sequence[int]) -> list[int]:
-        """Which of these fragments are gone or damaged. It ends with the epoch: the next one has its own scan."""
+        """Return the fragments that are missing or damaged. Stops when the epoch ends, since the next has its own scan."""
         holes = []
         for number in numbers:
             try:
@@ -154,7 +154,7 @@ class Auditor:
                 group.create_task(self._push(asked.epoch, steps, gate, counter))
 
     def _messages(self, asked: Asked) -> tuple[list[bytes], set[tuple[SegmentID, int]]]:
-        """What is to be sent, and the shares (segment, index) of which something could not be proven."""
+        """Return the messages to send, and the shares (segment, index) that could not be fully proven."""
         proven = list(prove(self._store, asked))
         said = {(each.segment_id, each.stripe, each.index, each.leaf) for each in proven}
         missing = {
@@ -173,7 +173,7 @@ class Auditor:
         return [sign_answer(self._key, asked.network, asked.epoch, asked.beacon, part) for part in parts or [[]]], missing
 
     async def _push(self, epoch: int, steps: Sequence[Step], gate: asyncio.Semaphore, counter: Counter) -> None:
-        """Until the witness has taken every message, or it is too late."""
+        """Retry until the witness has accepted every message, or time runs out."""
         left = list(steps)
         for attempt in range(ATTEMPTS_MAX):
             async with gate:
@@ -197,19 +197,19 @@ class Auditor:
 
 
 def pause_after(attempt: int, now: float) -> float | None:
-    """Before the next attempt, in parts of the epoch as `now` is; None: there is none. Who is late makes them all, sooner."""
+    """Return the pause before the next attempt as a fraction of the epoch, or None. A late node uses shorter pauses."""
     if attempt + 1 >= ATTEMPTS_MAX or now >= ANSWERS_UNTIL_PART:
         return None
     return min(FIRST_PAUSE_PART * (1 << attempt), (ANSWERS_UNTIL_PART - now) / (2 * (ATTEMPTS_MAX - 1 - attempt)))
 
 
 def spread(beacon: bytes, node_id: bytes) -> float:
-    """When within the spread a node begins, 0 <= x < 1: other nodes first in other epochs."""
+    """Return a node's start offset, 0 <= x < 1. The order of nodes changes each epoch."""
     return int.from_bytes(tagged_hash(b"dds/audit-spread/v1", beacon, node_id)[:4], "big") / (1 << 32)
 
 
 def _own_part(reader: Reader, node_id: bytes, epoch: int) -> tuple[Asked, list[NodeID]] | None:
-    """What we are asked, and the witnesses; None: nothing, or nobody to tell."""
+    """Return this node's challenge and the witnesses, or None if either is missing."""
     mine, record = each(lambda: reader.find(NUMBERS, node_id), lambda: reader.find(EPOCHS, number_key(epoch)))
     if mine is None or record is None or not was_audited(record, mine.number):
         return None
@@ -226,7 +226,7 @@ def _node_look(reader: Reader, number: int) -> Callable[[], object]:
 
 
 def prove(store: FragmentStore, asked: Asked) -> Iterator[LeafStatement]:
-    """A statement for each leaf that is asked and there. Blocks on the disk."""
+    """Return a statement for each challenged leaf that is present. Blocks on the disk."""
     for segment_id, targets in groupby(asked.targets, key=lambda target: target.segment_id):
         facts, problems = asked.segments[segment_id], []
         for statement in _read_all(store, SegmentID(segment_id), list(targets), facts):
@@ -241,7 +241,7 @@ def prove(store: FragmentStore, asked: Asked) -> Iterator[LeafStatement]:
 def _read_all(
     store: FragmentStore, segment_id: SegmentID, targets: Sequence[Target], facts: SegmentFacts
 ) -> Iterator[LeafStatement | str]:
-    """Of each target its statement, or why there is none."""
+    """Return each target's statement, or the reason why it has none."""
     try:
         encoding = _encoding(store, segment_id, facts)
     except DDSError as error:
@@ -254,7 +254,7 @@ def _read_all(
 
 
 def _encoding(store: FragmentStore, segment_id: SegmentID, facts: SegmentFacts) -> EncodingRecord | None:
-    """The encoding record that the ledger's root is of. Its signature was checked when it came, its checksum just now."""
+    """Return the encoding record with the ledger's root. Its signature was checked on arrival, and its checksum on read."""
     for raw, _ in store.segment(segment_id):
         encoding = decode_encoding(decode(raw, Signed, max_bytes=RECORD_BYTES_MAX + ENVELOPE_BYTES_MAX).payload)
         if encoding.root() == facts.segment_root:

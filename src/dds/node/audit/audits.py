@@ -47,23 +47,23 @@ AUDIT_REPLY_BYTES_MAX: Final = KIB
 
 @dataclass(frozen=True, slots=True)
 class AuditParts:
-    """What a node lends to its audits."""
+    """The node's resources that audits use."""
 
     key: SigningKey
     network: str
     ledger: LedgerClient
     client: PeerClient
-    learn: Callable[[NodeID], None]  # lets the client dial a node; raises PeerUnreachable where nobody knows it
+    learn: Callable[[NodeID], None]  # gives the client a node's address; raises PeerUnreachable if unknown
     pool: Executor
     metrics: Registry
     rules_max: int = 0  # the newest rules that the operator accepts; 0: all that dds knows
 
 
 class NodeAudits(Part):
-    """The parts that run, and their route."""
+    """The audit workers and their routes."""
 
     def __init__(self, parts: AuditParts, *, store: FragmentStore | None, witness_dir: Path | None, settle_epochs: int) -> None:
-        """`store`: of a node that stores for others; `witness_dir`: of a witness."""
+        """Pass `store` for a storage node, and `witness_dir` for a witness."""
         self._parts = parts
         self.auditor = self._make_auditor(store) if store is not None else None
         self.settler = None if store is None else Settler(parts.key, store, parts.ledger, settle_epochs, parts.metrics)
@@ -83,7 +83,7 @@ class NodeAudits(Part):
         return Witness(p.key, p.network, p.ledger, log, p.pool, look_at, p.metrics, possession, rooms)
 
     def letting_go(self, store: FragmentStore, directory: Path, said: Announcements) -> GarbageCollector | None:
-        """None for a node that keeps nothing for others."""
+        """Return the garbage collector, or None if the node stores nothing for others."""
         p = self._parts
         node_id = NodeID(p.key.public)
         return None if self.auditor is None else GarbageCollector(node_id, store, p.ledger, directory, said, p.metrics)
@@ -95,18 +95,18 @@ class NodeAudits(Part):
         return sealer
 
     def probing(self, reach: Reach, period_s: int) -> Prober | None:
-        """None for a node that is no witness."""
+        """Return the prober, or None unless the node is a witness."""
         p = self._parts
         return None if self.witness is None else Prober(p.key, p.network, p.ledger, reach, period_s, p.metrics)
 
     def admission(self) -> Admission:
-        """The door that commits come through."""
+        """Return the admission control for commits."""
         p = self._parts
         return Admission(p.ledger, NodeID(p.key.public), wall_clock_ms)
 
     @property
     def ledger(self) -> LedgerClient:
-        """One for all that the node signs: the nonces of a key have one counter."""
+        """The one client for all of the node's transactions, since a key has one nonce counter."""
         return self._parts.ledger
 
     def routes(self) -> list[Route]:

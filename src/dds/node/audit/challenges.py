@@ -21,18 +21,18 @@ GROUP_NODES: Final = 32
 
 class Challenges:
     def __init__(self, ledger: LedgerPort, epoch: int, beacon: bytes, numbers: Mapping[bytes, int]) -> None:
-        """`numbers`: of the audited nodes, by their ids."""
+        """`numbers` maps the audited nodes' IDs to their ledger numbers."""
         self._ledger, self._epoch, self._numbers = ledger, epoch, numbers
         in_turn = [numbers[node] for node in sorted(numbers, key=partial(spread, beacon))]
         groups = [(in_turn[at : at + GROUP_NODES], asyncio.Lock()) for at in range(0, len(in_turn), GROUP_NODES)]
         self._groups = {number: group for group in groups for number in group[0]}
-        self._ready: dict[int, Asked | None] = {}  # until they are asked for
+        self._ready: dict[int, Asked | None] = {}  # cached until requested
 
     async def of(self, node_id: bytes) -> Asked | None:
-        """None: the epoch is over, or nothing is asked of the node.
+        """Return the node's challenge, or None if it has none or the epoch is over.
 
         Raises:
-            DDSError: the ledger cannot be asked.
+            DDSError: the ledger is unreachable.
         """
         number = self._numbers[node_id]
         unseen, turn = self._groups[number]

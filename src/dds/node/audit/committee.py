@@ -16,11 +16,11 @@ from dds.primitives.units import MIB
 from dds.protocol.possession_round import SEGMENTS_MAX, STRIPES_MAX
 from dds.transport.routes import Handler, Request, Response, Route
 
-OWED_BYTES: Final = SEGMENTS_MAX * STRIPES_MAX * MIB * 9 // 8  # a witness and epoch: all that it may doubt, with paths
+OWED_BYTES: Final = SEGMENTS_MAX * STRIPES_MAX * MIB * 9 // 8  # per witness and epoch: all that it may check, with paths
 
 
 class Committee:
-    """The witnesses of the epoch that this node answered last."""
+    """The witnesses of the last epoch that this node answered."""
 
     def __init__(self) -> None:
         self._owed_bytes: dict[NodeID, int] = {}
@@ -32,7 +32,7 @@ class Committee:
         return node in self._owed_bytes
 
     def routes(self, routes: Sequence[Route]) -> list[Route]:
-        """The same, with leaves free for witnesses."""
+        """Wrap the routes so that witnesses read leaves for free."""
         return [replace(route, handler=self._free(route.handler)) if route.path == "/v1/leaves" else route for route in routes]
 
     def _free(self, handler: Handler) -> Handler:

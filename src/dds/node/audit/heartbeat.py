@@ -1,6 +1,7 @@
 """Tells the ledger that this node is running, when neither audits nor witness reports show it (rules 7).
 
-Decides how often the node checks. What silence costs is ledger/rules/presence.py's.
+Decides how often the node checks. ledger/rules/presence.py defines the penalty for missing heartbeats.
+
 Source: docs/spec/ledger.md, "Signs of life".
 """
 
@@ -23,7 +24,7 @@ CHECKS_PER_TIMEOUT: Final = 4  # within `offline_epochs`
 
 
 class HeartbeatSender:
-    """Under rules before 7 the ledger counts no silence, so nothing is ever due."""
+    """Before rules 7 the ledger does not track liveness, so no heartbeat is ever due."""
 
     def __init__(self, key: SigningKey, ledger: LedgerPort) -> None:
         self._key, self._ledger, self._clock = key, ledger, EpochClock(ledger)
@@ -41,10 +42,10 @@ class HeartbeatSender:
         self._every = max(1, min(params.offline_epochs // CHECKS_PER_TIMEOUT, params.unseat_epochs // 2))
 
     async def check(self, epoch: int) -> bool:
-        """Send a heartbeat if one is due in the present epoch; whether one was sent.
+        """Send a heartbeat if one is due in this epoch. Returns whether one was sent.
 
         Raises:
-            DDSError: the ledger cannot be asked.
+            DDSError: the ledger is unreachable.
         """
         (mine,) = await self._ledger.find_many([(NUMBERS, self._key.public)])
         if mine is None:

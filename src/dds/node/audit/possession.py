@@ -33,9 +33,9 @@ from dds.transport.client import PeerClient
 from dds.wire.fold import FOLD_MESSAGE_BYTES_MAX, FoldReply, FoldRequest
 
 BEGIN_PART: Final = 0.3  # of the epoch: by then nodes have answered, and their scans are known
-SPREAD_PART: Final = 0.2  # witnesses begin within it
-REBUILD_PART: Final = 0.3  # between the first look at a leaf and the one that counts
-FOLD_PART: Final = 0.1  # the longest that a fold is waited for
+SPREAD_PART: Final = 0.2  # of the epoch; witnesses start within it
+REBUILD_PART: Final = 0.3  # of the epoch, between the first check of a leaf and the deciding one
+FOLD_PART: Final = 0.1  # of the epoch; the timeout for a fold
 FOLD_TIMEOUT_S_MAX: Final = 60.0
 
 Tell = Callable[[FoundLost | Unproven], Awaitable[None]]
@@ -45,18 +45,18 @@ _log: Final = logging.getLogger("dds.witness")
 
 @dataclass(slots=True)
 class _Asking:
-    """One segment under one nonce. `folds`: of the holders that were reached; None: it gave none."""
+    """The check of one segment under one nonce. `folds` has an entry for each reachable holder, None if it sent no fold."""
 
     folding: Folding
     holders: dict[int, NodeID]
     timeout_s: float
     nonce: bytes
-    is_strict: bool  # rules 7: whoever shows nothing loses its pass
+    is_strict: bool  # rules 7: a holder that shows nothing loses its pass
     folds: dict[int, bytes | None] = field(default_factory=dict)
 
 
 class Possession:
-    """One witness'. `learn` tells the client where a node is, or raises PeerUnreachable."""
+    """A witness's possession checks. `learn` gives the client a node's address, or raises PeerUnreachable."""
 
     def __init__(self, client: PeerClient, learn: Callable[[NodeID], None], ledger: LedgerPort, metrics: Registry) -> None:
         self._client, self._learn, self._ledger = client, learn, ledger
@@ -66,7 +66,7 @@ class Possession:
         )
 
     async def watch(self, clock: EpochClock, epoch: int, turn: float, scanned: Collection[bytes], tell: Tell) -> None:
-        """`turn`: 0 <= x < 1. `scanned` fills while nodes answer. To be cancelled when the round closes."""
+        """`turn` is the start offset, 0 <= x < 1. `scanned` fills as nodes answer. Cancel this when the round closes."""
         if not has_folds(epoch, round(clock.epoch_s * 1000)):
             return
         await clock.until(epoch, BEGIN_PART + SPREAD_PART * turn)
@@ -76,10 +76,10 @@ class Possession:
             event(_log, logging.WARNING, "no segment is folded in this epoch", epoch=epoch, error=error)
 
     async def check(self, epoch: int, scanned: Collection[bytes], tell: Tell, wait: Callable[[], Awaitable[None]]) -> None:
-        """`wait`: while a holder may rebuild what it lacks.
+        """`wait` gives a holder time to rebuild missing data.
 
         Raises:
-            DDSError: the ledger cannot be asked.
+            DDSError: the ledger is unreachable.
         """
         if not scanned:
             return
@@ -107,7 +107,7 @@ class Possession:
         await gather_all([check_one(each) for each in foldings if each is not None and each.holders])
 
     def _can_dial(self, node: NodeID) -> bool:
-        """That this witness knows no address is not the holder's fault."""
+        """An address that this witness does not know is not the holder's fault."""
         try:
             self._learn(node)
         except PeerUnreachable:

@@ -1,8 +1,10 @@
-"""A witness reads from nodes as an ordinary reader does, and reports to the ledger those that do not serve it.
+"""A witness reads from nodes as an ordinary reader, and reports to the ledger those that do not serve it.
 
-Each request comes from a new key, so the node cannot tell it from a stranger's first one. The place is secret, and the bytes
-are verified against the ledger's root. A probe may outlast its epoch; a report has the latest findings.
-protocol/probing.py chooses the nodes. Source: docs/spec/retrieval.md, "Probes".
+Each request uses a new key, so the node cannot tell it from a stranger's first read. The position is secret, and the bytes are
+verified against the ledger's root. A probe may outlast its epoch; a report carries the latest results. protocol/probing.py
+chooses the nodes.
+
+Source: docs/spec/retrieval.md, "Probes".
 """
 
 from __future__ import annotations
@@ -39,13 +41,13 @@ from dds.wire.codec import decode
 from dds.wire.ledger import ReportRefusals
 from dds.wire.segment import FRAGMENT_RECORD_BYTES, FragmentRecord
 
-LEAVES_MAX: Final = 8  # of one read
+LEAVES_MAX: Final = 8  # per read
 REQUEST_S_MAX: Final = 30.0
 RECORD_BYTES_PER_S_MIN: Final = 1024  # an encoding record may be larger than the leaves, and gets more time
 PROBES_AT_ONCE: Final = 16
-SPREAD_PART: Final = 0.6  # of the epoch: probes begin within it
+SPREAD_PART: Final = 0.6  # of the epoch; probes start within it
 REPORT_PART: Final = 0.8
-WARM_UP_PART: Final = 24  # of the period: after its start a witness is still learning the nodes' addresses
+WARM_UP_PART: Final = 24  # the first 1/N of a period, in which a witness still learns addresses
 DENIED_STATUS: Final = 451
 
 _log: Final = logging.getLogger("dds.probes")
@@ -60,8 +62,6 @@ class Reach(Protocol):
 
 
 class Prober(Part):
-    """One witness's."""
-
     def __init__(
         self,
         key: SigningKey,
@@ -113,7 +113,7 @@ class Prober(Part):
             self._suspects.found(number, is_refusing=await self.probe(number))
 
     async def probe(self, number: int) -> bool:
-        """Whether the node refuses readers. Never raises."""
+        """Return whether the node refuses readers. Never raises."""
         reads: list[Read] = []
         while len(reads) < READS_MAX and all(each.outcome in (Outcome.FAILED, Outcome.DENIED) for each in reads):
             reads.append(await self._read(number))
@@ -164,7 +164,7 @@ class Prober(Part):
         return Outcome.SERVED if is_right else Outcome.FAILED
 
     async def _fragment(self, client: PeerClient, node: NodeID, target: Target, facts: SegmentFacts) -> FragmentRecord | None:
-        """The record of the target's fragment; None: the node does not give the ledger's encoding."""
+        """Return the record of the target's fragment, or None if the node does not serve the ledger's encoding."""
         path = f"/v1/segments/{id_text(target.segment_id)}"
         raw = await client.get(node, path, max_bytes=SEGMENT_REPLY_BYTES_MAX, timeout_s=REQUEST_S_MAX)
         for signed in decode(raw, SegmentReply, max_bytes=SEGMENT_REPLY_BYTES_MAX).encodings:

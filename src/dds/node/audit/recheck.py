@@ -29,13 +29,13 @@ LOST_CODES: Final = frozenset({"not-found", "corrupt"})
 
 
 class Rechecker:
-    """Asks nodes by NodeID; `learn` tells the client where one is, or raises PeerUnreachable."""
+    """Queries nodes by NodeID. `learn` gives the client a node's address, or raises PeerUnreachable."""
 
     def __init__(self, client: PeerClient, learn: Callable[[NodeID], None]) -> None:
         self._client, self._learn = client, learn
 
     async def look_at(self, asked: Asked, targets: tuple[Target, ...]) -> tuple[tuple[Target, LeafOutcome], ...]:
-        """Each target once; the rest is not asked when the node turns out to be away."""
+        """Check each target once. Skips the rest if the node is offline."""
         found: list[tuple[Target, LeafOutcome]] = []
         for target in targets:
             held = await self.look(NodeID(asked.node_id), target, asked.segments[target.segment_id])
@@ -47,9 +47,10 @@ class Rechecker:
     async def seek(
         self, node: NodeID, segment_id: bytes, index: int, stripes: Sequence[int], facts: SegmentFacts
     ) -> Target | LeafOutcome:
-        """Read these stripes of a share: the first leaf that the node does not give. That is no loss yet: `look` says.
+        """Read these stripes of a share and return the first leaf that the node fails to serve. Only `look` can declare it
+        lost.
 
-        HELD: it gave all that can be asked of it. UNKNOWN: it did not answer, or not with the share's encoding record.
+        HELD: it served everything required. UNKNOWN: it did not answer, or sent another encoding record.
         """
         first = Target(segment_id, index, stripes[0], 0)
         try:
@@ -66,7 +67,7 @@ class Rechecker:
         return LeafOutcome.HELD
 
     async def _first_lacking(self, node: NodeID, record: FragmentRecord) -> int | None:
-        """By halving: a node refuses a whole range for one damaged leaf."""
+        """Bisect, because a node refuses a whole range if one leaf is damaged."""
         first, behind = 0, record.leaf_count
         if await self._shows(node, record, first, behind):
             return None
@@ -102,7 +103,7 @@ class Rechecker:
         return LeafOutcome.HELD if _gives(reply, encoding, target, facts) else LeafOutcome.LOST
 
     async def _encoding(self, node: NodeID, target: Target, facts: SegmentFacts) -> EncodingRecord | None:
-        """The one that the ledger's root is of. Its root is checked, so that whoever signed it does not matter."""
+        """Fetch the encoding record with the ledger's root. The root is verified, so the signer does not matter."""
         path = f"/v1/segments/{id_text(target.segment_id)}"
         raw = await self._client.get(node, path, max_bytes=SEGMENT_REPLY_BYTES_MAX, timeout_s=TIMEOUT_S)
         for signed in decode(raw, SegmentReply, max_bytes=SEGMENT_REPLY_BYTES_MAX).encodings:
@@ -121,7 +122,7 @@ def _says_lost(error: DDSError) -> bool:
 
 
 def _agree(encoding: EncodingRecord, target: Target, facts: SegmentFacts) -> bool:
-    """Whether ledger and encoding record mean the same fragment by the target."""
+    """Whether the ledger and the encoding record map the target to the same fragment."""
     spot = spot_of(facts.stripes, target.stripe, target.index)
     if spot is None or target.stripe >= len(encoding.records) or target.index >= len(encoding.records[target.stripe]):
         return False

@@ -1,10 +1,12 @@
-"""A witness audits one room of a node each epoch: the holder must show a record or batch that the room's key has signed.
+"""A witness audits one room of a node each epoch: the holder must show a record or batch signed by the room's key.
 
-    lacks what it has shown this witness before   asked again later in the epoch, then a loss
-    lacks what other holders have                 is given it and asked again later; if it has not kept it, a loss
-    fails to answer twice                         no pass from this witness, and nothing else
+- If it lacks data that it showed this witness before, it is asked again later in the epoch, and then reported.
+- If it lacks data that other holders have, it is sent that data, and reported if it has not kept it.
+- If it fails to answer twice, it only loses this witness's pass.
 
-protocol/room_audit.py decides what is owed and shown. Source: docs/spec/rooms.md, "Audits".
+protocol/room_audit.py decides what is owed and shown.
+
+Source: docs/spec/rooms.md, "Audits".
 """
 
 from __future__ import annotations
@@ -33,8 +35,8 @@ from dds.runtime.metrics import Registry
 from dds.transport.client import PeerClient
 
 SURVEYED_MAX: Final = 4  # holders; each has 7 of 16 batches, so one of four has a given batch nine times in ten
-SURVEYS_KEPT_MAX: Final = 16  # of the present epoch, each with a batch of up to 1 MiB
-DUTIES_KEPT_MAX: Final = 8  # of one assignment
+SURVEYS_KEPT_MAX: Final = 16  # per epoch, each with a batch of up to 1 MiB
+DUTIES_KEPT_MAX: Final = 8  # per assignment
 ASSIGNMENTS_KEPT_MAX: Final = 4096
 AUDITS_AT_ONCE: Final = 8
 
@@ -46,8 +48,8 @@ _log: Final = logging.getLogger("dds.witness")
 
 class Found(Enum):
     SHOWN = auto()
-    GIVEN = auto()  # it has shown it after the witness gave it
-    EXCUSED = auto()  # it is full
+    GIVEN = auto()  # shown after the witness sent it
+    EXCUSED = auto()  # the room is full
     LACKING = auto()
     SILENT = auto()
 
@@ -61,7 +63,7 @@ class _Audit:
 
 
 class RoomAudits:
-    """One witness's. `learn` tells the client where a node is, or raises PeerUnreachable."""
+    """A witness's room audits. `learn` gives the client a node's address, or raises PeerUnreachable."""
 
     def __init__(
         self, client: PeerClient, learn: Callable[[NodeID], None], network: str, ledger: LedgerPort, metrics: Registry
@@ -73,7 +75,7 @@ class RoomAudits:
         self._audited = metrics.counter("dds_audited_rooms_total", "Rooms that this witness has audited.", "outcome")
 
     async def check(self, asked: Asked, tell: Tell, wait: Callable[[], Awaitable[None]]) -> None:
-        """`wait`: between the two looks at a holder, while it may catch up. Never raises."""
+        """`wait` gives a holder time to catch up between its two checks. Never raises."""
         segment_id, index = min(asked.rooms, key=lambda each: tagged_hash(b"dds/room-order/v1", asked.beacon, each[0]))
         try:
             found = await self._check(asked, segment_id, index, wait)
@@ -91,7 +93,7 @@ class RoomAudits:
             await tell(FoundLost(asked.node_id, Target(segment_id, index, 0, 0)))
 
     async def _check(self, asked: Asked, segment_id: bytes, index: int, wait: Callable[[], Awaitable[None]]) -> Found | None:
-        """None: it owes nothing any more, or this witness knows no address of it."""
+        """Returns None if the holder no longer owes anything, or its address is unknown."""
         node, (entry,) = NodeID(asked.node_id), await self._ledger.find_many([(SEGMENTS, segment_id)])
         tenure, room = _tenure(segment_id, entry, index, asked.number), room_of(entry)
         if tenure is None or room is None or not self._can_dial(node):
@@ -113,7 +115,7 @@ class RoomAudits:
         return found
 
     async def _first_look(self, audit: _Audit, epoch: int, entry: Segment) -> tuple[Duty, Shown | None, Found]:
-        """At something that it has shown before, and if that is there at something new."""
+        """Ask for something that the holder has shown before and, if it has that, for something new."""
         earlier = secrets.choice(self._shown[audit.tenure]) if audit.tenure in self._shown else None
         offer = await self._survey(audit.questions, epoch, entry)
         if earlier is not None:
@@ -135,7 +137,7 @@ class RoomAudits:
                 return Found.GIVEN
             if is_full and is_met(duty._replace(header=None), shown):
                 is_excused = await questions.shows_bytes(node, owed_bytes(questions.room, audit.share_bytes), duty.marks)
-                return Found.EXCUSED if is_excused else Found.SILENT  # a truncation may have crossed the count
+                return Found.EXCUSED if is_excused else Found.SILENT  # a truncation may have raced with the count
         except FormatError:  # a forgery, or damage on its disk
             return Found.LACKING
         except DDSError as error:
@@ -155,7 +157,7 @@ class RoomAudits:
         return found
 
     def _remember(self, tenure: Tenure, duty: Duty) -> None:
-        """Batches stay until they are truncated, as a random sample; the newest record and marks stand for older ones."""
+        """Keep a random sample of batches until they are truncated. The newest record and marks replace older ones."""
         earlier = self._shown.pop(tenure, [])
         marks = duty.marks.merge(mark for each in earlier for mark in each.marks)
         sequence = max(each.sequence for each in (duty, *earlier))
@@ -176,7 +178,7 @@ class RoomAudits:
 
 
 def _tenure(segment_id: bytes, entry: Segment | None, index: int, number: int) -> Tenure | None:
-    """None: the node does not hold this index of a paid segment."""
+    """Returns None unless the node holds this index of a paid segment."""
     if entry is None or not entry.sponsors or index >= len(entry.assignments):
         return None
     held = entry.assignments[index]

@@ -22,13 +22,13 @@ from dds.wire.segment import EncodingRecord, FragmentRecord
 
 
 class Scan:
-    """`read` each of `fragments`; then `root` and `open`, from any thread."""
+    """Call `read` for each of `fragments`; then `root` and `open`, from any thread."""
 
     def __init__(self, store: FragmentStore, asked: Asked) -> None:
         self._store, self._asked = store, asked
         self.fragments = fragments_of(asked)
         self._encodings: dict[bytes, EncodingRecord] = {}
-        self._hashes = [b""] * len(self.fragments)  # of each one's leaves, end to end
+        self._hashes = [b""] * len(self.fragments)  # each fragment's leaf hashes, concatenated
         self._tops = [bytes(HASH_BYTES)] * len(self.fragments)
 
     def read(self, number: int) -> None:
@@ -44,9 +44,8 @@ class Scan:
         return root_of(self._tops)
 
     def open(self, draw: bytes) -> list[Opening]:
-        """
-        Raises:
-            DDSError: a leaf that is drawn cannot be read.
+        """Raises:
+        DDSError: a sampled leaf cannot be read.
         """
         return [self._opening(*place) for place in places_of(self.fragments, draw)]
 

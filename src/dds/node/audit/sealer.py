@@ -29,20 +29,20 @@ from dds.runtime.workers import Wait, Worker
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.wire.ledger import EPOCH_MAX
 
-BUSY_TIME_PART: Final = 20  # while others wait for the node, sealing gets one second in so many
+BUSY_TIME_PART: Final = 20  # while requests are waiting, sealing gets 1/N of the time
 
 _log: Final = logging.getLogger("dds.sealer")
 
 
 class Sealer(Part):
-    """`others_wait`: whether somebody needs the node now."""
+    """`others_wait` returns whether requests are waiting for the node."""
 
     def __init__(
         self, node_id: bytes, store: FragmentStore, ledger: LedgerPort, metrics: Registry, others_wait: Callable[[], bool]
     ) -> None:
         self._node_id, self._store, self._ledger, self._others_wait = node_id, store, ledger, others_wait
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="seal")
-        self._held: dict[SegmentID, tuple[int, bytes, int]] = {}  # since which epoch, under which root, which stripes
+        self._held: dict[SegmentID, tuple[int, bytes, int]] = {}  # (first epoch, segment root, stripe mask)
         self._news = asyncio.Event()
         self._sealed = metrics.counter("dds_sealed_fragments_total", "Fragments that this node has sealed.")
 
@@ -67,7 +67,7 @@ class Sealer(Part):
     async def seal_heard(self) -> None:
         """
         Raises:
-            DDSError: the ledger cannot be asked, or the disk is full or fails.
+            DDSError: the ledger is unreachable, or the disk is full or fails.
         """
         held, self._held = self._held, {}
         upgrade, chain, params = await self._ledger.find_many([(UPGRADE, b""), (CHAIN, b""), (PARAMS, b"")])
@@ -98,13 +98,13 @@ class Sealer(Part):
         return []
 
     def _taken_bytes(self) -> int:
-        """It changes while somebody puts, though none of his requests may be open at this instant."""
+        """Changes during an upload, even between two of its requests."""
         totals = self._store.index.totals
         return totals["staged_bytes"] + totals["committed_bytes"]
 
     def _seal(self, root: FragmentRoot) -> int:
         try:
             return int(self._store.seal(root, self._node_id))
-        except (CorruptError, NotFoundError) as error:  # scrub and scan have it rebuilt; the others need not wait
+        except (CorruptError, NotFoundError) as error:  # the scrub and the scan trigger its rebuild; go on with the rest
             event(_log, logging.WARNING, "a fragment cannot be sealed", error=error)
             return 0

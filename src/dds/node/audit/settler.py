@@ -27,13 +27,11 @@ from dds.runtime.workers import Worker
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.wire.ledger import BATCH_MAX, CollectPay, Settle
 
-AT_PART: Final = 0.75  # of the epoch: when audits are over
+AT_PART: Final = 0.75  # of the epoch; audits are over by then
 OVERDUE_ROUNDS: Final = 2
 
 
 class Settler:
-    """Use `run`, which goes on for ever."""
-
     def __init__(self, key: SigningKey, store: FragmentStore, ledger: LedgerPort, every_epochs: int, metrics: Registry) -> None:
         self._key, self._store, self._ledger, self._every = key, store, ledger, every_epochs
         self._clock = EpochClock(ledger)
@@ -46,7 +44,7 @@ class Settler:
         )
 
     async def settle(self, epoch: int) -> int:
-        """Settle what is due and ours to do in the round of `epoch`; how many segments.
+        """Settle the segments that are due and assigned to this node in the round of `epoch`. Returns their number.
 
         Raises:
             DDSError

@@ -65,10 +65,10 @@ from dds.wire.codec import decode, encode
 from dds.wire.ledger import SubmitEvidence, WitnessReport
 from dds.wire.scan import SCAN_MESSAGE_BYTES_MAX, ScanReply, open_scan
 
-LISTENING_PART: Final = 0.4  # who began to listen by then hears every node that answers: nodes that are refused try again
+LISTENING_PART: Final = 0.4  # of the epoch; a witness listening by then hears every node, since nodes retry
 LOOK_AGAIN_PART: Final = 0.7
 GRACE_PART: Final = 0.05
-REPORT_UNTIL_PART: Final = 0.8  # of the epoch after: no attempt begins later
+REPORT_UNTIL_PART: Final = 0.8  # of the next epoch; no attempt starts later
 REPORT_PAUSE_PART: Final = 0.02  # before the second attempt; doubled each time
 QUESTIONS_AT_ONCE: Final = 8
 
@@ -79,18 +79,18 @@ _log: Final = logging.getLogger("dds.witness")
 
 @dataclass(slots=True)
 class _Watch:
-    """One epoch that we are in the committee of."""
+    """An epoch in which this node is on the committee."""
 
     machine: AuditRound
     challenges: Challenges
     replies: dict[int, asyncio.Future[AuditReply | ScanReply]] = field(default_factory=dict)
     tasks: set[asyncio.Task[None]] = field(default_factory=set)
     vote: Vote | None = None
-    turn: asyncio.Lock = field(default_factory=asyncio.Lock)  # effects of one event are performed before those of the next
+    turn: asyncio.Lock = field(default_factory=asyncio.Lock)  # serializes the effects of events
 
 
 class Witness:
-    """One witness. `route` and `scan_route` are to be served while `run` runs."""
+    """Serve `route` and `scan_route` while `run` is running."""
 
     def __init__(
         self,
@@ -104,7 +104,7 @@ class Witness:
         possession: Possession | None = None,
         rooms: RoomAudits | None = None,
     ) -> None:
-        """`pool`: for the log's disk; one call at a time is made of it."""
+        """`pool` runs the log's disk access, one call at a time."""
         self._key, self._network, self._ledger, self._pool = key, network, ledger, pool
         self._disk, self._look_at, self._clock = log, look_at, EpochClock(ledger)
         self._possession, self._rooms = possession, rooms
@@ -144,7 +144,7 @@ class Witness:
         came = MessageReceived(self._requests, request.peer, request.body, scan_secret)
         reply = watch.replies[came.request] = asyncio.get_running_loop().create_future()
         try:
-            self._begin(watch, self._happen(watch, came))  # a task of its own: who hangs up must not stop it half-way
+            self._begin(watch, self._happen(watch, came))  # a separate task, so that a disconnect cannot interrupt it
             return message_response(await reply)
         finally:
             watch.replies.pop(came.request, None)
@@ -152,10 +152,10 @@ class Witness:
     # -- epochs -------------------------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """For ever.
+        """Watch every epoch until cancelled.
 
         Raises:
-            DDSError: the ledger cannot be asked at the start, or the disk failed; to be run again.
+            DDSError: the ledger is unreachable at the start, or the disk failed.
         """
         epoch = await self._clock.start()
         async with asyncio.TaskGroup() as group:
@@ -167,7 +167,7 @@ class Witness:
                 await self._on_disk(self._disk.forget, epoch)
 
     async def _keep_watching(self, epoch: int) -> None:
-        """What ends a watch early is like a restart: what was proven until then is on disk."""
+        """Retry a failed watch as after a restart: the proofs received so far are on disk."""
         while True:
             try:
                 return await self.watch_epoch(epoch)
@@ -178,10 +178,10 @@ class Witness:
             await self._clock.pause()
 
     async def watch_epoch(self, epoch: int) -> None:
-        """Hear, look again, report.
+        """Receive answers, recheck the nodes that failed, and report.
 
         Raises:
-            DDSError: the ledger cannot be asked, or the disk failed.
+            DDSError: the ledger is unreachable, or the disk failed.
         """
         watch = await self._open(epoch)
         try:
@@ -199,7 +199,7 @@ class Witness:
         await self._report(epoch, watch.vote if watch is not None else None)
 
     async def _open(self, epoch: int) -> _Watch | None:
-        """None: we are not in this epoch's committee."""
+        """Returns None if this node is not on the epoch's committee."""
         record = await look_up(self._ledger, partial(_seat_in, node_id=self._key.public, epoch=epoch))
         if record is None:
             return None
@@ -258,7 +258,7 @@ class Witness:
                 assert_never(effect)
 
     async def _keep(self, epoch: int, what: Keep) -> None:
-        """Only a restart needs it: where the disk fails, the node is answered and counted all the same."""
+        """Save for a restart. If the disk fails, the node's answer is still accepted and counted."""
         try:
             await self._on_disk(self._disk.note_proven, epoch, what.number, what.asked, what.proven)
         except DDSError as error:
@@ -317,10 +317,10 @@ class Witness:
                 return
             await asyncio.sleep(pause_s)
             pause_s *= 2
-            body = await self._body(epoch, vote)  # the lost one may have arrived: then nothing is left to say
+            body = await self._body(epoch, vote)  # the failed attempt may have arrived, leaving nothing to send
 
     async def _body(self, epoch: int, vote: Vote | None) -> WitnessReport | None:
-        """What is to be said in epoch + 1: the vote, unless it is there already, and the secret that is due. None: nothing."""
+        """Build the report for epoch + 1: the vote unless already recorded, and the secret that is due. None if neither."""
         look = partial(_spoken, node_id=self._key.public, epoch=epoch, secret_of=self._secret)
         has_voted, secret = await look_up(self._ledger, look)
         said = None if has_voted else await self._said(epoch, vote)
@@ -329,7 +329,7 @@ class Witness:
         return WitnessReport(epoch, b"", [], b"", secret) if secret else None
 
     async def _said(self, epoch: int, vote: Vote | None) -> WitnessReport | None:
-        """The vote as it was first written down; another one must never be signed."""
+        """Return the vote as first saved. A different one must never be signed."""
         raw = await self._on_disk(self._disk.report, epoch)
         if raw is not None:
             return decode(raw, WitnessReport, max_bytes=REPORT_BYTES_MAX)
@@ -349,7 +349,7 @@ class Witness:
 
 
 def beacon_secret(key: SigningKey, network: str, epoch: int) -> bytes:
-    """A witness' secret of one round: whoever has the key can make it again, and nobody else."""
+    """Derive a witness's secret for one round. Only the key's owner can recompute it."""
     return tagged_hash(b"dds/beacon-secret/v1", key.seed, epoch.to_bytes(8, "big"), network.encode())
 
 
@@ -363,17 +363,17 @@ def _fail(reply: asyncio.Future[AuditReply | ScanReply] | None, error: DDSError)
         reply.set_exception(error)
 
 
-# -- what is looked up --------------------------------------------------------------------------------------------------------
+# -- ledger queries ---------------------------------------------------------------------------------------------------------
 
 
 def _seat_in(reader: Reader, *, node_id: bytes, epoch: int) -> EpochRecord | None:
-    """The epoch's record where the node is in its committee."""
+    """Return the epoch's record if the node is on its committee."""
     mine, record = each(lambda: reader.find(NUMBERS, node_id), lambda: reader.find(EPOCHS, number_key(epoch)))
     return record if mine is not None and record is not None and mine.number in record.committee else None
 
 
 def _spoken(reader: Reader, *, node_id: bytes, epoch: int, secret_of: Callable[[int], bytes]) -> tuple[bool, bytes]:
-    """(whether the ledger has the node's vote on `epoch`, or wants none; the secret that it is to reveal now, or nothing)."""
+    """Return whether the vote on `epoch` is recorded or unwanted, and the secret to reveal now, if any."""
     chain, mine = each(lambda: reader.find(CHAIN), lambda: reader.find(NUMBERS, node_id))
     if chain is None or mine is None or chain.epoch != epoch + 1:
         return True, b""
@@ -385,7 +385,7 @@ def _spoken(reader: Reader, *, node_id: bytes, epoch: int, secret_of: Callable[[
         and not watched.reported >> watched.committee.index(mine.number) & 1
     )
     if revealing is None or beacon_commitment(node_id, secret_of(due)) not in revealing.commits:
-        return not is_wanted, b""  # once it is revealed, the secret stands in the commitment's place
+        return not is_wanted, b""  # a revealed secret replaces its commitment
     return not is_wanted, secret_of(due)
 
 

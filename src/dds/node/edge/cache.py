@@ -35,7 +35,7 @@ from dds.storage.node_state.denied_blocks import DeniedBlocks
 from dds.storage.node_state.denylist import DenylistFile
 from dds.wire.retrieval import EDGE_REPLY_BYTES_MAX, EdgeReadRequest
 
-ANNOUNCED_MAX: Final = 4096  # contents; the others are found by readers of this region only
+ANNOUNCED_MAX: Final = 4096  # objects; only readers in this region find the others
 SWEEP_S_MAX: Final = 60.0
 EDGE_KIND: Final = "edge"
 
@@ -46,11 +46,11 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class EdgeParts:
-    """What the node lends its edge."""
+    """The node's resources that the edge uses."""
 
     pool: Executor
     announcer: Announcer
-    network: Callable[[], Network]  # the nodes known now; called when a content begins to be fetched
+    network: Callable[[], Network]  # the current nodes; called when an object's fetch starts
     seed: bytes  # 32 secret bytes of this node
     denylist: DenylistFile
 
@@ -69,7 +69,7 @@ class Edge:
         self.popularity = ContentCounter(root)
 
     async def start(self) -> None:
-        """Take up what an earlier run kept. The announcer runs already.
+        """Load the cache of an earlier run. The announcer must be running.
 
         Raises:
             StorageError: the cache's directory cannot be used.
@@ -96,16 +96,15 @@ class Edge:
         denied = await self._run(self._denied.current)
         self._withdraw([content for content in self._announced if content in denied])
 
-    # -- what is asked ----------------------------------------------------------------------------------------------------
+    # -- requests ---------------------------------------------------------------------------------------------------------
 
     async def read(self, message: EdgeReadRequest, address: str = "") -> list[bytes | None]:
-        """The blocks that are here, in order, as far as one answer reaches; what is not is fetched in the background.
+        """Return the cached blocks in order, up to the size of one reply, and fetch the missing ones in the background.
 
-        A request for the root block alone asks for all of the content to be fetched. `address`: where the reader is, whom that
-        is charged to.
+        A request for only the root block fetches the whole object. Fetches are charged to the reader's `address`.
 
         Raises:
-            FormatError: an identifier that is none.
+            FormatError: an identifier is invalid.
         """
         content, cids = cid_from_bytes(message.content), [cid_from_bytes(raw) for raw in message.blocks]
         if content in self._parts.denylist.look().contents:  # a miss: after an error, readers would avoid this edge
@@ -128,7 +127,7 @@ class Edge:
         return await self._run(self._members.belong, cid_from_bytes(message.content), cids)
 
     def _collect(self, cids: Sequence[CID]) -> tuple[list[bytes | None], list[CID]]:
-        """Blocks while there is room for one more, and those that are not here."""
+        """Return the cached blocks that fit the reply, and the CIDs of the missing ones."""
         blocks: list[bytes | None] = []
         missed: list[CID] = []
         room, denied = EDGE_REPLY_BYTES_MAX, self._denied.current()
@@ -149,10 +148,10 @@ class Edge:
         return blocks, missed
 
     async def block(self, cid: CID) -> bytes | None:
-        """A block that is here. A miss is counted; nobody knows of which content it is, so nothing is fetched."""
+        """Return a cached block. A miss is counted but not fetched, because the block's object is unknown."""
         return await self._run(lambda: None if cid in self._denied.current() else self._cache.get(cid))
 
-    # -- what the warmer needs: warming.py, Shelf -------------------------------------------------------------------------
+    # -- the warmer's interface (warming.py) ------------------------------------------------------------------------------
 
     async def peek(self, cid: CID) -> bytes | None:
         return await self._run(self._cache.peek, cid)
@@ -180,7 +179,7 @@ class Edge:
     # -- announcing -------------------------------------------------------------------------------------------------------
 
     def _announce(self, content: CID) -> None:
-        """Whoever has the root of a content can be asked for it."""
+        """Announce an object whose root is cached."""
         if content in self._announced or len(self._announced) >= ANNOUNCED_MAX:
             return
         try:
@@ -191,7 +190,7 @@ class Edge:
             self._announced.add(content)
 
     def _on_gone(self, gone: list[CID]) -> None:
-        """From the cache, in a thread of the pool."""
+        """Called by the cache, in a pool thread."""
         self._loop.call_soon_threadsafe(self._withdraw, gone)
 
     def _withdraw(self, gone: list[CID]) -> None:
@@ -200,7 +199,7 @@ class Edge:
                 self._announced.discard(cid)
                 self._parts.announcer.withdraw_content(cid, EDGE_KIND)
 
-    # -- what is told -----------------------------------------------------------------------------------------------------
+    # -- reporting --------------------------------------------------------------------------------------------------------
 
     def summary(self) -> dict[str, object]:
         """For /healthz, which anybody may read: counts and sizes only."""
@@ -252,5 +251,5 @@ class Edge:
 
 
 def _data_bytes(cids: Sequence[CID], blocks: Sequence[bytes | None]) -> int:
-    """Of the user's data: looking through a directory is no reading of what is in it."""
+    """Count file data only, since listing a directory does not read its contents."""
     return sum(len(block) for cid, block in zip(cids, blocks, strict=True) if block is not None and codec_of(cid) == RAW)

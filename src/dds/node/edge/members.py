@@ -1,4 +1,4 @@
-"""Which cached blocks belong to a content. A reader only claims that they do, and a content's sponsor pays for no others."""
+"""Verifies which cached blocks belong to an object. A reader only claims that they do, and a sponsor pays for no others."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from typing import Final
 from dds.primitives.cid import CID, RAW, codec_of
 from dds.storage.node_state.denied_blocks import children_of
 
-BLOCKS_MAX: Final = 1 << 18  # remembered, of all contents together
-EXPANDED_MAX: Final = 1_024  # inner blocks that one request may have read
+BLOCKS_MAX: Final = 1 << 18  # remembered, across all objects
+EXPANDED_MAX: Final = 1_024  # inner blocks read for one request
 
 
 @dataclass(slots=True)

@@ -23,7 +23,7 @@ EDGE_REQUEST_BYTES_MAX = EDGE_BLOCKS_MAX * (CID_BYTES + 4) + KIB
 
 
 class EdgePart(Part):
-    """The edge as a part of a node. `meter`: of a node that is paid for reading."""
+    """The edge as a part of a node. `meter` is set if the node is paid for reads."""
 
     def __init__(self, edge: Edge, meter: ReadingMeter | None = None) -> None:
         self.edge, self._meter = edge, meter

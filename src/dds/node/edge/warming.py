@@ -33,31 +33,31 @@ from dds.runtime.tasks import cancel_all
 from dds.transport.flow import stall_timeout
 
 JOBS_AT_ONCE: Final = 2
-READERS_PER_JOB_MAX: Final = 16  # that its bytes may be charged to
-JOBS_MAX: Final = 64  # under way and waiting; each is one content
-WANTED_MAX: Final = 4096  # blocks of one job
-BATCH_BLOCKS: Final = 8  # fetched together: at most 16 MiB of memory a job
-SLICE_S: Final = 20.0  # then a job makes way for those that wait
-LINGER_S: Final = 3.0  # a job whose reader is about to ask for more keeps what it has looked up
+READERS_PER_JOB_MAX: Final = 16  # among whom its bytes are charged
+JOBS_MAX: Final = 64  # running and queued; one per object
+WANTED_MAX: Final = 4096  # blocks per job
+BATCH_BLOCKS: Final = 8  # fetched together; at most 16 MiB of memory per job
+SLICE_S: Final = 20.0  # then a job yields to queued ones
+LINGER_S: Final = 3.0  # a job keeps its lookups this long, in case its reader asks for more
 FETCH_TIMEOUT_S: Final = 60.0  # without progress
 LOOKUP_TIMEOUT_S: Final = 20.0
 MANIFESTS_TRIED_MAX: Final = 4
-STRANGERS_MAX: Final = 4  # blocks that the content has not got, after which a job ends
-PAUSE_S: Final = 30.0  # a content that could not be read is left alone for so long
+STRANGERS_MAX: Final = 4  # a job ends after so many blocks that are not in its object
+PAUSE_S: Final = 30.0  # an unreadable object is not retried for this long
 PAUSED_MAX: Final = 1024
-WALK_BLOCKS_MAX: Final = 16_384  # of one request to warm a whole content
+WALK_BLOCKS_MAX: Final = 16_384  # per request to warm a whole object
 NODE_BYTES_TYPICAL: Final = 64 * KIB
 
 _log: Final = logging.getLogger("dds.edge")
 
 
 class Shelf(Protocol):
-    """Where blocks are kept; each answers quickly enough for a request, but none in the event loop."""
+    """The block store. Its methods are fast enough for a request, but block on the disk."""
 
     async def peek(self, cid: CID) -> bytes | None: ...
 
     async def wants(self, cids: Sequence[tuple[CID, int]]) -> list[bool]:
-        """Whether each (block, about so many bytes) is worth fetching."""
+        """Whether each (block, estimated bytes) is worth fetching."""
         ...
 
     async def keep(self, content: CID, blocks: Sequence[tuple[CID, bytes]]) -> None: ...
@@ -67,9 +67,9 @@ class Shelf(Protocol):
 class WarmingCounters:
     fetched_blocks: int = 0
     fetched_bytes: int = 0
-    dropped: int = 0  # contents that came when too much was under way
-    failed: int = 0  # contents that could not be read
-    over_budget: int = 0  # jobs that asked for more than their readers' budgets reach
+    dropped: int = 0  # objects dropped because the queue was full
+    failed: int = 0  # objects that could not be read
+    over_budget: int = 0  # jobs that exceeded their readers' budgets
 
 
 @dataclass(slots=True)
@@ -82,8 +82,8 @@ class _Walk:
 class _Job:
     content: CID
     wanted: OrderedDict[CID, None] = field(default_factory=OrderedDict)
-    is_walk: bool = False  # all of the content is wanted
-    walk: _Walk | None = None  # how far that has come
+    is_walk: bool = False  # the whole object is wanted
+    walk: _Walk | None = None  # its progress
     more: asyncio.Event = field(default_factory=asyncio.Event)
     readers: OrderedDict[str, None] = field(default_factory=OrderedDict)
 
@@ -92,13 +92,13 @@ class _Job:
         return not (self.wanted or self.is_walk or self.walk)
 
     def drop(self) -> None:
-        """Nothing is wanted any more; whoever still does asks again."""
+        """Forget all wanted blocks. Readers that still need them ask again."""
         self.wanted.clear()
         self.is_walk, self.walk = False, None
 
 
 class Warmer:
-    """`start`, `want` as often as there is demand, `stop`. `network` is called once for each job."""
+    """Call `start`, then `want` on each miss, then `stop`. `network` is called once per job."""
 
     def __init__(self, network: Callable[[], Network], shelf: Shelf) -> None:
         self.counters, self.budget = WarmingCounters(), WarmingBudget()
@@ -115,11 +115,11 @@ class Warmer:
         await cancel_all(self._tasks)
 
     def served(self, reader: str, byte_count: int) -> None:
-        """A reader got bytes of blocks: more may be fetched for it."""
+        """Credit a reader's warming budget for bytes served."""
         self.budget.served(reader, byte_count, asyncio.get_running_loop().time())
 
     def want(self, content: CID, blocks: Iterable[CID], *, walk: bool = False, reader: str = "") -> bool:
-        """A reader of `content` asked for these and they were not here. Whether they are going to be looked at."""
+        """Queue the blocks that a reader of `content` missed. Returns whether they were queued."""
         job = self._jobs.get(content)
         if job is None:
             if len(self._jobs) >= JOBS_MAX or self._is_paused(content):
@@ -138,7 +138,7 @@ class Warmer:
 
     @property
     def busy(self) -> int:
-        """Contents under way or waiting."""
+        """The number of running and queued jobs."""
         return len(self._jobs)
 
     async def _work(self) -> None:
@@ -151,7 +151,7 @@ class Warmer:
                 self.counters.failed += 1
                 self._pause(job.content)
                 is_done = True
-            except Exception:  # a bug of ours: this content is given up, the edge serves on
+            except Exception:  # our bug: give up on this object and keep serving
                 _log.exception("warming %s failed", cid_text(job.content))
                 is_done = True
             if is_done:
@@ -160,7 +160,7 @@ class Warmer:
                 self._line.put_nowait(job)
 
     async def _run(self, job: _Job) -> bool:
-        """Fetch what is wanted, and what comes to be wanted meanwhile; False: the job makes way, and is not done.
+        """Fetch the wanted blocks, including those added meanwhile. Returns False if the job yields before it is done.
 
         Raises:
             DDSError, TimeoutError: the content cannot be read.
@@ -187,7 +187,7 @@ class Warmer:
         await self._get(job, source, [Ref(cid, None) for cid, is_wanted in zip(cids, wants, strict=True) if is_wanted])
 
     async def _get(self, job: _Job, source: _Source, refs: Sequence[Ref]) -> list[tuple[CID, bytes]]:
-        """Fetch these and keep them. A job that no reader of it can pay for is dropped; what fails is not given back."""
+        """Fetch and cache these blocks. Drops the job if no reader has the budget; failed fetches are not refunded."""
         if not refs:
             return []
         loop, thought = asyncio.get_running_loop(), sum(_size_of(ref.cid) for ref in refs)
@@ -206,8 +206,7 @@ class Warmer:
         return blocks
 
     async def _walk_on(self, job: _Job, walk: _Walk, source: _Source) -> None:
-        """The next few blocks of the whole content, in reading order, as far as they are worth keeping and WALK_BLOCKS_MAX
-        reaches."""
+        """Fetch the object's next few blocks in reading order, while they are worth caching, up to WALK_BLOCKS_MAX."""
         refs = [walk.waiting.pop() for _ in _batch(walk.waiting)]
         found: list[Ref] = []
         for ref, block in await self._at_hand(job, source, refs):
@@ -220,7 +219,7 @@ class Warmer:
             job.walk = None
 
     async def _at_hand(self, job: _Job, source: _Source, refs: Sequence[Ref]) -> list[tuple[Ref, bytes]]:
-        """The nodes among these, kept already or fetched now; leaves are fetched and that is all."""
+        """Return the inner blocks among these, from the cache or the network. Leaves are only fetched."""
         here = [(ref, await self._shelf.peek(ref.cid) if codec_of(ref.cid) != RAW else None) for ref in refs]
         absent = [ref for ref, block in here if block is None]
         wants = await self._shelf.wants([(ref.cid, _size_of(ref.cid)) for ref in absent])
@@ -242,7 +241,7 @@ class Warmer:
 
 
 class _Source:
-    """Verified blocks of one content from the nodes that store it, by the first manifest that gives them."""
+    """Reads verified blocks of one object from its holders, using the first manifest that works."""
 
     def __init__(self, network: Network, content: CID) -> None:
         self._content = content
@@ -252,10 +251,10 @@ class _Source:
         self._tried = self._strangers = 0
 
     async def fetch(self, refs: Sequence[Ref]) -> list[tuple[CID, bytes]]:
-        """Those of the blocks that the content has.
+        """Return those blocks that belong to the object.
 
         Raises:
-            DDSError, TimeoutError: they cannot be had.
+            DDSError, TimeoutError: they cannot be fetched.
         """
         if not refs:
             return []
@@ -264,11 +263,11 @@ class _Source:
             try:
                 async with stall_timeout(FETCH_TIMEOUT_S, lambda: self._fetcher.downloader.operation.moved_bytes):
                     return await self._each(blocks, [blocks.root if ref.cid == self._content else ref for ref in refs])
-            except FormatError:  # this manifest is not right; another may be
+            except FormatError:  # this manifest is wrong; try another
                 self._blocks = None
 
     async def _each(self, blocks: ContentBlocks, refs: Sequence[Ref]) -> list[tuple[CID, bytes]]:
-        """All together, or one by one when one of them is strange to the content: anybody may ask for anything."""
+        """Fetch all at once, or one by one if a block is not in the object, since readers may ask for anything."""
         try:
             return [(ref.cid, block) for ref, block in zip(refs, await blocks.fetch(refs), strict=True)]
         except NotFoundError:
@@ -298,7 +297,7 @@ class _Source:
 
 
 def _size_of(cid: CID) -> int:
-    """What a block is taken for before it is fetched, in bytes."""
+    """Estimate a block's size in bytes before it is fetched."""
     return CHUNK_BYTES if codec_of(cid) == RAW else NODE_BYTES_TYPICAL
 
 

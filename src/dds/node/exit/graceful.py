@@ -1,10 +1,9 @@
 """Graceful exit: while an exit is requested, the node hands its shares to other nodes until none are left.
 
-    the wish is there (storage/node_state/exit_state.py) -> `go_on`: once through all that is left; what nobody takes now is
-tried again     the wish is gone                             -> `stay`: as before
+While the request exists (storage/node_state/exit_state.py), `go_on` makes one pass after another over the remaining shares. If
+it is withdrawn, `stay` restores normal operation. paid.py hands shares over on a paid network, and unpaid.py otherwise. This
+module schedules the passes and records progress for the operator.
 
-paid.py hands shares over on a paid network, and unpaid.py otherwise. This module schedules the rounds and records progress for
-the operator.
 Source: docs/spec/repair.md, "Graceful exit".
 """
 
@@ -28,16 +27,14 @@ from dds.runtime.workers import NOW, Wait, Worker
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.node_state.exit_state import NOTES_VERSION, REASONS_MAX, ExitFiles, ExitProgress
 
-SEGMENTS_AT_ONCE: Final = 16  # of one batch
-LOOK_S: Final = 1.0  # between looks whether the wish has changed
-FAILED_S: Final = 10.0  # until it is tried again after an error
+SEGMENTS_AT_ONCE: Final = 16  # per batch
+LOOK_S: Final = 1.0  # between checks of the exit request
+FAILED_S: Final = 10.0  # before retrying after an error
 
 _log: Final = logging.getLogger("dds.leave")
 
 
 class GracefulExit(Part):
-    """One node's."""
-
     def __init__(self, files: ExitFiles) -> None:
         self.files = files
         self.notes: ExitProgress | None = None
@@ -45,18 +42,18 @@ class GracefulExit(Part):
 
     @abstractmethod
     async def go_on(self) -> float:
-        """Once through all that is left; after how many seconds again.
+        """Make one pass over the remaining shares. Returns the seconds until the next pass.
 
         Raises:
-            DDSError: it cannot go on now.
+            DDSError: the pass failed.
         """
 
     @abstractmethod
     async def stay(self) -> None:
-        """Take new things again. Raises as `go_on` does."""
+        """Accept new shares again. Raises as `go_on` does."""
 
     def health(self) -> Mapping[str, object]:
-        """Nothing where it stays."""
+        """Empty unless the node is exiting."""
         notes = self.notes
         return {} if notes is None else {"leaving": {"left": notes.left, "waiting": sum(notes.waiting.values())}}
 
@@ -80,7 +77,7 @@ class GracefulExit(Part):
             self._retry_at_s = now() + await self._try_to_go_on()
 
     async def _try_to_go_on(self) -> float:
-        """After how many seconds again."""
+        """Returns the seconds until the next pass."""
         try:
             return await self.go_on()
         except DDSError as error:
@@ -89,7 +86,7 @@ class GracefulExit(Part):
             return FAILED_S
 
     def note(self, **changes: Any) -> ExitProgress:
-        """Change what people are told. A disk that takes nothing costs the note, not the leaving."""
+        """Update the progress report. A disk error loses the report but does not stop the exit."""
         now_ms = wall_clock_ms()
         notes = self.notes or self.files.notes() or ExitProgress(NOTES_VERSION, now_ms, now_ms)
         self.notes = replace(notes, at_ms=now_ms, **changes)
@@ -98,7 +95,7 @@ class GracefulExit(Part):
         return self.notes
 
     def count(self, handed: int, size: int, left: int, left_bytes: int, waiting: Counter[str]) -> None:
-        """A batch is done: so many shares went, so many are left."""
+        """Record how many shares a batch handed over, and how many are left."""
         before = self.notes or self.note()
         self.note(
             left=left,
@@ -109,7 +106,7 @@ class GracefulExit(Part):
         )
 
     def emptied(self, epoch: int) -> None:
-        """Nothing is left, as of an epoch."""
+        """Record that no shares are left as of this epoch."""
         notes = self.note(left=0, left_bytes=0, waiting={}, problem="")
         if notes.empty_epoch < 0:
             self.note(empty_epoch=epoch)

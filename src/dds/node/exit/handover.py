@@ -32,9 +32,9 @@ from dds.storage.fragments.fragment_store import FragmentStore
 from dds.wire.api import SEGMENT_REPLY_BYTES_MAX, SegmentReply
 from dds.wire.ledger import AddReceipts, HandOver
 
-SHARES_AT_ONCE: Final = 4  # of one fragment of up to some MiB in memory each
+SHARES_AT_ONCE: Final = 4  # each holds one fragment of up to a few MiB in memory
 ASK_TIMEOUT_S: Final = 5.0
-GONE: Final = frozenset({"not-held", "no-such-segment", "segment-ended"})  # refusals: there is nothing to hand over any more
+GONE: Final = frozenset({"not-held", "no-such-segment", "segment-ended"})  # refusals meaning that nothing is left to hand over
 AWAITED: Final = "successor-awaited"
 NO_NODES: Final = "not-enough-nodes"
 TOO_FEW: Final = "too few other nodes can accept them now"
@@ -42,7 +42,7 @@ TOO_FEW: Final = "too few other nodes can accept them now"
 
 @dataclass(frozen=True, slots=True)
 class Handed:
-    """What came of one segment. `to`: who has the share now; `problem`: why nobody has. Neither: it was not this node's."""
+    """The outcome for one segment: the new holder in `to`, or a `problem`. Neither is set if the node held no share."""
 
     segment_id: SegmentID
     to: NodeID | None = None
@@ -55,13 +55,11 @@ class _Share:
     segment_id: SegmentID
     index: int
     size: int
-    is_awaited: bool  # a successor was drawn before
+    is_awaited: bool  # a successor was already selected
 
 
 @dataclass(frozen=True, slots=True)
 class HandingOver:
-    """One node's."""
-
     key: SigningKey
     number: int  # on the ledger
     store: FragmentStore
@@ -70,10 +68,10 @@ class HandingOver:
     at_hand: AtHand
 
     async def hand_over(self, segments: Sequence[SegmentID]) -> list[Handed]:
-        """As many of them as others can take now.
+        """Hand over as many of the shares as other nodes can take now.
 
         Raises:
-            DDSError: the ledger cannot be asked.
+            DDSError: the ledger is unreachable.
         """
         chain, *entries = await self.ledger.find_many([(CHAIN, b""), *((SEGMENTS, each) for each in segments)])
         found = zip(segments, entries, strict=True)
@@ -101,7 +99,7 @@ class HandingOver:
         return None
 
     async def _draw(self, shares: Sequence[_Share]) -> Mapping[SegmentID, Handed]:
-        """Have a successor drawn for each; those for which none was."""
+        """Have the ledger select successors. Returns the segments that got none."""
         bodies = [HandOver(share.segment_id, [share.index]) for share in shares]
         outcomes = await self.ledger.submit_many(self.key, bodies) if bodies else []
         refused = {}
@@ -112,10 +110,10 @@ class HandingOver:
         return refused
 
     async def _bring(self, share: _Share) -> Handed | tuple[_Share, NewShare]:
-        """Give the successor its share, so that it signs for it.
+        """Send the successor its share and collect its receipt.
 
         Raises:
-            DDSError: the ledger cannot be asked, or nobody can give back what this disk has lost.
+            DDSError: the ledger is unreachable, or fragments missing from this disk cannot be rebuilt.
         """
         known = await assigned(self.ledger, share.segment_id)
         taker = known.pending.get(share.index)
@@ -130,7 +128,7 @@ class HandingOver:
         return Handed(share.segment_id, problem=f"node {id_text(taker)[:8]} did not accept it: {new.problem}")
 
     async def _new_share(self, share: _Share, known: Assigned, taker: NodeID) -> NewShare | None:
-        """None: this node has nothing of it."""
+        """Returns None if this node has no part of the segment."""
         _, ticket = await self.ledger.proven([(SEGMENTS, share.segment_id)])
         for raw, _ in await asyncio.to_thread(self.store.segment, share.segment_id):
             opened = open_segment(raw, share.segment_id, self.network.name)
@@ -141,7 +139,7 @@ class HandingOver:
         return None
 
     async def _has(self, taker: NodeID, share: _Share) -> bool:
-        """Whether the successor got it all before something was cut off."""
+        """Whether the successor received the whole share before an interruption."""
         path = f"/v1/segments/{id_text(share.segment_id)}"
         with suppress(DDSError):
             reply = await self.network.fetch(
@@ -151,14 +149,14 @@ class HandingOver:
         return False
 
     async def _rebuild(self, share: _Share) -> Handed:
-        """Out of what others hold; they and the successor see to the rest."""
+        """Rebuild the share on the successor from the other holders' fragments."""
         made = await repair_segment(self.network, self.ledger, share.segment_id, at_hand=self.at_hand)
         to = made.made.get(share.index)
         problem = made.problem or "the fragments lost from this disk cannot be rebuilt now"
         return Handed(share.segment_id, to, share.size, "" if to else problem)
 
     async def _tell(self, brought: Sequence[tuple[_Share, NewShare]]) -> list[Handed]:
-        """The ledger, that the successors have it."""
+        """Submit the successors' receipts to the ledger."""
         bodies = [AddReceipts(share.segment_id, [new.receipt]) for share, new in brought]
         outcomes = await self.ledger.submit_many(self.key, bodies) if bodies else []
         return [
@@ -170,7 +168,7 @@ class HandingOver:
 
 
 async def copy_share(new: NewShare, at_hand: AtHand) -> bool:
-    """Send a new holder what it lacks, or note why it takes nothing. False: this disk has not all of it, unharmed."""
+    """Send a new holder its missing fragments, or record its refusal. False if the local share is incomplete or damaged."""
     if not await new.begin():
         return True
     for stripe, row in new.record.fragments_of(new.place.index):

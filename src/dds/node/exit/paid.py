@@ -1,9 +1,10 @@
 """Graceful exit from a paid network: every assignment is handed over, and the full collateral is returned.
 
-    the offer is closed -> the shares go to successors (handover.py) -> nothing is left: it is no witness any more either
+The node closes its offer, hands its shares to successors (handover.py), and finally stops being a witness.
 
-The node closes its offer by setting its maximum term to 0 epochs, not by retiring, which is irreversible. A node that its
-operator has retired exits automatically; otherwise publishers could renew its segments and lock its bond forever.
+It closes its offer by setting its maximum term to 0 epochs, not by retiring, which is irreversible. A node that its operator
+has retired exits automatically; otherwise publishers could renew its segments and lock its bond forever.
+
 Source: docs/spec/repair.md, "Graceful exit".
 """
 
@@ -31,10 +32,10 @@ from dds.runtime.workers import Wait, Worker
 from dds.storage.node_state.exit_state import ExitFiles
 from dds.wire.ledger import SetAsk, SetRoles
 
-AGAIN_S_MAX: Final = 600.0  # until what nobody takes now is tried again; an epoch, where that is shorter
-RETIRED_LOOK_S: Final = 300.0  # between looks whether the node has been retired
+AGAIN_S_MAX: Final = 600.0  # before retrying a handover; at most one epoch
+RETIRED_LOOK_S: Final = 300.0  # between checks for retirement
 TERM_DEFAULT_MS: Final = 365 * 24 * 3_600_000
-NEWCOMERS_MAX: Final = 1 << 16  # then they are given the manifests: each time all that are here are gone through
+NEWCOMERS_MAX: Final = 1 << 16  # new holders per round of sending manifests, which scans all of them
 NOT_BROUGHT: Final = "they were just assigned or have not arrived yet; the node checks again in the next epoch"
 NOT_COPIED: Final = "their new holders have yet to copy a log or a name from this node"
 NOT_RECOVERED: Final = "a ledger rollback lost them, and their owners have yet to recover them; see: dds node rollback"
@@ -44,8 +45,9 @@ _log: Final = logging.getLogger("dds.leave")
 
 
 class PaidExit(GracefulExit):
-    """One paid node's; it uses the network and the disk as its repairs do. `awaited` count what the node must
-    still keep without an assignment, each with the reason."""
+    """Uses the network and disk at repair priority. Each of `awaited` is a reason and a count of data that the node must still
+    keep without an assignment.
+    """
 
     def __init__(
         self,
@@ -57,7 +59,7 @@ class PaidExit(GracefulExit):
     ) -> None:
         super().__init__(files)
         self._node, self._client, self._ledger, self._awaited = node, client, ledger, awaited
-        self._idle_epoch = -1  # since when nothing was left that others could take
+        self._idle_epoch = -1  # since when nothing has been left to hand over
 
     def jobs(self) -> Mapping[str, Worker]:
         return {**super().jobs(), "retire": Worker(self.wish_if_retired, Wait(RETIRED_LOOK_S), tolerate=logging.DEBUG)}
@@ -83,7 +85,7 @@ class PaidExit(GracefulExit):
                 self.note(waiting={NOT_BROUGHT: node.assignments})
         elif awaited := sum([Counter({why: await count()}) for why, count in self._awaited], Counter[str]()):
             self.note(left=awaited.total(), left_bytes=0, empty_epoch=-1, problem="", waiting=dict(awaited))
-        else:  # what was drawn for it and never brought is none of its shares; the ledger forgets it in its time
+        else:  # assignments that were never uploaded are not shares; the ledger expires them
             await self._leave_committee(node)
             self.emptied(epoch)
         return min(AGAIN_S_MAX, params.epoch_ms / 1000)
@@ -104,7 +106,7 @@ class PaidExit(GracefulExit):
             raise UnavailableError(f"the ledger uses rules {version}; handing over shares requires rules {Rules.V3} or later")
 
     async def _close(self, node: Node, params: Params) -> None:
-        """Nothing new is drawn for it from now on; what it offered is noted first."""
+        """Save the node's offer, then close it so that it gets no new assignments."""
         if node.term_epochs_max and node.status == NodeStatus.ACTIVE:
             self.note(term_epochs=node.term_epochs_max, left=node.assignments, left_bytes=node.promised_bytes)
             room = max(node.promised_bytes, capacity_least(params, node.roles))
@@ -112,7 +114,7 @@ class PaidExit(GracefulExit):
             event(_log, logging.INFO, "leaving: nothing new is taken", shares=node.assignments)
 
     async def _hand_over(self, node: Node) -> bool:
-        """Once, whatever can be taken now; whether anything was this node's. It ends early when it is not wished any more."""
+        """Make one pass, which stops if the exit is cancelled. Returns whether the node held anything."""
         had_any = False
         network, newcomers = await self._client.network(), dict[SegmentID, list[NodeID]]()
         handing = HandingOver(self._node.key, node.number, self._node.store, self._ledger, network, self._client.at_hand)
@@ -121,7 +123,7 @@ class PaidExit(GracefulExit):
             for at in range(0, len(page), SEGMENTS_AT_ONCE):
                 if not self.files.is_wished():
                     return True
-                await self._client.network()  # learns who is new
+                await self._client.network()  # refreshes the node list
                 outcomes = await handing.hand_over([SegmentID(held.segment_id) for held in page[at : at + SEGMENTS_AT_ONCE]])
                 had_any = had_any or bool(outcomes)
                 done = {each.segment_id: [each.to] for each in outcomes if each.to is not None}
@@ -138,13 +140,13 @@ class PaidExit(GracefulExit):
         return had_any
 
     async def _leave_committee(self, node: Node) -> None:
-        """Who is switched off is not to be missed as a witness, nor to keep that seat from another node of its operator."""
+        """Give up the witness role, so that the node neither misses reports nor blocks a seat for its operator."""
         others = [role for role in node.roles if role != WITNESS]
         if others and len(others) < len(node.roles) and node.status == NodeStatus.ACTIVE:
             await self._ledger.submit(self._node.key, SetRoles(node.number, others))
 
     async def stay(self) -> None:
-        """Offer what it offered before."""
+        """Restore the saved offer."""
         notes, self._idle_epoch = self.files.notes(), -1
         node, params, _ = await self._look()
         if node.status != NodeStatus.ACTIVE:

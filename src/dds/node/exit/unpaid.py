@@ -24,20 +24,18 @@ from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID, SegmentID
 from dds.storage.node_state.exit_state import ExitFiles
 
-AGAIN_S: Final = 600.0  # until what nobody takes now is tried again
-TAKERS_MAX: Final = 3  # that are asked for one share at a time
+AGAIN_S: Final = 600.0  # before retrying a handover
+TAKERS_MAX: Final = 3  # nodes tried for one share in one pass
 DAMAGED: Final = "they are damaged on this node: 'dds repair' rebuilds them from other nodes"
 
 
 class UnpaidExit(GracefulExit):
-    """One node's that names no ledger."""
-
     def __init__(self, files: ExitFiles, node: RepairContext, client: OwnClient) -> None:
         super().__init__(files)
         self._node, self._client = node, client
 
     async def stay(self) -> None:
-        """Nothing was said to anybody."""
+        """An unpaid exit is not announced, so there is nothing to undo."""
 
     async def go_on(self) -> float:
         store, waiting, newcomers = self._node.store, Counter[str](), dict[SegmentID, list[NodeID]]()
@@ -66,7 +64,7 @@ class UnpaidExit(GracefulExit):
 async def copy_elsewhere(
     node: RepairContext, client: OwnClient, segment: Segment, index: int
 ) -> tuple[NodeID | None, int, str]:
-    """Who got this node's share, how many bytes, and why nobody did; neither where another node has it already."""
+    """Copy this node's share. Returns the new holder, the bytes sent and any problem; neither if already copied."""
     network, record, own = await client.network(), segment.record, NodeID(node.key.public)
     try:
         encoding_hash = sha256(record.encode())

@@ -1,4 +1,4 @@
-"""The daemon compacts what removals leave over, and versions that are all kept. It takes no money from the account unasked."""
+"""The daemon compacts segments after removals, and across kept versions. It never debits the account without consent."""
 
 from __future__ import annotations
 

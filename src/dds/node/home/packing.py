@@ -15,9 +15,9 @@ from dds.runtime.logs import event
 from dds.runtime.workers import Worker
 
 LOOK_EVERY_MS: Final = 5 * 60_000
-AGE_MS_MAX: Final = 24 * 3_600_000  # of the oldest post: the log is not audited, and strangers cannot renew what is in it
-POSTS_MIN: Final = 100  # that share the 13 KiB which a segment costs the ledger
-POST_OVERHEAD_BYTES: Final = 1400  # about what a post takes in the log beside its blocks
+AGE_MS_MAX: Final = 24 * 3_600_000  # for the oldest post: the log is not audited, and strangers cannot renew its posts
+POSTS_MIN: Final = 100  # to share the 13 KiB that a segment costs the ledger
+POST_OVERHEAD_BYTES: Final = 1400  # a post's approximate size in the log, without its blocks
 
 _log: Final = logging.getLogger("dds.home")
 
@@ -31,7 +31,7 @@ class Packing(Part):
         return {"home-packing": self.rounds}
 
     async def pack(self, now_ms: int) -> None:
-        """When the log is half full of many posts, or a post has waited for AGE_MS_MAX."""
+        """Pack if the log is half full and has many posts, or a post is older than AGE_MS_MAX."""
         if not (posts := await asyncio.to_thread((await self._session.catalog()).posts.unpacked)):
             return
         from dds.client.stores.posts.choice import ROOM_BYTES

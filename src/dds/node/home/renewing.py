@@ -28,9 +28,9 @@ from dds.runtime.workers import Worker
 from dds.storage.client_state.catalog import Catalog
 
 RENEW_EVERY_MS: Final = 3_600_000
-LOOKS_PER_TERM: Final = 9  # where a term is short: three in its last third, in which it is renewed
-PACE_MS_MIN: Final = 60_000  # a term of few minutes may end between two looks
-FRESH_MS: Final = 24 * 3_600_000  # a look
+LOOKS_PER_TERM: Final = 9  # checks per short term: three in its last third, when it is renewed
+PACE_MS_MIN: Final = 60_000  # a term of a few minutes may end between two checks
+FRESH_MS: Final = 24 * 3_600_000  # the maximum age of a health check
 
 _log: Final = logging.getLogger("dds.home")
 
@@ -40,13 +40,13 @@ class Renewing(Part):
         self.session, self._watching = session, watching
         self.rounds = Rounds("renew", RENEW_EVERY_MS, session, self.renew, self.pace_ms)
         self._epoch_ms = 0  # the ledger's; 0: not known yet
-        self._is_short = False  # of money for automatic renewal; logged once
+        self._is_short = False  # too little money for automatic renewal; logged once
 
     def jobs(self) -> Mapping[str, Worker]:
         return {"home-renew": self.rounds}
 
     async def renew(self, now_ms: int) -> None:
-        """Asks nobody while nothing is due and automatic renewal is off.
+        """Makes no request if nothing is due and automatic renewal is off.
 
         Raises:
             UnavailableError, RemoteError: the network or the ledger does not answer.
@@ -87,8 +87,9 @@ class Renewing(Part):
         self._is_short = bool(funded.problem)
 
     async def pace_ms(self, catalog: Catalog) -> int:
-        """How often the shortest term that something is kept by must be looked at. The ledger is asked once how long an epoch
-        is; where it does not answer, the usual pace is kept for now."""
+        """Return the check interval that the shortest kept term needs. Uses the default until the ledger has reported its epoch
+        length.
+        """
         keeps = await asyncio.to_thread(catalog.care.kept)
         if keeps and not self._epoch_ms:
             with suppress(DDSError):

@@ -1,4 +1,4 @@
-"""The daemon revives what was to be kept renewed and has ended all the same, as after a long absence."""
+"""The daemon revives objects that expired although they were to be renewed, for example after a long time offline."""
 
 from __future__ import annotations
 
@@ -23,8 +23,7 @@ _log = logging.getLogger("dds.home")
 
 
 async def revive_kept(session: HomeSession, now_ms: int) -> None:
-    """Objects under `renew --keep`, and all others within the renewal budget. Asks nobody while none has a noted
-    end in the past.
+    """Revive objects under `renew --keep`, and others within the renewal budget. Makes no request unless a term has ended.
 
     Raises:
         UnavailableError, RemoteError: the network or the ledger does not answer.
@@ -42,7 +41,7 @@ async def revive_kept(session: HomeSession, now_ms: int) -> None:
     if not past or not (ended := await reviver.ended(past, is_unasked=True)):
         return
     async with session.client() as client:
-        if await client.refresh_catalog():  # it cannot be read, and another home may have removed them
+        if await client.refresh_catalog():  # the catalog is unreadable, and another home may have removed them
             return
     by_term: dict[str, list[CID]] = {}
     listed = await asyncio.to_thread(lambda: [cid for cid in ended if catalog.content(cid)])
@@ -59,7 +58,7 @@ async def revive_kept(session: HomeSession, now_ms: int) -> None:
 
 
 async def _limit_left(ledger: LedgerClient, account: bytes) -> int:
-    """Of the renewal budget, in these 30 days."""
+    """Return what is left of the renewal budget for the current 30 days."""
     if not await is_supported(ledger):
         return 0
     budget, params, chain = await ledger.find_many([(RENEWAL_BUDGETS, account), (PARAMS, b""), (CHAIN, b"")])
@@ -67,7 +66,7 @@ async def _limit_left(ledger: LedgerClient, account: bytes) -> int:
 
 
 def _within(catalog: Catalog, limit: int, now_ms: int) -> Callable[[RenewalOffer], bool]:
-    """Counts what leaves the account against the monthly limit."""
+    """Return a confirmation that counts deposits against the monthly limit."""
 
     def confirm(offer: RenewalOffer) -> bool:
         granted = catalog.care.count_deposit(offer.deposit, limit, now_ms, MONTH_MS)

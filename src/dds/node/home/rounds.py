@@ -18,9 +18,9 @@ from dds.runtime.workers import Worker
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.disk.clock import wall_clock_ms
 
-LOOK_S: Final = 60.0  # at the clock: a process does not notice how long its machine has slept
-RETRY_MS: Final = 10 * 60_000  # after a round that failed, or that a kill ended
-JITTER_PART: Final = 4  # so much earlier or later, of its pace: homes that began together do not act together
+LOOK_S: Final = 60.0  # between checks of the wall clock; timers stop while the machine sleeps
+RETRY_MS: Final = 10 * 60_000  # after a failed or interrupted run
+JITTER_PART: Final = 4  # runs vary by 1/N of the interval, so that homes do not act in step
 
 
 class Rounds(Worker):

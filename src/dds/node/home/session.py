@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 class HomeSession(Part):
-    """`config`: of the home's node, which lends its DHT node and its limits."""
+    """`config`, `bandwidth` and `dht` belong to the home's node."""
 
     def __init__(
         self,

@@ -30,7 +30,7 @@ class Upgrading(Part):
         return {"home-upgrade": self.rounds}
 
     async def upgrade(self, now_ms: int) -> None:
-        """Asks nobody while the home has nothing that could be upgraded.
+        """Makes no request if the home has nothing to upgrade.
 
         Raises:
             UnavailableError, RemoteError: the network or the ledger does not answer.

@@ -32,7 +32,7 @@ _log: Final = logging.getLogger("dds.home")
 
 
 class Repairer(Protocol):
-    """Is told what each health check found."""
+    """Receives the result of each health check."""
 
     async def see(self, seen: Seen, now_ms: int) -> None: ...
 
@@ -48,9 +48,8 @@ class Watching(Part):
         return {"home-watch": self.rounds}
 
     async def look(self, now_ms: int) -> None:
-        """
-        Raises:
-            UnavailableError: this machine is offline; what was noted stays.
+        """Raises:
+        UnavailableError: this machine is offline; the earlier results are kept.
         """
         catalog = await self._session.catalog()
         if not await asyncio.to_thread(catalog.contents, limit=1):
@@ -71,7 +70,7 @@ class Watching(Part):
 
 
 def _tell_ends(catalog: Catalog, before_ms: int, now_ms: int) -> None:
-    """What ends soon, and did not when this home was looked at before; what the ledger renews does so when its money ends."""
+    """Log the objects that have come close to expiry since the last check. Ledger renewals count until their money runs out."""
     found = noted_terms(catalog)
     until = stored_until(found.notes, found.terms, now_ms)
     for cid, end in catalog.terms.ends(until).items():

@@ -1,17 +1,15 @@
 """Admission control on a paid node: it stores only shares that the ledger assigned to it.
 
 A commit carries a ticket: ledger entries with proofs that lead to a head signed by a ledger host. The node therefore needs no
-ledger request during a write. Decides whether a ticket is valid for this node, writer, size and time. The ledger selects the
-nodes and accepts the receipts.
+ledger request during a write. This module decides whether a ticket is valid for this node, writer, size and time.
 
-    new segment   the reservation, and the contract that pays. Anybody can have the ledger prove anybody's reservation, so the
-                  ticket serves the contract's publisher alone. One of a reservation that was used or cancelled since still
-                  holds until its head is too old: TICKET_MS_MAX bounds what that can cost, and a reservation serves one share
-                  of one segment here
-    repair        the segment's own entry, which counts on this node for the index. Anybody may bring that, for the entry names
-                  the encoding and the bytes prove themselves; a few who do have the room of those who pay
-    move          the same entry, whose lease names this node. It serves the mover alone, for one share of the very encoding
-                  record that the publisher has signed
+- New segment: the ticket has the reservation and the paying contract. Anyone can obtain that proof, so only the contract's
+publisher may use it. It stays valid for TICKET_MS_MAX even if the reservation is used or cancelled, but admits only one share
+of one segment here.
+- Repair: the ticket has the segment's entry, which assigns the index to this node. Anyone may present it, because the entry
+names the encoding and the bytes can be verified. A few repairers get the quota of paying peers.
+- Move: the same entry, with a lease that names this node. Only the mover may use it, for one share of the encoding record that
+the publisher signed.
 
 Source: docs/spec/wire.md, "Tickets".
 """
@@ -60,40 +58,40 @@ from dds.wire.segment import ENCODING_TAG, ENCODING_VERSION, EncodingRecord, dec
 from dds.wire.signed import Signed, open_signed
 
 TICKET_BYTES_MAX: Final = 64 * KIB
-TICKET_MS_MAX: Final = 10 * 60_000  # age of its head
+TICKET_MS_MAX: Final = 10 * 60_000  # the maximum age of its head
 RESERVATIONS_REMEMBERED_MAX: Final = 4096
 ASK_AGAIN_MS: Final = 60_000
 KEYS_REMEMBERED_MAX: Final = 16_384
-REPAIRERS_MAX: Final = 4  # of one share, who have the room of those who pay: it costs a stranger nothing to be one
+REPAIRERS_MAX: Final = 4  # per share, with a payer's quota; anyone can claim to be a repairer
 REPAIRS_REMEMBERED_MAX: Final = 4096
 
 
 class Admitted(NamedTuple):
-    """`pays`: the writer has the room of those who pay."""
+    """`pays`: the writer gets the staging quota of paying peers."""
 
-    bytes_max: int  # that may be made permanent
+    bytes_max: int  # the most that may be committed
     pays: bool = True
 
 
 class Admission:
-    """One node's door. `commit` is asked in the event loop before the store is."""
+    """Checks each commit on the event loop, before the store sees it."""
 
     def __init__(self, ledger: LedgerClient, node_id: NodeID, now_ms: Callable[[], int]) -> None:
         self._ledger, self._node_id, self._now_ms = ledger, node_id, now_ms
         self._number: int | None = None
-        self._rollbacks = 0  # of the ledger, when the number was asked for
+        self._rollbacks = 0  # the ledger's rollback count when the node's number was fetched
         self._asking = asyncio.Lock()
-        self._without: OrderedDict[NodeID, int] = OrderedDict()  # keys that had nothing reserved, and when
+        self._without: OrderedDict[NodeID, int] = OrderedDict()  # keys without a reservation, and when they were checked
         self._used: OrderedDict[tuple[bytes, bytes, int], bytes] = OrderedDict()  # reservation -> hash of its share
         self._repairers: OrderedDict[tuple[bytes, int, int], set[NodeID]] = OrderedDict()  # by segment, index and draw
 
     async def check(self, writer: NodeID, commit: CommitRequest, ticket: bytes) -> Admitted:
-        """Let `writer` commit under the reservation that `commit.contract` begins with, or repair the share that is this
-        node's. The same commit again passes again.
+        """Admit a commit by `writer` under the reservation that prefixes `commit.contract`, or a repair of this node's share.
+        Idempotent.
 
         Raises:
-            PaymentRequired: no ticket, or one that does not hold; the message says why.
-            UnavailableError: this node cannot reach its ledger, which it asks once for its number.
+            PaymentRequired: the ticket is missing or invalid; the message says why.
+            UnavailableError: the ledger, which is asked once for this node's number, is unreachable.
         """
         if is_for_repair(ticket):
             return await self._check_repair(writer, commit, ticket)
@@ -105,14 +103,14 @@ class Admission:
         return admitted
 
     def _check_blank(self, commit: CommitRequest) -> None:
-        """A new room has a blank record: an empty share must not stand in the way of one with fragments."""
+        """Require a blank record for a new room, so that an empty share cannot block one with fragments."""
         if (room := room_named(commit.contract)) is not None:
             record, _ = _opened(commit.encoding, self._ledger.network)
             if not is_blank(room.key, record.stripes, record.root()):
                 raise PaymentRequired("the encoding record of a new room must be blank")
 
     def _use(self, identifier: bytes, made: bytes, commit: CommitRequest) -> None:
-        """A reservation or a lease serves one share here. `made` tells apart two with the same id."""
+        """A reservation or lease admits one share here. `made` distinguishes two with the same ID."""
         share = sha256(commit.index.to_bytes(8, "big", signed=True) + commit.encoding)
         if self._used.setdefault((identifier, made, self._ledger.rollbacks), share) != share:
             raise PaymentRequired("the reservation was already used for another share on this node")
@@ -159,7 +157,7 @@ class Admission:
         return self._admitted(writer, segment_id, segment, index, own)
 
     async def _show_repair(self, writer: NodeID, identifier: bytes, ticket: bytes) -> Admitted:
-        """`identifier`: the segment's, or that of its lease."""
+        """`identifier` is the ID of the segment or of its lease."""
         if (lease := _claimed_lease(ticket)) is not None and lease.identifier == identifier:
             return await self._admit_move(writer, identifier, *self._open_segment(lease.segment_id, ticket))
         head, segment = self._open_segment(identifier, ticket)
@@ -174,7 +172,7 @@ class Admission:
         return Admitted(rent.stripes_bytes(segment.tiering.other.stripes, 0))
 
     def _admitted(self, writer: NodeID, segment_id: bytes, segment: Segment, index: int, own: Assignment) -> Admitted:
-        """All stripes' bytes: a share is kept whole, also where nobody pays for some of them any more."""
+        """Admit the bytes of all stripes: a share is stored complete, even if some stripes are no longer paid for."""
         bytes_max = rent.stripes_bytes(segment.stripes, index)
         if own.state != Holding.PENDING:
             return Admitted(bytes_max, pays=False)
@@ -186,7 +184,7 @@ class Admission:
         return Admitted(bytes_max, writer in known)
 
     async def _own_share(self, head: Head, segment: Segment) -> tuple[int, Assignment]:
-        """The index that the ledger counts on this node for: it waits for its receipt, or has had it."""
+        """Return the index that the ledger assigns to this node, with or without a receipt."""
         number = await self._own_number()
         for index, each in awaited(segment).items():
             if each.node == number:
@@ -204,17 +202,17 @@ class Admission:
             segment = _proven(entry, SEGMENTS, segment_id, head)
         except (FormatError, ValueError, msgspec.MsgspecError) as error:
             raise PaymentRequired(f"invalid ticket: {error}") from None
-        self._check_age(head, TICKET_MS_MAX + head.epoch_ms)  # a quiet ledger has a block an epoch, and nothing is used up
+        self._check_age(head, TICKET_MS_MAX + head.epoch_ms)  # an idle ledger has one block per epoch, and nothing is used up
         return head, segment
 
     # -- parts ------------------------------------------------------------------------------------------------------------
 
     async def has_reserved(self, key: NodeID) -> bool:
-        """Whether the ledger has money of this key's set aside for an open reservation, of a class that has a name: so a client
-        that shows its ticket at the commit only is known before. After a no it is not asked again for ASK_AGAIN_MS.
+        """Whether this key has an open reservation in a named class. This recognizes clients that show their ticket only at the
+        commit. A negative answer is cached for ASK_AGAIN_MS.
 
         Raises:
-            DDSError: the ledger cannot be asked.
+            DDSError: the ledger is unreachable.
         """
         now_ms = self._now_ms()
         if now_ms - self._without.get(key, -ASK_AGAIN_MS) < ASK_AGAIN_MS:
@@ -242,10 +240,10 @@ class Admission:
         return head, reservation
 
     def _believe(self, ticket: bytes) -> tuple[Head, list[ProvenEntry]]:
-        """What a ticket says, where this node's ledger has signed it.
+        """Verify that this node's ledger signed the ticket, and return its entries.
 
         Raises:
-            FormatError: it is none.
+            FormatError: the ticket is malformed.
         """
         reply = decode(ticket, EntriesReply, max_bytes=TICKET_BYTES_MAX)
         head, signer = open_head(reply.head, self._ledger.network)
@@ -279,7 +277,7 @@ def _proven(entry: ProvenEntry, table: Table[V], identifier: bytes, head: Head) 
 
 
 def is_for_repair(ticket: bytes) -> bool:
-    """One entry, the segment's; a reservation's ticket has two."""
+    """A repair ticket has one entry, the segment's; a reservation's ticket has two."""
     try:
         return len(decode(ticket, EntriesReply, max_bytes=TICKET_BYTES_MAX).entries) == 1
     except FormatError:
@@ -287,7 +285,7 @@ def is_for_repair(ticket: bytes) -> bool:
 
 
 def _claimed_lease(ticket: bytes) -> Lease | None:
-    """Of the one entry of a ticket; nothing is proven."""
+    """Return the lease in a ticket's only entry, unverified."""
     try:
         value = decode(ticket, EntriesReply, max_bytes=TICKET_BYTES_MAX).entries[0].value
         consent = msgspec.msgpack.decode(value or b"", type=Segment).tiering
@@ -297,10 +295,10 @@ def _claimed_lease(ticket: bytes) -> Lease | None:
 
 
 def _opened(encoding: bytes, network: str) -> tuple[EncodingRecord, bytes]:
-    """A signed encoding record, and the hash of its payload.
+    """Decode a signed encoding record, and return it with its payload's hash.
 
     Raises:
-        FormatError: it is none.
+        FormatError: it is malformed.
     """
     payload = open_signed(encoding, ENCODING_TAG, network, max_bytes=RECORD_BYTES_MAX, known=ENCODING_VERSION).payload
     return decode_encoding(payload), sha256(payload)

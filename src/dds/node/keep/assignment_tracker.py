@@ -44,14 +44,14 @@ READ_ATTEMPTS_MAX: Final = 3
 
 @dataclass(frozen=True, slots=True)
 class Verdicts:
-    """What has become of some shares."""
+    """The assignment state of some shares."""
 
     epoch: int
     params: Params
     is_short: bool  # the node has hardly any space left
     fates: Mapping[HoldKey, Fate]
-    noted: Mapping[HoldKey, Noted]  # of the unassigned ones that were this ledger's: no other is its to take away
-    entries: Mapping[SegmentID, Segment | None]  # the ledger's, of their segments
+    noted: Mapping[HoldKey, Noted]  # unassigned shares that this ledger once assigned; it may remove no others
+    entries: Mapping[SegmentID, Segment | None]  # the ledger's entries for their segments
     protected: frozenset[HoldKey] = frozenset()  # because of a rollback; none of them is in `noted`
 
     def may_go(self, hold: HoldKey) -> bool:
@@ -59,14 +59,12 @@ class Verdicts:
         return noted is not None and may_go(self.fates[hold], noted, self.epoch, self.params, is_short=self.is_short)
 
     def is_due_here(self, hold: HoldKey) -> bool:
-        """Whether it is to leave the trash, if it lies there."""
+        """Whether the share should be restored if it is in the trash."""
         noted = self.noted.get(hold)
         return noted is None or is_due_here(self.fates[hold], noted, self.params, is_short=self.is_short)
 
 
 class AssignmentTracker:
-    """Of one node."""
-
     def __init__(self, node_id: NodeID, store: FragmentStore, ledger: HistoryPort, notes: UnassignedLog, root: Path) -> None:
         self._node_id, self._store, self._ledger, self._notes = node_id, store, ledger, notes
         self.history = LedgerHistory(ledger, root, notes)
@@ -76,7 +74,7 @@ class AssignmentTracker:
         """Check the ledger's history.
 
         Raises:
-            DDSError: it cannot be asked, or lags.
+            DDSError: it is unreachable, or lags.
         """
         try:
             chain, params = await self._ledger.find_many([(CHAIN, b""), (PARAMS, b"")])
@@ -122,13 +120,13 @@ class AssignmentTracker:
             if fate == Fate.ASSIGNED or hold in before
         }
         if news := {hold: each for hold, each in paid.items() if each != before.get(hold)}:
-            await self.history.save()  # a rollback that loses this news is noticed after a restart too
+            await self.history.save()  # so that a rollback of this head is noticed after a restart too
             await asyncio.to_thread(self._notes.note_paid, news)
         protected = frozenset(hold for hold, each in paid.items() if now.covers(each))
         return await asyncio.to_thread(self._note, now, fates, entries, protected)
 
     async def _read(self, keys: Sequence[Key]) -> tuple[Protection, Chain, Params, list[Any]]:
-        """Entries of the history that the node follows: if a rollback is noticed meanwhile, they may be of the lost one."""
+        """Read entries from the history that the node follows. A rollback noticed meanwhile may have invalidated them."""
         for _ in range(READ_ATTEMPTS_MAX):
             history = self.history.current()
             chain, params, *found = await self._ledger.find_many(keys)
@@ -140,7 +138,7 @@ class AssignmentTracker:
     async def _holders(
         self, entries: Mapping[SegmentID, Segment | None], holds: Sequence[HoldKey], number: int
     ) -> dict[int, Holder]:
-        """Who holds what instead. The ledger is not asked while all is assigned here."""
+        """Look up the shares' new holders. Makes no request if all are still assigned here."""
         asked = sorted({each for hold in holds for each in asked_about(entries[hold.segment], hold.root, hold.place, number)})
         nodes, standings = ([(table, number_key(each)) for each in asked] for table in (NODES, STANDINGS))
         found = await self._ledger.find_many([*nodes, *standings]) if asked else []
@@ -155,12 +153,12 @@ class AssignmentTracker:
     ) -> Verdicts:
         assigned = {hold for hold, fate in fates.items() if fate == Fate.ASSIGNED}
         ended = {hold for hold, fate in fates.items() if fate == Fate.ENDED}
-        staying = assigned | protected  # no grace runs for these
+        staying = assigned | protected  # these have no grace period
         noted = self._notes.seen(staying, fates.keys() - staying, ended, now.epoch)
         return Verdicts(now.epoch, now.params, bool(ended) and is_short(self._store), fates, noted, entries, protected)
 
     async def _own_number(self) -> int:
-        """It may be another one after a rollback."""
+        """The node's number may change after a rollback."""
         history = self.history.current()
         if self._number is None or self._number[0] != history:
             (found,) = await self._ledger.find_many([(NUMBERS, self._node_id)])

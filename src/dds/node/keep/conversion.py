@@ -1,8 +1,9 @@
-"""Turns the anchors that a node holds into rooms: it tells the ledger their keys, and then frees their filler.
+"""Converts the anchors that a node holds into rooms: reports their keys to the ledger, then frees their filler.
 
-It hears of every held segment once an epoch (garbage_collector.py), so it asks the ledger only while an anchor has filler. The
-writer of a head or log takes no part: holders, addresses and the encoding record stay as they are. Source: docs/spec/rooms.md,
-"Conversion".
+It receives each held segment's entry once per epoch (garbage_collector.py), so it queries the ledger only while an anchor has
+filler. The writer takes no part: holders, addresses and the encoding record do not change.
+
+Source: docs/spec/rooms.md, "Conversion".
 """
 
 from __future__ import annotations
@@ -28,11 +29,11 @@ from dds.storage.fragments.fragment_store import FragmentStore
 from dds.wire.ledger import ConvertAnchor
 from dds.wire.rooms import Room
 
-FILLER_KEPT_EPOCHS: Final = 2  # the epoch of a conversion still asks for leaves, and its answers reach into the next
-WAITING_MAX: Final = 4096  # segments; the others are heard of again
+FILLER_KEPT_EPOCHS: Final = 2  # leaves are still audited in the epoch of the conversion, and into the next
+WAITING_MAX: Final = 4096  # segments; the rest come again in the next epoch
 SPENT: Final = "too-many-conversions"
 
-RoomOf = Callable[[SegmentID], Room | None]  # by the key that the writer has shown this node; blocks on the disk
+RoomOf = Callable[[SegmentID], Room | None]  # from the key that the writer showed this node; blocks on the disk
 
 _log: Final = logging.getLogger("dds.anchors")
 
@@ -59,7 +60,7 @@ class Conversion(Part):
     async def convert(self, entries: Mapping[SegmentID, Segment]) -> None:
         """
         Raises:
-            DDSError: the ledger cannot be asked, or the disk failed.
+            DDSError: the ledger is unreachable, or the disk failed.
         """
         anchors = await asyncio.to_thread(self._unconverted, entries)
         if not anchors:
@@ -76,7 +77,7 @@ class Conversion(Part):
                 await asyncio.to_thread(self._free, segment_id, entry, room)
 
     def _unconverted(self, entries: Mapping[SegmentID, Segment]) -> dict[SegmentID, Room]:
-        """Anchors whose key is known, and that are no room here, or none on the ledger, as after a rollback."""
+        """Return the anchors with a known key that are not rooms here or, as after a rollback, on the ledger."""
         found = {}
         for hold in self._store.holds(list(entries)):
             here, there = self._store.room(hold), room_of(entries[hold.segment])
@@ -85,8 +86,8 @@ class Conversion(Part):
         return found
 
     async def _tell(self, segment_id: SegmentID, room: Room) -> bool:
-        """Whether the ledger takes more conversions in this epoch."""
-        if await asyncio.to_thread(is_anchor_of, room, segment_id):  # a false claim, as from a rotten key, costs the index
+        """Report the conversion. Returns whether the ledger accepts more in this epoch."""
+        if await asyncio.to_thread(is_anchor_of, room, segment_id):  # a false claim, as from a corrupt key, forfeits the index
             try:
                 await self._ledger.submit(self._key, ConvertAnchor(segment_id, room))
             except LedgerRefused as refusal:  # most often another holder was first

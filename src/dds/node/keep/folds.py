@@ -25,13 +25,14 @@ from dds.transport.routes import Request, Route, rpc_route
 from dds.wire.fold import FOLD_MESSAGE_BYTES_MAX, FoldReply, FoldRequest, fold_seed
 
 WAITING_FOLDS_MAX: Final = 4
-TIME_PART: Final = 4  # folds get one second in so many
-SAVED_S_MAX: Final = 60.0  # of a quiet time, whose part may be used at once
+TIME_PART: Final = 4  # folds get 1/N of the time
+SAVED_S_MAX: Final = 60.0  # the most idle time whose budget can be saved up
 
 
 class Folds(Part):
-    """`damaged` is told of a share that the disk does not give back. Witnesses have a queue of their own, so that
-    nobody can make the node look busy to them."""
+    """`damaged` receives shares that cannot be read. Witnesses have their own queue, so that nobody can make the node look busy
+    to them.
+    """
 
     serves_requests = True
 
@@ -61,7 +62,7 @@ class Folds(Part):
         task = asyncio.create_task(self._fold(queue, peer, asked))
         queue.waiting[task] = peer
         task.add_done_callback(queue.waiting.pop)
-        return FoldReply(await asyncio.shield(task))  # who hangs up has used its time all the same
+        return FoldReply(await asyncio.shield(task))  # a client that disconnects is still charged its time
 
     async def _fold(self, queue: _Queue, peer: NodeID, asked: FoldRequest) -> bytes:
         loop = asyncio.get_running_loop()
@@ -79,7 +80,7 @@ class Folds(Part):
 
 
 class _Queue:
-    """Folds that share one thread and one budget of time. Askers take turns."""
+    """Folds that share one thread and one time budget. Peers take turns."""
 
     def __init__(self) -> None:
         self.thread = ThreadPoolExecutor(1, thread_name_prefix="fold")
@@ -96,7 +97,7 @@ def fold_share(store: FragmentStore, asked: FoldRequest, seed: bytes) -> bytes:
     """Blocks on the disk.
 
     Raises:
-        NotFoundError, CorruptError: the share is not here, or not whole. InputError: it has no such stripes.
+        NotFoundError, CorruptError: the share is missing or damaged. InputError: it has no such stripes.
     """
     held = (own_encoding(raw) for raw, indices in store.segment(SegmentID(asked.segment_id)) if asked.index in indices)
     encoding = next((each for each in held if each.root() == asked.segment_root), None)

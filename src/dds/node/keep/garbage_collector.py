@@ -1,14 +1,13 @@
 """Garbage collection on a paid node: frees shares that were permanently reassigned or are no longer paid for.
 
-Applies the decisions of protocol/garbage_collection.py to each share: moves it to the trash, restores it, and checks once more
-just before deletion. The ledger assigns the shares, assignment_tracker.py decides whether to trust it, and fragment_store.py
-sets the trash window. Shares in the trash are still served.
+Applies the decisions of protocol/garbage_collection.py to each share. The ledger assigns the shares, assignment_tracker.py
+decides whether to trust it, and fragment_store.py sets the trash window. Only shares that this ledger once assigned here
+(storage/node_state/unassigned.py) are collected:
 
-    held, and there is evidence that it was this ledger's (storage/node_state/unassigned.py)
-         -> the ledger gives it to somebody else, or to nobody, and no open reservation is waiting for it: held and announced on
-         -> whoever has it now has proven it, or its content ended and its grace is over; and `release_epochs` have passed, for
-            until then it may be asked for -> trash, no longer announced
-         -> its window -> still so -> unlinked; nobody holds it any more -> held and announced again
+1. The ledger no longer assigns the share here, and no open reservation awaits it. It is still held and announced.
+2. Its new holder has proven it, or its grace period is over, and `release_epochs` have passed, during which it may still be
+audited. It moves to the trash, where it is served but not announced.
+3. After the trash window it is checked once more, and deleted. If no node holds it any more, it is restored.
 
 Nothing changes without a trusted ledger response. Segments are checked in paced batches, each at most once per epoch, and
 progress is saved on disk. A share stored unpaid before the node joined this ledger is kept and counted. A node without a ledger
@@ -69,7 +68,7 @@ class SegmentPage:
 
 
 class Announcements(Protocol):
-    """What tells others what is held here (`Announcer` is one)."""
+    """Announces the shares held here. `Announcer` implements it."""
 
     def announce_segment(self, segment_id: SegmentID, index: int) -> None: ...
 
@@ -78,13 +77,13 @@ class Announcements(Protocol):
 
 @dataclass(slots=True)
 class Kept:
-    """What a node keeps that the ledger does not assign to it, as of one look through all."""
+    """Totals of the shares that are kept without an assignment, as of one full scan."""
 
     bytes: Counter[Fate] = field(default_factory=Counter)
-    without_ledger_bytes: int = 0  # there is no evidence that it was ever the ledger's
+    without_ledger_bytes: int = 0  # with no evidence that this ledger ever assigned them
     protected_bytes: int = 0  # because of a ledger rollback
-    rollback: Rollback | None = None  # the last that was known when the count began
-    until_ms: int | None = None  # when the first of what has ended is let go, if nothing comes between
+    rollback: Rollback | None = None  # the last one known when the scan began
+    until_ms: int | None = None  # when the first expired share will be collected
 
     def summary(self) -> dict[str, object]:
         alone = self.bytes[Fate.ALONE] + self.bytes[Fate.UNPROVEN]
@@ -95,8 +94,7 @@ class Kept:
 
 
 class GarbageCollector(Part):
-    """One node's. `run` goes on for ever; `recheck` is the store keeper's last question before it unlinks. `heard` is told what
-    the ledger says of the segments held here, with after < id <= last, for whoever else needs to know."""
+    """`run` scans once per epoch and informs subscribers. The store keeper calls `recheck` just before it deletes."""
 
     serves_requests = True
     heard: Heard | None = None  # released name: one more subscriber
@@ -114,8 +112,8 @@ class GarbageCollector(Part):
         self._notes = UnassignedLog(directory / LOG_FILE)
         self.fates = AssignmentTracker(node_id, store, ledger, self._notes, directory)
         self._clock = EpochClock(ledger)
-        self._turn = threading.Lock()  # between a commit's note and a release, each of which looks before it acts
-        self.kept: Kept | None = None  # when all had been looked at last
+        self._turn = threading.Lock()  # serializes commits and releases, which both check before they act
+        self.kept: Kept | None = None  # as of the last full scan
         self._said_kept = False
         self._subscribers: list[Callable[[SegmentPage], None]] = []
         self._add_metrics(metrics)
@@ -130,7 +128,7 @@ class GarbageCollector(Part):
         metrics.gauge("dds_ended_until_seconds", until, self._until_s)
 
     def health(self) -> Mapping[str, object]:
-        """Nothing where all is assigned here."""
+        """Empty if every share is assigned here."""
         said = {} if self.kept is None else self.kept.summary()
         return {"kept": said} if said else {}
 
@@ -155,7 +153,7 @@ class GarbageCollector(Part):
         self._notes.close()
 
     def committed(self, done: Receipted, reservation: bytes) -> None:
-        """A share is durable, and its receipt about to leave. Blocks on the disk."""
+        """Record a durable share before its receipt is sent. Blocks on the disk."""
         share = HoldKey(done.encoding.segment_id, done.encoding.root(), done.index)
         with self._turn:
             self._notes.committed(share, reservation, self.fates.history.current())
@@ -186,12 +184,12 @@ class GarbageCollector(Part):
             self.heard(page.after, page.last, page.entries)
 
     async def look_through(self) -> int:
-        """Go on behind the last segment that was looked at, to the end; how many shares went into the trash.
+        """Scan from the saved cursor to the end. Returns the number of shares moved to the trash.
 
         Raises:
-            DDSError: the ledger cannot be asked. What was looked at before counts.
+            DDSError: the ledger is unreachable. Progress so far is kept.
         """
-        now = await self.fates.meet()  # known before anything is committed for it
+        now = await self.fates.meet()  # the ledger must be known before anything is committed for it
         released, kept = 0, Kept(rollback=now.rollback)
         after = first = await asyncio.to_thread(self._notes.cursor)
         while True:
@@ -220,7 +218,7 @@ class GarbageCollector(Part):
             event(_log, logging.INFO, said, bytes=kept.without_ledger_bytes)
 
     async def _step(self, held: Sequence[HoldKey], trashed: Sequence[HoldKey], kept: Kept, after: bytes, last: bytes) -> int:
-        """How many of the held went into the trash. `kept` is told of the others."""
+        """Returns the number of held shares moved to the trash, and counts the others in `kept`."""
         said = await self.fates.ask([*held, *trashed])
         self._publish(SegmentPage(after, last, {hold.segment: said.entries[hold.segment] for hold in held}))
         being_unlinked = {hold for hold in trashed if hold not in said.noted and said.fates[hold] != Fate.ASSIGNED}
@@ -247,7 +245,7 @@ class GarbageCollector(Part):
         self._moved.add(await restore_all(self._store, self._said, sorted(holds)), "restored")
 
     async def _release(self, hold: HoldKey, epoch: int) -> bool:
-        """Whether it went into the trash: it may have been committed anew since the ledger was asked."""
+        """Move a share to the trash, unless it was committed again since the ledger was read. Returns whether it moved."""
         if not await asyncio.to_thread(self._to_trash, hold, epoch):
             return False
         (left,) = await asyncio.to_thread(self._store.holding, [hold.segment])
@@ -265,8 +263,9 @@ class GarbageCollector(Part):
             return True
 
     async def recheck(self, due: Sequence[HoldKey]) -> Collection[HoldKey]:
-        """Which of these shares may be unlinked now. One that is needed here again, or was never seen to be this ledger's,
-        leaves the trash; one whose replacement has yet to prove itself lies there for another window; in doubt all stay."""
+        """Return the shares that may be deleted now. Restores those that are needed again or were never this ledger's. A share
+        whose replacement is unproven waits another window; in doubt, all stay.
+        """
         try:
             said = await self.fates.ask(due)
         except DDSError as error:
@@ -283,7 +282,7 @@ class GarbageCollector(Part):
 
 
 async def restore_all(store: FragmentStore, said: Announcements, holds: Sequence[HoldKey]) -> int:
-    """Take these shares out of the trash and announce them; how many were there."""
+    """Restore these shares from the trash and announce them. Returns how many were there."""
     restored = 0
     for hold in holds:
         if await asyncio.to_thread(store.restore, hold):
@@ -293,7 +292,7 @@ async def restore_all(store: FragmentStore, said: Announcements, holds: Sequence
 
 
 async def keep_without_ledger(store: FragmentStore, said: Announcements, due: Sequence[HoldKey]) -> Collection[HoldKey]:
-    """The last question of a node that names no ledger (any more): nobody is there to say that shares may go, so none does."""
+    """The `recheck` of a node without a ledger: nothing can authorize a deletion, so every share stays."""
     if restored := await restore_all(store, said, due):
         event(_log, logging.WARNING, "out of the trash: no ledger says any longer that it may go", shares=restored)
     return ()

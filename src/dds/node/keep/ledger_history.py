@@ -28,7 +28,7 @@ _log: Final = logging.getLogger("dds.rollback")
 
 
 class HistoryPort(LedgerPort, Protocol):
-    rollbacks: int  # that the client has noticed, also in blocks that the node never checked
+    rollbacks: int  # noticed by the client, including in blocks that the node never checked
 
     async def head_since(self, earlier: Head | None, /) -> tuple[Head, bool]:
         """As `LedgerClient.head_since`."""
@@ -36,7 +36,7 @@ class HistoryPort(LedgerPort, Protocol):
 
 
 class LedgerHistory:
-    """Of one node. `wake` is called, from any thread, when a check or a report is due soon."""
+    """`wake` is called, from any thread, when a check or a report is due soon."""
 
     def __init__(self, ledger: HistoryPort, directory: Path, notes: UnassignedLog) -> None:
         self.file = HeadFile(directory)
@@ -97,14 +97,14 @@ class LedgerHistory:
                 await asyncio.to_thread(self._save, self._known)
 
     async def refused_other_ledger(self) -> None:
-        """The hosts serve another genesis than the node's client insists on: raise the alarm, once."""
+        """Raise the alarm, once, because the hosts serve another genesis than the configured one."""
         async with self._checking:
             known = await asyncio.to_thread(self._remembered)
             if known.head is not None and (known.rollback is None or known.rollback.lost != known.head):
                 await asyncio.to_thread(self._record, "replaced", known.head, known.head.epoch)
 
     def _record(self, kind: Literal["restored", "replaced"], head: Head, epoch: int) -> None:
-        """Durable before any entry of the new history is acted on."""
+        """Save the rollback before any entry of the new history is acted on."""
         lost, noticed_ms = self._remembered().head, max(wall_clock_ms(), self.current() + 1)
         self._save(Remembered(head, Rollback(noticed_ms, kind, lost, epoch, self._notes.epochs_seen())))
         text = f"LEDGER ROLLBACK: the ledger was {kind}; shares stored until now are protected, see 'dds node rollback'"
@@ -117,6 +117,6 @@ class LedgerHistory:
 
 
 def _identity(chain: Chain, params: Params) -> bytes:
-    """What no ledger of the same name shares with another: when it began, and with how much money."""
+    """Return the genesis time and supply, which distinguish ledgers of the same name."""
     began = params.genesis_ms.to_bytes(16, "big") + chain.genesis_supply.to_bytes(16, "big")
     return tagged_hash(b"dds/ledger-identity/v1", began, plain_name(chain.network).encode())

@@ -1,7 +1,8 @@
-"""Answers other holders that compare manifests with this node, publishers that ask whether it has theirs, and
-anybody who asks for the pointers of a block.
+"""Serves manifest comparisons to other holders, presence checks to publishers, and block pointers to anyone.
 
-Does not decide when this node asks (manifest_sync.py). Source: docs/spec/manifest.md, "Reconciling".
+manifest_sync.py decides when this node asks others.
+
+Source: docs/spec/manifest.md, "Reconciling".
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ from dds.wire.manifest_sync import (
 
 
 async def file_all(store: FragmentStore) -> None:
-    """Until every manifest can be found by segment.
+    """Index manifests until each can be found by segment.
 
     Raises:
         StorageError
@@ -52,7 +53,7 @@ async def file_all(store: FragmentStore) -> None:
 
 
 class ManifestExchange:
-    """A paid node passes on no manifests of strangers: each holder deletes those in its own time, and would get them back."""
+    """A paid node does not pass on strangers' manifests: holders delete those at different times, and would get them back."""
 
     def __init__(self, store: FragmentStore, service: NodeService, pool: Executor, *, is_paid: bool) -> None:
         self._store, self._service, self._pool = store, service, pool
@@ -88,7 +89,7 @@ class ManifestExchange:
         ]
 
     def sound_digest(self, segment: SegmentID) -> bytes:
-        """Of the manifests that read back from the disk: a damaged one counts as missing. Blocks on the disk."""
+        """Digest the manifests that are readable; a damaged one counts as missing. Blocks on the disk."""
         found = anchored(self._store, segment, self._rank_min)
         return digest_of(each for each in found if self._store.read_back(each.blob) is not None)
 

@@ -1,13 +1,14 @@
 """Periodically garbage-collects a node's manifests.
 
-    nothing that it names lies here any more, not even in the trash       -> it goes
-    its publisher has encoded a segment here that it names, or pays for one -> it has a place (Rank.OWNED)
-    the node is paid, and the ledger knows who pays for the segments here that it names: not its publisher -> it goes
+- A manifest is deleted if none of its segments is here, not even in the trash.
+- It is kept (Rank.OWNED) if its publisher encoded or pays for one of its segments here.
+- On a paid node it is deleted if the ledger shows that only others pay for its segments here.
 
 A manifest is deleted only if it qualifies in two checks a full round apart, because a put sends its manifest before it pays and
 a released share may be restored. Nothing is deleted if the ledger is unreachable or does not know the segments. On an unpaid
 network a manifest sent without a segment is kept, within a small quota (storage/fragments/commit.py): it may be the only
 manifest of content made entirely of other publishers' segments.
+
 Source: docs/spec/manifest.md.
 """
 
@@ -38,28 +39,28 @@ from dds.wire.manifest import Manifest
 ROUND_S: Final = 6 * 3600.0
 FIRST_S: Final = 600.0
 MANIFESTS_PER_STEP: Final = 256  # rows of the index; only those in doubt are read
-MANIFESTS_PER_CONTENT: Final = 32  # looked at in one round: 8 MiB in memory
+MANIFESTS_PER_CONTENT: Final = 32  # checked per round; 8 MiB in memory
 STEP_PAUSE_S: Final = 0.1
 SUSPECTS_MAX: Final = 1 << 16  # remembered from one round to the next; the rest waits for a later one
-SEGMENTS_ASKED_MAX: Final = 16  # of one manifest, on the ledger
+SEGMENTS_ASKED_MAX: Final = 16  # per manifest, looked up on the ledger
 
 _log: Final = logging.getLogger("dds.manifests")
 
 
 class ManifestKeeper(Part):
-    """One node's; `ledger` is that of a node that is paid. `is_rolled_back`: the ledger may have lost who pays."""
+    """`ledger` is set on a paid node. `is_rolled_back`: the ledger may have lost its record of the payers."""
 
     def __init__(self, store: FragmentStore, ledger: LedgerPort | None, is_rolled_back: Callable[[], bool] = bool) -> None:
         self._store, self._ledger, self._is_rolled_back = store, ledger, is_rolled_back
         self._suspects: set[bytes] = set()  # hashes of manifests that were found superfluous in the last round
-        self._making_room = asyncio.Lock()  # anybody can ask for it: one at a time
-        self._seed = b""  # of a content with many manifests each round looks at others
+        self._making_room = asyncio.Lock()  # anyone can trigger it, so one at a time
+        self._seed = b""  # varies which manifests of an object each round checks
 
     def jobs(self) -> Mapping[str, Worker]:
         return {"manifests": Worker(self.look_through, Wait(ROUND_S), first=Wait(FIRST_S))}
 
     async def look_through(self) -> int:
-        """One round; how many manifests went.
+        """Run one round. Returns the number of manifests deleted.
 
         Raises:
             StorageError
@@ -79,8 +80,9 @@ class ManifestKeeper(Part):
         return gone
 
     async def make_room(self, refused: Manifest) -> bool:
-        """A manifest found its content's places taken. Those whose publishers have paid since get places of their own now,
-        not in the next round; whether any did."""
+        """Called when an object's manifest slots are full: promote the manifests whose publishers have paid since, without
+        waiting for the next round. Returns whether any was promoted.
+        """
         async with self._making_room:
             held = await asyncio.to_thread(self._store.known, named_segments(refused))
             payers = await self._payers(held) or set()
@@ -97,7 +99,7 @@ class ManifestKeeper(Part):
         return sum([await self._judge(raw, before) for raw in raws])
 
     async def _judge(self, raw: bytes, before: set[bytes]) -> bool:
-        """Whether it went."""
+        """Returns whether the manifest was deleted."""
         manifest = own_manifest(raw)
         named, key = named_segments(manifest), (manifest.content, manifest.publisher)
         held = await asyncio.to_thread(self._store.known, named)
@@ -117,14 +119,14 @@ class ManifestKeeper(Part):
         return await asyncio.to_thread(strangers.drop_unpaid, self._store, *key, raw)
 
     def _suspected(self, raw: bytes, before: set[bytes]) -> bool:
-        """Whether it was so in the last round too; from now on it was."""
+        """Mark the manifest as superfluous. Returns whether it was marked in the last round too."""
         mark = sha256(raw)
         if len(self._suspects) < SUSPECTS_MAX:
             self._suspects.add(mark)
         return mark in before
 
     async def _payers(self, held: Sequence[SegmentID]) -> set[bytes] | None:
-        """Who pays for these segments, or signs for an endowment that does; None unless the ledger says it of each."""
+        """Return the accounts that pay for these segments or sign for their endowments; None if any segment is unknown."""
         if self._ledger is None or len(held) > SEGMENTS_ASKED_MAX or self._is_rolled_back():
             return None
         try:

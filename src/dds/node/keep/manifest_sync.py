@@ -1,11 +1,12 @@
-"""A node gets the manifests that it lacks, or has damaged, from the other holders of its segments.
+"""A node fetches missing or damaged manifests from the other holders of its segments.
 
-    a share arrives without a manifest (repair, handover, rebuilt disk)  -> its segment is compared within seconds
-         and no other holder answers                                     -> again every STEP_S, up to RETRIES_MAX times
-    every STEP_S                                                         -> the next of SLICES ranges of segment ids is
+If a share arrives without a manifest (repair, handover, rebuilt disk), its segment is compared within seconds, and retried
+every STEP_S up to RETRIES_MAX times. Besides, every STEP_S the next of SLICES ranges of segment IDs is compared.
 
-The range follows from the clock, so a restart loses nothing and nothing is stored. A node only pulls, and takes what it gets as
-it takes any manifest: by its signature, within the same limits. Source: docs/spec/manifest.md, "Reconciling".
+The range follows from the clock, so nothing is stored and a restart loses nothing. A node only pulls, and accepts a fetched
+manifest like any other: by its signature, within the same limits.
+
+Source: docs/spec/manifest.md, "Reconciling".
 """
 
 from __future__ import annotations
@@ -47,24 +48,26 @@ from dds.wire.manifest_sync import COMPARE_PATH, COMPARE_REPLY_BYTES_MAX, ITEMS_
 
 STEP_S: Final = 420.0
 SLICES: Final = 1024  # a round takes five days
-SLICE_IDS: Final = (1 << 16) // SLICES  # of the first two bytes of a segment id
+SLICE_IDS: Final = (1 << 16) // SLICES  # values of a segment ID's first two bytes
 SEGMENTS_AT_ONCE: Final = 1024
-FRESH_AFTER_S: Final = 10.0  # arrivals are gathered for so long
+FRESH_AFTER_S: Final = 10.0  # arrivals are batched for this long
 FRESH_MAX: Final = 1 << 16  # segments; the others wait for the round
-FRESH_ANSWERS: Final = 3  # holders that are compared with after an arrival; in a round one, each time another
+FRESH_ANSWERS: Final = 3  # holders compared after an arrival; a round compares a different one each time
 RETRIES_MAX: Final = 9  # steps, about an hour; then the segment waits for the round
-PEERS_ASKED_MAX: Final = 32  # for one segment
+PEERS_ASKED_MAX: Final = 32  # per segment
 PEERS_AT_ONCE: Final = 4
-PAGES_MAX: Final = 256  # of one request
+PAGES_MAX: Final = 256  # per request
 TIMEOUT_S: Final = 30.0
 
-Holders = Callable[[Sequence[SegmentID]], Awaitable[Sequence[Sequence[NodeID]]]]  # who may hold each; raises DDSError
+Holders = Callable[
+    [Sequence[SegmentID]], Awaitable[Sequence[Sequence[NodeID]]]
+]  # each segment's possible holders; raises DDSError
 
 _log: Final = logging.getLogger("dds.manifests")
 
 
 async def ledger_holders(ledger: LedgerPort, segments: Sequence[SegmentID]) -> list[list[NodeID]]:
-    """Whom the ledger pays for each segment."""
+    """Return the paid holders of each segment."""
     entries = await ledger.find_many([(SEGMENTS, segment) for segment in segments])
     rows = [
         [] if entry is None else [each.node for each in entry.assignments if each.state == Holding.ACTIVE] for entry in entries
@@ -76,33 +79,31 @@ async def ledger_holders(ledger: LedgerPort, segments: Sequence[SegmentID]) -> l
 
 
 async def any_of(known: Callable[[], list[NodeID]], segments: Sequence[SegmentID]) -> list[list[NodeID]]:
-    """Where no ledger says who holds a segment: some of the known nodes, others each time."""
+    """Without a ledger, return a random sample of the known nodes."""
     nodes = known()
     return [secrets.SystemRandom().sample(nodes, min(len(nodes), PEERS_ASKED_MAX))] * len(segments)
 
 
 @dataclass(frozen=True, slots=True)
 class SyncParts:
-    """What a node lends to it."""
+    """The node's resources that manifest sync uses."""
 
     store: FragmentStore
     service: NodeService
     exchange: ManifestExchange
     client: PeerClient
-    learn: Callable[[NodeID], None]  # lets the client dial a node; raises PeerUnreachable
+    learn: Callable[[NodeID], None]  # gives the client a node's address; raises PeerUnreachable
     holders: Holders
     published: Callable[[Manifest], None]
 
 
 class ManifestSync(Part):
-    """One storing node's."""
-
     def __init__(self, parts: SyncParts, now_ms: Callable[[], int] = wall_clock_ms) -> None:
         self._parts, self._now_ms = parts, now_ms
         self._fresh: set[SegmentID] = set()
-        self._unanswered: dict[SegmentID, int] = {}  # arrivals that were compared with nobody -> retries left
+        self._unanswered: dict[SegmentID, int] = {}  # arrivals for which no holder answered -> retries left
         self._arrived = asyncio.Event()
-        self._step = self._step_now() - 1  # the last that was done
+        self._step = self._step_now() - 1  # the last completed step
 
     def routes(self) -> Sequence[Route]:
         return self._parts.exchange.routes()
@@ -114,13 +115,13 @@ class ManifestSync(Part):
         }
 
     def arrived(self, segment: SegmentID) -> None:
-        """A share was committed without a manifest."""
+        """Note a share that was committed without a manifest."""
         if len(self._fresh) < FRESH_MAX:
             self._fresh.add(segment)
             self._arrived.set()
 
     async def reconcile_fresh(self) -> None:
-        """What fails here is retried by `step`."""
+        """`step` retries what fails here."""
         fresh, self._fresh = self._fresh, set()
         await self._reconcile_arrivals(dict.fromkeys(fresh, RETRIES_MAX))
 
@@ -135,7 +136,7 @@ class ManifestSync(Part):
         return int(self._now_ms() / 1000 // STEP_S)
 
     async def step(self) -> None:
-        """The ranges that have become due; after a jump of the clock each at most once.
+        """Compare the ranges that are due, each at most once even after a clock jump.
 
         Raises:
             StorageError
@@ -160,10 +161,10 @@ class ManifestSync(Part):
             return segments
 
     async def reconcile(self, segments: Sequence[SegmentID], answers: int = 1) -> list[SegmentID]:
-        """Compare each segment with so many other holders, as far as they answer. Returns those for which none did.
+        """Compare each segment with up to `answers` other holders. Returns the segments for which none answered.
 
         Raises:
-            DDSError: the ledger cannot be asked, or the disk failed.
+            DDSError: the ledger is unreachable, or the disk failed.
         """
         # One order for all segments, so that few requests carry many of them.
         seed, failed = secrets.token_bytes(16), {self._parts.service.node_id}
@@ -195,7 +196,7 @@ class ManifestSync(Part):
             await gather_all([ask(*each) for each in wave.items()])
 
     async def _compare(self, node: NodeID, segments: list[SegmentID]) -> list[SegmentID] | None:
-        """Which of the segments the node holds; None: it does not answer, is of an older release, or sent a forgery."""
+        """Return the segments that the node holds, or None if it is unreachable, too old, or sent a forgery."""
         parts, after = self._parts, b""
         await file_all(parts.store)
         digests: list[tuple[bytes, bytes]] = await asyncio.to_thread(
@@ -218,14 +219,14 @@ class ManifestSync(Part):
         return [segment for segment, is_held in zip(segments, reply.held, strict=False) if is_held]
 
     def _keep(self, raws: Sequence[bytes]) -> list[Manifest]:
-        """Those that are held now.
+        """Store these manifests, and return those that are now held.
 
         Raises:
             IntegrityError, FormatError: one is not signed by its publisher.
         """
         kept = []
         for raw in raws:
-            with suppress(InputError, LimitError, ContentRefused, UnsupportedVersion):  # of no use here, or not wanted
+            with suppress(InputError, LimitError, ContentRefused, UnsupportedVersion):  # useless here, or denied
                 manifest, is_kept = self._parts.service.keep_manifest(raw)
                 kept += [manifest] * is_kept
         return kept

@@ -76,7 +76,7 @@ class Recovery(Part):
         self._key, self._store, self._ledger, self._let_go, self._denied = key, store, ledger, let_go, denied
         self._fates, self._history = let_go.fates, let_go.fates.history
         self._reported: Rollback | None = None
-        self._signing = asyncio.Lock()  # strangers cause one ledger request at a time
+        self._signing = asyncio.Lock()  # limits strangers to one ledger request at a time
         alarm = "1 after a ledger rollback, until the operator accepts it."
         metrics.gauge("dds_ledger_rollback", alarm, lambda: float(self._history.file.is_alarmed()))
         protected = "Bytes not assigned to this node that are kept because of a ledger rollback."
@@ -88,7 +88,7 @@ class Recovery(Part):
         return None
 
     def _protected_bytes(self) -> int | None:
-        """None until they have been counted since the alarm."""
+        """None until a scan has counted them after the alarm."""
         kept = self._let_go.kept
         return None if kept is None or self._alarm() not in (None, kept.rollback) else kept.protected_bytes
 
@@ -109,7 +109,7 @@ class Recovery(Part):
         """Check the ledger's history and report a recent rollback. Returns the seconds until the next poll.
 
         Raises:
-            DDSError: the ledger cannot be asked.
+            DDSError: the ledger is unreachable.
         """
         now = await self._fates.meet()
         await self._history.save()
@@ -122,7 +122,7 @@ class Recovery(Part):
         return POLL_S
 
     async def _report(self, rollback: Rollback) -> bool:
-        """Whether the ledger has the report of this node's operator now."""
+        """Report the rollback. Returns whether the ledger now has this operator's report."""
         upgrade, number = await self._ledger.find_many([(UPGRADE, b""), (NUMBERS, self._key.public)])
         if upgrade is None or upgrade.version < Rules.V7 or number is None:
             return False
@@ -137,7 +137,7 @@ class Recovery(Part):
         return True
 
     async def count_unrecovered(self) -> int:
-        """Protected shares whose segments the ledger lacks, in the first batch that has any. Raises as `poll`."""
+        """Count the protected shares whose segments the ledger lacks, in the first batch with any. Raises as `poll`."""
         await self._fates.meet()
         after = SegmentID(b"")
         while self._alarm() is not None and (page := await asyncio.to_thread(self._store.segments_after, after, SEGMENTS_MAX)):
@@ -154,7 +154,7 @@ class Recovery(Part):
         return [rpc_route(RECOVERY_PATH, RecoveryRequest, self._receipts, peer_required=True, **limits)]
 
     async def _receipts(self, _request: Request, message: RecoveryRequest) -> RecoveryReply:
-        """Only for shares that are sure to be here still when the receipt is used."""
+        """Sign receipts only for shares that will still be here when the receipt is used."""
         async with self._signing:
             held = await asyncio.to_thread(self._held, {SegmentID(each) for each in message.segments} - self._denied())
             if not held:

@@ -84,55 +84,54 @@ LEAVES_REPLY_BYTES_MAX = FRAGMENT_BODY_BYTES_MAX + LEAVES_MAX * 16 * (ID_BYTES +
 METRICS_REPLY_BYTES_MAX = 128 * KIB
 READ_REQUEST_BYTES_MAX = FRAMES_MAX * (ID_BYTES + 24) + KIB
 
-ROOM_ATTEMPTS = 4  # to find uploads that are in the way and nobody pays for
+ROOM_ATTEMPTS = 4  # to find unpaid uploads to evict
 
 BlockSource = Callable[[CID], Awaitable[bytes | None]]
-ContentCounts = Callable[[Sequence[bytes]], list[int]]  # bytes served of each content, fading
+ContentCounts = Callable[[Sequence[bytes]], list[int]]  # bytes served of each object, with decay
 Params = ParamSpec("Params")
 T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
 class NodeFaces:
-    """What the routes show of the daemon around them. All are called in the event loop and must be quick."""
+    """The routes' hooks into the daemon. All are called on the event loop and must be quick."""
 
-    record: Callable[[], bytes]  # the node's own signed record as it is now
+    record: Callable[[], bytes]  # the node's current signed record
     peers: Callable[[], list[bytes]]  # signed records of other nodes
     health: Callable[[], dict[str, object]]  # "ready" says whether the node serves
     metrics: Callable[[], Awaitable[str]]  # the Prometheus page
-    committed: Callable[[Receipted], None]  # a share of a segment has become durable
-    published: Callable[[Manifest], None]  # a manifest has
-    admission: Admission | None = None  # of a node that is paid
-    meter: ReadingMeter | None = None  # of a node that is paid for reads
-    popularity: PopularityCounter | None = None  # of a node that keeps fragments for others
+    committed: Callable[[Receipted], None]  # called when a share is durable
+    published: Callable[[Manifest], None]  # called when a manifest is durable
+    admission: Admission | None = None  # on a paid node
+    meter: ReadingMeter | None = None  # on a node that is paid for reads
+    popularity: PopularityCounter | None = None  # on a storage node
     reserved: Callable[[Receipted, bytes], None] | None = (
-        None  # of a paid node: a share was committed for a reservation; blocks
+        None  # on a paid node, called after a commit under a reservation; blocks
     )
-    make_room: Callable[[Manifest], Awaitable[bool]] | None = None  # for a manifest that was not kept; may ask the ledger
+    make_room: Callable[[Manifest], Awaitable[bool]] | None = None  # for a rejected manifest; may query the ledger
 
 
 class NodeRoutes:
-    """The handlers of one node."""
+    """A node's request handlers."""
 
     def __init__(self, service: NodeService, pool: Executor, quota: StagingQuota, faces: NodeFaces) -> None:
         self._service, self._pool, self._quota, self._faces = service, pool, quota, faces
-        self._counting, self._is_counted = asyncio.Lock(), False  # what an earlier run left staged
+        self._counting, self._is_counted = asyncio.Lock(), False  # for counting what an earlier run left staged
         self._block_sources: tuple[BlockSource, ...] = ()
         self._content_bytes: ContentCounts = lambda contents: [0] * len(contents)
         if faces.admission is not None:
             quota.keep_room_for_payers()
 
     def serve_blocks(self, *sources: BlockSource) -> None:
-        """Let an origin and an edge answer GET /v1/blocks/{cid} from what they keep: the first that has the block. Each gives
-        None for one that it has not."""
+        """Serve GET /v1/blocks/{cid} from the first of these sources (origin, edge) that does not return None."""
         self._block_sources = sources
 
     def count_contents(self, counts: ContentCounts) -> None:
-        """Let an edge answer how much of a content it served."""
+        """Let an edge report how many bytes of an object it served."""
         self._content_bytes = counts
 
     def routes(self, *, stores: bool = True) -> list[Route]:
-        """All routes; a node that keeps nothing for others has none to write by."""
+        """Return all routes. Only a storage node has routes for writing."""
         return [*self._open_routes(), *(self._write_routes() if stores else []), *self._read_routes()]
 
     def _open_routes(self) -> list[Route]:
@@ -186,8 +185,7 @@ class NodeRoutes:
         ]
 
     def _metered(self, route: Route, wanted: Callable[[Request], Fragments | Blocks] | None = None) -> Route:
-        """The route of stored bytes, as a node that is paid for reads serves it; of any other as it is. `wanted` names
-        what a request reads, for which a sponsor may pay."""
+        """Meter a read route if the node is paid for reads. `wanted` names the requested data, for which a sponsor may pay."""
         meter = self._faces.meter
         if meter is None:
             return route
@@ -265,8 +263,7 @@ class NodeRoutes:
         self._quota.correct(peer, upload, left, mark)
 
     async def _make_room(self, peer: NodeID, upload: UploadID, wanted: Staged, before: Staged) -> None:
-        """Discard what is in the way, but nothing of whoever turns out to have a reservation. While the ledger cannot be asked,
-        nobody gives anything up."""
+        """Evict staged uploads, except those of peers with a reservation. Evicts nothing while the ledger is unreachable."""
         with suppress(DDSError):
             await self._note_payers({peer})
             for _ in range(ROOM_ATTEMPTS):
@@ -277,10 +274,10 @@ class NodeRoutes:
                     return
 
     async def _note_payers(self, keys: set[NodeID]) -> bool:
-        """Ask the ledger which of these keys have a reservation; whether any has that was not known to.
+        """Ask the ledger which of these keys have a reservation. Returns whether a new one was found.
 
         Raises:
-            DDSError: the ledger cannot be asked.
+            DDSError: the ledger is unreachable.
         """
         admission, found = self._faces.admission, False
         if admission is None:
@@ -371,7 +368,7 @@ class NodeRoutes:
 
     async def _get_fragment(self, request: Request) -> Response:
         root = FragmentRoot(_hex(request.params["root"], ID_BYTES, "fragment root"))
-        # Size and bytes in one visit to the pool: for a small fragment the visits are most of the cost.
+        # Size and bytes in one call to the pool, since for a small fragment the calls are most of the cost.
         size, body = await self._run(self._service.read_asked, root, partial(requested_span, request.headers))
         self._count(request, root, len(body))
 
@@ -420,7 +417,7 @@ class NodeRoutes:
 
 
 def _root_wanted(request: Request) -> Blocks:
-    """A single block is known to be part of one content only: the one whose root it is."""
+    """A single block can be attributed only to the object whose root it is."""
 
     async def belong() -> bool:
         return True

@@ -60,32 +60,32 @@ from dds.wire.rooms import Room, room_named
 from dds.wire.segment import ENCODING_TAG, ENCODING_VERSION, EncodingRecord, decode_encoding
 from dds.wire.signed import ENVELOPE_BYTES_MAX, Signed, open_signed
 
-SMALL_SEGMENTS_MAX = 4  # content in more segments than this is not small: its reply names manifests only
-GARBAGE_SHARE_OF_CAPACITY = 8  # of the journal, beyond what compaction leaves anyway: then only who pays may stage
-OWN_SEGMENTS_LOOKED_AT_MAX = 16  # for who encoded them
+SMALL_SEGMENTS_MAX = 4  # for an object with more segments, the reply has only manifests
+GARBAGE_SHARE_OF_CAPACITY = 8  # with more journal garbage than capacity / N, only payers may stage
+OWN_SEGMENTS_LOOKED_AT_MAX = 16  # when checking who encoded them
 ENCODINGS_BYTES_MAX = RECORD_BYTES_MAX  # together in one content reply
 
 
 @dataclass(frozen=True, slots=True)
 class Receipted:
-    """What came of a commit."""
+    """The result of a commit."""
 
     receipt: bytes  # signed
     encoding: EncodingRecord
     index: int
-    manifest: Manifest | None  # that came with it
+    manifest: Manifest | None  # sent with the commit
     left: Staged  # still staged under the upload
-    manifest_kept: bool | None = None  # whether that manifest is held now; None where none came
-    is_repair: bool = False  # or a node's move: the ledger had the segment before. Only a paid node can tell
+    manifest_kept: bool | None = None  # whether that manifest is now held; None if none was sent
+    is_repair: bool = False  # or a move: the segment was already on the ledger. Only a paid node knows
 
 
 class NodeService:
-    """A node's store and key behind the wire's messages. Safe to call from several threads, as the store is."""
+    """Implements the wire's messages over a node's store and key. Thread-safe."""
 
     def __init__(self, store: FragmentStore, key: SigningKey, network: str, refused: DenylistFile | None = None) -> None:
-        """`refused`: what its operator does not want to serve or take."""
+        """`refused` is the operator's denylist."""
         self._store = store
-        self.is_leaving: Callable[[], bool] = lambda: False  # then it takes nothing at all
+        self.is_leaving: Callable[[], bool] = lambda: False  # an exiting node accepts nothing
         self._refused = refused
         self._key = key
         self._network = network
@@ -116,7 +116,7 @@ class NodeService:
         return Staged(sum(fragment[0] for fragment in found if fragment is not None), len(roots))
 
     def all_left(self) -> list[Left]:
-        """Every upload that has something staged."""
+        """Return every upload that has staged data."""
         now_ms = self._store.time.now_ms()
         return [
             Left(NodeID(owner), UploadID(upload), Staged(size, count), max(0, now_ms - at_ms) / 1000)
@@ -124,26 +124,27 @@ class NodeService:
         ]
 
     def is_behind(self) -> bool:
-        """Whether dead records have piled up in the journal faster than they are cleared away: whoever stages small fragments
-        and forgets them, over and over, uses space that no quota of staged bytes sees."""
+        """Whether journal garbage grows faster than compaction clears it. A peer that keeps staging and discarding small
+        fragments uses space that no staging quota counts.
+        """
         config = self._store.config
         overdue = 2 * Upkeep(self._store).garbage_bytes() - self._store.log.bytes_total  # above 0 compaction has work to do,
         return overdue > config.capacity_bytes // GARBAGE_SHARE_OF_CAPACITY + 2 * config.pack_bytes  # if there are two packs
 
     def discard(self, owner: NodeID, upload: UploadID) -> Staged:
-        """Forget what is staged under an upload; what is left of it, for a request may have crossed this one."""
+        """Discard an upload's staged data. Returns what remains, since another request may have raced with this one."""
         self._store.abort(upload, owner)
         return self.left(owner, upload)
 
     def commit(self, owner: NodeID, request: CommitRequest, bytes_max: int | None = None) -> Receipted:
-        """Make a share of a segment permanent; the same request again gives a receipt for the same.
+        """Make a share permanent and return its receipt. Idempotent.
 
         Raises:
-            PaymentRequired: more than the `bytes_max` that are paid for.
-            ContentRefused: the operator does not want it. UnavailableError: the node is leaving.
-            FormatError, IntegrityError: a record that does not hold.
-            InputError: no such index, a fragment or a manifest that does not belong to the segment.
-            NotFoundError: not everything that the index holds was staged or sent along.
+            PaymentRequired: it exceeds `bytes_max`.
+            ContentRefused: it is on the denylist. UnavailableError: the node is exiting.
+            FormatError, IntegrityError: a record is invalid.
+            InputError: the index, a fragment or the manifest does not belong to the segment.
+            NotFoundError: a fragment of the share was neither staged nor sent.
             DiskFullError, StorageError
         """
         _check_commit_shape(request)
@@ -168,17 +169,16 @@ class NodeService:
         return Receipted(receipt, encoding, request.index, manifest, self.left(owner, upload), held.manifest_kept)
 
     def keep_manifest(self, raw: bytes) -> tuple[Manifest, bool]:
-        """Keep a manifest of content whose segments, or some of them, are held here, or one that replaces its publisher's
-        after a compaction.
+        """Store a manifest that names a segment held here, or that replaces its publisher's manifest after a compaction.
 
         Returns:
-            the manifest, and False when a better one of the same publisher, or enough of publishers who have stored nothing of
-            it here, are held.
+            the manifest and whether it was kept. It is not if its publisher has a better one here, or the slots for publishers
+            without data here are full.
 
         Raises:
-            FormatError, IntegrityError: not a manifest, or not its publisher's.
-            InputError: no segment that it names is held here.
-            LimitError: too much came without a segment already. ContentRefused: the operator does not want it.
+            FormatError, IntegrityError: it is malformed, or its signature is wrong.
+            InputError: none of its segments is held here.
+            LimitError: the quota for manifests without a segment is used up. ContentRefused: it is on the denylist.
         """
         manifest = open_manifest(raw, self._network)
         self.check_refused(content=manifest.content)
@@ -192,11 +192,10 @@ class NodeService:
     # ---- reading
 
     def content(self, cid: CID) -> ContentReply:
-        """What is known about a content: the newest manifest of each publisher, first of those who stored it here, and small
-        segments themselves.
+        """Return each publisher's newest manifest of an object, those with data here first, and its segments if they are small.
 
         Raises:
-            NotFoundError: nothing is known. ContentRefused: the operator does not serve it.
+            NotFoundError: the object is unknown. ContentRefused: it is on the denylist.
         """
         self.check_refused(content=cid)
         manifests = self._store.manifests(cid, MANIFESTS_PER_REPLY_MAX, self.node_id)
@@ -238,7 +237,7 @@ class NodeService:
         return self._store.holding([SegmentID(segment) for segment in segments])
 
     def read_asked(self, root: FragmentRoot, span_of: Callable[[int], Span | None]) -> tuple[int, bytes]:
-        """A fragment's size and the part of it that `span_of(size)` asks for; no bytes where that is None.
+        """Return a fragment's size and the range `span_of(size)`, or no bytes if that is None.
 
         Raises:
             NotFoundError: the fragment is not held.
@@ -249,7 +248,7 @@ class NodeService:
         return self._store.read_chosen(root, lambda size: None if (span := span_of(size)) is None else (span.start, span.stop))
 
     def read_many(self, request: ReadRequest) -> list[bytes | memoryview | None]:
-        """The asked ranges in order; None where the fragment is not held, not served, or damaged.
+        """Return the requested ranges in order, with None for a missing, denied or damaged fragment.
 
         Raises:
             FormatError, LimitError: more than a frame list carries.
@@ -267,7 +266,7 @@ class NodeService:
         """
         if len(request.root) != ID_BYTES or not 0 < request.count <= LEAVES_MAX or not 0 <= request.first < 1 << 32:
             raise FormatError(f"a request must ask for 1 to {LEAVES_MAX} leaves")
-        if request.count > 1:  # a single one is how witnesses ask whether it is still here
+        if request.count > 1:  # witnesses use a single leaf to check that it is still held
             self._check_fragment(FragmentRoot(request.root))
         return LeavesReply(*self._store.read_leaves(FragmentRoot(request.root), request.first, request.count))
 
@@ -281,15 +280,14 @@ class NodeService:
             return None
 
     def check_refused(self, *, content: CID | None = None, segment: SegmentID | None = None) -> None:
-        """
-        Raises:
-            ContentRefused: the operator does not want to serve or take it.
+        """Raises:
+        ContentRefused: it is on the denylist.
         """
         if self._refused is not None:
             self._refused.check(content=content, segment=segment)
 
     def _check_fragment(self, root: FragmentRoot) -> None:
-        """The same, of the segment that a fragment is held for."""
+        """Like `check_refused`, for a fragment's segment."""
         if self._refused is not None and self._refused.segments():
             share = self._store.share_of(root)
             self.check_refused(segment=None if share is None else share[0])
@@ -316,8 +314,9 @@ class NodeService:
         return sign_receipt(self._key, receipt)
 
     def _parts_of(self, manifests: list[bytes]) -> tuple[list[bytes], list[InlineFragment]]:
-        """Encoding records of the segments that these manifests name, and the fragments held of them, as far as they are small:
-        of the first manifest first, so that nobody's takes this from one that is better."""
+        """Return the encoding records and held fragments of these manifests' small segments. Earlier manifests go first, so
+        that a worse one cannot crowd out a better one.
+        """
         encodings: list[bytes] = []
         inline: list[InlineFragment] = []
         seen: set[SegmentID] = set()
@@ -334,7 +333,9 @@ class NodeService:
         return encodings, inline
 
     def _small_parts(self, segments: set[SegmentID], bytes_max: int) -> tuple[list[bytes], dict[FragmentRoot, int]]:
-        """Encoding records of `segments`, and roots and sizes of what is held of them; nothing if the records are too large."""
+        """Return the segments' encoding records, and the roots and sizes of held fragments; nothing if the records are too
+        large.
+        """
         encodings: list[bytes] = []
         wanted: dict[FragmentRoot, int] = {}
         for segment in sorted(segments):
@@ -369,7 +370,7 @@ def _check_paid_for(encoding: EncodingRecord, request: CommitRequest, bytes_max:
 
 
 def _check_room(room: Room, encoding: EncodingRecord, *, is_paid: bool) -> None:
-    """The ledger takes the key from the receipts, and witnesses will ask this node for what that key signs."""
+    """Verify the room's key: the ledger takes it from the receipts, and witnesses audit this node against it."""
     if not is_paid:
         raise InputError("a room needs a ledger")
     if not is_anchor_of(room, encoding.segment_id):
@@ -393,12 +394,12 @@ def _note(manifest: Manifest, raw: bytes) -> ManifestNote:
 
 
 def own_manifest(raw: bytes) -> Manifest:
-    """A manifest from our own store: its signature was checked when it came, its checksum when it was read."""
+    """Decode a stored manifest. Its signature was checked on arrival, and its checksum on read."""
     return decode_manifest(decode(raw, Signed, max_bytes=SIGNED_MANIFEST_BYTES_MAX).payload)
 
 
 def has_encoded(store: FragmentStore, publisher: PublisherID, segments: Sequence[SegmentID]) -> bool:
-    """Whether one of these segments lies here as this publisher encoded it; of many only the first are looked at."""
+    """Whether this publisher encoded one of these segments held here. Checks only the first few."""
     found = (raw for segment in segments[:OWN_SEGMENTS_LOOKED_AT_MAX] for raw, _ in store.segment(segment))
     return any(_signer(raw) == publisher for raw in found)
 

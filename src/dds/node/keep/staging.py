@@ -25,16 +25,16 @@ STAGED_SHARE_OF_CAPACITY = 4  # all peers together may stage capacity / 4
 FRAGMENTS_PER_UPLOAD_MAX = 4096
 UPLOADS_PER_PEER_MAX = 1024
 UPLOADS_MAX = 16_384
-STRANGER_BYTES_MAX = 256 * MIB  # of a key that has shown no ticket where others pay: four of the largest segments' shares
-STRANGERS_SHARE = 2  # of bytes and uploads strangers may have 1 / 2 where others pay
-MUCH = 2  # times what a newcomer will have: from there on somebody else makes room for him
-QUIET_S = 600.0  # an upload over a slow link is touched more often: a segment's node gets every 16th MiB or so
+STRANGER_BYTES_MAX = 256 * MIB  # per key without a ticket on a paid node: four shares of the largest segments
+STRANGERS_SHARE = 2  # on a paid node, peers without a ticket get 1/N of the bytes and uploads
+MUCH = 2  # a peer with N times a newcomer's bytes is evicted for it
+QUIET_S = 600.0  # even a slow upload writes more often: a node gets about every 16th MiB
 PAYERS_MAX = 4096  # remembered
 
 
 @dataclass(frozen=True, slots=True)
 class Staged:
-    """What lies or is about to lie under an upload."""
+    """The data staged, or being staged, under an upload."""
 
     size: int = 0  # bytes
     count: int = 0  # fragments
@@ -58,17 +58,17 @@ class Left:
 
 @dataclass(slots=True)
 class _Upload:
-    staged: Staged  # what is on its way counts already
+    staged: Staged  # includes writes in flight
     touched_s: float
-    on_its_way: int = 0  # requests
+    on_its_way: int = 0  # requests in flight
     takes: int = 0
 
 
-Mark = tuple[int, int]  # (requests on their way, takes so far) of an upload
+Mark = tuple[int, int]  # an upload's (requests in flight, calls of `take` so far)
 
 
 class StagingQuota:
-    """What is staged, by peer and in total. Time is an argument, in seconds, never decreasing."""
+    """Counts staged data per peer and in total. Time is passed in, in seconds, and never decreases."""
 
     def __init__(self, *, total_bytes_max: int, ttl_s: float, peer_bytes_max: int = STAGED_BYTES_PER_PEER_MAX) -> None:
         self._total_max = total_bytes_max
@@ -79,14 +79,14 @@ class StagingQuota:
         self._uploads_of: Counter[NodeID] = Counter()
         self.total_bytes = 0
         self._is_paid = False
-        self._payers: OrderedDict[NodeID, None] = OrderedDict()  # the latest last
+        self._payers: OrderedDict[NodeID, None] = OrderedDict()  # most recent last
 
     def keep_room_for_payers(self) -> None:
-        """From now on strangers reach a part of the room only."""
+        """From now on, limit peers without a ticket to part of the space."""
         self._is_paid = True
 
     def paid(self, peer: NodeID) -> None:
-        """The peer has shown a ticket that holds."""
+        """Note that the peer has shown a valid ticket."""
         self._payers[peer] = None
         self._payers.move_to_end(peer)
         if len(self._payers) > PAYERS_MAX:
@@ -96,7 +96,7 @@ class StagingQuota:
         return peer in self._payers
 
     def found(self, uploads: Iterable[Left], now_s: float) -> None:
-        """These lay in the store when the node started."""
+        """Count the uploads that were in the store when the node started."""
         for each in uploads:
             if (each.peer, each.upload) not in self._uploads:
                 self._uploads_of[each.peer] += 1
@@ -104,14 +104,14 @@ class StagingQuota:
                 self._set(each.peer, known, each.staged)
 
     def is_crowded(self, peer: NodeID, size: int) -> bool:
-        """Whether so many more bytes of this peer's depend on what others give up, or on whether he pays."""
+        """Whether admitting these bytes depends on evicting others, or on whether the peer pays."""
         is_full = len(self._uploads) >= self._share(peer, UPLOADS_MAX)
         return is_full or self._missing(peer, size) > 0 or self._bytes_of[peer] + size > self._key_max(peer)
 
     def in_the_way(
         self, peer: NodeID, upload: UploadID, wanted: Staged, now_s: float, *, before: Staged = Staged()
     ) -> list[tuple[NodeID, UploadID]]:
-        """Uploads to discard so that `take` succeeds for all peers together; none where that is not needed, or not fair."""
+        """Return the uploads to evict so that `take` fits the total limit; none if that is unnecessary or unfair."""
         is_new = (peer, upload) not in self._uploads
         wanted = wanted + before if is_new else wanted
         mine = self._bytes_of[peer] + wanted.size
@@ -140,14 +140,14 @@ class StagingQuota:
         return self._is_paid and peer not in self._payers
 
     def _share(self, peer: NodeID, whole: int) -> int:
-        """What this peer may reach of something that all have together."""
+        """Return how much of a shared limit this peer may use."""
         return whole // STRANGERS_SHARE if self._is_stranger(peer) else whole
 
     def _key_max(self, peer: NodeID) -> int:
         return min(self._peer_max, STRANGER_BYTES_MAX) if self._is_stranger(peer) else self._peer_max
 
     def _missing(self, peer: NodeID, size: int) -> int:
-        """How many bytes others would have to give up for so many more of this peer's; 0 or less: none."""
+        """Return the bytes that must be evicted to admit these; 0 or less if none."""
         missing = self.total_bytes + size - self._total_max
         if self._is_stranger(peer):
             of_payers = sum(self._bytes_of[payer] for payer in self._payers if payer in self._bytes_of)
@@ -158,7 +158,7 @@ class StagingQuota:
         return (peer, upload) in self._uploads
 
     def take(self, peer: NodeID, upload: UploadID, wanted: Staged, now_s: float, *, before: Staged = Staged()) -> None:
-        """Count `wanted` before it is staged; `before` lies there already if the upload is new here. Pair with `landed`.
+        """Count `wanted` before it is staged. `before` is what the store already has of a new upload. Pair with `landed`.
 
         Raises:
             LimitError: the peer, or all peers, staged too much.
@@ -178,7 +178,7 @@ class StagingQuota:
         self._set(peer, known, known.staged + added)
 
     def landed(self, peer: NodeID, upload: UploadID, wanted: Staged, *, kept: bool) -> None:
-        """What `take` counted has been staged, or has not."""
+        """End a write that `take` counted, whether or not it succeeded."""
         known = self._uploads[peer, upload]
         known.on_its_way -= 1
         if not kept:
@@ -186,12 +186,12 @@ class StagingQuota:
         self._close_if_empty(peer, upload, known)
 
     def mark(self, peer: NodeID, upload: UploadID) -> Mark:
-        """To be taken before the store is asked what is left, and given to `correct` with its answer."""
+        """Call this before asking the store what is left, and pass the result to `correct`."""
         known = self._uploads.get((peer, upload))
         return (known.on_its_way, known.takes) if known else (0, 0)
 
     def correct(self, peer: NodeID, upload: UploadID, left: Staged, mark: Mark) -> None:
-        """The store said that `left` is what lies under the upload; ignored if anything was on its way since the mark."""
+        """Replace the upload's count with the store's `left`, unless a write was in flight since the mark."""
         known = self._uploads.get((peer, upload))
         if known is not None and mark == (0, known.takes) and not known.on_its_way:
             self._set(peer, known, left)

@@ -30,32 +30,32 @@ T = TypeVar("T")
 Recheck = Callable[[Sequence[HoldKey]], Awaitable[Collection[HoldKey]]]
 Damaged = Callable[[Sequence[tuple[SegmentID, int]]], None]
 
-ITEMS_PER_SHARE: Final = 2  # that the scrub reads beside its fragments, at most: an encoding record and a manifest
+ITEMS_PER_SHARE: Final = 2  # the most that the scrub reads besides fragments: an encoding record and a manifest
 
 _log: Final = logging.getLogger("dds.upkeep")
 
 
 @dataclass(frozen=True, slots=True)
 class Pace:
-    """How often, and how much at once."""
+    """Intervals and step sizes."""
 
     sweep_every_s: float = 60.0
     step_pause_s: float = 0.05  # between steps of a sweep or a compaction that has more to do
     compact_every_s: float = 300.0
     scrub_bytes_per_s: int = 512 * KIB  # at least
-    scrub_period_s: float = 30 * 86_400.0  # a round takes no longer, however large the store
+    scrub_period_s: float = 30 * 86_400.0  # the longest that a pass may take, however large the store
     scrub_step_bytes: int = 4 * MIB
     scrub_first_s: float = 120.0
-    scrub_round_s: float = 6 * 3600.0  # between rounds, so that a small store is not read without end
+    scrub_round_s: float = 6 * 3600.0  # between passes, so that a small store is not read continuously
 
     def scrub_rate(self, stats: Stats) -> float:
-        """Bytes a second, as the scrub counts them."""
+        """Return the bytes per second, as the scrub counts them."""
         items = stats.committed_count + stats.staged_count + stats.trash_count + ITEMS_PER_SHARE * stats.hold_count
         return max(self.scrub_bytes_per_s, (stats.used_bytes + items * SCRUB_ITEM_BYTES_MIN) / self.scrub_period_s)
 
 
 def pace_for(trash_window_s: int) -> Pace:
-    """With a sweep that keeps up with the trash window."""
+    """Return a pace whose sweep keeps up with the trash window."""
     usual = Pace()
     return replace(usual, sweep_every_s=min(usual.sweep_every_s, max(1.0, trash_window_s / 4)))
 
@@ -73,8 +73,9 @@ class StoreKeeper(Part):
         recheck: Recheck | None = None,
         damaged: Damaged | None = None,
     ) -> None:
-        """`recheck`: says which of these shares of the trash may go now; without it all whose window is over. `damaged`: is
-        told which shares the scrub found to be no longer what was stored."""
+        """`recheck` selects the trashed shares that may be deleted now; by default, all whose window is over. `damaged`
+        receives the shares that the scrub finds damaged.
+        """
         self._upkeep, self._pace, self._on_sweep, self._recheck = Upkeep(store), pace, on_sweep, recheck
         self._store, self._damaged = store, damaged
         self._thread = LoopThreads("upkeep", 1)
@@ -88,7 +89,7 @@ class StoreKeeper(Part):
         return {"sweep": Worker(self._sweep), "compact": Worker(self._compact), "scrub": scrub}
 
     async def stop(self) -> None:
-        """Wait for the step under way; no other will begin."""
+        """Wait for the running step, and start no other."""
         self._thread.shutdown(wait=True, cancel_futures=True)
 
     async def _sweep(self) -> Wait:

@@ -15,10 +15,10 @@ from dds.client.write.dedup import OFF
 from dds.primitives.units import MIB
 from dds.wire.origin import OriginPut
 
-SMALL_BYTES_MAX: Final = MIB  # of a copy: a larger one is worth a segment of its own
+SMALL_BYTES_MAX: Final = MIB  # a larger copy is worth a segment of its own
 SMALL_BLOCKS_MAX: Final = 256
-PACK_BYTES_MAX: Final = 8 * MIB  # one stripe of 10 + 6, its index included: who renews one post pays for its whole pack
-PACK_BLOCKS_MAX: Final = 4000  # fewer than a segment's index may have
+PACK_BYTES_MAX: Final = 8 * MIB  # one 10+6 stripe with its index; renewing one post pays for its whole pack
+PACK_BLOCKS_MAX: Final = 4000  # below the limit of a segment's index
 
 Terms = tuple[object, ...]
 
@@ -32,26 +32,26 @@ class Small:
     size_bytes: int
     blocks: int
     created_ms: int
-    is_urgent: bool = False  # its owner said to send it
+    is_urgent: bool = False  # its owner asked to send it now
 
 
 def is_small(put: OriginPut, size_bytes: int, blocks: int) -> bool:
-    """Whether it may wait. Without deduplication it could not use what its pack has stored."""
+    """Whether a put may wait for a pack. Without deduplication it could not use the pack's blocks."""
     return size_bytes <= SMALL_BYTES_MAX and blocks <= SMALL_BLOCKS_MAX and put.dedup != OFF
 
 
 def terms_of(put: OriginPut) -> Terms:
-    """What must be the same for all that share a segment."""
+    """Return the options that puts must have in common to share a segment."""
     return (put.class_name, put.k, put.m, put.term, put.price_max, put.dedup, put.sealed)
 
 
 def send_by_ms(created_ms: int, window_ms: int, now_ms: int) -> int:
-    """When a put goes at the latest. One from the future was noted by a clock that was wrong: it goes at once."""
+    """Return a put's deadline. A put dated in the future comes from a wrong clock, and is sent at once."""
     return now_ms if created_ms > now_ms else created_ms + window_ms
 
 
 def close_packs(waiting: Iterable[Small], now_ms: int, window_ms: int) -> list[list[str]]:
-    """The packs that go now, each with its jobs in the order in which they came. What is in none goes on waiting."""
+    """Return the packs to send now, each with its jobs in arrival order. Other puts keep waiting."""
     closed: list[list[str]] = []
     groups: dict[Terms, list[Small]] = {}
     for small in sorted(waiting, key=lambda each: each.created_ms):

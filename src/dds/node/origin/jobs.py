@@ -1,4 +1,4 @@
-"""A put that the origin has taken over, while its daemon runs."""
+"""The in-memory state of a put that the origin has taken over."""
 
 from __future__ import annotations
 
@@ -15,20 +15,20 @@ from dds.wire.origin import FAILED, READING, SENDING, OriginPut
 
 @dataclass(slots=True)
 class Job:
-    """`saved` is what survives the daemon."""
+    """Only `saved` survives a restart."""
 
     id: str
     saved: SavedJob
     blocks: BlockFile | None = None
     done_bytes: int = 0
     total_bytes: int = 0
-    spent: int = 0  # base units, by earlier tries since the daemon started
-    failure: DDSError | None = None  # of the latest try
+    spent: int = 0  # base units spent by earlier attempts since the daemon started
+    failure: DDSError | None = None  # of the latest attempt
     saving: asyncio.Lock = field(default_factory=asyncio.Lock)
-    sending: asyncio.Lock = field(default_factory=asyncio.Lock)  # held while it is put by itself
-    again: asyncio.Event = field(default_factory=asyncio.Event)  # do not wait for the next try's time
-    opened: asyncio.Event = field(default_factory=asyncio.Event)  # the copy is there, or never will be
-    is_urgent: bool = False  # its owner said to send it: it waits for no others
+    sending: asyncio.Lock = field(default_factory=asyncio.Lock)  # held during its individual put
+    again: asyncio.Event = field(default_factory=asyncio.Event)  # set to retry at once
+    opened: asyncio.Event = field(default_factory=asyncio.Event)  # set once the copy exists or has failed
+    is_urgent: bool = False  # its owner asked to send it now
     tasks: list[asyncio.Task[None]] = field(default_factory=list)
 
     @property

@@ -27,7 +27,7 @@ from dds.runtime.tasks import cancel_all, gather_all
 from dds.storage.node_state.origin_jobs import JobDirectory
 from dds.wire.origin import DONE, SENDING, OriginResult
 
-LOOK_S: Final = 5.0  # at the clock on the wall: a process does not notice how long its machine has slept
+LOOK_S: Final = 5.0  # between checks of the wall clock; timers stop while the machine sleeps
 RETRY_S_MIN: Final = 5.0
 RETRY_S_MAX: Final = 600.0
 
@@ -38,14 +38,14 @@ _log: Final = logging.getLogger("dds.origin")
 class Pack:
     id: str
     jobs: list[Job]
-    is_stored: bool = False  # its blocks were, once: nobody needs its jobs' copies in their order any more
+    is_stored: bool = False  # its blocks were stored once, so the jobs' copies are no longer needed in order
 
 
 @dataclass(slots=True)
 class OriginPacks:
-    """Use: `start`, then `through` for each job that may wait; `stop` leaves everything as a restart can take it up.
+    """Call `start`, then `through` for each job that may wait. After `stop`, a restart can resume everything.
 
-    `done` notes that a job's content is on the network. `window_ms`: how long the first of a pack waits for others.
+    `done` records that a job's content is on the network. `window_ms` is how long a pack's first job waits for others.
     """
 
     directory: JobDirectory
@@ -63,7 +63,7 @@ class OriginPacks:
     _tasks: set[asyncio.Task[None]] = field(default_factory=set)
 
     async def start(self, jobs: Mapping[str, Job]) -> None:
-        """Go on with what an earlier run had noted.
+        """Resume the packs of an earlier run.
 
         Raises:
             StorageError
@@ -77,14 +77,14 @@ class OriginPacks:
         await cancel_all(self._tasks)
 
     def takes(self, job: Job) -> bool:
-        """Whether a job that has been copied goes this way."""
+        """Whether a copied job is sent in a pack."""
         if job.id in self._packs:
             return True
         blocks = job.blocks
         return job.saved.is_kept and blocks is not None and is_small(job.saved.put, blocks.size_bytes, blocks.count)
 
     async def through(self, job: Job) -> None:
-        """Returns when the job is on the network, or removed and needed no more.
+        """Wait until the job is on the network, or removed and no longer needed.
 
         Raises:
             CorruptError: its copy is damaged.
@@ -109,15 +109,16 @@ class OriginPacks:
         return pack is not None and not pack.is_stored
 
     def send_now(self) -> None:
-        """Look at once at what is urgent now, and do not wait for a next try's time."""
+        """Send the urgent jobs now, without waiting for a retry delay."""
         self._news.set()
         self._again.set()
 
     # ---- gathering
 
     async def _gather(self, copied: Sequence[Job]) -> None:
-        """`copied`: by an earlier run. They are all taken up first: their time is over together, and the first to be opened
-        must not go without the others."""
+        """`copied` are the jobs of an earlier run. All are loaded first, so that the first one to open is not sent without the
+        others.
+        """
         for job in copied:
             await job.opened.wait()
         while True:
@@ -130,7 +131,7 @@ class OriginPacks:
                     await self._news.wait()
 
     async def _close(self, jobs: list[Job]) -> None:
-        """Those that were removed while this was noted stay in it."""
+        """Record a pack. Jobs that are removed meanwhile stay in it."""
         try:
             pack = Pack(await asyncio.to_thread(self.directory.note_pack, [job.id for job in jobs]), jobs)
         except DDSError as error:  # the disk is full: they go on waiting
@@ -160,7 +161,7 @@ class OriginPacks:
             except DDSError as error:
                 for job in pack.jobs:
                     job.failure = error if job.is_pending else None
-            except Exception as error:  # a bug of ours: it is told, and nobody's post is given up
+            except Exception as error:  # our bug: log it, and give up no post
                 event(_log, logging.ERROR, "pack stopped", pack=pack.id, error=error)
             if any(job.is_pending for job in pack.jobs):
                 failure = next((job.failure for job in pack.jobs if job.failure is not None), None)
@@ -177,9 +178,8 @@ class OriginPacks:
         event(_log, logging.INFO, "pack done", pack=pack.id, jobs=len(pack.jobs))
 
     async def _try(self, pack: Pack) -> None:
-        """
-        Raises:
-            DDSError: the pack is not stored. What fails for one job alone is noted there.
+        """Raises:
+        DDSError: the pack was not stored. A single job's failure is recorded in that job.
         """
         was_stored = pack.is_stored or any(job.saved.state == DONE for job in pack.jobs)
         wanted = [job for job in pack.jobs if job.is_pending or not was_stored]
@@ -211,7 +211,7 @@ class OriginPacks:
         await gather_all([put(job) for job in whole])
 
     async def _is_whole(self, job: Job) -> bool:
-        """A copy that is damaged, or cannot be read now, must not hold up the others."""
+        """A damaged or unreadable copy must not delay the others."""
         if job.blocks is None:
             return False
         try:

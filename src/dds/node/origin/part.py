@@ -33,7 +33,7 @@ from dds.wire.origin import (
 )
 
 T = TypeVar("T")
-SMALL: Final = 4 * KIB  # of a message
+SMALL: Final = 4 * KIB  # the size limit of small messages
 Handler = Callable[[Request], Awaitable[Response]]
 
 

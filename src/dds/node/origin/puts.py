@@ -62,10 +62,10 @@ from dds.wire.origin import (
     OriginResult,
 )
 
-SENT_AT_ONCE_MAX: Final = 2  # puts under way; each holds a few stripes in memory
+SENT_AT_ONCE_MAX: Final = 2  # concurrent puts; each holds a few stripes in memory
 ANNOUNCED_AT_ONCE_MAX: Final = 8
-KEPT_S_MIN: Final = 10  # who waits for the job learns how it ended
-KEPT_S_MAX: Final = 60  # of a kept job, of which there may be thousands an hour
+KEPT_S_MIN: Final = 10  # so that a waiting client learns the outcome
+KEPT_S_MAX: Final = 60  # for a kept job, of which there may be thousands per hour
 FAILED_KEPT_S: Final = 24 * 3600  # how long a failed job is still shown
 
 _log: Final = logging.getLogger("dds.origin")
@@ -73,7 +73,7 @@ _log: Final = logging.getLogger("dds.origin")
 
 @dataclass(frozen=True, slots=True)
 class OriginParts:
-    """What the node lends its origin."""
+    """The node's resources that the origin uses."""
 
     node_key: SigningKey
     dht: DHTNode
@@ -81,7 +81,7 @@ class OriginParts:
 
 
 class Origin:
-    """Use: `start`, then `submit`, `block` and the reports; `stop` leaves every job as a restart can take it up."""
+    """Call `start`, then `submit`, `block` and the reports. After `stop`, a restart can resume every job."""
 
     def __init__(
         self, session: HomeSession, config: NodeConfig, parts: OriginParts, clock_ms: Callable[[], int] = wall_clock_ms
@@ -101,7 +101,7 @@ class Origin:
         self._stopping = False
 
     async def start(self) -> None:
-        """Take up what an earlier run left.
+        """Resume the jobs of an earlier run.
 
         Raises:
             StorageError: the jobs cannot be read.
@@ -120,10 +120,10 @@ class Origin:
             if job.blocks is not None:
                 job.blocks.close()
 
-    # ---- what is asked
+    # ---- requests
 
     async def submit(self, put: OriginPut, *, is_kept: bool = False) -> Job:
-        """Take a put over; it is noted durably when this returns. `is_kept`: its owner does not wait for the network.
+        """Take over a put and record it durably. `is_kept`: its owner does not wait for the network.
 
         Raises:
             InputError: no such class or geometry.
@@ -147,7 +147,7 @@ class Origin:
         return [self._report(job, with_result=False) for job in self._jobs.values() if not job.is_removed]
 
     def kept_job(self, job: str) -> KeptJob | None:
-        """Of one that is kept, with a result from the moment on that its copy is durable."""
+        """Report a kept job. It has a result as soon as its copy is durable."""
         found = self._jobs.get(job)
         if found is None or not found.saved.is_kept:
             return None
@@ -158,16 +158,16 @@ class Origin:
         return KeptJob(report, send_by_ms(saved.created_ms, self._window_ms, self._clock_ms()) if is_waiting else 0)
 
     def send_now(self) -> list[OriginJob]:
-        """Send what waits; returns all that is kept here and not on the network yet."""
+        """Send the waiting jobs now. Returns all kept jobs that are not on the network yet."""
         kept = [job for job in self._jobs.values() if job.saved.is_kept and job.is_pending]
         for job in kept:
-            job.failure, job.is_urgent = None, True  # the failure of a try before this; one that is still copied follows
+            job.failure, job.is_urgent = None, True  # forget earlier failures; a job that is still being copied follows later
             job.again.set()
         self._packs.send_now()
         return [self._report(job, with_result=False) for job in kept]
 
     async def forget(self, content: CID) -> Forgotten:
-        """Send a kept content no more, and serve it no more.
+        """Stop sending and serving a kept object.
 
         Raises:
             StorageError
@@ -177,7 +177,7 @@ class Origin:
         for job in [job for job in self._jobs.values() if job.saved.is_kept and not job.is_removed]:
             if job.blocks is None or job.content != content:
                 continue
-            async with job.sending:  # what is being put by itself now ends first
+            async with job.sending:  # let its individual put finish first
                 is_pending = job.is_pending
                 if is_pending and self._packs.needs(job):
                     await self._save(job, state=FAILED, ended_ms=self._clock_ms(), error_code=REMOVED)
@@ -195,7 +195,7 @@ class Origin:
         return len(lost)
 
     def is_own_machine(self, source: str) -> bool:
-        """Whether a connection came from here. Dialling a bound interface address gives that address as the source."""
+        """Whether a connection came from this machine. Dialling a bound interface address uses it as the source."""
         return is_loopback(source) or parse_ip(source) == parse_ip(self._config.host)
 
     def summary(self) -> dict[str, object]:
@@ -209,7 +209,7 @@ class Origin:
         }
 
     async def block(self, cid: CID) -> bytes | None:
-        """A block of any content that is kept here, as it lies on the disk: whoever asked checks it."""
+        """Return a block of any object kept here, unverified: the reader checks it."""
         return await asyncio.to_thread(self._find, cid)
 
     def _find(self, cid: CID) -> bytes | None:
@@ -269,7 +269,7 @@ class Origin:
             await self._work(job)
         except DDSError as error:
             await self._fail(job, error)
-        except Exception as error:  # a bug of ours: the job stays as it is for the next start, the others go on
+        except Exception as error:  # our bug: leave the job for the next start, and go on with the others
             event(_log, logging.ERROR, "job stopped", job=job.id, error=error)
             return
         finally:
@@ -279,10 +279,10 @@ class Origin:
             await self._drop(job)
 
     async def _work(self, job: Job) -> None:
-        """Do what is left to do.
+        """Run the job's remaining steps.
 
         Raises:
-            DDSError: it can never be done.
+            DDSError: it failed permanently.
         """
         if job.saved.state == FAILED and not (job.is_removed and self._packs.needs(job)):
             return
@@ -301,7 +301,7 @@ class Origin:
             await asyncio.to_thread(self._copies.add, job.id, job.blocks)
         if not job.is_removed:
             job.tasks.append(asyncio.create_task(self._announce(job)))
-        job.opened.set()  # nothing is awaited between this and the pack's knowing of the job
+        job.opened.set()  # no await between this and adding the job to a pack
         if goes_with_others and job.saved.state != DONE:
             await self._packs.through(job)
         elif job.saved.state == SENDING:
@@ -322,7 +322,7 @@ class Origin:
                 job.saved = msgspec.structs.replace(job.saved, **changes)
 
     async def _read(self, job: Job) -> None:
-        """Copy the source. The thread's end is always awaited; a stop shows at its next block."""
+        """Copy the source. The thread is always awaited; it notices a stop at its next block."""
         put = job.saved.put
         options = SourceOptions.of(put)
 
@@ -348,10 +348,10 @@ class Origin:
             raise
 
     async def _send_until_done(self, job: Job) -> None:
-        """Try until all receipts are there.
+        """Retry until all receipts have arrived.
 
         Raises:
-            InputError, CorruptError, FormatError: trying again is of no use.
+            InputError, CorruptError, FormatError: a retry cannot help.
         """
         pause_s = RETRY_S_MIN
         while True:
@@ -361,7 +361,7 @@ class Origin:
             except (InputError, CorruptError, FormatError) as error:
                 if isinstance(error, CorruptError) or not job.saved.is_kept:
                     raise
-                job.failure = error  # no money, above all: its owner was told that it is taken over
+                job.failure = error  # usually a lack of money; the put was already acknowledged
             except DDSError as error:
                 job.failure = error
             else:
@@ -387,7 +387,7 @@ class Origin:
         return await self._sending.put(job, on_enough)
 
     async def _is_enough(self, job: Job, network: Network, holders: list[NodeID]) -> None:
-        """The content can be read without us: say where, and note it. The receipts are durable where they were given."""
+        """Announce and record that the object is readable without the origin. The holders keep the receipts durably."""
         await network.announce(job.content, holders)
         await self._save(job)
 
@@ -419,7 +419,7 @@ class Origin:
         await asyncio.to_thread(self._directory.remove_copy, job.id)
 
     async def _drop(self, job: Job) -> None:
-        """Serve it no more, and say so."""
+        """Stop serving the object, and withdraw its announcement."""
         self._jobs.pop(job.id, None)
         self._copies.remove(job.id)
         if job.is_pending:

@@ -33,13 +33,13 @@ OnEnough = Callable[[OriginResult, Network, list[NodeID]], None]
 
 
 class Sending:
-    """One daemon's. All methods raise what a put raises."""
+    """All methods raise the errors of a put."""
 
     def __init__(self, session: HomeSession) -> None:
         self._session, self._claims = session, EscrowClaims()
 
     async def put(self, job: Job, on_enough: OnEnough) -> OriginResult:
-        """Send one content; `on_enough` hears when it may be left alone."""
+        """Send one object. `on_enough` is called once the network can serve it alone."""
         network, options = await self._session.network(), _options(job.saved.put)
         geometry = class_geometry(options.class_name, options.k, options.m)
 
@@ -52,7 +52,7 @@ class Sending:
             return result_message(await put.run(self._source(job), None, _packed_bytes(job)), geometry.m)
 
     async def pack(self, name: str, jobs: Sequence[Job]) -> Packed:
-        """Store the blocks of several."""
+        """Store the blocks of several jobs in one segment."""
         network, options = await self._session.network(), replace(_options(jobs[0].saved.put), ack="all")
         put = await self._new(network, options, self._payment(network, options))
         key = tagged_hash(b"dds/origin-pack/v1", self._session.identity.public, name.encode())
@@ -60,7 +60,7 @@ class Sending:
         return await put.run_pack(KeptPack(blocks, key), sum(map(_packed_bytes, jobs)))
 
     async def put_packed(self, job: Job, network: Network, packed: Packed) -> OriginResult:
-        """Put one whose blocks `pack` has just stored: its manifest is sent, and nothing is paid for."""
+        """Put an object whose blocks `pack` has just stored. Only its manifest is sent, and nothing is paid."""
         options = replace(_options(job.saved.put), ack="all", dedup=HOME)
         put = await self._new(network, options, self._payment(network, options), job)
         geometry = class_geometry(options.class_name, options.k, options.m)
@@ -86,7 +86,7 @@ class Sending:
 
 @contextmanager
 def within_quotes(jobs: Sequence[Job]) -> Iterator[None]:
-    """Limits one try to what is left of the quotes that were accepted for these puts together."""
+    """Limit one attempt to the remainder of these puts' accepted quotes."""
     quotes = [job.saved.put.cost_max for job in jobs]
     if None in quotes:
         yield
@@ -102,7 +102,7 @@ def within_quotes(jobs: Sequence[Job]) -> Iterator[None]:
 
 
 def _packed_bytes(job: Job) -> int:
-    """As the quote counted them."""
+    """Return the size as the quote counted it."""
     assert job.blocks is not None, "copied before it is sent"
     put = job.saved.put
     return packed_bytes_max(class_geometry(put.class_name, put.k, put.m), job.blocks.built.root.tsize, job.blocks.count)
@@ -133,7 +133,7 @@ def result_message(result: PutResult, losses_survived: int | None) -> OriginResu
 
 
 def result_here(built: BuiltTree, class_name: str) -> OriginResult:
-    """Of what has been copied, and not sent."""
+    """Return the result of a put that is copied but not sent yet."""
     return OriginResult(
         content=built.root.cid,
         kind=built.kind,

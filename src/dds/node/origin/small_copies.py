@@ -40,7 +40,7 @@ class SmallCopies:
                     del self._jobs[cid]
 
     def find(self, cid: CID) -> bytes | None:
-        """A block as it lies there, unchecked.
+        """Return a stored block, unverified.
 
         Raises:
             StorageError

@@ -1,8 +1,7 @@
-"""The host of the announce queue: signs, seals and puts what is due, in batches, at a bounded rate.
+"""Runs the announce queue: signs, seals and publishes due announcements in batches, at a bounded rate.
 
-Decides batching and how fast puts may follow each other. Does not decide when something is due (protocol/announce.py), how the
-queue is kept (storage/node_state/announce_queue.py) or what a record looks like (wire/discovery.py).
-Source: docs/spec/discovery.md, "Announcing"; the rates: docs/why/discovery.md.
+protocol/announce.py decides when one is due, storage/node_state/announce_queue.py stores the queue, and wire/discovery.py
+defines the records.
 
 The DHT has room for only a sample, for older releases and for readers that know no index node. The provider index
 (provider_lists.py) lists everything that a node holds, and learns of changes through `on_stored`.
@@ -12,6 +11,8 @@ announcements are therefore looked up periodically, and if most are missing, all
 
 Before an announcement is sent, `held` checks that the node still has the data; otherwise it is withdrawn. So code that deletes
 data need not know about announcements.
+
+Source: docs/spec/discovery.md, "Announcing"; the rates: docs/why/discovery.md.
 """
 
 from __future__ import annotations
@@ -58,22 +59,22 @@ from dds.wire.providers import ProviderKey, content_key, segment_key
 
 log = logging.getLogger("dds.announce")
 
-BATCH_MAX: Final = 20  # taken from the queue, put side by side and rescheduled together
-UNWRITTEN_MAX: Final = 20_000  # news that wait for the queue; beyond it the store offers them at the next start
-GATHER_PART: Final = 0.1  # of `first_after_s`: what comes or falls due within it is written and said together
-BUSY_PUTS_PER_S: Final = 4.0  # while news keep coming
+BATCH_MAX: Final = 20  # taken from the queue, sent concurrently and rescheduled together
+UNWRITTEN_MAX: Final = 20_000  # changes not yet in the queue; the store offers any excess at the next start
+GATHER_PART: Final = 0.1  # of `first_after_s`; changes within it are written and sent together
+BUSY_PUTS_PER_S: Final = 4.0  # while new data keeps arriving
 REST_S_MAX: Final = 3600.0
 AFTER_DISK_ERROR_S: Final = 30.0
-LOOKED_UP: Final = 8  # announcements each time it is looked whether the DHT still has them
+LOOKED_UP: Final = 8  # announcements sampled to check that the DHT still has them
 
 
 @dataclass(frozen=True)
 class AnnouncerConfig:
-    puts_per_s: float = PUTS_PER_S  # in the long run: at most 10 KB stay in OpenDHT for an hour after each
-    burst: int = 200  # puts beyond it that an idle node has in reserve
-    puts_per_s_max: int = 20  # at any time
-    first_after_s: float = 0.0  # about so long after something is new it is first said
-    look_up_first_s: float = 120.0  # after the start: others that restart with us are back by then
+    puts_per_s: float = PUTS_PER_S  # sustained; each put leaves up to 10 KB in OpenDHT for an hour
+    burst: int = 200  # extra puts that an idle node saves up
+    puts_per_s_max: int = 20  # the peak rate
+    first_after_s: float = 0.0  # the approximate delay before a first announcement
+    look_up_first_s: float = 120.0  # after the start; nodes that restarted with us are back by then
     look_up_every_s: float = 3600.0
 
 
@@ -82,9 +83,9 @@ class Announcer(Part):
 
     Args:
         open_queue: called in a thread at `start`.
-        addresses: where we can be dialled now, `host:port`, best first; asked at every put.
+        addresses: our current `host:port` addresses, best first; called for every put.
         seed: 32 secret bytes of this node, for the jitter.
-        held: of each announcement whether it still holds; called in a thread before anything is said.
+        held: whether each announcement is still true; called in a thread before it is sent.
     """
 
     serves_requests = True
@@ -102,7 +103,7 @@ class Announcer(Part):
         config: AnnouncerConfig = AnnouncerConfig(),
         clock_ms: Callable[[], int] = wall_clock_ms,
     ) -> None:
-        self.on_stored: Callable[[ProviderKey], None] = lambda _: None  # hears of each new manifest and share
+        self.on_stored: Callable[[ProviderKey], None] = lambda _: None  # called for each new manifest and share
         self._schedule = Schedule(seed, config.puts_per_s)
         self._key = key
         self._network = network
@@ -114,15 +115,15 @@ class Announcer(Part):
         self._clock_ms = clock_ms
         self._queue: AnnounceQueue | None = None
         self._unwritten: dict[tuple[int, bytes, str], tuple[Announcement, Turn | None]] = {}  # no turn: withdrawn
-        self._written_s = -inf  # when news were last
-        self._renewing_from: int | None = None  # an id: all behind it becomes due, a step at a time
+        self._written_s = -inf  # when changes were last written
+        self._renewing_from: int | None = None  # a row ID; all later rows become due, step by step
         self._news = asyncio.Event()
         self._idle = asyncio.Event()
         self._workers: dict[str, Worker] = {}
         self._tasks: list[asyncio.Task[None]] = []
 
     def __len__(self) -> int:
-        """How many announcements are kept up."""
+        """The number of announcements being maintained."""
         return 0 if self._queue is None else len(self._queue)
 
     @property
@@ -131,7 +132,7 @@ class Announcer(Part):
         return 0 if self._queue is None else self._queue.rebuilds
 
     async def start(self) -> None:
-        """Take the queue up where it was left, and begin.
+        """Open the queue and start the workers.
 
         Raises:
             ConfigError, StorageError: the queue cannot be opened.
@@ -162,13 +163,13 @@ class Announcer(Part):
             await asyncio.to_thread(queue.close)
 
     def announce_content(self, content: CID, kind: str) -> None:
-        """We serve this content: `kind` is manifest, origin or edge."""
+        """Announce that we serve this content. `kind` is manifest, origin or edge."""
         self._add(Announcement(CONTENT_PROVIDER.code, content, kind))
         if kind == "manifest":
             self.on_stored(content_key(content))
 
     def announce_segment(self, segment_id: SegmentID, index: int, *, hinted: bool = False) -> None:
-        """We hold this fragment index of the segment; `hinted`: whoever has its content's manifest knows that from there."""
+        """Announce that we hold this index of the segment. `hinted`: the object's manifest already names us as a holder."""
         self._add(Announcement(SEGMENT_PROVIDER.code, segment_id, str(index)), hinted=hinted)
         self.on_stored(segment_key(segment_id))
 
@@ -176,14 +177,14 @@ class Announcer(Part):
         """Keep a publisher's ContentAnnounce in the DHT until it expires.
 
         Raises:
-            FormatError, IntegrityError, UnsupportedVersion: it is none.
+            FormatError, IntegrityError, UnsupportedVersion: it is invalid.
         """
         record = open_record(signed, CONTENT_ANNOUNCE, self._network)
         detail = record.publisher.hex()
         self._add(Announcement(CONTENT_ANNOUNCE.code, record.content, detail, bytes(signed), record.expires_ms))
 
     async def offer(self, announcements: Sequence[Announcement]) -> int:
-        """Keep all these announced; how many were not yet. For many at once: they go straight to the disk.
+        """Add many announcements, writing straight to the disk. Returns how many were new.
 
         Raises:
             StorageError
@@ -200,7 +201,7 @@ class Announcer(Part):
         self._note(Announcement(CONTENT_PROVIDER.code, content, kind), None)
 
     async def contents_announced(self, kind: str, limit: int) -> list[CID]:
-        """What `announce_content` was asked for, in this run or an earlier one, and not withdrawn.
+        """Return the objects announced in this or an earlier run, and not withdrawn.
 
         Raises:
             StorageError
@@ -214,7 +215,7 @@ class Announcer(Part):
         self._note(Announcement(SEGMENT_PROVIDER.code, segment_id, str(index)), None)
 
     def addresses_changed(self) -> None:
-        """Say everything again with the new addresses, at the usual rate."""
+        """Repeat all announcements with the new addresses, at the usual rate."""
         self._say_all_again()
 
     def _say_all_again(self) -> None:
@@ -222,7 +223,7 @@ class Announcer(Part):
         self._wake()
 
     async def settled(self, timeout_s: float) -> bool:
-        """Wait until nothing is due. Whether that came about in time."""
+        """Wait until nothing is due. Returns False on timeout."""
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 await self._idle.wait()
@@ -249,7 +250,7 @@ class Announcer(Part):
             self._say_all_again()
 
     async def _is_forgotten(self, queue: AnnounceQueue) -> bool:
-        """Whether the DHT lacks most of a few that were said and are not due yet."""
+        """Whether the DHT lacks most of a sample of announcements that were sent and are not due yet."""
         now_ms = self._clock_ms()
         found = await asyncio.to_thread(queue.due, now_ms + REPEAT_MS_MAX, LOOKED_UP)
         said = [each.announcement for each in found if each.turn.lane is not Lane.NEW and each.turn.due_ms > now_ms]
@@ -281,7 +282,7 @@ class Announcer(Part):
         if room < BATCH_MAX:
             return Wait(BATCH_MAX / self._config.puts_per_s)
         if batch:
-            is_quiet = loop.time() - self._written_s >= self._config.first_after_s  # else who stores here comes first
+            is_quiet = loop.time() - self._written_s >= self._config.first_after_s  # otherwise uploads have priority
             rate = self._config.puts_per_s_max if is_quiet else BUSY_PUTS_PER_S
             return Wait(max(self._config.first_after_s * GATHER_PART, began + len(batch) / rate - loop.time()))
         return NOW if found else await self._rest(queue)
@@ -304,7 +305,7 @@ class Announcer(Part):
             raise
 
     def _take(self, queue: AnnounceQueue, room: int) -> tuple[int, list[Queued]]:
-        """In a thread. How many were due, and those of them that still hold; the others are withdrawn."""
+        """Return the number due, and those that are still true; withdraw the others. Runs in a thread."""
         now_ms = self._clock_ms()
         found = queue.due(now_ms, room) if room else []
         held = self._held([each.announcement for each in found])
@@ -340,7 +341,7 @@ class Announcer(Part):
             key, value = self._sealed(queued.announcement, lifetime_ms)
             lasts = lifetime_ms > PROVIDER_LIFETIME_MS and not queued.announcement.signed
             return await self._dht.put(key, value, ValueType.LASTING if lasts else ValueType.PROVIDER)
-        except DDSError as error:  # no address to name yet, or the DHT has stopped: the queue keeps it for later
+        except DDSError as error:  # no address yet, or the DHT has stopped; the queue retries later
             log.warning("cannot announce %s: %s", queued.announcement.subject.hex(), error)
             return False
 
@@ -350,7 +351,7 @@ class Announcer(Part):
         return content_place(self._network, CID(announcement.subject))
 
     def _sealed(self, announcement: Announcement, lifetime_ms: int) -> tuple[bytes, bytes]:
-        """The DHT key and the sealed value, made now."""
+        """Return the DHT key and a freshly sealed value."""
         place = self._place(announcement)
         if announcement.code == SEGMENT_PROVIDER.code:
             segment_id, index = SegmentID(announcement.subject), int(announcement.detail)
@@ -381,7 +382,7 @@ def _write(queue: AnnounceQueue, news: Sequence[tuple[Announcement, Turn | None]
 
 
 def sign_announce(key: SigningKey, network: str, content: CID, holders: Sequence[NodeID], now_ms: int) -> bytes:
-    """A publisher's word on who holds the manifest; hand it to `Announcer.repeat`, here or on the holders.
+    """Sign a publisher's list of a manifest's holders, for `Announcer.repeat` here or on the holders.
 
     Raises:
         FormatError: no holder, or more than HOLDERS_MAX.

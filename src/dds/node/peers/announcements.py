@@ -36,7 +36,7 @@ _log: Final = logging.getLogger("dds.announce")
 
 
 def open_announce_queue(directory: Path) -> AnnounceQueue:
-    """A node's queue; what an older release left behind is taken over. May block on the disk.
+    """Open the queue, importing that of an older release. May block on the disk.
 
     Raises:
         ConfigError, StorageError
@@ -55,7 +55,7 @@ def open_announce_queue(directory: Path) -> AnnounceQueue:
 
 
 def still_held(store: FragmentStore, announcements: Sequence[Announcement]) -> list[bool]:
-    """Of each announcement whether the store still holds what it says. May block on the disk.
+    """Return whether the store still holds each announcement's data. May block on the disk.
 
     Raises:
         StorageError
@@ -93,7 +93,7 @@ class AllHeld(Part):
 
 
 async def announce_all_held(store: FragmentStore, announcer: Announcer) -> None:
-    """As far as the queue has room. Slices of the store come in random order, so holders offer different ones."""
+    """Offer all holdings until the queue is full. The order of slices is random, so holders offer different ones."""
     if not await asyncio.to_thread(_held_in_slices, store, 0, 255, 1):
         return
     for first_byte in random.SystemRandom().sample(range(256), 256):

@@ -1,4 +1,4 @@
-"""Saves which peers answer, for the node's next start and, of a home's daemon, for that home's commands.
+"""Saves the responsive peers for the node's next start and, in a home's daemon, for the home's commands.
 
 The node itself comes first, since it is near and knows the others; then the fastest peers.
 """
@@ -20,8 +20,8 @@ from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.known_nodes import NODES_KEPT_MAX, load_known_nodes, save_known_nodes
 from dds.wire.discovery import NODE, open_record
 
-SAVE_EVERY_S: Final = 300.0  # a third of a node record's life
-SETTLE_S: Final = 3.0  # after news, for more of it
+SAVE_EVERY_S: Final = 300.0  # a third of a node record's lifetime
+SETTLE_S: Final = 3.0  # after a change, to batch further ones
 
 
 class PeerCache(Part):
@@ -48,7 +48,7 @@ class PeerCache(Part):
         return {"peer-cache": Worker(self._save, Wait(SAVE_EVERY_S, self._peers.has_news, SETTLE_S))}
 
     async def _save(self) -> None:
-        """Earlier entries stay as far as there is room: this machine may be offline."""
+        """Keep earlier entries while there is room, since this machine may be offline."""
         table = self._peers.table
         peers = {peer.node_id: peer.raw for peer in table.candidates(wall_clock_ms()) if peer.raw}
         if peers:

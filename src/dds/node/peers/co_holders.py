@@ -1,4 +1,4 @@
-"""A paid holder's answer to "who else holds this segment now": the ledger's entry, for readers that have no ledger."""
+"""Tells readers without a ledger who else holds a segment, from the ledger's entry."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.announce import Pacer
 from dds.storage.fragments.reader import FragmentReader
 
-QUERIES_PER_S: Final = 5.0  # anybody may ask, and each question costs the ledger a query
+QUERIES_PER_S: Final = 5.0  # anyone may ask, and each request costs a ledger query
 QUERIES_BURST: Final = 100
 
 
@@ -23,7 +23,7 @@ class LedgerCoHolders:
         self._pacer = Pacer(QUERIES_PER_S, QUERIES_BURST, time.monotonic())
 
     async def __call__(self, segment_id: SegmentID) -> list[tuple[int, NodeID]]:
-        """Nobody, if no share of the segment is here, not even in the trash.
+        """Returns no holders unless a share of the segment is here, if only in the trash.
 
         Raises:
             LimitError: asked too often. DDSError: the ledger cannot be read.

@@ -48,28 +48,28 @@ from dds.wire.dialback import (
 from dds.wire.discovery import NODE, SIGNED_RECORD_BYTES_MAX, NodeRecord, open_record, parse_address
 
 RESOLVE_TIMEOUT_S: Final = 2.0
-LOOKUPS_MAX: Final = 2  # of names at the same time, those included that nobody waits for any longer
+LOOKUPS_MAX: Final = 2  # concurrent name lookups, including abandoned ones
 CONNECT_TIMEOUT_S: Final = 4.0
-EXCHANGE_TIMEOUT_S: Final = 6.0  # with the connection before it
+EXCHANGE_TIMEOUT_S: Final = 6.0  # including the connection setup
 TRANSFER_TIMEOUT_S: Final = 10.0
-OBSERVER_TIMEOUT_S: Final = 50.0  # four addresses, and one transfer; below what a server gives a handler
+OBSERVER_TIMEOUT_S: Final = 50.0  # four addresses and one transfer; below the server's handler timeout
 MICRO: Final = 1_000_000
 
 
 @dataclass(frozen=True, slots=True)
 class DialbackParts:
-    """What of a node the host uses."""
+    """The node's resources that dial-back uses."""
 
     key: SigningKey
     network: str
     table: PeerTable
     client: PeerClient
     learn: Callable[[NodeID], None]  # lets `client` dial a peer of the table
-    report: Callable[[NodeID, bool, float | None], object]  # outcomes are news for the peer table
+    report: Callable[[NodeID, bool, float | None], object]  # reports outcomes to the peer table
     own_record: Callable[[], bytes]
     bandwidth: Bandwidth
     distance: Distance | None = None
-    tunnelled: bool = False  # strangers come through this machine's own loopback too
+    tunnelled: bool = False  # remote peers also arrive through loopback
     connect_timeout_s: float = CONNECT_TIMEOUT_S
     clock_ms: Callable[[], int] = wall_clock_ms
 
@@ -81,7 +81,7 @@ class _Offer:
 
 
 class DialbackHost(Part):
-    """Both sides of dialling back, of one node."""
+    """A node's two sides of dial-back."""
 
     def __init__(self, parts: DialbackParts) -> None:
         self._parts = parts
@@ -128,7 +128,7 @@ class DialbackHost(Part):
         return self._reply(caller, seen)
 
     async def _look(self, caller: NodeID, record: NodeRecord, source: str, message: DialbackRequest) -> tuple[AddressSeen, ...]:
-        """Every address once; the bytes that were agreed on are fetched over the first that answers."""
+        """Try each address once, and fetch the agreed bytes over the first that answers."""
         seen: list[AddressSeen] = []
         left = message.transfer_bytes
         for address in record.addresses:
@@ -195,7 +195,7 @@ class DialbackHost(Part):
 
     async def _ask(self, peer: Peer, record: bytes, byte_count: int) -> Observation:
         parts, nonce = self._parts, secrets.token_bytes(NONCE_BYTES)
-        assert peer.record is not None  # chosen for it
+        assert peer.record is not None  # only peers with a record are chosen
         self._offers[nonce] = _Offer(peer.node_id, byte_count)
         reply, problem, skew_ms = None, "", 0
         try:
@@ -216,7 +216,7 @@ class DialbackHost(Part):
         return Observation(peer.node_id, peer.record.region, peer.record.operator, problem, skew_ms, reply)
 
     async def _send(self, request: Request) -> Response:
-        """The bytes that were offered to this very observer, once."""
+        """Send the bytes offered to this observer, once."""
         nonce = _nonce(request.params["nonce"])
         offer = self._offers.get(nonce)
         if offer is None or offer.observer != request.peer:
@@ -226,15 +226,14 @@ class DialbackHost(Part):
 
 
 class _Names:
-    """What strangers' host names stand for. They are looked up in threads of their own, for a name can be made to take its
-    resolver's whole patience: nothing else of the process waits behind it."""
+    """Resolves strangers' host names in separate threads, so that a deliberately slow name delays nothing else."""
 
     def __init__(self) -> None:
         self._pool = ThreadPoolExecutor(LOOKUPS_MAX, thread_name_prefix="dialback-names")
         self._free = threading.Semaphore(LOOKUPS_MAX)
 
     async def resolve(self, host: str) -> Sequence[str] | None:
-        """IP addresses; none if nobody knows the name in time, None where too many others are being looked up."""
+        """Return the IP addresses: empty if the name does not resolve in time, None if too many lookups are running."""
         try:
             return [str(ipaddress.ip_address(host))]
         except ValueError:
@@ -247,14 +246,14 @@ class _Names:
     def _look_up(self, host: str) -> list[str]:
         try:
             return [str(address[0]) for *_, address in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
-        except OSError:  # nobody knows it
+        except OSError:  # unknown name
             return []
         finally:
             self._free.release()
 
 
 async def _ask_record(client: PeerClient, node: NodeID) -> float:
-    """Seconds of one exchange with a node, which proves its key by the connection."""
+    """Return the seconds of one exchange with a node. The connection proves its key."""
     loop = asyncio.get_running_loop()
     began = loop.time()
     await client.get(node, "/v1/node", max_bytes=SIGNED_RECORD_BYTES_MAX, timeout_s=EXCHANGE_TIMEOUT_S)
@@ -262,7 +261,7 @@ async def _ask_record(client: PeerClient, node: NodeID) -> float:
 
 
 async def _fetch(client: PeerClient, node: NodeID, nonce: bytes, byte_count: int) -> int:
-    """Bytes a second at which the caller sent what it had offered; 0 where that took too long."""
+    """Return the caller's upload speed in bytes per second, or 0 on timeout."""
     loop = asyncio.get_running_loop()
     began = loop.time()
     try:
@@ -285,7 +284,7 @@ def _nonce(text: str) -> bytes:
 
 
 async def ask_self_test(client: PeerClient, node: NodeID, message: SelfTestRequest) -> SelfTestReply:
-    """Let a running node be looked at from outside; `client` must hold the node's own key.
+    """Ask a running node to have others dial it back. `client` must hold the node's own key.
 
     Raises:
         RemoteError

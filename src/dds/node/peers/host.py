@@ -1,11 +1,13 @@
 """Runs the peer table: publishes this node's record, receives those of others, and probes and exchanges peers at a low rate.
 
-Decides: how often and how much (PeerHostConfig). Does not judge peers or records (protocol/peers.py), and dials nobody itself:
-probing and peer exchange are callables that the node or client injects. Source: docs/spec/discovery.md, "The peer host".
+PeerHostConfig sets the rates, and protocol/peers.py judges peers and records. Probing and peer exchange are callables that the
+node or client injects.
 
-Idle cost is a design goal: no all-to-all polling. A node speaks when its own record is due, when the table says that a peer
-should be probed (at most one per `probe_spacing_ms` on the average), and for one peer exchange every few minutes; outcomes of
-real requests (`report`) make most probes unnecessary.
+Low idle cost is a design goal, so there is no all-to-all polling. A node sends when its record is due, when a peer is due for a
+probe (on average at most once per `probe_spacing_ms`), and for one peer exchange every few minutes. The outcomes of real
+requests (`report`) make most probes unnecessary.
+
+Source: docs/spec/discovery.md, "The peer host".
 """
 
 from __future__ import annotations
@@ -65,10 +67,10 @@ log = logging.getLogger("dds.peers")
 Probe = Callable[[NodeID], Awaitable[float]]  # seconds it took; raises RemoteError
 FetchPeers = Callable[[NodeID], Awaitable[list[bytes]]]  # signed node records; raises RemoteError
 
-INBOX_MAX = 1024  # records from the DHT that wait to be looked at; more are dropped
+INBOX_MAX = 1024  # unprocessed records from the DHT; more are dropped
 INBOX_BATCH = 32
-JOIN_CONTACTS_MAX = 4  # known peers asked beside the bootstrap nodes
-FREE_SPACE_STEP_PART = 4  # a change of free space by more than this part of it is published at once
+JOIN_CONTACTS_MAX = 4  # known peers asked besides the bootstrap nodes
+FREE_SPACE_STEP_PART = 4  # a change of free space by more than 1/N is published at once
 INTRODUCTIONS_MAX = 64  # peers told directly that we joined or moved; the others hear it from them
 
 
@@ -81,11 +83,11 @@ class BootstrapPeer:
 
 @dataclass(frozen=True)
 class PeerHostConfig:
-    publish_every_s: float = 300.0  # a third of a node record's life
-    publish_again_s: float = 15.0  # after the first: at the start our DHT node knew few of those that lie next to the key
-    publish_gap_s: float = 3.0  # the least between two records, however often we change
+    publish_every_s: float = 300.0  # a third of a node record's lifetime
+    publish_again_s: float = 15.0  # after the first put, when our DHT node knew few nodes near the key
+    publish_gap_s: float = 3.0  # the minimum time between two records
     exchange_every_s: float = 120.0
-    exchange_pause_s_max: float = 1200.0  # with every exchange that teaches nothing, the pause doubles up to this
+    exchange_pause_s_max: float = 1200.0  # the pause doubles up to this after each exchange that finds nothing new
     gossip_every_s: float = 30.0  # exchanges while the DHT does not deliver records
     bootstrap_retry_s: float = 1.0
     request_timeout_s: float = 10.0
@@ -152,7 +154,7 @@ class PeerHost(Part):
         self.registered: set[NodeID] = set()  # other nodes on the ledger; kept by rendezvous.py
         self.has_moved = asyncio.Event()  # cleared by rendezvous.py
         self.has_news = asyncio.Event()  # a peer is new, has moved or changed its state; cleared by cache.py
-        self._joining: set[NodeID] = set()  # asked right now: a probe would tell the same, and cost another handshake
+        self._joining: set[NodeID] = set()  # being asked now; a probe would only cost another handshake
         self._inbox: asyncio.Queue[bytes] = asyncio.Queue(INBOX_MAX)
         self._changed = asyncio.Event()
         self._planned = asyncio.Event()
@@ -223,7 +225,7 @@ class PeerHost(Part):
         await cancel_all(self._tasks)
 
     def report(self, node_id: NodeID, ok: bool, latency_s: float | None = None) -> Health | None:
-        """The outcome of a real request: the cheapest probe there is. Only the peer's own faults and silences are failures."""
+        """Record the outcome of a real request, which saves a probe. Only the peer's own faults and timeouts are failures."""
         before = self.table.get(node_id)
         was = None if before is None else before.health
         health = self.table.outcome(node_id, ok, self._clock_ms(), latency_s)
@@ -234,7 +236,7 @@ class PeerHost(Part):
         return health
 
     def offer(self, raw: bytes, source: NodeID | bytes) -> Verdict:
-        """A signed node record from anywhere: the DHT, an exchange, a peer that dialled us."""
+        """Add a signed node record from any source: the DHT, an exchange, or a peer that dialled us."""
         before = self.table.address_changes
         verdict = self.table.offer(raw, source, self._clock_ms())
         if verdict in (Verdict.ADDED, Verdict.REFRESHED):
@@ -250,7 +252,7 @@ class PeerHost(Part):
             self._contact.check_now()
 
     def own_record(self) -> bytes:
-        """Our signed node record, at most a third of its life old.
+        """Return our signed node record, renewed after a third of its lifetime.
 
         Raises:
             InputError: a client has none.
@@ -264,17 +266,17 @@ class PeerHost(Part):
         return self._own[1]
 
     def shared(self, limit: int = SHARED_PEERS_MAX) -> list[bytes]:
-        """Records for a peer that asks: our own first, then a fresh draw of those we know."""
+        """Return records for a peer: our own first, then a random sample of the others."""
         own = [] if self._describe is None else [self.own_record()]
         return own + self.table.to_share(self._clock_ms(), limit - len(own), draw=secrets.token_bytes(8))
 
     def addresses_of(self, node_id: NodeID) -> list[tuple[str, int]]:
-        """Where a node says it can be dialled; empty if it is not known."""
+        """Return a node's advertised addresses; empty if it is unknown."""
         peer = self.table.get(node_id)
         return [] if peer is None else [parse_address(address) for address in peer.addresses]
 
     def changed(self) -> None:
-        """Our own description has changed: publish soon."""
+        """Publish our record soon, because its contents have changed."""
         self._changed.set()
 
     def free_space_is(self, free_bytes: int) -> None:
@@ -285,7 +287,7 @@ class PeerHost(Part):
                 self.changed()
 
     def moved(self) -> None:
-        """Our addresses have changed. Nobody can ask us for the new ones, so peers are told directly."""
+        """Tell peers directly that our addresses have changed, since they cannot reach us to ask."""
         now_ms = self._clock_ms()
         self._renew(now_ms if self._own is None else max(now_ms, self._own[0].seq + REFRESH_MS_MIN))
         self._dialled_ms = None
@@ -296,7 +298,7 @@ class PeerHost(Part):
             self._contact.check_now()
 
     async def wait_for_peers(self, count: int, timeout_s: float) -> int:
-        """Wait until the records of `count` peers worth dialling are known, or the time is over. How many there are."""
+        """Wait until `count` usable peers are known, or the timeout. Returns their number."""
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 while self._known_peers() < count:
@@ -414,13 +416,13 @@ class PeerHost(Part):
             pause_s = min(pause_s * 2, self._config.exchange_every_s)
 
     def _sample(self, count: int) -> list[NodeID]:
-        """Random peers, those that answer first."""
+        """Return random peers, responsive ones first."""
         peers = self.table.candidates(self._clock_ms())
         random.SystemRandom().shuffle(peers)
         return [peer.node_id for peer in sorted(peers, key=lambda peer: (not peer.answers, peer.failures))[:count]]
 
     async def _exchange_with(self, node_id: NodeID) -> int | None:
-        """Ask a peer whom it knows. How many of those were new; None if it did not answer."""
+        """Fetch a peer's records. Returns the number of new ones, or None if it did not answer."""
         records = await self._ask(node_id, self._fetch_peers)
         if records is None:
             return None
@@ -429,7 +431,7 @@ class PeerHost(Part):
         return learned
 
     async def _ask(self, node_id: NodeID, question: Callable[[NodeID], Awaitable[Any]]) -> Any:
-        """The answer, or None after a failure, which is the peer's unless the error says that it is ours."""
+        """Return the answer, or None on failure. A failure counts against the peer unless the error is local."""
         try:
             async with asyncio.timeout(self._config.request_timeout_s):
                 return await question(node_id)
@@ -441,7 +443,7 @@ class PeerHost(Part):
         return None
 
     def _dht_addresses(self) -> list[Address]:
-        """From verified records: the DHT is never joined through an address that nobody signed."""
+        """Use verified records only, so that the DHT is never joined through an unsigned address."""
         records = [peer.record for peer in map(self.table.get, self._sample(PINGED_MAX)) if peer and peer.record]
         return [address for record in records if not is_private_daemon(record) for address in dht_addresses(record)]
 

@@ -1,7 +1,9 @@
-"""A storing node as an index node: it keeps other holders' provider lists and answers lookups.
+"""A storage node as an index node: it keeps other holders' provider lists and answers lookups.
 
-Decides which providers a reply names. Does not decide who keeps which bucket (protocol/providers.py) or what is evicted
-(storage/node_state/provider_index.py). Source: docs/spec/discovery.md, "The provider index".
+Decides which providers a reply names. protocol/providers.py assigns the buckets, and storage/node_state/provider_index.py
+evicts entries.
+
+Source: docs/spec/discovery.md, "The provider index".
 """
 
 from __future__ import annotations
@@ -58,7 +60,7 @@ def index_bytes_max(capacity_bytes: int) -> int:
 
 
 class IndexNode(Part):
-    """`co_holders`: of a segment that this node holds; None on a node that does not track them."""
+    """`co_holders` lists the other holders of a segment held here; None if the node does not track them."""
 
     serves_requests = True
 
@@ -108,7 +110,7 @@ class IndexNode(Part):
         await asyncio.to_thread(self._opened().expire, buckets, self._clock_ms())
 
     def ring(self) -> Ring:
-        """The index nodes as this node sees them, itself included. The same object while they are the same."""
+        """Return the known index nodes, including this one. The same object is returned until they change."""
         table, now_ms = self._peers.table, self._clock_ms()
         if (as_of := (table.address_changes, now_ms // RING_KEPT_MS)) != self._ring_as_of:
             ring = Ring([table.own_id, *(peer.node_id for peer in table if is_member(peer, now_ms))])
@@ -138,7 +140,7 @@ class IndexNode(Part):
             raise FormatError(f"a provider list must consist of entries of {ENTRY_BYTES} bytes")
         holder = request.peer
         assert holder is not None, "the route requires a peer"
-        is_verified = bool(message.record) and message.record == self._record_of(holder)  # when the table took it
+        is_verified = bool(message.record) and message.record == self._record_of(holder)  # the peer table verified it
         if not is_verified and open_record(message.record, NODE, self._peers.table.network).node_id != holder:
             raise InputError("a node may send only its own provider lists")
         await self.keep(holder, message)

@@ -14,7 +14,7 @@ from dds.transport.lan import LanService
 
 
 class NodeOnLan(Part):
-    """`port`: that the server listens at."""
+    """`port` returns the server's port."""
 
     def __init__(
         self, node_id: NodeID, config: NodeConfig, client: PeerClient, peers: PeerHost, port: Callable[[], int]

@@ -25,15 +25,15 @@ log = logging.getLogger("dds.nat")
 
 LIFETIME_S: Final = 7200  # what RFC 6886 recommends
 RETRY_S_MAX: Final = 600.0  # between attempts while no router maps anything
-RENEW_S_MIN: Final = 30.0  # a router that grants less is not asked more often; the first pause between attempts
-LOOK_S: Final = 180.0  # how often a router is asked whether it still knows what it mapped
-LOOK_PAUSE_S: Final = 1.0  # before each look: whoever announces without end costs no more than that
+RENEW_S_MIN: Final = 30.0  # the minimum renewal interval, and the first retry delay
+LOOK_S: Final = 180.0  # between checks that the router still has the mappings
+LOOK_PAUSE_S: Final = 1.0  # before each check, which bounds the cost of a flood of announcements
 RELEASE_S: Final = 3.0
 
 
 @dataclass(frozen=True, slots=True)
 class Port:
-    """One to be mapped."""
+    """A port to map."""
 
     protocol: str  # "TCP" or "UDP"
     number: int
@@ -42,39 +42,38 @@ class Port:
 @dataclass(frozen=True, slots=True)
 class Mapped:
     port: Port
-    host: str  # the router's outer address
+    host: str  # the router's external address
     external_port: int
     lifetime_s: int
 
 
 class Router(Protocol):
-    """One way to ask."""
+    """A port mapping protocol."""
 
     async def map(self, port: Port) -> Mapped: ...
 
     async def unmap(self, mapped: Mapped) -> None: ...
 
     async def keeps(self, mapped: Mapped) -> bool:
-        """Whether it still passes the port on from there. Raises UnavailableError: it does not answer now."""
+        """Whether the router still forwards the port. Raises UnavailableError if it does not answer."""
         ...
 
     async def news(self) -> None:
-        """Returns when there is reason to ask `keeps`; may wait for ever."""
+        """Wait until there is a reason to call `keeps`, possibly forever."""
         ...
 
 
 class PmpRouter:
-    """NAT-PMP at the default gateway, whichever that is now: a node may be up before its network."""
+    """NAT-PMP at the current default gateway, since a node may start before its network."""
 
     def __init__(self, find_gateway: Callable[[], str | None] = default_gateway) -> None:
         self._find_gateway = find_gateway
         self._pmp: NatPmp | None = None
-        self._restarts: dict[Port, int] = {}  # of the router, when it mapped the port
+        self._restarts: dict[Port, int] = {}  # the router's restart count when it mapped the port
 
     def _gateway(self) -> NatPmp:
-        """
-        Raises:
-            UnavailableError: this machine has none, or does not say.
+        """Raises:
+        UnavailableError: no default gateway is known.
         """
         gateway = self._find_gateway()
         if gateway is None:
@@ -103,18 +102,18 @@ class PmpRouter:
     async def news(self) -> None:
         try:
             await self._gateway().announced()
-            self._restarts.clear()  # its seconds alone do not show a restart soon after another
+            self._restarts.clear()  # its uptime alone does not reveal two restarts in quick succession
         except (OSError, UnavailableError) as error:
             log.debug("cannot listen for router announcements: %s", error)
             await asyncio.Event().wait()
 
 
 class UpnpRouter:
-    """UPnP, wherever a gateway answers."""
+    """UPnP, at any gateway that answers."""
 
     def __init__(self, upnp: Upnp) -> None:
         self._upnp = upnp
-        self._listed: set[Port] = set()  # not all routers tell of a mapping that they have
+        self._listed: set[Port] = set()  # not all routers list their mappings
 
     async def map(self, port: Port) -> Mapped:
         host = await self._upnp.external_address()
@@ -137,10 +136,10 @@ class UpnpRouter:
 
 
 class PortKeeper:
-    """Use `run` as a background job; cancelling it gives the mappings back."""
+    """Use `run` as a background job; cancelling it releases the mappings."""
 
     def __init__(self, ports: Sequence[Port], changed: Callable[[list[Mapped]], None], routers: Sequence[Router]) -> None:
-        """`changed` is told of the mappings whenever they are others than before."""
+        """`changed` receives the mappings whenever they change."""
         self._ports, self._changed, self._routers = tuple(ports), changed, tuple(routers)
         self.mapped: list[Mapped] = []
         self._router: Router | None = None
@@ -154,7 +153,7 @@ class PortKeeper:
             await self._release()
 
     async def _rest(self, pause_s: float) -> None:
-        """Until the mappings are due again; no longer when the router has lost one."""
+        """Wait until the mappings are due for renewal, or the router has lost one."""
         loop = asyncio.get_running_loop()
         due_s, look_s = loop.time() + pause_s, LOOK_S
         while (left_s := due_s - loop.time()) > 0:
@@ -173,10 +172,10 @@ class PortKeeper:
                 look_s = LOOK_S
             except DDSError as error:
                 log.info("cannot check the router's port mappings: %s", error.message)
-                look_s = RENEW_S_MIN  # it may be starting just now
+                look_s = RENEW_S_MIN  # it may be restarting
 
     async def _renew(self) -> float:
-        """Map everything (anew); seconds until that is due again."""
+        """Map or renew all ports. Returns the seconds until the next renewal."""
         for router in self._routers if self._router is None else (self._router,):
             mapped: list[Mapped] = []
             try:
@@ -196,7 +195,7 @@ class PortKeeper:
                 log.info("externally reachable at %s", ", ".join(format_address(e.host, e.external_port) for e in mapped))
                 self._changed(mapped)
             return max(RENEW_S_MIN, min(each.lifetime_s for each in mapped) / 2)
-        if self._router is not None:  # the one that did it so far has failed: look again for any
+        if self._router is not None:  # the previous router failed: search again
             self._router = None
             if self.mapped:
                 self.mapped = []
@@ -221,7 +220,7 @@ def _outside(mapped: Sequence[Mapped]) -> list[tuple[str, int]]:
 
 
 def _not_outside(mapped: Sequence[Mapped]) -> str | None:
-    """Why nobody outside can reach that address: a router behind another router maps ports all the same."""
+    """Explain why this address is not public. A router behind another router still maps ports."""
     for host in {each.host for each in mapped}:
         try:
             if not ipaddress.ip_address(host).is_global:

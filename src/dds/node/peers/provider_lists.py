@@ -1,7 +1,8 @@
-"""A storing node as a provider: it sends lists of what it holds to the index nodes.
+"""A storage node as a provider: it sends lists of its holdings to the index nodes.
 
-There is no queue. The store's own index is ordered by key, so each list is read from it when it is sent, and after a start all
-lists are owed. Decides the size and pace of requests; who is owed what: protocol/providers.py.
+There is no queue. The store's index is ordered by key, so each list is read from it when it is sent, and after a start all
+lists are due. This module sets the size and pace of requests; protocol/providers.py decides which node gets which lists.
+
 Source: docs/spec/discovery.md, "The provider index".
 """
 
@@ -63,8 +64,8 @@ class SendingPace:
 
     request_s: float = 0.5  # most requests need a handshake
     entries_per_s: float = 5000.0
-    credit_s: float = 60.0  # of such pauses that an idle node may skip
-    gather_s: float = 5.0  # after a start or a change, for more changes; the upload that caused them comes first
+    credit_s: float = 60.0  # the pauses that an idle node may skip
+    gather_s: float = 5.0  # after a start or a change, to batch changes and let the upload finish
     poll_s: float = 60.0  # for changes of the ring and for retries
 
     def pause_s(self, lists: Iterable[ProviderList]) -> float:
@@ -94,18 +95,18 @@ class ListSender(Part):
         return {"provider-lists": Worker(self.send_due, wait, first=Wait(self._pace.gather_s))}
 
     def changed(self, key: ProviderKey) -> None:
-        """The store has gained something under this key."""
+        """Note that the store has new data under this key."""
         self._outbox.changed(bucket_of(key))
         self._news.set()
 
     def annotated(self, annotation: Annotation) -> None:
-        """The store has gained an annotation. Hooks wait for the daily refresh, because the DHT has them for the first days."""
+        """Note a new annotation. Fingerprints wait for the daily refresh, because the DHT has them for the first days."""
         if annotation.purpose is Purpose.BLOCKS and len(self._annotated) < ANNOTATED_KEYS_MAX:
             self._annotated += annotation.keys
             self._news.set()
 
     async def send_due(self) -> None:
-        """Send everything that is owed, except to nodes that have just failed."""
+        """Send all due lists, except to nodes that have just failed."""
         keys, self._annotated = self._annotated, []
         is_behind = bool(keys)
         while is_behind:
@@ -135,7 +136,7 @@ class ListSender(Part):
                     self._outbox.sent(delivery, last_bucket)
 
     async def _deliver(self, delivery: Delivery) -> int:
-        """Send one request's worth; the last bucket that it covers."""
+        """Send one request. Returns the last bucket that it covers."""
         lists, last_bucket = await asyncio.to_thread(read_lists, self._store, delivery.runs(), self.logs)
         if lists:
             earliest_s = asyncio.get_running_loop().time() - self._pace.credit_s
@@ -150,7 +151,7 @@ class ListSender(Part):
 
 
 def read_lists(store: FragmentReader, runs: Iterable[range], logs: LogStore | None = None) -> tuple[list[ProviderList], int]:
-    """The lists of the first of these buckets, as many as fit a request, and the last bucket that they cover. May block.
+    """Return as many of these buckets' lists as fit a request, and the last bucket covered. May block.
 
     Raises:
         StorageError

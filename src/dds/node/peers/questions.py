@@ -27,11 +27,11 @@ class PeerQuestions:
     """Asks by NodeID, at the addresses that the peer table knows."""
 
     def __init__(self, client: PeerClient, table: PeerTable, host: Callable[[], PeerHost]) -> None:
-        """`host` supplies our record and takes the peer's."""
+        """`host` supplies our record and receives the peer's."""
         self._client, self._table, self._host = client, table, host
 
     async def probe(self, node: NodeID) -> float:
-        """Swap node records with the peer; the seconds that took.
+        """Exchange node records with the peer. Returns the seconds that it took.
 
         Raises:
             RemoteError
@@ -48,7 +48,7 @@ class PeerQuestions:
         return loop.time() - began
 
     async def fetch_peers(self, node: NodeID) -> list[bytes]:
-        """Signed node records, unchecked. Ours is pushed first, so of two nodes that join at once one hears of the other.
+        """Return the peer's signed node records, unverified. Ours is sent first, so two nodes joining at once find each other.
 
         Raises:
             RemoteError
@@ -65,10 +65,10 @@ class PeerQuestions:
         await self._client.post(node, PROVIDERS_PATH, encode(lists), max_bytes=0, timeout_s=LISTS_TIMEOUT_S)
 
     def learn(self, node: NodeID) -> None:
-        """Let the client dial the node where the table knows it to be.
+        """Give the client the node's addresses from the peer table.
 
         Raises:
-            PeerUnreachable: it is nowhere.
+            PeerUnreachable: none is known.
         """
         peer = self._table.get(node)
         if peer is None or not peer.addresses:

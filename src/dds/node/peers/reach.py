@@ -1,7 +1,9 @@
-"""Where a node is reached: its advertised or interface addresses, ports mapped at the router, an iroh endpoint beside them.
+"""A node's reachability: its advertised or interface addresses, ports mapped at the router, and an iroh endpoint.
 
-Decides what the node's record says, and notices when that changes. Port mapping and iroh are port_keeper.py and
-transport/iroh_link.py. Source: docs/spec/discovery.md, "Addresses"; docs/spec/nat.md.
+Decides which addresses the node's record has, and notices changes. port_keeper.py maps ports, and transport/iroh_link.py runs
+iroh.
+
+Source: docs/spec/discovery.md, "Addresses"; docs/spec/nat.md.
 """
 
 from __future__ import annotations
@@ -35,10 +37,10 @@ WATCH_EVERY_S: Final = 5.0
 
 
 def checked_addresses(advertised: Sequence[str]) -> list[str]:
-    """`advertised` as a record carries it.
+    """Return `advertised` in the form of a node record.
 
     Raises:
-        ConfigError: nobody could dial one of them, or there are too many.
+        ConfigError: an address is not dialable, or there are too many.
     """
     hint = "advertise the HOST:PORT that other machines connect to, with an IPv6 address in brackets"
     try:
@@ -53,7 +55,7 @@ def checked_addresses(advertised: Sequence[str]) -> list[str]:
 
 
 class NodeReach(Part):
-    """`changed` is called when the node is to be dialled elsewhere than before."""
+    """`changed` is called when the node's addresses change."""
 
     def __init__(
         self,
@@ -65,10 +67,10 @@ class NodeReach(Part):
         ports: Callable[[], tuple[int, int]],
         changed: Callable[[], None],
     ) -> None:
-        """`ports`: of the server and of the DHT, once they listen.
+        """`ports` returns the server's and the DHT's ports, once they listen.
 
         Raises:
-            ConfigError: what the configuration asks for is not installed.
+            ConfigError: a configured feature is not installed.
         """
         self._key, self._config, self._table, self._changed = key, config, table, changed
         self._client, self._ports = client, ports
@@ -90,7 +92,7 @@ class NodeReach(Part):
         return [] if peer is None or peer.record is None else peer.record.iroh
 
     async def start(self) -> None:
-        """Be reached at the server's port, and let the client reach others.
+        """Make the server reachable, and let the client reach others.
 
         Raises:
             ConfigError: the address or a relay cannot be used.
@@ -101,7 +103,7 @@ class NodeReach(Part):
             self._client.add_way(self._link.way_to)
 
     def stranger(self, node: NodeID) -> PeerClient:
-        """A client with a new key that reaches `node` as this node's own client does; not opened yet.
+        """Return an unopened client with a new key that can reach `node`.
 
         Raises:
             PeerUnreachable: no address of the node is known.
@@ -116,7 +118,7 @@ class NodeReach(Part):
         return client
 
     def lacks_way_to(self, node: NodeID) -> bool:
-        """Whether `node` says that it is reached over iroh, which this node does not use."""
+        """Whether `node` is reached over iroh, which this node does not use."""
         return self._link is None and bool(self._hints(node))
 
     async def stop(self) -> None:
@@ -159,7 +161,7 @@ class NodeReach(Part):
         self._changed()
 
     def addresses(self) -> list[str]:
-        """What others dial, best first: what the operator wrote, or else the router's address and this machine's."""
+        """Return our addresses, best first: the configured ones, or else the router's and this machine's."""
         own = [format_address(host, self._ports()[0]) for host in self._hosts]
         return self._advertised or list(dict.fromkeys([*self._outer, *own]))[:ADDRESSES_MAX]
 
@@ -181,7 +183,7 @@ def _modified_ns(path: Path) -> int | None:
 
 
 def _own_address(host: str) -> str:
-    """Where this machine dials itself."""
+    """Return the address at which this machine dials itself."""
     address = ipaddress.ip_address(host)
     if not address.is_unspecified:
         return host

@@ -24,7 +24,7 @@ from dds.wire.discovery import NODE_PATH
 
 log = logging.getLogger("dds.peers")
 
-PAUSE_S_MIN: Final = 5.0  # after a start, when the node may be about to register; then it doubles
+PAUSE_S_MIN: Final = 5.0  # after a start, when the node may be about to register; doubled each time
 PAUSE_S_MAX: Final = 300.0
 TIMEOUT_S: Final = 10.0
 

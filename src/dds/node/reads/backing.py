@@ -19,11 +19,11 @@ from dds.primitives.ids import ID_BYTES, NodeID
 from dds.wire.vouchers import Grant
 
 CHECK_TIMEOUT_S: Final = 5.0  # for the ledger, while a reader waits
-HOLDS_MS: Final = 60_000  # for an amount within what there was
-RECHECK_MS: Final = 500  # for more: a deposit may just have been made
-CHECKS_MAX: Final = 4  # side by side
+HOLDS_MS: Final = 60_000  # cache time, for an amount within the known backing
+RECHECK_MS: Final = 500  # cache time for a larger amount; a deposit may just have been made
+CHECKS_MAX: Final = 4  # concurrent
 REMEMBERED_MAX: Final = 16_384
-ENTRIES: Final = 3  # of the ledger, a payer
+ENTRIES: Final = 3  # ledger entries per payer
 
 Payer = tuple[bytes, Grant | None]
 
@@ -33,22 +33,20 @@ class Backing:
     """Cumulative amounts, in base units."""
 
     paid: int  # to this node
-    covered: int  # what it was paid and what there is for more
+    covered: int  # the amount paid plus the funds available
     epoch: int
     at_ms: int
 
 
 class Backings:
-    """For one node."""
-
     def __init__(self, ledger: LedgerPort, node: NodeID, now_ms: Callable[[], int]) -> None:
         self._ledger, self._node, self._now_ms = ledger, node, now_ms
         self._known: dict[bytes, Backing] = {}
         self._checks = asyncio.Semaphore(CHECKS_MAX)
-        self.networks: tuple[str, ...] = ()  # that vouchers may be signed for; none before the ledger was asked
+        self.networks: tuple[str, ...] = ()  # the names that vouchers may be signed for; empty until the first query
 
     async def of(self, payer: bytes, grant: Grant | None, cumulative: int) -> Backing | None:
-        """What the ledger says, or said a short while ago; None when it was never asked and cannot be."""
+        """Return the current or recently cached backing; None if there is none and the ledger is unreachable."""
         known = self._known.get(payer)
         if known is not None:
             age_ms = self._now_ms() - known.at_ms
@@ -62,10 +60,10 @@ class Backings:
         return found
 
     async def now(self, payers: Sequence[Payer]) -> list[Backing]:
-        """As the ledger has it at this moment, in the order asked.
+        """Return the current backings, in order, bypassing the cache.
 
         Raises:
-            DDSError: it cannot be asked.
+            DDSError: it is unreachable.
         """
         keys: list[tuple[Any, bytes]] = [(CHAIN, b""), (UPGRADE, b"")]
         for payer, grant in payers:

@@ -1,11 +1,12 @@
 """Meters reads: keeps readers' accounts, accepts their vouchers, and refuses readers that owe too much.
 
-    GET  /v1/reading/terms    the node's price, and how the asking reader stands
-    POST /v1/reading/voucher  a promise of money, taken when it is genuine, the asker's own, and for this node
+    GET  /v1/reading/terms    the node's price and the reader's balance
+    POST /v1/reading/voucher  a voucher, accepted if it is genuine, the sender's own, and for this node
 
 A voucher must be signed by the key that reads, so one copied from the ledger is worthless. Its backing is checked on the ledger
 at most once per second per payer. While the ledger is unreachable, vouchers of known payers are kept and count up to the last
 confirmed backing. protocol/reading_account.py computes debts, and redeemer.py redeems vouchers.
+
 Source: docs/spec/retrieval.md, "Paying for reads".
 """
 
@@ -38,7 +39,7 @@ from dds.wire.retrieval import VOUCHER_REQUEST_BYTES_MAX, ReadingTerms, VoucherR
 from dds.wire.vouchers import Grant, Voucher, grant_name, open_grant, open_voucher, stated_networks
 
 BOOK_FILE: Final = "reading.sqlite"  # in the node's home
-SAVE_EVERY_S: Final = 1.0  # what a crash may forget of who read how much; never a voucher
+SAVE_EVERY_S: Final = 1.0  # a crash may lose this much usage, but never a voucher
 BLOCKS_CACHED_MAX: Final = 4096
 
 P = ParamSpec("P")
@@ -47,7 +48,7 @@ T = TypeVar("T")
 
 @lru_cache(maxsize=BLOCKS_CACHED_MAX)
 def address_block(address: str) -> bytes:
-    """Anonymous readers of one /24 or /48 are one reader. Longer than a NodeID, so that it cannot be one."""
+    """Anonymous readers in one /24 or /48 count as one. The result is longer than a NodeID, so they cannot collide."""
     try:
         parsed = ipaddress.ip_address(address)
     except ValueError:
@@ -57,7 +58,7 @@ def address_block(address: str) -> bytes:
 
 
 class PaidMeter(Part):
-    """Implements `ReadingMeter`. Use `jobs` and `routes`; `close` when both are over."""
+    """Implements `ReadingMeter`. Call `stop` after its workers and routes have ended."""
 
     serves_requests = True
 
@@ -74,7 +75,7 @@ class PaidMeter(Part):
         redeem_epochs: int,
         sponsored: SponsoredReads | None = None,
     ) -> None:
-        """Opens the book in the node's `home`.
+        """Open the account database in the node's `home`.
 
         Raises:
             ConfigError, StorageError
@@ -131,7 +132,7 @@ class PaidMeter(Part):
         )
 
     def _patience_s(self, account: ReaderAccount) -> int:
-        """Until time has forgiven what is beyond the debt limit."""
+        """Return the seconds until the debt above the limit is forgiven."""
         beyond = max(0, account.unpaid_parts // self._policy.price - self._policy.debt_bytes_max) + 1
         return mul_div_ceil(beyond, DAY_MS, self._policy.free_bytes_per_day * 1000)
 
@@ -170,9 +171,8 @@ class PaidMeter(Part):
         return self._terms(reader)
 
     def _opened(self, reader: NodeID, message: VoucherRequest) -> tuple[Voucher, Grant | None]:
-        """
-        Raises:
-            FormatError, IntegrityError: not genuine, for another node, or another reader's.
+        """Raises:
+        FormatError, IntegrityError: the voucher is forged, for another node, or another reader's.
         """
         grants: dict[bytes, Grant] = {}
         networks = self._backings.networks or stated_networks(message.voucher, self._network)
@@ -203,7 +203,7 @@ class PaidMeter(Part):
         await self._run(self._book.keep_voucher, held, self._accounts.of(reader, now))
         self.redeemer.wake_for(voucher.cumulative - paid)
 
-    # ---- keeping
+    # ---- persistence
 
     def jobs(self) -> Mapping[str, Worker]:
         workers = {"reading-accounts": Worker(self.save, Wait(SAVE_EVERY_S, aligned=True)), "redeemer": self.redeemer.run}
@@ -220,7 +220,7 @@ class PaidMeter(Part):
             await self._run(self._book.save, changed, forgotten)
 
     async def stop(self) -> None:
-        """Save and close. No request may come any more."""
+        """Save and close. No requests may follow."""
         await self.save()
         self._book.close()
         if self._sponsored is not None:

@@ -11,11 +11,11 @@ from dds.node.part import Part
 from dds.runtime.workers import Wait, Worker
 from dds.transport.client import PeerClient
 
-SETTLE_S: Final = 60.0  # how often nodes are paid what they are owed
+SETTLE_S: Final = 60.0  # between payments of outstanding debts
 
 
 class PaysForReads(Part):
-    """`ledger`: the one that the node signs with, for the nonces of a key have one counter."""
+    """`ledger` must be the node's one signing client, since a key has one nonce counter."""
 
     serves_requests = True
 

@@ -31,7 +31,7 @@ from dds.storage.homes.home import write_atomic
 
 FOLD_EVERY_S: Final = 60.0
 SAVE_EVERY_S: Final = 900.0
-FRAGMENTS_PENDING_MAX: Final = 1 << 14  # served and not added up yet; what comes beyond them is not counted
+FRAGMENTS_PENDING_MAX: Final = 1 << 14  # served but not yet summed; further fragments are not counted
 
 _log: Final = logging.getLogger("dds.popularity")
 
@@ -45,7 +45,7 @@ class KeptCounts:
         self._dirty = False
 
     def _load(self, keys_max: int) -> Popularity:
-        """Empty where there is no file, or one that does not hold: counts are not worth a node that does not start."""
+        """Start empty if the file is missing or invalid, since statistics must not keep a node from starting."""
         try:
             return Popularity.from_state(self._path.read_bytes(), keys_max)
         except FileNotFoundError:
@@ -62,7 +62,7 @@ class KeptCounts:
         return self._counts.reads(key, now_ms)
 
     async def save(self) -> None:
-        """Where anything has changed. A disk that does not take it costs the counts and nothing else."""
+        """Save any changes. A disk error only loses the counts."""
         if self._dirty:
             self._dirty = False
             try:
@@ -72,7 +72,7 @@ class KeptCounts:
 
 
 class PopularityCounter(Part):
-    """`served` and `reads` in the event loop; `run` for ever, `stop` at the end."""
+    """Call `served` and `reads` on the event loop, and `stop` at the end."""
 
     serves_requests = True
 
@@ -84,23 +84,23 @@ class PopularityCounter(Part):
         self._saved_s = time.monotonic()
 
     def served(self, root: FragmentRoot, byte_count: int) -> None:
-        """So many bytes of a fragment went out."""
+        """Count bytes served of a fragment."""
         if byte_count > 0 and (root in self._pending or len(self._pending) < FRAGMENTS_PENDING_MAX):
             self._pending[root] = self._pending.get(root, 0) + byte_count
 
     def repaired(self, root: FragmentRoot, byte_count: int) -> None:
-        """So many of the bytes that just went out were for a repair: that is no demand for the content."""
+        """Subtract bytes that were just served for a repair, which is not demand."""
         if left := max(0, self._pending.pop(root, 0) - byte_count):
             self._pending[root] = left
 
     async def reads(self, segments: Sequence[bytes]) -> list[int]:
-        """Thousandths of reads of each."""
+        """Return each segment's reads, in thousandths."""
         await self.fold()
         now_ms = self._clock_ms()
         return [self._counts.reads(segment, now_ms) for segment in segments]
 
     async def fold(self) -> None:
-        """Add up by segment what was served since the last time."""
+        """Sum the bytes served since the last call, by segment."""
         async with self._turn:
             served, self._pending = self._pending, {}
             if served:
@@ -139,9 +139,9 @@ class PopularityCounter(Part):
 
 
 class ContentCounter:
-    """What an edge served, in bytes by content: of which content a block was read is the reader's word.
+    """The bytes that an edge served, by object. The reader says which object a block belongs to.
 
-    `served` and `served_bytes` in the event loop; `run` for ever, `save` at the end.
+    Call `served` and `served_bytes` on the event loop, and `save` at the end.
     """
 
     def __init__(self, directory: Path, clock_ms: Callable[[], int] = wall_clock_ms) -> None:

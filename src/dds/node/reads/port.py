@@ -15,7 +15,7 @@ from dds.transport.routes import Request
 
 @dataclass(frozen=True, slots=True)
 class OwedRead(Request):
-    """A read that the node owes who repairs, so that it is on nobody's account."""
+    """A repair read that the node must serve for free."""
 
     @classmethod
     def of(cls, request: Request) -> Self:
@@ -24,28 +24,28 @@ class OwedRead(Request):
 
 @dataclass(frozen=True, slots=True)
 class Fragments:
-    """What a request reads: fragments, each with its weight in the answer."""
+    """The fragments that a request reads, each with its weight in the reply."""
 
     sizes: Sequence[tuple[FragmentRoot, int]]
 
 
 @dataclass(frozen=True, slots=True)
 class Blocks:
-    """What a request reads: blocks of which the reader says that they are of `content`. `belong` checks that."""
+    """The blocks that a request reads. The reader claims that they are part of `content`; `belong` verifies that."""
 
     content: bytes
     belong: Callable[[], Awaitable[bool]]
 
 
 Wanted = Callable[[], Fragments | Blocks]  # called only for a reader beyond its free allowance
-Charge = Callable[[int], None]  # takes the bytes of content that went out
+Charge = Callable[[int], None]  # receives the content bytes sent
 
 
 class ReadingMeter(Protocol):
     """Called in the event loop, for each request that reads stored bytes."""
 
     async def payer_of(self, request: Request, wanted: Wanted | None) -> Charge:
-        """Who is charged for the answer: a sponsor of what is wanted, or the reader.
+        """Choose who pays for the reply: a sponsor of the data, or the reader.
 
         Raises:
             PaymentRequired: as `admit`.
@@ -53,12 +53,11 @@ class ReadingMeter(Protocol):
         ...
 
     def admit(self, request: Request) -> None:
-        """
-        Raises:
-            PaymentRequired: the reader owes too much; the message says what, and how it goes on.
+        """Raises:
+        PaymentRequired: the reader owes too much; the message says how much, and what to do.
         """
         ...
 
     def served(self, request: Request, byte_count: int) -> None:
-        """So many bytes of content went out to it."""
+        """Charge the reader for these content bytes."""
         ...

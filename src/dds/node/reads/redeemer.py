@@ -28,15 +28,13 @@ from dds.wire.ledger import BATCH_MAX, RedeemVouchers
 from dds.wire.vouchers import Grant, open_grant, stated_networks
 
 AT_PART: Final = 0.5  # of an epoch: away from its boundaries and from settling
-ENOUGH: Final = TOKEN // 10  # base units: so much new money is fetched before its time
+ENOUGH: Final = TOKEN // 10  # base units; an unredeemed amount this large is redeemed early
 
-Covered = Callable[[bytes, bytes, int], None]  # reader, payer, the cumulative amount with money behind it
+Covered = Callable[[bytes, bytes, int], None]  # reader, payer, the cumulative amount that is backed
 _log: Final = logging.getLogger("dds.redeemer")
 
 
 class Redeemer:
-    """Use `run`, which goes on for ever."""
-
     def __init__(
         self,
         key: SigningKey,
@@ -56,7 +54,7 @@ class Redeemer:
         self._epoch: int | None = None  # of the last redemption, or of the start
 
     def wake_for(self, open_amount: int) -> None:
-        """A voucher that is worth so much was taken."""
+        """Note an accepted voucher's unredeemed amount."""
         if open_amount >= ENOUGH:
             self._enough.set()
 
@@ -76,7 +74,7 @@ class Redeemer:
         return Wait(max(0.0, self._clock.seconds_until(self._epoch + self._every, AT_PART)), self._enough)
 
     async def redeem(self) -> int:
-        """Redeem all that is worth something now; how much came.
+        """Redeem all vouchers that the ledger would pay now. Returns the amount received.
 
         Raises:
             DDSError

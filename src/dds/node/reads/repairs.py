@@ -39,22 +39,22 @@ from dds.transport.routes import Body, Handler, Request, Response, Route
 from dds.wire.api import FOR_REPAIR, FRAME_FIELD_BYTES, READ_PATH, REPAIR_READ_PATH, ReadRequest, frame_sizes
 from dds.wire.codec import decode
 
-BUSY_BYTES_PER_S: Final = 4 * MIB  # that all repairs read here while others do
-LATELY_S: Final = 0.5  # so long after a read its reader may come with the next
-TURN_S_MAX: Final = 10.0  # then a repair is served whoever else reads; who asks has patience for 20 s
-SHARES_PER_DAY: Final = 4  # that a holder may read of one segment for nothing: a repair has three rounds
+BUSY_BYTES_PER_S: Final = 4 * MIB  # the limit for all repair reads while others are reading
+LATELY_S: Final = 0.5  # a reader counts as active this long after a read
+TURN_S_MAX: Final = 10.0  # then a repair is served regardless; its client times out at 20 s
+SHARES_PER_DAY: Final = 4  # free reads of one segment per holder; a repair has three rounds
 OWED_MAX: Final = 1 << 17  # holders and segments remembered for a day, some 100 bytes each
-NODES_MAX: Final = 1 << 14  # whose keys are remembered
+NODES_MAX: Final = 1 << 14  # cached keys
 LEDGER_TIMEOUT_S: Final = 5.0
-INTACT_SEGMENTS_MIN: Final = 16  # without a loss on the ledger, a holder and day; or, where that is more,
-INTACT_PART: Final = 16  # one in so many of the common segments. A node that lacks more fails its audits, which is a loss
-RANGES_MAX: Final = 64  # of one request of a repair; each is looked up
+INTACT_SEGMENTS_MIN: Final = 16  # free segments without a loss, per holder and day; or, if larger,
+INTACT_PART: Final = 16  # 1/N of the common segments. A node that lacks more fails its audits, which is a loss
+RANGES_MAX: Final = 64  # per repair request; each is looked up
 STANDINGS_KEPT_S: Final = 60.0
 READS: Final = ("/v1/content/{cid}", "/v1/fragments/{root}", "/v1/read", "/v1/blocks/{cid}")
 
 
 class Holders(Protocol):
-    """Who else has a segment."""
+    """The other holders of a segment."""
 
     async def includes(self, node: NodeID, segment: SegmentID) -> bool: ...
 
@@ -64,17 +64,17 @@ class Holders(Protocol):
 
 
 class LedgerHolders:
-    """As the ledger said when this node last went through what it keeps; keys and losses are asked for."""
+    """The holders as of this node's last scan. Keys and losses are fetched from the ledger."""
 
     def __init__(self, neighbours: Neighbours, ledger: LedgerPort) -> None:
         self._neighbours, self._ledger = neighbours, ledger
-        self._keys: dict[int, bytes] = {}  # by number; a number is never given again
+        self._keys: dict[int, bytes] = {}  # by number; numbers are never reused
         self._is_missing: dict[int, bool] = {}  # by number: whether the node missed its last audit
         self._missing_until_s = 0.0
         self._common, self._common_day, self._counting = Counter[int](), -1, asyncio.Lock()
 
     async def includes(self, node: NodeID, segment: SegmentID) -> bool:
-        """False too where the ledger cannot be asked."""
+        """Also False if the ledger is unreachable."""
         row = await asyncio.to_thread(self._neighbours.get, segment)
         numbers = [] if row is None else [number for number in row.holders if number != NOBODY]
         try:
@@ -85,8 +85,9 @@ class LedgerHolders:
         return any(self._keys.get(number) == node for number in numbers)
 
     async def has_loss(self, segment: SegmentID) -> bool:
-        """Whether an index has no holder, a holder missed its last audit, or a move was leased. True too where the ledger
-        cannot be asked."""
+        """Whether an index has no holder, a holder missed its last audit, or a move is leased. True if the ledger is
+        unreachable.
+        """
         try:
             async with asyncio.timeout(LEDGER_TIMEOUT_S):
                 if await self._lacks(await asyncio.to_thread(self._neighbours.get, segment)):
@@ -109,7 +110,7 @@ class LedgerHolders:
         return any(known[number] for number in row.holders)
 
     async def common_segments(self, node: NodeID, day: int) -> int:
-        """That both nodes hold; counted at most once a day."""
+        """Count the segments that both nodes hold, at most once a day."""
         async with self._counting:
             if day != self._common_day:
                 self._common = await asyncio.to_thread(
@@ -129,7 +130,7 @@ class LedgerHolders:
 
 @dataclass(slots=True)
 class Owed:
-    """What holders have read for nothing today, by holder and segment. Beyond OWED_MAX the oldest is forgotten."""
+    """Today's free reads, by holder and segment. Beyond OWED_MAX the oldest entry is dropped."""
 
     _day: int = -1
     _read: dict[int, int] = field(default_factory=dict)
@@ -150,9 +151,9 @@ class Owed:
             self._day, self._read, self._intact = now_ms // DAY_MS, {}, Counter()
 
     def take(self, node: NodeID, segment: SegmentID, size: int, share_bytes: int, now_ms: int) -> bool:
-        """Whether `size` bytes more are owed of a segment of which `share_bytes` lie here; then they count."""
+        """Count `size` more free bytes of a segment whose share has `share_bytes`. Returns False if that exceeds the limit."""
         self._turn_day(now_ms)
-        key = hash((node, segment))  # a number is smaller, and nobody outside can foresee which two are the same
+        key = hash((node, segment))  # smaller than the pair, and outsiders cannot predict collisions
         read = self._read.get(key, 0) + size
         if read > SHARES_PER_DAY * share_bytes:
             return False
@@ -163,7 +164,7 @@ class Owed:
 
 
 class Repairs:
-    """One node's. `requests_now`: that it is serving, repairs too until their answer is sent."""
+    """`requests_now` counts the requests in flight, including repair reads until their reply starts."""
 
     def __init__(
         self, store: FragmentStore, pool: Executor, requests_now: Callable[[], int], now_ms: Callable[[], int]
@@ -172,15 +173,15 @@ class Repairs:
         self._gate = BackgroundGate(Gate(), self.others_wait, BUSY_BYTES_PER_S, TURN_S_MAX)
         self._reading, self._others_s = 0, -LATELY_S
         self._owed = Owed()
-        self.holders: Holders | None = None  # where nobody is paid, nothing is owed
-        self.popularity: PopularityCounter | None = None  # counts what the routes serve, repairs too
+        self.holders: Holders | None = None  # None on an unpaid network
+        self.popularity: PopularityCounter | None = None  # counts all served bytes, including repair reads
 
     def others_wait(self) -> bool:
-        """Whether somebody waits for an answer who does not repair, or is reading and about to ask again."""
+        """Whether an ordinary reader is waiting for a reply, or is likely to send its next request."""
         return self._requests_now() > self._reading or asyncio.get_running_loop().time() < self._others_s + LATELY_S
 
     def routes(self, routes: Sequence[Route]) -> list[Route]:
-        """The same, with repairs behind the others."""
+        """Wrap the routes so that repair reads have lower priority."""
         ordered = [replace(route, handler=self._ordered(route.handler)) if route.path in READS else route for route in routes]
         return ordered + [
             replace(route, path=REPAIR_READ_PATH, handler=partial(self._repair_ranges, route))
@@ -200,7 +201,7 @@ class Repairs:
         return handle
 
     async def _repair_fragment(self, request: Request, handler: Handler) -> Response:
-        """What is no fragment here the handler says."""
+        """The wrapped handler reports unknown fragments."""
         try:
             root = FragmentRoot(bytes.fromhex(request.params["root"]))
         except ValueError:
@@ -221,7 +222,7 @@ class Repairs:
     async def _repair(
         self, request: Request, handler: Handler, roots: Sequence[FragmentRoot], served: Callable[[Body], list[int]]
     ) -> Response:
-        """Each fragment counts whole. `served`: how many bytes of each an answer has."""
+        """Each fragment counts in full. `served` returns the bytes of each in a reply."""
         self._reading += 1
         try:
             found = await asyncio.get_running_loop().run_in_executor(self._pool, lambda: list(map(self._look, roots)))
@@ -239,7 +240,7 @@ class Repairs:
             self._reading -= 1
 
     def _look(self, root: FragmentRoot) -> tuple[int, tuple[SegmentID, int] | None]:
-        """Bytes of a fragment, and the share that it is part of."""
+        """Return a fragment's size and its share."""
         found = self._store.find(root) if len(root) == ID_BYTES else None
         if found is None:
             return 0, None

@@ -32,12 +32,12 @@ from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.reader import FragmentUse
 from dds.wire.ledger import BATCH_MAX, EPOCH_MAX, ClaimReads, ReadClaim
 
-FRESH_MS: Final = 60_000  # that a subject's offers are used without asking the ledger again
+FRESH_MS: Final = 60_000  # the cache time of a subject's offers
 RECHECK_MS: Final = 1_000  # the same for a reader that would otherwise be refused
 LEDGER_TIMEOUT_S: Final = 5.0
-OUTAGE_MS: Final = 30_000  # after a failure, no reader waits for the ledger for so long
-LOOKUPS_MAX: Final = 32  # at a time
-SUBJECTS_MAX: Final = 4_096  # whose offers are cached
+OUTAGE_MS: Final = 30_000  # after a failure, readers do not wait for the ledger for this long
+LOOKUPS_MAX: Final = 32  # concurrent
+SUBJECTS_MAX: Final = 4_096  # with cached offers
 
 _log: Final = logging.getLogger("dds.sponsored")
 
@@ -49,20 +49,20 @@ class _Slot:
     subject: bytes
     offer: ReadOffer
     number: int
-    served_parts: int = 0  # bytes x price, cumulative: KIB parts of a base unit
+    served_parts: int = 0  # cumulative bytes x price, in 1/KIB of a base unit
 
     @property
     def key(self) -> tuple[bytes, bytes, int]:
         return self.subject, self.offer.offer_id, self.number
 
     def due(self, epoch: int) -> int:
-        """What a claim would be paid in `epoch`."""
+        """Return what a claim would be paid in `epoch`."""
         return min(self.served_parts // KIB, self.offer.released(epoch)) - self.offer.claimed[self.number]
 
 
 @dataclass(frozen=True, slots=True)
 class _Subject:
-    """What the ledger said about a segment, or about a content for edges."""
+    """The ledger's offers for a segment or, on an edge, for an object."""
 
     at_ms: int
     epoch: int
@@ -74,7 +74,7 @@ _UNKNOWN: Final = _Subject(0, 0, (), None)
 
 
 class SponsoredReads:
-    """`price`: this node's, in base units per KiB. `run` goes on for ever; `stop` when no request can come any more."""
+    """`price` is this node's, in base units per KiB. Call `stop` after the last request."""
 
     def __init__(
         self, key: SigningKey, price: int, ledger: LedgerPort, store: FragmentStore, pool: Executor, now_ms: Callable[[], int]
@@ -90,7 +90,7 @@ class SponsoredReads:
     # ---- serving
 
     async def sponsor_of(self, wanted: Fragments | Blocks, *, is_urgent: bool) -> Charge | None:
-        """None unless sponsors pay for all of it. `is_urgent`: the reader cannot read at its own expense."""
+        """Returns None unless sponsors pay for all of it. `is_urgent`: the reader cannot pay itself."""
         if isinstance(wanted, Blocks):
             slot = await self._slot(edge_subject(wanted.content), None, is_urgent=is_urgent)
             return self._charging([(slot, 1)]) if slot is not None and await wanted.belong() else None
@@ -153,7 +153,7 @@ class SponsoredReads:
     async def _lookup(self, subject: bytes) -> _Subject:
         """
         Raises:
-            DDSError: the ledger cannot be asked.
+            DDSError: the ledger is unreachable.
         """
         (entry,) = await self._ledger.find_many([(READ_OFFERS, subject)])
         found = _Subject(self._now_ms(), 0, (), None)
@@ -169,7 +169,7 @@ class SponsoredReads:
         return found
 
     def _carried(self, new: _Slot) -> _Slot:
-        """With what was served before. After a restart, or as a share's new holder, it goes on from what was claimed."""
+        """Carry over the bytes served so far. After a restart, or on a new holder, start from the amount claimed."""
         cached = self._subjects.get(new.subject, _UNKNOWN).slots
         slot = self._unclaimed.get(new.key) or next((each for each in cached if each.key == new.key), new)
         slot.offer = new.offer
@@ -195,7 +195,7 @@ class SponsoredReads:
         """Claim what is due, and forget the slots that will pay no more.
 
         Raises:
-            DDSError: the ledger cannot be asked; nothing is lost.
+            DDSError: the ledger is unreachable; nothing is lost.
         """
         claims = []
         for subject in {slot.subject for slot in self._unclaimed.values()}:
@@ -229,7 +229,7 @@ def _slot_number(offer: ReadOffer, segment: Segment | None, node: int) -> int | 
 
 
 def _covers(slot: _Slot, segment: Segment | None, use: FragmentUse) -> bool:
-    """Re-encoding moves a content to other stripes: an older offer then covers the whole segment."""
+    """Re-encoding moves an object to other stripes, so an older offer then covers the whole segment."""
     if segment is None or (use.hold.root, use.hold.place) != (segment.segment_root, slot.number):
         return False
     stripes = [number for number, run in rent.shapes(segment.stripes) if slot.number < run.k + run.m]

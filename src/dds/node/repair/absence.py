@@ -14,14 +14,14 @@ from dds.protocol.repair.absence import Absences
 
 @dataclass(slots=True)
 class AbsenceWatcher:
-    """Call `hear` and `look` in turn, epoch by epoch. Both raise DDSError if the ledger cannot be asked."""
+    """Call `hear` and `look` in turn, epoch by epoch. Both raise DDSError if the ledger is unreachable."""
 
     ledger: LedgerPort
     absences: Absences
     heard_epoch: int = -1  # the last one in which it asked for votes
 
     async def hear(self, epoch: int) -> None:
-        """In `epoch`, once its witnesses have reported on the one before."""
+        """Read the witnesses' votes on the previous epoch. Call it once they have reported."""
         if epoch < 1:
             return
         chain, params, record = await self.ledger.find_many([(CHAIN, b""), (PARAMS, b""), (EPOCHS, number_key(epoch - 1))])

@@ -1,4 +1,4 @@
-"""Keeps a node's index of holders up to date, off the event loop, and notes who is new among the holders of a segment."""
+"""Keeps a node's index of holders up to date, off the event loop, and records each segment's new holders."""
 
 from __future__ import annotations
 
@@ -15,20 +15,20 @@ from dds.runtime.tasks import finished
 from dds.runtime.workers import Wait, Worker
 from dds.storage.node_state.holder_files import HolderFiles
 
-NEWCOMERS_MAX: Final = 1 << 17  # segments; the repairer of a further one still gives its manifests to the new holders
+NEWCOMERS_MAX: Final = 1 << 17  # segments; beyond this, only the repairer sends manifests to new holders
 
 
 class HolderIndex:
-    """`heard` and `heard_of` return at once; `run` or `flush` writes what they were told."""
+    """`on_entries` and `heard_of` only queue their changes; `run` or `flush` writes them."""
 
     def __init__(self, directory: Path) -> None:
         self.neighbours = Neighbours(HolderFiles(directory))
-        self.newcomers: dict[SegmentID, set[int]] = {}  # whoever has served them removes them
+        self.newcomers: dict[SegmentID, set[int]] = {}  # removed once they have the manifests
         self._pending: list[tuple[bytes, bytes, dict[SegmentID, Row]]] = []
         self._has_pending, self._writing = asyncio.Event(), asyncio.Lock()
 
     def on_entries(self, after: bytes, last: bytes, entries: Mapping[SegmentID, Segment | None]) -> None:
-        """The ledger's entries of all segments held here with after < id <= last."""
+        """Queue the ledger's entries of all segments held here with after < id <= last."""
         rows = {each: row for each, entry in entries.items() if (row := row_of(each, entry)) is not None}
         self._pending.append((after, last, rows))
         self._has_pending.set()

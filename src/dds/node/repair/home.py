@@ -38,21 +38,21 @@ _log: Final = logging.getLogger("dds.home")
 
 
 class HomeRepair(Part):
-    """`see` what each look found."""
+    """Pass the result of each health check to `see`."""
 
     def __init__(self, session: HomeSession) -> None:
         self._session = session
         self.queue = RepairQueue()
         self.book = RepairRecorder(session.home.repairs_file)
-        self._contents: dict[SegmentID, list[CID]] = {}  # that need a segment which is in the queue
-        self._silent: frozenset[NodeID] = frozenset()  # at the last look
+        self._contents: dict[SegmentID, list[CID]] = {}  # the objects that need each queued segment
+        self._silent: frozenset[NodeID] = frozenset()  # unreachable at the last check
         self._has_begun = False
 
     def jobs(self) -> Mapping[str, Worker]:
         return {"home-repair": Worker(lambda: self.work(wall_clock_ms()), Wait(WORK_EVERY_S), first=Wait(FIRST_S))}
 
     async def see(self, seen: Seen, now_ms: int) -> None:
-        """Put what is to be repaired into the queue."""
+        """Queue the segments that need repair."""
         if seen.live is None or seen.is_offline:
             return
         silent_ppm = self._fallen_silent_ppm(seen)
@@ -79,17 +79,17 @@ class HomeRepair(Part):
         await self._save(now_ms)
 
     def _fallen_silent_ppm(self, seen: Seen) -> int:
-        """Of the holders that answered at the last look. At the first look of a daemon every silent one is taken for new."""
+        """Return the fraction of reachable holders lost since the last check. At first, all unreachable ones count."""
         silent = frozenset(node for node, answered in seen.answers.items() if not answered)
         before, self._silent = self._silent, silent
         return ppm(len(silent - before), len(seen.answers.keys() - before))
 
     async def work(self, now_ms: int) -> None:
-        """Repair what is in the queue, one after the other."""
+        """Repair the queued segments, one at a time."""
         catalog = await self._session.catalog()
         if not self._has_begun:
             self._has_begun = True
-            if await asyncio.to_thread(catalog.care.has_lacking):  # a daemon that was ended had something to repair
+            if await asyncio.to_thread(catalog.care.has_lacking):  # an earlier run left repairs undone
                 await asyncio.to_thread(catalog.care.set_due, WATCH, 0)
         made: list[int] = []
 
@@ -98,10 +98,10 @@ class HomeRepair(Part):
 
         await drain(self.queue, repair, WORKERS, lambda: now_ms)
         if any(made):
-            await asyncio.to_thread(catalog.care.set_due, WATCH, 0)  # how the contents are now
+            await asyncio.to_thread(catalog.care.set_due, WATCH, 0)  # check their health again
 
     async def _work_on(self, segment: SegmentID, now_ms: int) -> int:
-        """How many fragments were rebuilt."""
+        """Returns the number of fragments rebuilt."""
         result, problem = None, "interrupted"
         try:
             result = await self._repair(segment)

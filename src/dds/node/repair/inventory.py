@@ -21,7 +21,7 @@ async def own_entry(ledger: LedgerPort, node_id: bytes) -> Node:
     """
     Raises:
         UnavailableError: the ledger does not know this node.
-        DDSError: it cannot be asked.
+        DDSError: it is unreachable.
     """
     (found,) = await ledger.find_many([(NUMBERS, node_id)])
     node: Node | None = None if found is None else (await ledger.find_many([(NODES, number_key(found.number))]))[0]
@@ -31,7 +31,7 @@ async def own_entry(ledger: LedgerPort, node_id: bytes) -> Node:
 
 
 async def assigned_here(ledger: LedgerPort, number: int) -> AsyncIterator[list[InventoryItem]]:
-    """A page after the other. Raises DDSError where the ledger cannot be asked."""
+    """Yield the assignments page by page. Raises DDSError if the ledger is unreachable."""
     paths = [b""]
     while paths:
         now, paths = paths[:PAGES_AT_ONCE], paths[PAGES_AT_ONCE:]

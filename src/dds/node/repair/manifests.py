@@ -21,13 +21,14 @@ from dds.storage.fragments.manifest_anchors import anchored
 async def hand_on(
     network: Network, store: FragmentStore, newcomers: Mapping[SegmentID, Sequence[NodeID]], silent: set[NodeID] | None = None
 ) -> int:
-    """Give each new holder the manifests that its segment anchors; how many were taken. Who does not answer is added to
-    `silent`, and not waited for a second time."""
+    """Send each new holder the manifests of its segment, and return how many were accepted. A node that does not answer is
+    added to `silent` and skipped from then on.
+    """
     taken, silent = 0, set() if silent is None else silent
     await file_all(store)
     for raw_of, nodes in await asyncio.to_thread(_wanted, store, newcomers):
         raw = await asyncio.to_thread(raw_of)
-        if raw is not None:  # else it is damaged: the new holder gets it from another
+        if raw is not None:  # otherwise it is damaged, and another holder will send it
             taken += sum([await takes_manifest(network, node, raw, silent) for node in nodes if node not in silent])
     return taken
 
@@ -35,7 +36,7 @@ async def hand_on(
 def _wanted(
     store: FragmentStore, newcomers: Mapping[SegmentID, Sequence[NodeID]]
 ) -> list[tuple[Callable[[], bytes | None], list[NodeID]]]:
-    """How to read each manifest when its turn comes, and who gets it."""
+    """Return a lazy reader and the recipients for each manifest."""
     wanted: dict[tuple[CID, bytes], dict[NodeID, None]] = {}
     for segment, nodes in newcomers.items():
         for each in anchored(store, segment):

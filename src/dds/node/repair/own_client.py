@@ -29,7 +29,7 @@ from dds.wire.segment import FragmentRecord
 
 @dataclass(frozen=True, slots=True)
 class RepairContext:
-    """What a node lends to its repairs."""
+    """The node's resources that repairs use."""
 
     config: NodeConfig
     key: SigningKey
@@ -39,12 +39,12 @@ class RepairContext:
     bandwidth: Bandwidth
     dht: DHTNode | None
     distance: Distance | None
-    peers: Callable[[], list[bytes]]  # signed records of nodes that it knows
+    peers: Callable[[], list[bytes]]  # signed records of known nodes
     repairs_file: Path
 
 
 class OwnClient:
-    """One node's. `stop` it at the end."""
+    """Call `stop` at the end."""
 
     def __init__(self, parts: RepairContext) -> None:
         self._parts = parts
@@ -57,7 +57,7 @@ class OwnClient:
         await self._stack.aclose()
 
     async def at_hand(self, row: FragmentRecord) -> bytes | None:
-        """A fragment that this node holds itself."""
+        """Read a fragment from the node's own store, if it is there."""
         store, loop = self._parts.store, asyncio.get_running_loop()
         if store.find(row.root) is None:
             return None
@@ -66,7 +66,7 @@ class OwnClient:
         return None
 
     async def network(self) -> Network:
-        """This node as a client, with everybody it knows now; slower than its own readers."""
+        """Return the node's low-priority network, updated with all known peers."""
         async with self._opening:
             if self._network is None:
                 node, config = self._parts, self._parts.config

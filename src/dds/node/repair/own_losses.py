@@ -1,11 +1,12 @@
 """Recovers a paid node's own shares: takes back lost assignments whose data it still has, and handles data lost from its disk.
 
-    the ledger gave its index up, nobody has it yet, and the bytes are here and whole   -> TakeUp
-    the ledger counts on it and the share is not here, or is damaged                    -> rebuilt from other nodes, at no loss
-         and is still not to be had an epoch later                                   -> ReportLoss: cheaper than being caught
+- If the ledger released an index, no other node has it yet, and the share is intact here, the node sends TakeUp.
+- If an assigned share is missing or damaged, the node rebuilds it from other holders, without penalty.
+- If that still fails an epoch later, it sends ReportLoss, which is cheaper than failing an audit.
 
 An unmounted disk looks like total loss. So if all shares, or more than a few, are missing, nothing is done until the operator
 confirms (storage/node_state/loss_decision.py).
+
 Source: docs/spec/repair.md, "Recovering own shares".
 """
 
@@ -32,33 +33,33 @@ from dds.runtime.workers import NOW, Wait, Worker
 from dds.storage.node_state.loss_decision import LossDecision, forget_lost_word, read_loss_decision
 from dds.wire.ledger import BATCH_MAX, Loss, ReportLoss, SetAsk, Settle, TakeUp
 
-FEW: Final = 16  # shares that may be missing without anybody's word, also where they are more than a tenth
-SURE_PART: Final = 10  # at most one in so many
-LOOK_S: Final = 1.0  # between looks for the operator's word, and for shares that were found damaged
-EPOCH_S_MAX: Final = 3600.0  # between attempts for what is known to be missing: an epoch, but not longer
+FEW: Final = 16  # missing shares that need no confirmation, even if they exceed a tenth
+SURE_PART: Final = 10  # or at most 1/N of all shares
+LOOK_S: Final = 1.0  # between checks for the operator's decision and for damaged shares
+EPOCH_S_MAX: Final = 3600.0  # the longest time between attempts for missing shares; usually an epoch
 FAILED_S: Final = 60.0  # until the ledger is asked again; it may not know this node yet
-ALL_S: Final = 86_400.0  # between looks through everything: at the start, and daily; what rots meanwhile is heard of
-LOOKED_UP_AT_ONCE: Final = 512  # shares, in the store: a page of a large inventory has only a few
+ALL_S: Final = 86_400.0  # between full checks; the scrub reports damage in between
+LOOKED_UP_AT_ONCE: Final = 512  # shares per store lookup; a page of a large inventory has only a few
 UNLISTED_S: Final = 60.0  # between polls for the epoch whose inventory lists the shares stored just before the start
-REPORTED_AFTER: Final = 2  # epochs in which a share could not be rebuilt: one of them is whole
+REPORTED_AFTER: Final = 2  # epochs of failed rebuilds, so that one full epoch has passed
 
 _log: Final = logging.getLogger("dds.losses")
 Share = tuple[SegmentID, int]
 
 
 class OwnLosses(Part):
-    """One node's. `is_unwanted` says of a segment that the node gives it away."""
+    """`is_unwanted` returns whether the node is handing a segment over."""
 
     def __init__(
         self, node: RepairContext, client: OwnClient, ledger: LedgerClient, root: Path, is_unwanted: Callable[[SegmentID], bool]
     ) -> None:
         self._node, self._client, self._ledger, self._root, self._is_unwanted = node, client, ledger, root, is_unwanted
-        self.missing: set[Share] = set()  # the ledger counts on them, and this disk has them not
-        self.is_sure = True  # that it is a disk which has lost them
-        self._given_up: dict[Share, None] = {}  # the ledger no longer has this node there, and the bytes may be here
+        self.missing: set[Share] = set()  # assigned here, but not on this disk
+        self.is_sure = True  # that they are really lost, and the disk is not just unmounted
+        self._given_up: dict[Share, None] = {}  # no longer assigned here, but perhaps still on the disk
         self._damaged: set[Share] = set()
-        self._is_urgent = False  # some of them are new
-        self._failed: dict[Share, int] = {}  # could not be rebuilt since that epoch
+        self._is_urgent = False  # new damage was reported
+        self._failed: dict[Share, int] = {}  # the epoch since which rebuilding has failed
         self._number: int | None = None
         self._has_checked = False
         self._listed = 0  # shares in the inventory when it was last read
@@ -74,7 +75,7 @@ class OwnLosses(Part):
         return {"own-losses": self.run}
 
     def on_entries(self, entries: Mapping[SegmentID, Segment | None]) -> None:
-        """What the ledger has of segments held here."""
+        """Receive the ledger's entries of segments held here."""
         for segment_id, entry in entries.items():
             for lost in () if entry is None or self._number is None or not entry.sponsors else entry.lost:
                 is_free = entry is not None and entry.assignments[lost.index].state != Holding.ACTIVE
@@ -84,7 +85,7 @@ class OwnLosses(Part):
     heard = on_entries  # released name
 
     def damaged(self, shares: Iterable[Share]) -> None:
-        """The disk does not give back what was stored. Who is quick is whole again before a witness asks twice."""
+        """Report damaged shares. A quick rebuild finishes before a witness checks twice."""
         new = set(shares) - self._damaged
         self._damaged |= new
         self._is_urgent = self._is_urgent or bool(new)
@@ -108,15 +109,15 @@ class OwnLosses(Part):
         return Worker(poll, Wait(LOOK_S, aligned=True), first=NOW, tolerate=logging.INFO)
 
     async def look(self, *, is_all: bool = True) -> float:
-        """Once through everything, or through what is known to be wrong; how long an epoch lasts.
+        """Check all shares, or only those known to be wrong. Returns the length of an epoch in seconds.
 
         Raises:
-            DDSError: the ledger cannot be asked.
+            DDSError: the ledger is unreachable.
         """
         node = await own_entry(self._ledger, self._node.key.public)
         chain, params = await self._ledger.find_many([(CHAIN, b""), (PARAMS, b"")])
         self._number = node.number
-        if node.status == NodeStatus.FAULTED and node.fault_ppm == params.loss_slash_ppm:  # it was away for too long, no more
+        if node.status == NodeStatus.FAULTED and node.fault_ppm == params.loss_slash_ppm:  # it was only offline for too long
             node = await self._return(node)
         await self._take_up(node)
         is_listed_now = self._unlisted_in is not None and chain.epoch > self._unlisted_in
@@ -131,10 +132,10 @@ class OwnLosses(Part):
         await self._see_to_losses(node, chain.epoch)
         return float(params.epoch_ms / 1000)
 
-    # -- what was given up too early --------------------------------------------------------------------------------------
+    # -- assignments that were released too early -------------------------------------------------------------------------
 
     async def _return(self, node: Node) -> Node:
-        """Let the ledger free all that this node held, and be there again; unless its disk has lost it."""
+        """Have the ledger release this node's old assignments, and reinstate it, unless its disk has lost them."""
         if node.assignments and not is_sure(len(await self._all_missing(node)), node.assignments):
             return node
         async for page in assigned_here(self._ledger, node.number):
@@ -163,7 +164,7 @@ class OwnLosses(Part):
             event(_log, logging.INFO, "not taken up again", why=why)
 
     def _is_whole(self, segment_id: SegmentID, index: int) -> bool:
-        """Whether every byte of the share can be read and proven: nobody promises what he has not looked at."""
+        """Whether every byte of the share can be read and proven. The node must not claim unchecked data."""
         from dds.node.keep.service import own_encoding
 
         try:
@@ -177,7 +178,7 @@ class OwnLosses(Part):
         return False
 
     async def _send(self, shares: Sequence[Share], kind: type[TakeUp] | type[ReportLoss]) -> tuple[list[Share], set[str]]:
-        """Many at a time, and one by one where that is refused; whom the ledger agreed to, and why not to the others."""
+        """Send in batches, and singly if a batch is refused. Returns the accepted shares, and the reasons for the others."""
         done: list[Share] = []
         refusals = set[str]()
         for at in range(0, len(shares), BATCH_MAX):
@@ -195,7 +196,7 @@ class OwnLosses(Part):
                         done.append(share)
         return done, refusals
 
-    # -- what the disk has lost -------------------------------------------------------------------------------------------
+    # -- shares lost from the disk ----------------------------------------------------------------------------------------
 
     async def _see_to_losses(self, node: Node, epoch: int) -> None:
         word = read_loss_decision(self._root)
@@ -208,7 +209,9 @@ class OwnLosses(Part):
         if word == LossDecision.REPORT:
             await self._report(sorted(self.missing))
         else:
-            wanted = [share for share in sorted(self.missing) if not self._is_unwanted(share[0])]  # others are to have the rest
+            wanted = [
+                share for share in sorted(self.missing) if not self._is_unwanted(share[0])
+            ]  # the rest is being handed over
             failed = await self._rebuild_all(wanted)
             self._failed = {share: self._failed.get(share, epoch) for share in failed}
             await self._report([share for share, since in self._failed.items() if epoch >= since + REPORTED_AFTER])
@@ -216,11 +219,11 @@ class OwnLosses(Part):
             forget_lost_word(self._root)
 
     async def _are_few_and_here(self) -> bool:
-        """A disk that has the shares, damaged, is the right one: also where they are all that a small node holds."""
+        """A disk that has the shares, though damaged, is the right one, even if they are all that a small node holds."""
         return len(self.missing) <= FEW and not await self._not_here(sorted(self.missing))
 
     async def _all_missing(self, node: Node) -> set[Share]:
-        """What the ledger counts on and is not on this disk."""
+        """Return the assigned shares that are not on this disk."""
         missing, shares, checked = set[Share](), list[Share](), 0
         async for page in assigned_here(self._ledger, node.number):
             shares += [(SegmentID(each.segment_id), each.index) for each in page]
@@ -238,7 +241,7 @@ class OwnLosses(Part):
         return [share for share, indices in zip(shares, held, strict=True) if share[1] not in indices]
 
     async def _still_missing(self, node: Node, shares: Collection[Share]) -> set[Share]:
-        """Without those that are here again, or that the ledger gave to others."""
+        """Drop the shares that are back, or that the ledger has reassigned."""
         there = sorted({*await self._not_here(sorted(shares)), *self._damaged})
         entries = await self._ledger.find_many([(SEGMENTS, segment_id) for segment_id, _ in there]) if there else []
         found = {share for share, entry in zip(there, entries, strict=True) if _holds(entry, share[1], node.number)}
@@ -246,7 +249,7 @@ class OwnLosses(Part):
         return found
 
     async def _rebuild_all(self, shares: Sequence[Share]) -> list[Share]:
-        """Several at a time; those that could not be rebuilt."""
+        """Rebuild several at a time. Returns those that failed."""
         waiting, failed = iter(shares), list[Share]()
 
         async def work() -> None:
@@ -256,8 +259,9 @@ class OwnLosses(Part):
         return sorted(failed)
 
     async def _rebuilt(self, share: Share) -> bool:
-        """Have it from other nodes, as anybody would bring it. A damaged share stays in its place meanwhile: all but a
-        fragment of it may be whole, and readers and witnesses ask for that."""
+        """Rebuild a share from other holders. A damaged share stays in place meanwhile, since its intact fragments still serve
+        readers and witnesses.
+        """
         segment_id, index = share
         damaged = index if share in self._damaged else None
         try:
@@ -288,7 +292,7 @@ class OwnLosses(Part):
 
 
 def is_sure(missing: int, assigned: int) -> bool:
-    """Whether so few are missing of so many that the disk is surely the right one."""
+    """Whether so few shares are missing that this is surely the right disk."""
     return missing < max(assigned, 1) and missing <= max(FEW, assigned // SURE_PART)
 
 

@@ -1,11 +1,11 @@
 """A paid node repairs the segments that it holds when other holders are gone and it is its turn.
 
-    the ledger's entries of its segments -> the index of holders, on disk (holders.py)
-    each epoch: who is gone (absence.py) -> the checker (protocol/repair/checker.py) -> the queue
-    the queue -> several workers (workers.py) -> each repairs one segment (client/maintenance/repair)
+The ledger's entries of its segments feed an on-disk index of holders (holders.py). Each epoch it finds the absent nodes
+(absence.py), and protocol/repair/checker.py fills the queue, which workers.py drains through client/maintenance/repair.
 
-This is the host: it reads the ledger, keeps time and reports. After a restart the first check finds the same work again, and
-what was begun is found where it was staged. Two nodes that repair one segment use the same new holders.
+This module reads the ledger, keeps time and reports. After a restart the first check finds the same work again, and staged
+fragments are reused. Two nodes that repair one segment use the same new holders.
+
 Source: docs/spec/repair.md, "Automatic repair".
 """
 
@@ -51,10 +51,10 @@ _log: Final = logging.getLogger("dds.repair")
 
 
 class NodeRepair(Part):
-    """One node's. `on_entries` is told what the ledger says of the segments that it holds."""
+    """`on_entries` receives the ledger's entries of the segments that the node holds."""
 
     def __init__(self, node: RepairContext, ledger: LedgerClient, client: OwnClient | None = None) -> None:
-        """A `client` that is passed in stays its owner's to stop."""
+        """The caller must stop a `client` that it passes in."""
         config = node.config
         self.node, self.ledger, self._clock = node, ledger, EpochClock(ledger)
         self.holders = HolderIndex(node.repairs_file.with_name(DIRECTORY))
@@ -65,10 +65,10 @@ class NodeRepair(Part):
         self.client, self._owns_client = client or OwnClient(node), client is None
         self.book = RepairRecorder(node.repairs_file)
         self.health_now: dict[str, int] = {}  # segments by their health
-        self._supplied: dict[SegmentID, list[NodeID]] = {}  # new holders by this node's repairs, who lack the manifests
-        self._alarmed: set[SegmentID] = set()  # hopeless ones that were logged
-        self._more = asyncio.Event()  # something was put into the queue
-        self._looked = asyncio.Event()  # it is known who is gone in this epoch
+        self._supplied: dict[SegmentID, list[NodeID]] = {}  # new holders from our repairs that lack the manifests
+        self._alarmed: set[SegmentID] = set()  # unavailable segments that were logged
+        self._more = asyncio.Event()  # set when the queue grows
+        self._looked = asyncio.Event()  # set when this epoch's absent nodes are known
         self._add_metrics()
 
     def _add_metrics(self) -> None:
@@ -89,7 +89,7 @@ class NodeRepair(Part):
         )
 
     def health(self) -> Mapping[str, object]:
-        """Nothing where there is nothing to do."""
+        """Empty if there is nothing to repair."""
         queued, hopeless = len(self.queue.entries), self.health_now.get(Urgency.HOPELESS.text, 0)
         return {"repairs": {"queued": queued, "hopeless": hopeless}} if queued or hopeless else {}
 
@@ -106,12 +106,12 @@ class NodeRepair(Part):
             await self.client.stop()
 
     def on_entries(self, after: bytes, last: bytes, entries: Mapping[SegmentID, Segment | None]) -> None:
-        """What the ledger has of the segments held here, with after < id <= last."""
+        """Receive the ledger's entries of the segments held here with after < id <= last."""
         self.holders.on_entries(after, last, entries)
 
     heard = on_entries  # released name
 
-    # -- what is to be done -----------------------------------------------------------------------------------------------
+    # -- checking ---------------------------------------------------------------------------------------------------------
 
     @cached_property
     def watch(self) -> Worker:
@@ -125,10 +125,10 @@ class NodeRepair(Part):
         await self.absence.hear(epoch)
 
     async def look(self, epoch: int, now_ms: int) -> None:
-        """Put into the queue what is this node's to repair in this epoch, and take out what is not.
+        """Queue the segments that this node should repair in this epoch, and remove the others.
 
         Raises:
-            DDSError: the ledger cannot be asked.
+            DDSError: the ledger is unreachable.
         """
         await self.holders.flush()
         await self.absence.look(await asyncio.to_thread(self.neighbours.nodes))
@@ -146,7 +146,7 @@ class NodeRepair(Part):
         await asyncio.to_thread(self.book.write)
 
     def _alarm(self) -> None:
-        """Once for each segment that cannot be repaired until holders return."""
+        """Log once for each segment that cannot be repaired until holders return."""
         hopeless = {entry.segment_id for entry in self.queue.hopeless()}
         if new := hopeless - self._alarmed:
             event(_log, logging.ERROR, "segments cannot be repaired now", count=len(new), first=id_text(min(new)))
@@ -155,8 +155,7 @@ class NodeRepair(Part):
         self._alarmed = hopeless
 
     async def hand_on_manifests(self) -> None:
-        """The manifests, to new holders of what this node holds too. Who is away gets them when it is back, unless it was
-        replaced by then."""
+        """Send manifests to new holders of our segments. An offline holder gets them on return, unless it was replaced."""
         newcomers, members, silent = self.holders.newcomers, self.absences.members, set[NodeID]()
         known = {each: set(numbers) for each, numbers in newcomers.items()}
         rows = await asyncio.to_thread(lambda: {each: self.neighbours.get(each) for each in known})
@@ -178,14 +177,14 @@ class NodeRepair(Part):
         return Worker(self.hand_on_manifests, Wait(event=self._looked), tolerate=logging.WARNING)
 
     async def hand_on_supplied(self) -> None:
-        """At once after the repairs: until then a fragment's new holder does not help readers who come without the manifest."""
+        """Send manifests right after a repair, since until then a new holder cannot serve readers that lack the manifest."""
         if not self._supplied:
             return
         supplied, self._supplied = self._supplied, {}
-        with suppress(DDSError):  # whoever holds the segment too does it in the next epoch
+        with suppress(DDSError):  # the other holders do it in the next epoch
             await hand_on(await self.network(), self.node.store, supplied)
 
-    # -- doing it ---------------------------------------------------------------------------------------------------------
+    # -- repairing --------------------------------------------------------------------------------------------------------
 
     @cached_property
     def work(self) -> Worker:
@@ -198,7 +197,7 @@ class NodeRepair(Part):
         return Wait(None if next_ms is None else max(1.0, (next_ms - wall_clock_ms()) / 1000), self._more)
 
     async def repair(self, entry: Entry) -> SegmentReport | None:
-        """None: it is not due any more, or could not even be inspected."""
+        """Returns None if the segment is no longer due, or could not be inspected."""
         began_ms, found, problem = wall_clock_ms(), None, "interrupted"
         try:
             found = await self._repair_if_due(entry.segment_id)
@@ -211,7 +210,7 @@ class NodeRepair(Part):
         moved = (0, 0, 0) if found is None else (len(found.made), found.read_bytes, found.written_bytes)
         if found is not None and found.made:
             self._supplied.setdefault(entry.segment_id, []).extend(found.made.values())
-        if problem or moved[0]:  # else somebody else was sooner
+        if problem or moved[0]:  # otherwise another node repaired it first
             self.book.add(Outcome(entry.segment_id, now_ms, *moved, now_ms - began_ms, problem))
         self._tell(entry, found, problem, now_ms)
         await self._save(now_ms)

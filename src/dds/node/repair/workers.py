@@ -9,7 +9,7 @@ from typing import Any
 from dds.protocol.repair.queue import Entry, RepairQueue
 from dds.runtime.tasks import cancel_all
 
-Repairing = Callable[[Entry], Coroutine[Any, Any, object]]  # tells the queue how it ended, also when it is cancelled
+Repairing = Callable[[Entry], Coroutine[Any, Any, object]]  # reports its outcome to the queue, even if cancelled
 
 
 async def drain(
