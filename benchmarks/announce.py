@@ -24,7 +24,7 @@ from benchmarks.rows import Row, print_head, print_rows
 from dds.node.peers.host import PeerHost
 from dds.node.peers.index_node import INDEX_BYTES_MAX, IndexNode
 from dds.node.peers.provider_lists import ENTRIES_PER_REQUEST, ListSender, SendingPace
-from dds.node.peers.questions import PeerQuestions
+from dds.node.peers.questions import PeerRequests
 from dds.primitives.cid import RAW, cid_from_digest
 from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
@@ -129,7 +129,7 @@ async def _send_all(store: FragmentStore, directory: Path, draw: random.Random) 
         table.offer(sign_record(key, NODE, _record(key)), FROM_DHT, wall_clock_ms())
     async with PeerClient(own, network=NETWORK) as client:
         client.learn(NodeID(other.public), [("127.0.0.1", await server.start())])
-        asking = PeerQuestions(client, table, lambda: peers)
+        asking = PeerRequests(client, table, lambda: peers)
         peers = PeerHost(own, table, probe=asking.probe, fetch_peers=asking.fetch_peers, describe=lambda: _record(own))
         index = IndexNode(directory, INDEX_BYTES_MAX, peers)
         await index.start()

@@ -20,7 +20,7 @@ from dds.client.results import PutOptions
 from dds.client.session import ClientSession, open_client
 from dds.ledger.records import ACCOUNTS, CONTRACTS, contract_id
 from dds.ledger_client.client import LedgerClient, open_ledger
-from dds.node.home.packing import LOOK_EVERY_MS, Packing
+from dds.node.home.packing import LOOK_EVERY_MS, PackingJob
 from dds.node.home.session import HomeSession
 from dds.primitives.units import KIB, MIB
 from dds.runtime.tasks import gather_all
@@ -95,7 +95,7 @@ async def _hour(bench: Bench, client: ClientSession, posts: int) -> None:
     for number in range(1, posts + 1):
         await _post(bench, client, log=None)
         if number * HOUR_MS // posts % LOOK_EVERY_MS < HOUR_MS // posts:
-            await Packing(daemon).pack(client.network.now_ms())
+            await PackingJob(daemon).pack(client.network.now_ms())
     await daemon.stop()
     await client.renew([await client.posts.anchor()], "1d")
     await client.pack()

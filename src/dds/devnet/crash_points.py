@@ -16,7 +16,7 @@ from typing import Any, Final
 from dds.client.maintenance.repair.new_share import NewShare
 from dds.client.maintenance.repair.segment import _SegmentRepair
 from dds.node import daemon
-from dds.node.exit.handover import HandingOver
+from dds.node.exit.handover import ShareHandover
 
 MODULE: Final = "dds.devnet.crash_points"
 PHASES: Final = ("drawn", "read", "staged", "committed", "told")
@@ -63,7 +63,7 @@ def main() -> int:
     _watch(NewShare, "add", before="read", after="staged")
     _watch(NewShare, "commit", after="committed")
     _watch(_SegmentRepair, "_tell", after="told")
-    _watch(HandingOver, "_tell", after="told")
+    _watch(ShareHandover, "_tell", after="told")
     return daemon.main()
 
 

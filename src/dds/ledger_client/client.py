@@ -203,11 +203,11 @@ class LedgerClient(LedgerReader):
         upgrade, chain, *others = found
         if chain is not None:
             self.numbers.count = chain.nodes
-            self._tell_coming(upgrade or Upgrade())
+            self._warn_of_new_rules(upgrade or Upgrade())
             self.upgrade, self._names, self._named_epoch = upgrade or Upgrade(), signed_networks(chain, upgrade), chain.epoch
         return [chain, *others]
 
-    def _tell_coming(self, upgrade: Upgrade) -> None:
+    def _warn_of_new_rules(self, upgrade: Upgrade) -> None:
         """Warn once about upcoming rules that this release does not support."""
         if (
             upgrade.next_version > NEWEST

@@ -86,7 +86,7 @@ class Failover:
             if await waited_for_link(self._peers.link, errors, outages):
                 outages += 1
                 continue
-            error = _most_telling(errors)
+            error = _best_error(errors)
             if failures + 1 >= SEND_ATTEMPTS_MAX or not _is_transient(error):
                 raise _explained(error, len(usable))
             await asyncio.sleep(SEND_PAUSE_S * 2**failures)
@@ -134,7 +134,7 @@ def _is_transient(error: RemoteError) -> bool:
     return error.status in BUSY_STATUSES if isinstance(error, PeerRefused) else isinstance(error, PeerUnreachable | PeerTimeout)
 
 
-def _most_telling(errors: Collection[RemoteError]) -> RemoteError:
+def _best_error(errors: Collection[RemoteError]) -> RemoteError:
     """Choose the error to raise: a 404 is an answer; otherwise prefer one that is worth a retry."""
     return max(errors, key=lambda error: (is_missing(error), _is_transient(error), isinstance(error, PeerRefused)))
 

@@ -11,7 +11,7 @@ differs between programs. Until then the same bytes are resent (`_final`). Each 
 are never confused.
 
 If the ledger becomes unreachable, the caller is told that the outcome is unknown. The outcome is determined before anything
-else is signed (`_clear_up`). Submitting the same body again returns the first outcome, unless the caller has read the ledger
+else is signed. Submitting the same body again returns the first outcome, unless the caller has read the ledger
 since that transaction was included; it then counts as a new transaction.
 
 The transactions of one call are applied in order. If one arrived too late and a later one was refused, both are sent again,
@@ -167,7 +167,7 @@ class AccountSender:
     async def _round(self, batch: list[_Item]) -> None:
         """Send one request: sign, submit, settle what is final, and requeue the rest at the front."""
         try:
-            await self._clear_up(batch)
+            await self._resolve_unknown(batch)
             if not batch:
                 return
             nonce = await self._next_nonce()
@@ -189,7 +189,7 @@ class AccountSender:
         late = self._settle(batch, raws, outcomes)
         self._waiting[:0] = late
 
-    async def _clear_up(self, batch: list[_Item]) -> None:
+    async def _resolve_unknown(self, batch: list[_Item]) -> None:
         """Resolve the unknown outcomes. A queued item with the same body gets that outcome and leaves the batch."""
         left, looked = self._unknown, self._looked_height()
         if left is None:

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from dds.client.discovery.holders import LEDGER_TIMEOUT_S
 from dds.client.replicated.heads.holders import has_lapsed, ledger_group
-from dds.node.keep.service import NodeService, Receipted, own_encoding
+from dds.node.keep.service import CommitResult, NodeService, own_encoding
 from dds.node.part import Part
 from dds.primitives.errors import DDSError, InputError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID, id_text
@@ -107,7 +107,7 @@ class AnchorKeeper(Part, ABC):
 
     # -- arrivals ---------------------------------------------------------------------------------------------------------
 
-    def committed(self, done: Receipted) -> None:
+    def committed(self, done: CommitResult) -> None:
         """Called once a share is durable."""
         self.arrived(done.encoding)
         if self._may_be_anchor(done.encoding) and not done.is_repair:
@@ -222,9 +222,9 @@ class AnchorKeeper(Part, ABC):
             due = [row for row in rows if not 0 < row.due_ms - now_ms <= SYNC_EVERY_MS]  # the clock may have been set back
             if not due:
                 return rows[0].due_ms - now_ms if rows else SYNC_EVERY_MS
-            await gather_all([self._attend(row) for row in due])
+            await gather_all([self._sync_or_delete(row) for row in due])
 
-    async def _attend(self, row: Due) -> None:
+    async def _sync_or_delete(self, row: Due) -> None:
         anchor = row.anchor
         held, trashed = await asyncio.to_thread(self._store.shares_of, anchor)
         if not held and not trashed and await self._may_delete(anchor):

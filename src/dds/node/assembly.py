@@ -15,13 +15,13 @@ from dds.node.context import NodeContext
 from dds.node.keep.folds import Folds
 from dds.node.keep.garbage_collector import keep_without_ledger
 from dds.node.keep.manifest_keeper import ManifestKeeper
-from dds.node.keep.routes import NodeFaces, NodeRoutes
-from dds.node.keep.service import NodeService, Receipted
+from dds.node.keep.routes import NodeRoutes, RouteHooks
+from dds.node.keep.service import CommitResult, NodeService
 from dds.node.keep.staging import StagingQuota
 from dds.node.keep.upkeep import StoreKeeper, pace_for
 from dds.node.part import Part
-from dds.node.peers.announcements import AllHeld
-from dds.node.peers.lan_peers import NodeOnLan
+from dds.node.peers.announcements import HoldingsAnnouncer
+from dds.node.peers.lan_peers import LanDiscovery
 from dds.node.peers.provider_lists import ListSender
 from dds.node.peers.reach import NodeReach
 from dds.node.reads.popularity import PopularityCounter
@@ -31,9 +31,9 @@ from dds.node.roles import (
     make_dialback,
     make_edge,
     make_exit,
+    make_garbage_collector,
     make_heads,
     make_home,
-    make_letting_go,
     make_manifest_sync,
     make_meter,
     make_own_losses,
@@ -99,21 +99,21 @@ class Assembly:
         self._heads = make_heads(context, audits, self._service)
         own_client = None if self._heads is None else self._heads.client  # the head keeper stops last, and closes it
         self._logs = self._make_logs(audits)
-        meter, let_go = make_meter(context, audits), make_letting_go(context, audits)
+        meter, collector = make_meter(context, audits), make_garbage_collector(context, audits)
         keepers = [each for each in (self._heads, self._logs) if each is not None]
-        for keeper in keepers if let_go is not None else ():
+        for keeper in keepers if collector is not None else ():
             keeper.is_rolled_back = HeadFile(context.files.root).is_alarmed
         popularity = context.repairs.popularity = PopularityCounter(store, context.files.root) if context.stores else None
         (origin, home), edge = make_home(context), make_edge(context, meter)
         self.edge = None if edge is None else edge.edge
         self._keeper = ManifestKeeper(store, None if audits is None else audits.ledger, HeadFile(context.files.root).is_alarmed)
-        self.routes = self._routes(audits, meter, popularity, let_go)
+        self.routes = self._routes(audits, meter, popularity, collector)
         self.routes.serve_blocks(*(source.block for source in (None if origin is None else origin.origin, self.edge) if source))
         if self.edge is not None:
             self.routes.count_contents(self.edge.popularity.served_bytes)
-        repair = make_repair(context, audits, let_go, own_client)
-        losses = make_own_losses(context, audits, repair, let_go, self._refused)
-        recheck = partial(keep_without_ledger, store, context.announcer) if let_go is None else let_go.recheck
+        repair = make_repair(context, audits, collector, own_client)
+        losses = make_own_losses(context, audits, repair, collector, self._refused)
+        recheck = partial(keep_without_ledger, store, context.announcer) if collector is None else collector.recheck
         pace = replace(
             pace_for(config.trash_window_s), scrub_period_s=config.scrub_period_s, scrub_round_s=config.scrub_round_s
         )
@@ -121,7 +121,7 @@ class Assembly:
         self._lists = next((each for each in providers if isinstance(each, ListSender)), None)
         if self._lists is not None:
             self._lists.logs = context.logs
-        recovery = make_recovery(context, audits, let_go, self._refused)
+        recovery = make_recovery(context, audits, collector, self._refused)
         parts = [
             make_paying(context, purse, audits),
             reach,
@@ -130,7 +130,7 @@ class Assembly:
             context.peers,
             make_rendezvous(context, audits),
             *providers,
-            NodeOnLan(self._node_id, config, context.client, context.peers, context.port) if config.lan else None,
+            LanDiscovery(self._node_id, config, context.client, context.peers, context.port) if config.lan else None,
             *home,
             edge,
             make_dialback(context),
@@ -139,13 +139,13 @@ class Assembly:
             make_asking(context, audits),
             meter,
             popularity,
-            let_go,
+            collector,
             recovery,
             repair,
             *make_exit(context, repair, self._refused, keepers, recovery, own_client),
             losses,
-            self._tiering(repair, let_go, popularity),
-            None if audits is None or let_go is None else audits.sealing(store, let_go, context.repairs.others_wait),
+            self._tiering(repair, collector, popularity),
+            None if audits is None or collector is None else audits.sealing(store, collector, context.repairs.others_wait),
             Folds(store, None if losses is None else losses.damaged, self._committee.includes) if context.stores else None,
             StoreKeeper(
                 store,
@@ -158,9 +158,9 @@ class Assembly:
             self._manifests,
             self._heads,
             self._logs,
-            *self._rooms(audits, let_go),
+            *self._rooms(audits, collector),
             self._keeper,
-            AllHeld(store, context.announcer),
+            HoldingsAnnouncer(store, context.announcer),
         ]
         return [part for part in parts if part is not None]
 
@@ -178,10 +178,10 @@ class Assembly:
 
         return LogKeeper(context.logs, context.store, self._service, context.config.network, self._heads.client, ledger, posted)
 
-    def _rooms(self, audits: NodeAudits | None, let_go: GarbageCollector | None) -> list[Part]:
+    def _rooms(self, audits: NodeAudits | None, collector: GarbageCollector | None) -> list[Part]:
         """Only for a node that is paid to keep heads and logs."""
         context, heads, logs = self._context, self._heads, self._logs
-        if audits is None or let_go is None or heads is None or logs is None:
+        if audits is None or collector is None or heads is None or logs is None:
             return []
         from dds.node.keep.conversion import Conversion
         from dds.node.rooms import RoomHolder
@@ -193,19 +193,19 @@ class Assembly:
         name, is_witness = context.config.network, self._committee.includes
         holder = RoomHolder(context.heads, context.logs, context.store, self._service, name, is_witness, emptied)
         conversion = Conversion(context.key, context.store, audits.ledger, holder.room_known)
-        let_go.subscribe(lambda page: conversion.on_entries(page.entries))
+        collector.subscribe(lambda page: conversion.on_entries(page.entries))
         return [holder, conversion]
 
     def _tiering(
-        self, repair: NodeRepair | None, let_go: GarbageCollector | None, popularity: PopularityCounter | None
+        self, repair: NodeRepair | None, collector: GarbageCollector | None, popularity: PopularityCounter | None
     ) -> Part | None:
         """Only for a paid storage node. Tiering uses the repair client."""
-        if repair is None or let_go is None or popularity is None:
+        if repair is None or collector is None or popularity is None:
             return None
         from dds.node.tiering import SPOOL_DIRECTORY, NodeTiering
 
         tiering = NodeTiering(repair.node, repair.client, repair.ledger, popularity, self._context.files.root / SPOOL_DIRECTORY)
-        tiering.follow(let_go)
+        tiering.follow(collector)
         return tiering
 
     def _routes(
@@ -213,12 +213,12 @@ class Assembly:
         audits: NodeAudits | None,
         meter: PaidMeter | None,
         popularity: PopularityCounter | None,
-        let_go: GarbageCollector | None,
+        collector: GarbageCollector | None,
     ) -> NodeRoutes:
         context, service = self._context, self._service
         if not context.config.ledger:  # with a ledger, earlier assignments are still accepted, then handed over
             service.is_leaving = ExitFiles(context.files.root).is_wished
-        faces = NodeFaces(
+        faces = RouteHooks(
             context.peers.own_record,
             context.peers.shared,
             self._health,
@@ -228,14 +228,14 @@ class Assembly:
             None if audits is None else audits.admission(),
             meter,
             popularity,
-            None if let_go is None else let_go.committed,
+            None if collector is None else collector.committed,
             self._keeper.make_room,
         )
         return NodeRoutes(service, context.pool, self._quota, faces)
 
     # ---- events from requests
 
-    def _committed(self, done: Receipted) -> None:
+    def _committed(self, done: CommitResult) -> None:
         segment_id, manifest = done.encoding.segment_id, done.manifest
         rows = () if manifest is None else manifest.body.segments + manifest.meta.segments
         hinted = any(row.segment_id == segment_id and self._node_id in row.holders for row in rows)

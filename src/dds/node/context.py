@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from dds.client.discovery.network import Purse
 from dds.node.peers.announce import Announcer
 from dds.node.peers.host import PeerHost
-from dds.node.peers.questions import PeerQuestions
+from dds.node.peers.questions import PeerRequests
 from dds.node.reads.repairs import Repairs
 from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.keys import SigningKey
@@ -39,7 +39,7 @@ class NodeContext:
     dht: DHTNode
     client: PeerClient
     peers: PeerHost
-    questions: PeerQuestions
+    questions: PeerRequests
     announcer: Announcer
     purse: Purse | None
     port: Callable[[], int]  # the server's port

@@ -16,7 +16,7 @@ from typing import Final
 
 from dds.client.discovery.segments import open_segment
 from dds.ledger_client.client import LedgerClient
-from dds.node.exit.handover import HandingOver
+from dds.node.exit.handover import ShareHandover
 from dds.node.exit.unpaid import copy_elsewhere
 from dds.node.keep.service import named_segments, own_manifest
 from dds.node.part import Part
@@ -113,7 +113,7 @@ class Denylist(Part):
     async def _hand_over(self, batch: Sequence[SegmentID], ledger: LedgerClient) -> int:
         """Returns the number of shares that no node took."""
         node, network = await own_entry(ledger, self._node.key.public), await self._client.network()
-        handing = HandingOver(self._node.key, node.number, self._node.store, ledger, network, self._client.at_hand)
+        handing = ShareHandover(self._node.key, node.number, self._node.store, ledger, network, self._client.at_hand)
         outcomes = await handing.hand_over(batch)
         newcomers = {each.segment_id: [each.to] for each in outcomes if each.to is not None}
         if newcomers:

@@ -35,7 +35,7 @@ from dds.node.metrics_page import TimedFileOps, add_node_metrics
 from dds.node.peers.announce import Announcer, AnnouncerConfig
 from dds.node.peers.announcements import open_announce_queue, still_held
 from dds.node.peers.host import PeerHost, parse_bootstrap
-from dds.node.peers.questions import PeerQuestions
+from dds.node.peers.questions import PeerRequests
 from dds.node.peers.reach import NodeReach
 from dds.node.reads.repairs import Repairs
 from dds.node.roles import (
@@ -221,7 +221,7 @@ class Node:
             self.refused,
             health=self.health,
             metrics_page=self.metrics_page,
-            on_sweep=self._look_again,
+            on_sweep=self._after_sweep,
         )
         self._parts, self.routes, self.edge = made.parts, made.routes, made.edge
         limits = ServerLimits(bodies_bytes_max=config.memory_bytes_max)
@@ -231,7 +231,7 @@ class Node:
 
     def _peer_host(self, seed: bytes) -> PeerHost:
         table = PeerTable(self.config.network, self.node_id, seed)
-        questions = self._questions = PeerQuestions(self._client, table, lambda: self.peers)
+        questions = self._questions = PeerRequests(self._client, table, lambda: self.peers)
         return PeerHost(
             self._key,
             table,
@@ -351,7 +351,7 @@ class Node:
         }
 
     async def metrics_page(self) -> str:
-        await self._look()
+        await self._refresh_stats()
         return self.metrics.render()
 
     def _describe(self) -> NodeRecord:
@@ -379,11 +379,11 @@ class Node:
         free = self.stats.free_bytes if self._stores else 0
         return free // FREE_STEP_BYTES * FREE_STEP_BYTES
 
-    async def _look(self) -> None:
+    async def _refresh_stats(self) -> None:
         """Refresh the store's statistics, in a thread because that waits for the write lock."""
         self.stats = await asyncio.get_running_loop().run_in_executor(self._pool, self.store.stats)
 
-    async def _look_again(self) -> None:
-        await self._look()
+    async def _after_sweep(self) -> None:
+        await self._refresh_stats()
         self.quota.expire(asyncio.get_running_loop().time())
         self.peers.free_space_is(self._free_bytes())

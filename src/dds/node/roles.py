@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from dds.node.keep.service import NodeService
     from dds.node.origin.part import OriginPart
     from dds.node.reads.meter import PaidMeter
-    from dds.node.reads.paying import PaysForReads
+    from dds.node.reads.paying import ReadPayer
     from dds.node.repair.own_client import OwnClient, RepairContext
     from dds.node.repair.own_losses import OwnLosses
     from dds.node.repair.service import NodeRepair
@@ -54,12 +54,12 @@ def make_purse(config: NodeConfig, files: NodeHome, key: SigningKey) -> Purse | 
     return Purse(key, config.network, files.purse_file, terms, config.ledger_access)
 
 
-def make_paying(node: NodeContext, purse: Purse | None, audits: NodeAudits | None) -> PaysForReads | None:
+def make_paying(node: NodeContext, purse: Purse | None, audits: NodeAudits | None) -> ReadPayer | None:
     if purse is None:
         return None
-    from dds.node.reads.paying import PaysForReads
+    from dds.node.reads.paying import ReadPayer
 
-    return PaysForReads(purse, node.client, None if audits is None else audits.ledger)
+    return ReadPayer(purse, node.client, None if audits is None else audits.ledger)
 
 
 def make_dialback(node: NodeContext) -> DialbackHost:
@@ -98,31 +98,31 @@ def make_home(node: NodeContext) -> tuple[OriginPart | None, list[Part]]:
     gateway = _make_gateway(node, session)
     if session is None or "origin" not in node.config.roles:
         return None, gateway if session is None else [session, *gateway]
-    from dds.node.home.compacting import Compacting
-    from dds.node.home.lending import Lending
-    from dds.node.home.packing import Packing
-    from dds.node.home.renewing import Renewing
-    from dds.node.home.syncing import Syncing
-    from dds.node.home.upgrading import Upgrading
-    from dds.node.home.watching import Watching
+    from dds.node.home.compacting import CompactionJob
+    from dds.node.home.lending import ConnectionLender
+    from dds.node.home.packing import PackingJob
+    from dds.node.home.renewing import RenewalJob
+    from dds.node.home.syncing import CatalogSyncJob
+    from dds.node.home.upgrading import UpgradeJob
+    from dds.node.home.watching import HealthCheckJob
     from dds.node.origin.part import OriginPart
     from dds.node.origin.puts import Origin, OriginParts
     from dds.node.repair.home import HomeRepair
 
     repair = HomeRepair(session)
-    watching = Watching(session, NodeID(node.key.public), repair)
+    watching = HealthCheckJob(session, NodeID(node.key.public), repair)
     origin = OriginPart(Origin(session, node.config, OriginParts(node.key, node.dht, node.addresses)))
     return origin, [
         session,
         origin,
         repair,
         watching,
-        Renewing(session, watching),
-        Upgrading(session),
-        Compacting(session),
-        Packing(session),
-        Syncing(session),
-        Lending(session.home, node.peers.shared),
+        RenewalJob(session, watching),
+        UpgradeJob(session),
+        CompactionJob(session),
+        PackingJob(session),
+        CatalogSyncJob(session),
+        ConnectionLender(session.home, node.peers.shared),
         *gateway,
     ]
 
@@ -216,7 +216,7 @@ def make_provider_index(node: NodeContext, audits: NodeAudits | None) -> list[Pa
     return [index, sender]
 
 
-def make_letting_go(node: NodeContext, audits: NodeAudits | None) -> GarbageCollector | None:
+def make_garbage_collector(node: NodeContext, audits: NodeAudits | None) -> GarbageCollector | None:
     """Only for a paid storage node."""
     return None if audits is None else audits.letting_go(node.store, node.files.root, node.announcer)
 
@@ -367,3 +367,6 @@ def make_meter(node: NodeContext, audits: NodeAudits | None) -> PaidMeter | None
         redeem_epochs=config.settle_epochs,
         sponsored=SponsoredReads(node.key, config.read_price, audits.ledger, node.store, node.pool, wall_clock_ms),
     )
+
+
+make_letting_go = make_garbage_collector  # released name

@@ -16,7 +16,7 @@ from dds.client.session import ClientSession, open_client
 from dds.client.sites.sites import publish, site_names
 from dds.ledger.records import Course
 from dds.node.home.session import HomeSession
-from dds.node.home.syncing import Syncing
+from dds.node.home.syncing import CatalogSyncJob
 from dds.primitives.cid import CID, RAW, cid_of
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
@@ -255,7 +255,7 @@ async def test_puts_share_one_update_and_stand_without_it(tmp_path: Path, caplog
             await client.catalog_sync.sync(rebuild=True)
             client.catalog.rename(first.cid, "by the daemon")
         session = HomeSession(home, NodeConfig("home", NETWORK, roles=("origin",)), Bandwidth(), DHTNode(NETWORK))
-        assert await Syncing(session).rounds.look(1)
+        assert await CatalogSyncJob(session).rounds.look(1)
         await session.stop()
         home.catalog_file.unlink()
         async with open_client(home) as client:

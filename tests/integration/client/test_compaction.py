@@ -23,7 +23,7 @@ from dds.client.read.get import Reading
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession, open_client
 from dds.ledger.records import CONTRACTS, SEGMENTS, Course, contract_id
-from dds.node.home.compacting import Compacting
+from dds.node.home.compacting import CompactionJob
 from dds.node.keep.manifest_exchange import file_all
 from dds.primitives.cid import CID, cid_of, cid_text
 from dds.primitives.errors import UnavailableError
@@ -366,8 +366,8 @@ async def test_the_daemon_pays_only_from_escrow(tmp_path: Path) -> None:
         await blog.paid.ledger.submit(CREATOR, WithdrawEscrow(CONTRACT, contract.withdrawable))
         async with started(desk) as renewing:
             (await renewing.session.network()).learn([node.record() for node in blog.paid.nodes])
-            await Compacting(renewing.session).compact(0)
+            await CompactionJob(renewing.session).compact(0)
             assert needed(blog.home) == before
             await blog.paid.ledger.submit(CREATOR, TopUp(CONTRACT, TOKEN))
-            await Compacting(renewing.session).compact(0)
+            await CompactionJob(renewing.session).compact(0)
         assert await blog.check(*kept) == needed(blog.home) != before

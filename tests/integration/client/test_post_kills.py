@@ -22,7 +22,7 @@ from dds.client.stores.posts.choice import noted_anchor
 from dds.client.stores.posts.post_log import PostLog
 from dds.erasure.geometry import SMALL_CLASS, SMALL_GEOMETRIES, contract_class
 from dds.ledger.records import CONTRACTS, contract_id
-from dds.node.home.packing import AGE_MS_MAX, Packing
+from dds.node.home.packing import AGE_MS_MAX, PackingJob
 from dds.node.home.session import HomeSession
 from dds.primitives.cid import CID
 from dds.primitives.keys import SigningKey
@@ -122,7 +122,7 @@ async def by_a_new_home(writer: Writer) -> None:
 
 async def by_the_daemon(writer: Writer) -> None:
     daemon = HomeSession(writer.home, NodeConfig("home", NETWORK), Bandwidth(), DHTNode(NETWORK))
-    await Packing(daemon).pack(writer.stranger.network.now_ms() + AGE_MS_MAX)
+    await PackingJob(daemon).pack(writer.stranger.network.now_ms() + AGE_MS_MAX)
     await daemon.stop()
     async with open_client(writer.home) as client:
         await writer.check_packed(client)

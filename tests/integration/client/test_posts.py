@@ -25,7 +25,7 @@ from dds.client.sites.sites import publish
 from dds.client.stores.posts.choice import BUSY_MS, wants_anchor
 from dds.client.stores.posts.post_log import PostLog
 from dds.client.write.put import KeptPack, Packed, Put
-from dds.node.home.packing import AGE_MS_MAX, Packing
+from dds.node.home.packing import AGE_MS_MAX, PackingJob
 from dds.node.home.session import HomeSession
 from dds.node.peers.provider_lists import read_lists
 from dds.primitives.cid import CID, cid_of, cid_text, digest_of, parse_cid
@@ -231,7 +231,7 @@ async def test_a_put_stores_a_segment_where_the_log_cannot_take_it_and_the_daemo
         limits = Bandwidth(up=CountingGate(GIB))
         daemon = HomeSession(here.client.home, NodeConfig("home", NETWORK), limits, DHTNode(NETWORK))
         for waited_ms, expected in [(0, "log"), (AGE_MS_MAX, "small")]:
-            await Packing(daemon).pack(here.client.network.now_ms() + waited_ms)
+            await PackingJob(daemon).pack(here.client.network.now_ms() + waited_ms)
             assert (await classes(here.client))["b"] == expected
         assert limits.up.passed_bytes > len(data_of("b")), "packing counts against the node's limit"
         await daemon.stop()

@@ -20,7 +20,7 @@ from dds.client.results import PutOptions
 from dds.client.session import open_client
 from dds.ledger.records import CONTRACTS
 from dds.ledger_host import host
-from dds.node.home.lending import Lending
+from dds.node.home.lending import ConnectionLender
 from dds.primitives.cid import cid_of, cid_text
 from dds.primitives.errors import InputError, NotFoundError
 from dds.primitives.ids import id_text
@@ -214,7 +214,7 @@ async def daemon(home, nodes, monkeypatch):
     started, keep_open = asyncio.Future(), connections.Connections.keep_open
     with monkeypatch.context() as patch:
         patch.setattr(connections.Connections, "keep_open", lambda self: (keep_open(self), started.set_result(self)))
-        running = asyncio.create_task(Lending(home, lambda: [node.record() for node in nodes]).run())
+        running = asyncio.create_task(ConnectionLender(home, lambda: [node.record() for node in nodes]).run())
         await started
     try:
         await started.result().open()

@@ -16,9 +16,9 @@ from dds.client.discovery.network import open_network
 from dds.client.objects.health import troubles
 from dds.client.results import PutOptions
 from dds.ledger.records import ACCOUNTS, contract_id
-from dds.node.home.renewing import Renewing
+from dds.node.home.renewing import RenewalJob
 from dds.node.home.session import HomeSession
-from dds.node.home.watching import Watching
+from dds.node.home.watching import HealthCheckJob
 from dds.node.repair.home import HomeRepair
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import NodeID, id_text
@@ -43,12 +43,12 @@ OWN = NodeID(b"\x07" * 32)
 
 
 @asynccontextmanager
-async def started(desk: LedgerDesk) -> AsyncIterator[Renewing]:
+async def started(desk: LedgerDesk) -> AsyncIterator[RenewalJob]:
     """The parts that look after a home, as each start of the daemon makes them."""
     config = NodeConfig("home", NETWORK, roles=("origin",))
     session = HomeSession(desk.home, config, Bandwidth(), DHTNode(NETWORK), clock_ms=lambda: desk.now_ms[0])
     try:
-        yield Renewing(session, Watching(session, OWN))
+        yield RenewalJob(session, HealthCheckJob(session, OWN))
     finally:
         await session.stop()
 
@@ -188,7 +188,7 @@ async def test_what_its_holders_say_is_remembered_and_told_once(tmp_path: Path, 
         async def pass_hours(count: int) -> list[str]:
             """In a daemon that has just been started; what it says of the home afterwards."""
             session = HomeSession(home, config, Bandwidth(), DHTNode(NETWORK))
-            rounds = Watching(session, OWN).rounds
+            rounds = HealthCheckJob(session, OWN).rounds
             for _ in range(count):
                 now[0] += EPOCH_MS
                 looked.extend([now[0]] * await rounds.look(now[0]))
@@ -230,7 +230,7 @@ async def test_what_lost_fragments_is_repaired_once_that_is_no_mere_silence(tmp_
         async def look(session: HomeSession, mending: HomeRepair) -> int:
             """The next look, 6 hours later, and what the daemon does then."""
             now[0] += 8 * EPOCH_MS
-            assert await Watching(session, OWN, mending).rounds.look(now[0])
+            assert await HealthCheckJob(session, OWN, mending).rounds.look(now[0])
             await mending.work(now[0])
             return there()
 

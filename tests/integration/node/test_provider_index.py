@@ -17,7 +17,7 @@ from dds.node.peers.co_holders import LedgerCoHolders
 from dds.node.peers.host import PeerHost
 from dds.node.peers.index_node import IndexNode
 from dds.node.peers.provider_lists import ListSender, SendingPace, read_lists
-from dds.node.peers.questions import PeerQuestions
+from dds.node.peers.questions import PeerRequests
 from dds.primitives.cid import DAG_CBOR, RAW, cid_from_digest
 from dds.primitives.errors import PeerRefused
 from dds.primitives.ids import id_text
@@ -71,7 +71,7 @@ async def add_index(site, nodes, stack, ledger=None):
     """Restart a site as an index node."""
     client = await stack.enter_async_context(PeerClient(site.key, network=NETWORK))
     table = PeerTable(NETWORK, site.node_id, b"s" * 32)
-    questions = PeerQuestions(client, table, lambda: site.peers)
+    questions = PeerRequests(client, table, lambda: site.peers)
     site.peers = PeerHost(
         site.key,
         table,

@@ -24,7 +24,7 @@ from dds.ledger.records import Holding, room_of
 from dds.ledger.versions import Rules
 from dds.ledger_client.watch import look_up
 from dds.node.audit.rooms import RoomAudits
-from dds.node.exit.handover import HandingOver
+from dds.node.exit.handover import ShareHandover
 from dds.node.keep.conversion import Conversion
 from dds.primitives.errors import ContentRefused, PeerRefused
 from dds.primitives.ids import SegmentID
@@ -121,7 +121,7 @@ async def test_a_room_reserves_quota_and_stores_nothing_through_repair_handover_
         await paid.ledger.submit(leaving.key, SetAsk(leaving.number, 1, 1 << 40, 0))
         async with reader(paid.nodes, leaving.key) as network:
             at_hand = leaving.head_keeper(paid.nodes).client.at_hand
-            handing = HandingOver(leaving.key, leaving.number, leaving.store, paid.ledger, network, at_hand)
+            handing = ShareHandover(leaving.key, leaving.number, leaving.store, paid.ledger, network, at_hand)
             (handed,) = await handing.hand_over([anchor])
         assert handed.to is not None and leaving not in here.holders(anchor)
 

@@ -31,7 +31,7 @@ from dds.ledger.records import (
 from dds.ledger.records import Node as LedgerNode
 from dds.ledger.records import Segment as LedgerSegment
 from dds.node.keep.garbage_collector import GarbageCollector
-from dds.node.keep.service import Receipted
+from dds.node.keep.service import CommitResult
 from dds.primitives.errors import PeerUnreachable
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.keys import SigningKey
@@ -153,7 +153,7 @@ class Node:
         self.store.commit(UPLOAD, OWNER, what, raw_of(what), 0)
         self.said.announce_segment(what.segment_id, 0)
         if reservation:
-            self.job.committed(Receipted(b"", what, 0, None, None), reservation)  # type: ignore[arg-type]
+            self.job.committed(CommitResult(b"", what, 0, None, None), reservation)  # type: ignore[arg-type]
 
     def replace(self) -> None:
         """Somebody else has the share, and has proven it before it is asked about next."""

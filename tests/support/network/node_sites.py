@@ -27,8 +27,8 @@ from dds.node.heads import HeadKeeper
 from dds.node.keep.admission import Admission
 from dds.node.keep.folds import Folds
 from dds.node.keep.manifest_exchange import ManifestExchange
-from dds.node.keep.routes import NodeFaces, NodeRoutes
-from dds.node.keep.service import NodeService, Receipted
+from dds.node.keep.routes import NodeRoutes, RouteHooks
+from dds.node.keep.service import CommitResult, NodeService
 from dds.node.keep.staging import StagingQuota
 from dds.node.log import LogKeeper
 from dds.node.reads.meter import PaidMeter
@@ -128,12 +128,12 @@ class Site:
         async def no_metrics() -> str:
             return ""
 
-        def committed(done: Receipted) -> None:
+        def committed(done: CommitResult) -> None:
             for keeper in self.keepers:
                 keeper.committed(done)
 
         self.keepers = heads, logs = self.head_keeper(nodes, self.ledger), self.log_keeper(nodes, self.ledger)
-        faces = NodeFaces(
+        faces = RouteHooks(
             record=self.record,
             peers=lambda: [node.record() for node in nodes],
             health=lambda: {"ready": True},

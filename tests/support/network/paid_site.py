@@ -16,7 +16,7 @@ from pathlib import Path
 
 from dds.client.payment.channels import Purse, PurseTerms
 from dds.ledger_client.client import open_ledger
-from dds.node.keep.routes import NodeFaces, NodeRoutes
+from dds.node.keep.routes import NodeRoutes, RouteHooks
 from dds.node.keep.service import NodeService
 from dds.node.keep.staging import StagingQuota
 from dds.node.reads.meter import PaidMeter
@@ -78,7 +78,7 @@ async def paid_site(
         async with open_ledger(ledger or desk.home.client_config().ledger, network=NETWORK, key=key) as books:
             now_ms = lambda: time.time_ns() // 1_000_000  # noqa: E731
             meter = PaidMeter(key, NETWORK, policy, directory, books, pool, now_ms, redeem_epochs=24)
-            faces = NodeFaces(
+            faces = RouteHooks(
                 record=lambda: b"",
                 peers=list,
                 health=lambda: {"ready": True},

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from dds.ledger.params import Params
 from dds.ledger.records import Holding, Reservation
 from dds.node.keep.garbage_collector import keep_without_ledger
-from dds.node.keep.service import Receipted
+from dds.node.keep.service import CommitResult
 from dds.primitives.errors import ConfigError, PeerUnreachable, UnavailableError
 from dds.protocol.garbage_collection import grace_epochs
 from dds.storage.fragments.upkeep import Upkeep
@@ -254,5 +254,5 @@ async def test_a_share_that_was_released_between_its_commit_and_the_note_of_it_i
     node.store.stage(UPLOAD, OWNER, content_of(1, 5000))
     node.store.commit(UPLOAD, OWNER, node.what, raw_of(node.what), 0)
     node.store.release(node.what.segment_id, 0, node.what.root())
-    node.job.committed(Receipted(b"", node.what, 0, None, None), RESERVATION)  # type: ignore[arg-type]
+    node.job.committed(CommitResult(b"", node.what, 0, None, None), RESERVATION)  # type: ignore[arg-type]
     assert node.is_held()

@@ -321,14 +321,14 @@ class Witness:
 
     async def _body(self, epoch: int, vote: Vote | None) -> WitnessReport | None:
         """Build the report for epoch + 1: the vote unless already recorded, and the secret that is due. None if neither."""
-        look = partial(_spoken, node_id=self._key.public, epoch=epoch, secret_of=self._secret)
+        look = partial(_report_state, node_id=self._key.public, epoch=epoch, secret_of=self._secret)
         has_voted, secret = await look_up(self._ledger, look)
-        said = None if has_voted else await self._said(epoch, vote)
+        said = None if has_voted else await self._saved_vote(epoch, vote)
         if said is not None:
             return WitnessReport(epoch, said.passed, said.losses, said.commit, secret)
         return WitnessReport(epoch, b"", [], b"", secret) if secret else None
 
-    async def _said(self, epoch: int, vote: Vote | None) -> WitnessReport | None:
+    async def _saved_vote(self, epoch: int, vote: Vote | None) -> WitnessReport | None:
         """Return the vote as first saved. A different one must never be signed."""
         raw = await self._on_disk(self._disk.report, epoch)
         if raw is not None:
@@ -372,7 +372,7 @@ def _seat_in(reader: Reader, *, node_id: bytes, epoch: int) -> EpochRecord | Non
     return record if mine is not None and record is not None and mine.number in record.committee else None
 
 
-def _spoken(reader: Reader, *, node_id: bytes, epoch: int, secret_of: Callable[[int], bytes]) -> tuple[bool, bytes]:
+def _report_state(reader: Reader, *, node_id: bytes, epoch: int, secret_of: Callable[[int], bytes]) -> tuple[bool, bytes]:
     """Return whether the vote on `epoch` is recorded or unwanted, and the secret to reveal now, if any."""
     chain, mine = each(lambda: reader.find(CHAIN), lambda: reader.find(NUMBERS, node_id))
     if chain is None or mine is None or chain.epoch != epoch + 1:

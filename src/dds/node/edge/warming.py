@@ -174,7 +174,7 @@ class Warmer:
                     job.is_walk, job.walk = False, _Walk([Ref(job.content, 0)], {job.content})
                 while job.walk is not None or job.wanted:
                     if job.walk is not None:
-                        await self._walk_on(job, job.walk, source)
+                        await self._continue_walk(job, job.walk, source)
                     if job.wanted and (job.walk is None or self._line.empty()):  # a reader is waiting for just these
                         await self._fetch(job, source, [job.wanted.popitem(last=False)[0] for _ in _batch(job.wanted)])
                     if self._line.qsize() and loop.time() - began > SLICE_S:
@@ -205,11 +205,11 @@ class Warmer:
             await self._shelf.keep(job.content, blocks)
         return blocks
 
-    async def _walk_on(self, job: _Job, walk: _Walk, source: _Source) -> None:
+    async def _continue_walk(self, job: _Job, walk: _Walk, source: _Source) -> None:
         """Fetch the object's next few blocks in reading order, while they are worth caching, up to WALK_BLOCKS_MAX."""
         refs = [walk.waiting.pop() for _ in _batch(walk.waiting)]
         found: list[Ref] = []
-        for ref, block in await self._at_hand(job, source, refs):
+        for ref, block in await self._inner_blocks(job, source, refs):
             for child in child_refs(ref.start, _links_of(ref, block)):
                 if child.cid not in walk.seen and len(walk.seen) < WALK_BLOCKS_MAX:
                     walk.seen.add(child.cid)
@@ -218,7 +218,7 @@ class Warmer:
         if not walk.waiting:
             job.walk = None
 
-    async def _at_hand(self, job: _Job, source: _Source, refs: Sequence[Ref]) -> list[tuple[Ref, bytes]]:
+    async def _inner_blocks(self, job: _Job, source: _Source, refs: Sequence[Ref]) -> list[tuple[Ref, bytes]]:
         """Return the inner blocks among these, from the cache or the network. Leaves are only fetched."""
         here = [(ref, await self._shelf.peek(ref.cid) if codec_of(ref.cid) != RAW else None) for ref in refs]
         absent = [ref for ref, block in here if block is None]

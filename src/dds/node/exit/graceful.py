@@ -74,9 +74,9 @@ class GracefulExit(Part):
                 self.notes = None
                 event(_log, logging.INFO, "staying after all: what is new is taken again")
         elif now() >= self._retry_at_s:
-            self._retry_at_s = now() + await self._try_to_go_on()
+            self._retry_at_s = now() + await self._try_pass()
 
-    async def _try_to_go_on(self) -> float:
+    async def _try_pass(self) -> float:
         """Returns the seconds until the next pass."""
         try:
             return await self.go_on()

@@ -41,7 +41,7 @@ TOO_FEW: Final = "too few other nodes can accept them now"
 
 
 @dataclass(frozen=True, slots=True)
-class Handed:
+class HandoverResult:
     """The outcome for one segment: the new holder in `to`, or a `problem`. Neither is set if the node held no share."""
 
     segment_id: SegmentID
@@ -59,7 +59,7 @@ class _Share:
 
 
 @dataclass(frozen=True, slots=True)
-class HandingOver:
+class ShareHandover:
     key: SigningKey
     number: int  # on the ledger
     store: FragmentStore
@@ -67,7 +67,7 @@ class HandingOver:
     network: Network
     at_hand: AtHand
 
-    async def hand_over(self, segments: Sequence[SegmentID]) -> list[Handed]:
+    async def hand_over(self, segments: Sequence[SegmentID]) -> list[HandoverResult]:
         """Hand over as many of the shares as other nodes can take now.
 
         Raises:
@@ -79,15 +79,15 @@ class HandingOver:
         refused = await self._draw([share for share in shares if not share.is_awaited])
         room = asyncio.Semaphore(SHARES_AT_ONCE)
 
-        async def bring(share: _Share) -> Handed | tuple[_Share, NewShare]:
+        async def bring(share: _Share) -> HandoverResult | tuple[_Share, NewShare]:
             async with room:
                 try:
-                    return await self._bring(share)
+                    return await self._transfer(share)
                 except DDSError as error:
-                    return Handed(share.segment_id, problem=error.message)
+                    return HandoverResult(share.segment_id, problem=error.message)
 
         brought = await gather_all([bring(share) for share in shares if share.segment_id not in refused])
-        done = [each for each in brought if isinstance(each, Handed)]
+        done = [each for each in brought if isinstance(each, HandoverResult)]
         return [*refused.values(), *done, *await self._tell([each for each in brought if isinstance(each, tuple)])]
 
     def _own(self, segment_id: SegmentID, entry: Segment | None, epoch: int) -> _Share | None:
@@ -98,7 +98,7 @@ class HandingOver:
                 return _Share(segment_id, index, each.bytes, taker is not None and epoch < taker.expires_epoch)
         return None
 
-    async def _draw(self, shares: Sequence[_Share]) -> Mapping[SegmentID, Handed]:
+    async def _draw(self, shares: Sequence[_Share]) -> Mapping[SegmentID, HandoverResult]:
         """Have the ledger select successors. Returns the segments that got none."""
         bodies = [HandOver(share.segment_id, [share.index]) for share in shares]
         outcomes = await self.ledger.submit_many(self.key, bodies) if bodies else []
@@ -106,10 +106,10 @@ class HandingOver:
         for share, outcome in zip(shares, outcomes, strict=True):
             if isinstance(outcome, LedgerRefused) and outcome.refusal != AWAITED:
                 problem = "" if outcome.refusal in GONE else TOO_FEW if outcome.refusal == NO_NODES else outcome.message
-                refused[share.segment_id] = Handed(share.segment_id, problem=problem)
+                refused[share.segment_id] = HandoverResult(share.segment_id, problem=problem)
         return refused
 
-    async def _bring(self, share: _Share) -> Handed | tuple[_Share, NewShare]:
+    async def _transfer(self, share: _Share) -> HandoverResult | tuple[_Share, NewShare]:
         """Send the successor its share and collect its receipt.
 
         Raises:
@@ -118,14 +118,14 @@ class HandingOver:
         known = await assigned(self.ledger, share.segment_id)
         taker = known.pending.get(share.index)
         if taker is None:
-            return Handed(share.segment_id, problem="its successor was penalized or missed the deadline")
+            return HandoverResult(share.segment_id, problem="its successor was penalized or missed the deadline")
         new = await self._new_share(share, known, taker)
         if new is None or not await copy_share(new, self.at_hand):
             return await self._rebuild(share)
         _, ticket = await self.ledger.proven([(SEGMENTS, share.segment_id)])
         if not new.problem and await new.commit(None, ticket):
             return share, new
-        return Handed(share.segment_id, problem=f"node {id_text(taker)[:8]} did not accept it: {new.problem}")
+        return HandoverResult(share.segment_id, problem=f"node {id_text(taker)[:8]} did not accept it: {new.problem}")
 
     async def _new_share(self, share: _Share, known: Assigned, taker: NodeID) -> NewShare | None:
         """Returns None if this node has no part of the segment."""
@@ -148,21 +148,21 @@ class HandingOver:
             return share.index in reply.indices
         return False
 
-    async def _rebuild(self, share: _Share) -> Handed:
+    async def _rebuild(self, share: _Share) -> HandoverResult:
         """Rebuild the share on the successor from the other holders' fragments."""
         made = await repair_segment(self.network, self.ledger, share.segment_id, at_hand=self.at_hand)
         to = made.made.get(share.index)
         problem = made.problem or "the fragments lost from this disk cannot be rebuilt now"
-        return Handed(share.segment_id, to, share.size, "" if to else problem)
+        return HandoverResult(share.segment_id, to, share.size, "" if to else problem)
 
-    async def _tell(self, brought: Sequence[tuple[_Share, NewShare]]) -> list[Handed]:
+    async def _tell(self, brought: Sequence[tuple[_Share, NewShare]]) -> list[HandoverResult]:
         """Submit the successors' receipts to the ledger."""
         bodies = [AddReceipts(share.segment_id, [new.receipt]) for share, new in brought]
         outcomes = await self.ledger.submit_many(self.key, bodies) if bodies else []
         return [
-            Handed(share.segment_id, problem=outcome.message)
+            HandoverResult(share.segment_id, problem=outcome.message)
             if isinstance(outcome, LedgerRefused)
-            else Handed(share.segment_id, new.place.node, share.size)
+            else HandoverResult(share.segment_id, new.place.node, share.size)
             for (share, new), outcome in zip(brought, outcomes, strict=True)
         ]
 
@@ -178,3 +178,9 @@ async def copy_share(new: NewShare, at_hand: AtHand) -> bool:
                 return False
             await new.add({stripe: data})
     return True
+
+
+Handed = HandoverResult  # released name
+
+
+HandingOver = ShareHandover  # released name

@@ -21,7 +21,7 @@ from dds.ledger.requirements import capacity_least
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.node.exit.graceful import SEGMENTS_AT_ONCE, GracefulExit
-from dds.node.exit.handover import HandingOver
+from dds.node.exit.handover import ShareHandover
 from dds.node.repair.inventory import assigned_here, own_entry
 from dds.node.repair.manifests import hand_on
 from dds.node.repair.own_client import OwnClient, RepairContext
@@ -117,7 +117,7 @@ class PaidExit(GracefulExit):
         """Make one pass, which stops if the exit is cancelled. Returns whether the node held anything."""
         had_any = False
         network, newcomers = await self._client.network(), dict[SegmentID, list[NodeID]]()
-        handing = HandingOver(self._node.key, node.number, self._node.store, self._ledger, network, self._client.at_hand)
+        handing = ShareHandover(self._node.key, node.number, self._node.store, self._ledger, network, self._client.at_hand)
         waiting, left, left_bytes = Counter[str](), node.assignments, node.promised_bytes
         async for page in assigned_here(self._ledger, node.number):
             for at in range(0, len(page), SEGMENTS_AT_ONCE):

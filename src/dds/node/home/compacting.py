@@ -9,7 +9,7 @@ from typing import Final
 
 from dds.client.maintenance.compaction.compaction import DAEMON_BYTES_MAX, Compaction
 from dds.client.payment.offers import Offer, accept
-from dds.node.home.rounds import Rounds
+from dds.node.home.rounds import ScheduledJob
 from dds.node.home.session import HomeSession
 from dds.node.home.syncing import releasing
 from dds.node.part import Part
@@ -22,10 +22,10 @@ COMPACT_EVERY_MS: Final = 24 * 3_600_000
 _log: Final = logging.getLogger("dds.home")
 
 
-class Compacting(Part):
+class CompactionJob(Part):
     def __init__(self, session: HomeSession) -> None:
         self._session = session
-        self.rounds = Rounds("compact", COMPACT_EVERY_MS, session, self.compact)
+        self.rounds = ScheduledJob("compact", COMPACT_EVERY_MS, session, self.compact)
 
     def jobs(self) -> Mapping[str, Worker]:
         return {"home-compact": self.rounds}
@@ -55,3 +55,6 @@ def _from_escrow(offer: Offer) -> bool:
     if offer.deposit:
         raise InputError("the escrow cannot advance the rent of a repacked segment: run 'dds compact'")
     return True
+
+
+Compacting = CompactionJob  # released name

@@ -23,7 +23,7 @@ from dds.transport.borrowing import lend, socket_name
 from dds.transport.client import PeerClient
 
 
-class Lending(Part):
+class ConnectionLender(Part):
     def __init__(self, home: Home, peers: Callable[[], list[bytes]]) -> None:
         """`peers`: signed records of the nodes that the daemon knows."""
         self._home, self._peers = home, peers
@@ -60,3 +60,6 @@ class Lending(Part):
         with socket.socket(socket.AF_UNIX) as listening:
             listening.bind(socket_name(self._home.root, network.key, network.name))
             return await asyncio.start_unix_server(accept, sock=listening.dup(), backlog=socket.SOMAXCONN)
+
+
+Lending = ConnectionLender  # released name

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Mapping
 from typing import Final
 
-from dds.node.home.rounds import Rounds
+from dds.node.home.rounds import ScheduledJob
 from dds.node.home.session import HomeSession
 from dds.node.part import Part
 from dds.primitives.errors import NotFoundError
@@ -22,10 +22,10 @@ POST_OVERHEAD_BYTES: Final = 1400  # a post's approximate size in the log, witho
 _log: Final = logging.getLogger("dds.home")
 
 
-class Packing(Part):
+class PackingJob(Part):
     def __init__(self, session: HomeSession) -> None:
         self._session = session
-        self.rounds = Rounds("packing", LOOK_EVERY_MS, session, self.pack)
+        self.rounds = ScheduledJob("packing", LOOK_EVERY_MS, session, self.pack)
 
     def jobs(self) -> Mapping[str, Worker]:
         return {"home-packing": self.rounds}
@@ -45,3 +45,6 @@ class Packing(Part):
                 except NotFoundError:  # the log has expired
                     return
             event(_log, logging.INFO, "log packed", posts=len(posts))
+
+
+Packing = PackingJob  # released name

@@ -17,9 +17,9 @@ from dds.client.payment.auto_renewal import fund_renewals
 from dds.client.payment.renewal_budget import is_supported, provide_budget
 from dds.ledger.records import PARAMS
 from dds.node.home.reviving import revive_kept
-from dds.node.home.rounds import Rounds
+from dds.node.home.rounds import ScheduledJob
 from dds.node.home.session import HomeSession
-from dds.node.home.watching import Watching
+from dds.node.home.watching import HealthCheckJob
 from dds.node.part import Part
 from dds.primitives.amounts import parse_epochs
 from dds.primitives.errors import DDSError
@@ -35,10 +35,10 @@ FRESH_MS: Final = 24 * 3_600_000  # the maximum age of a health check
 _log: Final = logging.getLogger("dds.home")
 
 
-class Renewing(Part):
-    def __init__(self, session: HomeSession, watching: Watching) -> None:
+class RenewalJob(Part):
+    def __init__(self, session: HomeSession, watching: HealthCheckJob) -> None:
         self.session, self._watching = session, watching
-        self.rounds = Rounds("renew", RENEW_EVERY_MS, session, self.renew, self.pace_ms)
+        self.rounds = ScheduledJob("renew", RENEW_EVERY_MS, session, self.renew, self.pace_ms)
         self._epoch_ms = 0  # the ledger's; 0: not known yet
         self._is_short = False  # too little money for automatic renewal; logged once
 
@@ -100,3 +100,6 @@ class Renewing(Part):
             return RENEW_EVERY_MS
         term_ms = min(parse_epochs(keep.term, self._epoch_ms) for keep in keeps.values()) * self._epoch_ms
         return max(PACE_MS_MIN, term_ms // LOOKS_PER_TERM)
+
+
+Renewing = RenewalJob  # released name

@@ -23,7 +23,7 @@ RETRY_MS: Final = 10 * 60_000  # after a failed or interrupted run
 JITTER_PART: Final = 4  # runs vary by 1/N of the interval, so that homes do not act in step
 
 
-class Rounds(Worker):
+class ScheduledJob(Worker):
     """One scheduled job of a home. `work` receives the time. `pace_ms` may return a shorter interval than `every_ms`."""
 
     def __init__(
@@ -70,3 +70,6 @@ class Rounds(Worker):
 
 def _jitter(most_ms: int) -> int:
     return secrets.randbelow(2 * most_ms + 1) - most_ms
+
+
+Rounds = ScheduledJob  # released name

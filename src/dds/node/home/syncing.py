@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from typing import Final
 
-from dds.node.home.rounds import Rounds
+from dds.node.home.rounds import ScheduledJob
 from dds.node.home.session import HomeSession
 from dds.node.part import Part
 from dds.runtime.logs import event
@@ -21,10 +21,10 @@ IDLE_SYNC_EVERY_MS: Final = 3_600_000
 _log: Final = logging.getLogger("dds.home")
 
 
-class Syncing(Part):
+class CatalogSyncJob(Part):
     def __init__(self, session: HomeSession) -> None:
         self._session, self._synced_ms = session, 0
-        self.rounds = Rounds("catalog", SYNC_EVERY_MS, session, self.sync)
+        self.rounds = ScheduledJob("catalog", SYNC_EVERY_MS, session, self.sync)
 
     def jobs(self) -> Mapping[str, Worker]:
         return {"home-catalog": self.rounds}
@@ -56,3 +56,6 @@ async def releasing(session: HomeSession) -> AsyncIterator[None]:
         return
     async with session.client() as client, client.catalog_sync.releasing():
         yield
+
+
+Syncing = CatalogSyncJob  # released name

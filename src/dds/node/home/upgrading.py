@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from dds.client.maintenance.tiering.upgrade import Upgrader, upgradable_contents
-from dds.node.home.rounds import Rounds
+from dds.node.home.rounds import ScheduledJob
 from dds.node.home.session import HomeSession
 from dds.node.part import Part
 from dds.primitives.cid import cid_text
@@ -21,10 +21,10 @@ UPGRADE_EVERY_MS: Final = 6 * 3_600_000
 _log: Final = logging.getLogger("dds.home")
 
 
-class Upgrading(Part):
+class UpgradeJob(Part):
     def __init__(self, session: HomeSession) -> None:
         self._session = session
-        self.rounds = Rounds("upgrade", UPGRADE_EVERY_MS, session, self.upgrade)
+        self.rounds = ScheduledJob("upgrade", UPGRADE_EVERY_MS, session, self.upgrade)
 
     def jobs(self) -> Mapping[str, Worker]:
         return {"home-upgrade": self.rounds}
@@ -48,3 +48,6 @@ class Upgrading(Part):
             event(_log, logging.INFO, "upgraded", contents=len(result.upgraded))
         for content, error in result.failed.items():
             event(_log, logging.WARNING, "not upgraded", content=cid_text(content), error=error)
+
+
+Upgrading = UpgradeJob  # released name

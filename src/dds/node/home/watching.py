@@ -14,7 +14,7 @@ from typing import Final, Protocol
 from dds.client.objects.dependencies import stored_until
 from dds.client.objects.health import Seen, has_worsened, look
 from dds.client.objects.home_terms import MANIFESTS_PATIENCE_S, noted_terms
-from dds.node.home.rounds import Rounds
+from dds.node.home.rounds import ScheduledJob
 from dds.node.home.session import HomeSession
 from dds.node.part import Part
 from dds.primitives.cid import cid_text
@@ -37,12 +37,12 @@ class Repairer(Protocol):
     async def see(self, seen: Seen, now_ms: int) -> None: ...
 
 
-class Watching(Part):
+class HealthCheckJob(Part):
     """`own`: the daemon's node."""
 
     def __init__(self, session: HomeSession, own: NodeID, mending: Repairer | None = None) -> None:
         self._session, self._own, self._repairer = session, own, mending
-        self.rounds = Rounds(WATCH, WATCH_EVERY_MS, session, self.look)
+        self.rounds = ScheduledJob(WATCH, WATCH_EVERY_MS, session, self.look)
 
     def jobs(self) -> Mapping[str, Worker]:
         return {"home-watch": self.rounds}
@@ -66,10 +66,10 @@ class Watching(Part):
         if self._repairer is not None:
             await self._repairer.see(seen, now_ms)
         looked_ms = max((each.looked_ms for each in before.values()), default=0)
-        await asyncio.to_thread(_tell_ends, catalog, looked_ms, now_ms)
+        await asyncio.to_thread(_log_expiring, catalog, looked_ms, now_ms)
 
 
-def _tell_ends(catalog: Catalog, before_ms: int, now_ms: int) -> None:
+def _log_expiring(catalog: Catalog, before_ms: int, now_ms: int) -> None:
     """Log the objects that have come close to expiry since the last check. Ledger renewals count until their money runs out."""
     found = noted_terms(catalog)
     until = stored_until(found.notes, found.terms, now_ms)
@@ -78,3 +78,6 @@ def _tell_ends(catalog: Catalog, before_ms: int, now_ms: int) -> None:
         from_ms = ends_ms - soon_ms(end.ends_ms - end.since_ms)
         if before_ms < from_ms <= now_ms < ends_ms:
             event(_log, logging.WARNING, "content ends soon", content=cid_text(cid), ends_ms=ends_ms)
+
+
+Watching = HealthCheckJob  # released name

@@ -198,7 +198,7 @@ class Admission:
 
     def _open_segment(self, segment_id: bytes, ticket: bytes) -> tuple[Head, Segment]:
         try:
-            head, (entry,) = self._believe(ticket)
+            head, (entry,) = self._verify_ticket(ticket)
             segment = _proven(entry, SEGMENTS, segment_id, head)
         except (FormatError, ValueError, msgspec.MsgspecError) as error:
             raise PaymentRequired(f"invalid ticket: {error}") from None
@@ -229,7 +229,7 @@ class Admission:
         if not ticket:
             raise PaymentRequired("this is a paid node: a commit needs a reservation ticket")
         try:
-            head, (reserved, paying) = self._believe(ticket)
+            head, (reserved, paying) = self._verify_ticket(ticket)
             reservation = _proven(reserved, RESERVATIONS, identifier, head)
             contract = _proven(paying, CONTRACTS, reservation.contract, head)
         except (FormatError, ValueError, msgspec.MsgspecError) as error:
@@ -239,7 +239,7 @@ class Admission:
         self._check_age(head, TICKET_MS_MAX)
         return head, reservation
 
-    def _believe(self, ticket: bytes) -> tuple[Head, list[ProvenEntry]]:
+    def _verify_ticket(self, ticket: bytes) -> tuple[Head, list[ProvenEntry]]:
         """Verify that this node's ledger signed the ticket, and return its entries.
 
         Raises:

@@ -34,7 +34,7 @@ from dds.ledger_client.epoch_worker import EpochWorker
 from dds.ledger_client.watch import EpochClock
 from dds.node.keep.assignment_tracker import LOG_FILE, AssignmentTracker, Verdicts
 from dds.node.keep.ledger_history import HistoryPort
-from dds.node.keep.service import Receipted
+from dds.node.keep.service import CommitResult
 from dds.node.part import Part
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import ID_BYTES, NodeID, SegmentID, id_text
@@ -108,13 +108,13 @@ class GarbageCollector(Part):
         said: Announcements,
         metrics: Registry,
     ) -> None:
-        self._store, self._said = store, said
+        self._store, self._announcer = store, said
         self._notes = UnassignedLog(directory / LOG_FILE)
         self.fates = AssignmentTracker(node_id, store, ledger, self._notes, directory)
         self._clock = EpochClock(ledger)
         self._turn = threading.Lock()  # serializes commits and releases, which both check before they act
         self.kept: Kept | None = None  # as of the last full scan
-        self._said_kept = False
+        self._has_logged_kept = False
         self._subscribers: list[Callable[[SegmentPage], None]] = []
         self._add_metrics(metrics)
         self._moved = metrics.counter("dds_unassigned_shares_total", "Shares that the ledger no longer assigns here.", "what")
@@ -152,7 +152,7 @@ class GarbageCollector(Part):
     def close(self) -> None:
         self._notes.close()
 
-    def committed(self, done: Receipted, reservation: bytes) -> None:
+    def committed(self, done: CommitResult, reservation: bytes) -> None:
         """Record a durable share before its receipt is sent. Blocks on the disk."""
         share = HoldKey(done.encoding.segment_id, done.encoding.root(), done.index)
         with self._turn:
@@ -207,13 +207,13 @@ class GarbageCollector(Part):
             await asyncio.sleep(STEP_PAUSE_S)
         await asyncio.to_thread(self._notes.set_cursor, b"")
         if not first:
-            self._say_kept(kept)
+            self._report_kept(kept)
         return released
 
-    def _say_kept(self, kept: Kept) -> None:
+    def _report_kept(self, kept: Kept) -> None:
         self.kept = kept
-        if kept.without_ledger_bytes and not self._said_kept:
-            self._said_kept = True
+        if kept.without_ledger_bytes and not self._has_logged_kept:
+            self._has_logged_kept = True
             said = "shares that the ledger never assigned here stay, and it pays for none"
             event(_log, logging.INFO, said, bytes=kept.without_ledger_bytes)
 
@@ -242,7 +242,7 @@ class GarbageCollector(Part):
                 kept.until_ms = until_ms if kept.until_ms is None else min(until_ms, kept.until_ms)
 
     async def _restore(self, holds: Sequence[HoldKey]) -> None:
-        self._moved.add(await restore_all(self._store, self._said, sorted(holds)), "restored")
+        self._moved.add(await restore_all(self._store, self._announcer, sorted(holds)), "restored")
 
     async def _release(self, hold: HoldKey, epoch: int) -> bool:
         """Move a share to the trash, unless it was committed again since the ledger was read. Returns whether it moved."""
@@ -250,7 +250,7 @@ class GarbageCollector(Part):
             return False
         (left,) = await asyncio.to_thread(self._store.holding, [hold.segment])
         if hold.place not in left:
-            self._said.withdraw_segment(hold.segment, hold.place)
+            self._announcer.withdraw_segment(hold.segment, hold.place)
         self._moved.add(1, "released")
         event(_log, logging.INFO, "let go", segment=id_text(hold.segment), index=hold.place)
         return True

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, ParamSpec, TypeVar
 
 from dds.node.keep.admission import TICKET_BYTES_MAX, Admission, is_for_repair
 from dds.node.keep.receiving import receive_fragment, receive_frames
-from dds.node.keep.service import NodeService, Receipted, check_read_request
+from dds.node.keep.service import CommitResult, NodeService, check_read_request
 from dds.node.keep.staging import Staged, StagingQuota
 from dds.node.reads.port import Blocks, Fragments
 from dds.primitives.cid import CID, cid_text, parse_cid
@@ -93,19 +93,19 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class NodeFaces:
+class RouteHooks:
     """The routes' hooks into the daemon. All are called on the event loop and must be quick."""
 
     record: Callable[[], bytes]  # the node's current signed record
     peers: Callable[[], list[bytes]]  # signed records of other nodes
     health: Callable[[], dict[str, object]]  # "ready" says whether the node serves
     metrics: Callable[[], Awaitable[str]]  # the Prometheus page
-    committed: Callable[[Receipted], None]  # called when a share is durable
+    committed: Callable[[CommitResult], None]  # called when a share is durable
     published: Callable[[Manifest], None]  # called when a manifest is durable
     admission: Admission | None = None  # on a paid node
     meter: ReadingMeter | None = None  # on a node that is paid for reads
     popularity: PopularityCounter | None = None  # on a storage node
-    reserved: Callable[[Receipted, bytes], None] | None = (
+    reserved: Callable[[CommitResult, bytes], None] | None = (
         None  # on a paid node, called after a commit under a reservation; blocks
     )
     make_room: Callable[[Manifest], Awaitable[bool]] | None = None  # for a rejected manifest; may query the ledger
@@ -114,7 +114,7 @@ class NodeFaces:
 class NodeRoutes:
     """A node's request handlers."""
 
-    def __init__(self, service: NodeService, pool: Executor, quota: StagingQuota, faces: NodeFaces) -> None:
+    def __init__(self, service: NodeService, pool: Executor, quota: StagingQuota, faces: RouteHooks) -> None:
         self._service, self._pool, self._quota, self._faces = service, pool, quota, faces
         self._counting, self._is_counted = asyncio.Lock(), False  # for counting what an earlier run left staged
         self._block_sources: tuple[BlockSource, ...] = ()
@@ -456,3 +456,6 @@ def _hex(text: str, length: int, what: str) -> bytes:
     if len(raw) != length or raw.hex() != text:
         raise InputError(f"not a valid {what}", hint=f"{2 * length} lower-case hexadecimal digits")
     return raw
+
+
+NodeFaces = RouteHooks  # released name

@@ -67,7 +67,7 @@ ENCODINGS_BYTES_MAX = RECORD_BYTES_MAX  # together in one content reply
 
 
 @dataclass(frozen=True, slots=True)
-class Receipted:
+class CommitResult:
     """The result of a commit."""
 
     receipt: bytes  # signed
@@ -136,7 +136,7 @@ class NodeService:
         self._store.abort(upload, owner)
         return self.left(owner, upload)
 
-    def commit(self, owner: NodeID, request: CommitRequest, bytes_max: int | None = None) -> Receipted:
+    def commit(self, owner: NodeID, request: CommitRequest, bytes_max: int | None = None) -> CommitResult:
         """Make a share permanent and return its receipt. Idempotent.
 
         Raises:
@@ -166,7 +166,7 @@ class NodeService:
         upload = UploadID(request.upload)
         held = self._store.commit(upload, owner, encoding, request.encoding, request.index, request.inline, note, room)
         receipt = self._receipt(encoding, request.index, held, request.contract)
-        return Receipted(receipt, encoding, request.index, manifest, self.left(owner, upload), held.manifest_kept)
+        return CommitResult(receipt, encoding, request.index, manifest, self.left(owner, upload), held.manifest_kept)
 
     def keep_manifest(self, raw: bytes) -> tuple[Manifest, bool]:
         """Store a manifest that names a segment held here, or that replaces its publisher's manifest after a compaction.
@@ -410,3 +410,6 @@ def _signer(encoding: bytes) -> bytes:
 
 def own_encoding(raw: bytes) -> EncodingRecord:
     return decode_encoding(decode(raw, Signed, max_bytes=RECORD_BYTES_MAX + ENVELOPE_BYTES_MAX).payload)
+
+
+Receipted = CommitResult  # released name

@@ -142,7 +142,7 @@ class OriginPacks:
 
     def _begin(self, pack: Pack) -> None:
         self._packs.update({job.id: pack for job in pack.jobs})
-        self._spawn(self._see_through(pack))
+        self._spawn(self._complete(pack))
 
     def _spawn(self, work: Awaitable[None]) -> None:
         task = asyncio.ensure_future(work)
@@ -151,7 +151,7 @@ class OriginPacks:
 
     # ---- a pack's life
 
-    async def _see_through(self, pack: Pack) -> None:
+    async def _complete(self, pack: Pack) -> None:
         pause_s = RETRY_S_MIN
         for job in pack.jobs:
             await job.opened.wait()
@@ -183,7 +183,7 @@ class OriginPacks:
         """
         was_stored = pack.is_stored or any(job.saved.state == DONE for job in pack.jobs)
         wanted = [job for job in pack.jobs if job.is_pending or not was_stored]
-        whole = [job for job in wanted if await self._is_whole(job)]
+        whole = [job for job in wanted if await self._is_intact(job)]
         if not any(job.is_pending for job in whole):
             return
         with within_quotes(pack.jobs):
@@ -210,7 +210,7 @@ class OriginPacks:
 
         await gather_all([put(job) for job in whole])
 
-    async def _is_whole(self, job: Job) -> bool:
+    async def _is_intact(self, job: Job) -> bool:
         """A damaged or unreadable copy must not delay the others."""
         if job.blocks is None:
             return False

@@ -216,9 +216,9 @@ class Announcer(Part):
 
     def addresses_changed(self) -> None:
         """Repeat all announcements with the new addresses, at the usual rate."""
-        self._say_all_again()
+        self._announce_all_again()
 
-    def _say_all_again(self) -> None:
+    def _announce_all_again(self) -> None:
         self._renewing_from = 0
         self._wake()
 
@@ -247,7 +247,7 @@ class Announcer(Part):
     async def _verify(self, queue: AnnounceQueue) -> None:
         if await self._is_forgotten(queue):
             log.warning("the DHT lost this node's announcements; announcing everything again")
-            self._say_all_again()
+            self._announce_all_again()
 
     async def _is_forgotten(self, queue: AnnounceQueue) -> bool:
         """Whether the DHT lacks most of a sample of announcements that were sent and are not due yet."""
@@ -278,7 +278,7 @@ class Announcer(Part):
         found, batch = await asyncio.to_thread(self._take, queue, room)
         pacer.give_back(room - len(batch))
         if batch:
-            await self._say(queue, batch)
+            await self._send_batch(queue, batch)
         if room < BATCH_MAX:
             return Wait(BATCH_MAX / self._config.puts_per_s)
         if batch:
@@ -315,7 +315,7 @@ class Announcer(Part):
             queue.remove([each.announcement for each in found if each.id not in kept])
         return len(found), batch
 
-    async def _say(self, queue: AnnounceQueue, batch: Sequence[Queued]) -> None:
+    async def _send_batch(self, queue: AnnounceQueue, batch: Sequence[Queued]) -> None:
         outcomes = await asyncio.gather(*(self._put(each, len(queue)) for each in batch))
         now_ms, count = self._clock_ms(), len(queue)
         turns = [

@@ -73,7 +73,7 @@ def still_held(store: FragmentStore, announcements: Sequence[Announcement]) -> l
     return verdicts
 
 
-class AllHeld(Part):
+class HoldingsAnnouncer(Part):
     """Offers what the store holds to the announcer, after the start and after each rebuild of its queue."""
 
     def __init__(self, store: FragmentStore, announcer: Announcer) -> None:
@@ -114,3 +114,6 @@ def _held_in_slices(store: FragmentStore, first: int, last: int, limit: int) -> 
     ]
     shares = store.shares_between(low, high, limit)
     return [*held, *(Announcement(SEGMENT_PROVIDER.code, segment, str(index)) for segment, index in shares)][:limit]
+
+
+AllHeld = HoldingsAnnouncer  # released name

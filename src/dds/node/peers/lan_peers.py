@@ -13,7 +13,7 @@ from dds.transport.client import PeerClient
 from dds.transport.lan import LanService
 
 
-class NodeOnLan(Part):
+class LanDiscovery(Part):
     """`port` returns the server's port."""
 
     def __init__(
@@ -33,3 +33,6 @@ class NodeOnLan(Part):
 
     def health(self) -> Mapping[str, object]:
         return {} if self._lan is None else {"lan": len(self._lan.answered)}
+
+
+NodeOnLan = LanDiscovery  # released name

@@ -185,7 +185,7 @@ class PortKeeper:
                 log.info("no port is mapped: %s", error.message)
                 await self._give_back(router, mapped)
                 continue
-            if (problem := _not_outside(mapped)) is not None:
+            if (problem := _why_not_public(mapped)) is not None:
                 log.warning("the router maps ports, but %s", problem)
                 await self._give_back(router, mapped)
                 continue
@@ -219,7 +219,7 @@ def _outside(mapped: Sequence[Mapped]) -> list[tuple[str, int]]:
     return [(each.host, each.external_port) for each in mapped]
 
 
-def _not_outside(mapped: Sequence[Mapped]) -> str | None:
+def _why_not_public(mapped: Sequence[Mapped]) -> str | None:
     """Explain why this address is not public. A router behind another router still maps ports."""
     for host in {each.host for each in mapped}:
         try:

@@ -23,7 +23,7 @@ TIMEOUT_S: Final = 5.0
 LISTS_TIMEOUT_S: Final = 20.0
 
 
-class PeerQuestions:
+class PeerRequests:
     """Asks by NodeID, at the addresses that the peer table knows."""
 
     def __init__(self, client: PeerClient, table: PeerTable, host: Callable[[], PeerHost]) -> None:
@@ -74,3 +74,6 @@ class PeerQuestions:
         if peer is None or not peer.addresses:
             raise PeerUnreachable("no address of this node is known", peer=id_text(node))
         self._client.learn(node, [parse_address(address) for address in peer.addresses])
+
+
+PeerQuestions = PeerRequests  # released name

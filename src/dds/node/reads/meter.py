@@ -128,10 +128,10 @@ class PaidMeter(Part):
         return PaymentRequired(
             f"reading from this node costs {price}{wait}: {format_tokens(unpaid)} are unpaid",
             hint="pay with a voucher (POST /v1/reading/voucher; for dds: set reading_deposit in config.toml)"
-            + (f", or try again in {self._patience_s(account):,} s" if per_day else ""),
+            + (f", or try again in {self._retry_after_s(account):,} s" if per_day else ""),
         )
 
-    def _patience_s(self, account: ReaderAccount) -> int:
+    def _retry_after_s(self, account: ReaderAccount) -> int:
         """Return the seconds until the debt above the limit is forgiven."""
         beyond = max(0, account.unpaid_parts // self._policy.price - self._policy.debt_bytes_max) + 1
         return mul_div_ceil(beyond, DAY_MS, self._policy.free_bytes_per_day * 1000)

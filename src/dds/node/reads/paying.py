@@ -14,7 +14,7 @@ from dds.transport.client import PeerClient
 SETTLE_S: Final = 60.0  # between payments of outstanding debts
 
 
-class PaysForReads(Part):
+class ReadPayer(Part):
     """`ledger` must be the node's one signing client, since a key has one nonce counter."""
 
     serves_requests = True
@@ -28,3 +28,6 @@ class PaysForReads(Part):
 
     async def stop(self) -> None:
         await self._purse.close()
+
+
+PaysForReads = ReadPayer  # released name

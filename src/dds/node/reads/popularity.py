@@ -36,7 +36,7 @@ FRAGMENTS_PENDING_MAX: Final = 1 << 14  # served but not yet summed; further fra
 _log: Final = logging.getLogger("dds.popularity")
 
 
-class KeptCounts:
+class PersistentCounts:
     """Counts that outlive a restart: popularity.state in a directory."""
 
     def __init__(self, directory: Path, keys_max: int) -> None:
@@ -78,7 +78,7 @@ class PopularityCounter(Part):
 
     def __init__(self, store: FragmentStore, directory: Path, clock_ms: Callable[[], int] = wall_clock_ms) -> None:
         self._store, self._clock_ms = store, clock_ms
-        self._counts = KeptCounts(directory, SEGMENTS_MAX)
+        self._counts = PersistentCounts(directory, SEGMENTS_MAX)
         self._pending: dict[FragmentRoot, int] = {}
         self._turn = asyncio.Lock()
         self._saved_s = time.monotonic()
@@ -146,7 +146,7 @@ class ContentCounter:
 
     def __init__(self, directory: Path, clock_ms: Callable[[], int] = wall_clock_ms) -> None:
         self._clock_ms = clock_ms
-        self._counts = KeptCounts(directory, CONTENTS_MAX)
+        self._counts = PersistentCounts(directory, CONTENTS_MAX)
 
     def served(self, content: CID, byte_count: int) -> None:
         if byte_count > 0:
@@ -162,3 +162,6 @@ class ContentCounter:
 
     async def save(self) -> None:
         await self._counts.save()
+
+
+KeptCounts = PersistentCounts  # released name

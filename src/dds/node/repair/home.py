@@ -55,7 +55,7 @@ class HomeRepair(Part):
         """Queue the segments that need repair."""
         if seen.live is None or seen.is_offline:
             return
-        silent_ppm = self._fallen_silent_ppm(seen)
+        silent_ppm = self._newly_unreachable_ppm(seen)
         found: dict[SegmentID, tuple[Urgency, int]] = {}
         needed_by: dict[SegmentID, list[CID]] = {}
         for cid, needs in seen.terms.needs.items():
@@ -78,7 +78,7 @@ class HomeRepair(Part):
         self.book.count({each.text: counted[each.text] for each in Urgency})
         await self._save(now_ms)
 
-    def _fallen_silent_ppm(self, seen: Seen) -> int:
+    def _newly_unreachable_ppm(self, seen: Seen) -> int:
         """Return the fraction of reachable holders lost since the last check. At first, all unreachable ones count."""
         silent = frozenset(node for node, answered in seen.answers.items() if not answered)
         before, self._silent = self._silent, silent

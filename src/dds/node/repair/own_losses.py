@@ -129,7 +129,7 @@ class OwnLosses(Part):
                 self._unlisted_in = chain.epoch
             self._has_checked = True
         self.missing = await self._still_missing(node, self.missing | self._damaged)
-        await self._see_to_losses(node, chain.epoch)
+        await self._handle_losses(node, chain.epoch)
         return float(params.epoch_ms / 1000)
 
     # -- assignments that were released too early -------------------------------------------------------------------------
@@ -156,14 +156,14 @@ class OwnLosses(Part):
         if node.status != NodeStatus.ACTIVE:
             return
         wanted = [share for share in given_up if not self._is_unwanted(share[0])]
-        whole = sorted([share for share in wanted if await asyncio.to_thread(self._is_whole, *share)])
+        whole = sorted([share for share in wanted if await asyncio.to_thread(self._is_intact, *share)])
         taken, refusals = await self._send(whole, TakeUp)
         if taken:
             event(_log, logging.INFO, "taken up again", shares=len(taken))
         for why in refusals:
             event(_log, logging.INFO, "not taken up again", why=why)
 
-    def _is_whole(self, segment_id: SegmentID, index: int) -> bool:
+    def _is_intact(self, segment_id: SegmentID, index: int) -> bool:
         """Whether every byte of the share can be read and proven. The node must not claim unchecked data."""
         from dds.node.keep.service import own_encoding
 
@@ -198,10 +198,10 @@ class OwnLosses(Part):
 
     # -- shares lost from the disk ----------------------------------------------------------------------------------------
 
-    async def _see_to_losses(self, node: Node, epoch: int) -> None:
+    async def _handle_losses(self, node: Node, epoch: int) -> None:
         word = read_loss_decision(self._root)
         self._unchecked = 0 if word is None or self._unlisted_in is None else max(0, node.assignments - self._listed)
-        self.is_sure = is_sure(len(self.missing), node.assignments) or word is not None or await self._are_few_and_here()
+        self.is_sure = is_sure(len(self.missing), node.assignments) or word is not None or await self._are_few_and_damaged()
         if not self.is_sure:
             said = "much of what the ledger pays for is not here; dds node lost says how to go on"
             event(_log, logging.ERROR, said, missing=len(self.missing), of=node.assignments)
@@ -218,7 +218,7 @@ class OwnLosses(Part):
         if word is not None and not self.missing and self._unlisted_in is None:
             forget_lost_word(self._root)
 
-    async def _are_few_and_here(self) -> bool:
+    async def _are_few_and_damaged(self) -> bool:
         """A disk that has the shares, though damaged, is the right one, even if they are all that a small node holds."""
         return len(self.missing) <= FEW and not await self._not_here(sorted(self.missing))
 
@@ -271,7 +271,7 @@ class OwnLosses(Part):
             why = found.problem
         except DDSError as error:
             why = error.message
-        if not await asyncio.to_thread(self._is_whole, *share):
+        if not await asyncio.to_thread(self._is_intact, *share):
             event(_log, logging.WARNING, "a lost share could not be rebuilt", segment=id_text(segment_id), why=why)
             if not await self._not_here([share]):
                 self._damaged.add(share)

@@ -28,7 +28,7 @@ from dds.apps.cli import main as cli
 from dds.harness.sim.virtual import dht
 from dds.harness.sim.virtual.network import LOOPBACK, Network
 from dds.harness.sim.virtual.process import Scheduler
-from dds.node.home.lending import Lending
+from dds.node.home.lending import ConnectionLender
 from dds.runtime import http_server, loading, logs, ports, processes
 from dds.runtime.tasks import cancel_all
 from dds.storage.homes import age
@@ -187,7 +187,7 @@ def _sockets(scheduler: Scheduler, network: Network) -> None:
         yield network.free_port()
 
     _patch(socket.socket, __init__=refuse)
-    _patch(Lending, jobs=lambda self: {})  # over a Unix socket
+    _patch(ConnectionLender, jobs=lambda self: {})  # over a Unix socket
     _substitute(
         (tls_socket.connect, network.connect),
         (tls_socket.start_tls, network.start_tls),
