@@ -46,6 +46,7 @@ from dds.node.roles import (
 )
 from dds.primitives.cid import CID
 from dds.primitives.ids import NodeID
+from dds.protocol.providers import lists_manifest_at_once
 from dds.storage.node_state.denylist import DenylistFile
 from dds.storage.node_state.exit_state import ExitFiles
 from dds.storage.node_state.head_file import HeadFile
@@ -244,12 +245,13 @@ class Assembly:
             if keeper is not None:
                 keeper.committed(done)
         if done.manifest is not None:
-            self._published(done.manifest)
+            is_put = hinted and not done.is_repair
+            self._published(done.manifest, not is_put or lists_manifest_at_once(done.index, done.encoding.stripes[0].m))
         elif self._manifests is not None:
             self._manifests.arrived(done.encoding.segment_id)
 
-    def _published(self, manifest: Manifest) -> None:
+    def _published(self, manifest: Manifest, list_now: bool = True) -> None:
         if (annotation := annotation_of(manifest)) is None:
-            self._context.announcer.announce_content(manifest.content, "manifest")
+            self._context.announcer.announce_content(manifest.content, "manifest", list_now=list_now)
         elif self._lists is not None:
             self._lists.annotated(annotation)

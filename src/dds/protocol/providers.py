@@ -18,6 +18,7 @@ from dds.protocol.peers import Peer
 from dds.wire.providers import BUCKET_BYTES, BUCKETS, NEAREST_PER_REPLY_MAX, bucket_of, is_index_node
 
 REPLICAS: Final = 5
+PROMPT_HOLDERS_MIN: Final = 16  # that list a new manifest at once, and so share its first reads
 ABSENT_AFTER_MS: Final = 10 * 60_000  # a restart moves no lists; a longer outage hands the node's arc to its neighbours
 REFRESH_EVERY_MS: Final = 24 * 3_600_000  # a seventh of a list's life
 RETRY_MS_MIN: Final = 10_000
@@ -33,6 +34,14 @@ def is_member(peer: Peer, now_ms: int) -> bool:
     if not peer.proven:
         return not peer.failures and peer.record.expires_ms > now_ms
     return not peer.failures or now_ms - (peer.failing_since_ms or 0) < ABSENT_AFTER_MS
+
+
+def lists_manifest_at_once(index: int, m: int) -> bool:
+    """Whether the holder of this fragment index lists a put's manifest at once, and not with its next daily refresh.
+
+    All holders would dial the same REPLICAS nodes. One of m + 1 survives any loss that the content survives.
+    """
+    return index < max(m + 1, PROMPT_HOLDERS_MIN)
 
 
 def _end_of(bucket: int) -> bytes:

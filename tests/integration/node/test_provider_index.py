@@ -23,7 +23,7 @@ from dds.primitives.errors import PeerRefused
 from dds.primitives.ids import id_text
 from dds.primitives.units import GIB, MIB
 from dds.protocol.peers import FROM_DHT, PeerTable
-from dds.protocol.providers import ABSENT_AFTER_MS, REPLICAS, is_member
+from dds.protocol.providers import ABSENT_AFTER_MS, REPLICAS, is_member, lists_manifest_at_once
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.fragments.commit import ManifestNote
 from dds.storage.fragments.fragment_store import FragmentStore, StoreConfig
@@ -144,6 +144,30 @@ async def test_nodes_name_the_holders_without_the_dht_and_after_a_restart(tmp_pa
                 await asyncio.sleep(0.5)
     async with AsyncExitStack() as stack:
         assert await is_named(await start(0, stack))
+
+
+@pytest.mark.parametrize(("k", "m", "prompt"), [(1, 2, 3), (10, 6, 16), (12, 8, 16), (30, 20, 21)])
+def test_more_holders_list_a_manifest_at_once_than_may_be_lost(k, m, prompt):
+    assert sum(lists_manifest_at_once(index, m) for index in range(k + m)) == prompt > m
+
+
+async def test_the_later_holders_of_a_put_list_its_manifest_only_with_their_next_refresh(tmp_path, monkeypatch):
+    monkeypatch.setattr("dds.protocol.providers.PROMPT_HOLDERS_MIN", 1)
+    async with AsyncExitStack() as stack:
+        nodes, news = [], []
+        for number in range(3):
+            (home := NodeHome(tmp_path / f"node-{number}")).root.mkdir()
+            config = NodeConfig("node", NETWORK, capacity_bytes=GIB, operator=f"operator-{number}", subnet=f"net-{number}")
+            write_node_config(home.config_file, config)
+            nodes.append(await stack.enter_async_context(open_node(config, home)))
+            nodes[-1].announcer.on_stored = news.append
+        async with stranger(*(node.peers.own_record() for node in nodes)) as network:
+            done = await put(network, tmp_path / "home", a_file(tmp_path, size=100_000), replace(COPIES, k=2))
+        key = content_key(done.content)
+        assert news.count(key) == 2
+        for node in nodes:
+            lists, _ = read_lists(node.store, [range(bucket_of(key), bucket_of(key) + 1)])
+            assert entry(key, MANIFEST) in lists[0].entries
 
 
 async def test_a_stranger_who_knows_one_node_reads_though_index_nodes_have_died_or_are_of_an_older_release(tmp_path):

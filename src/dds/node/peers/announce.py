@@ -162,10 +162,13 @@ class Announcer(Part):
                 await self._write_news(queue)
             await asyncio.to_thread(queue.close)
 
-    def announce_content(self, content: CID, kind: str) -> None:
-        """Announce that we serve this content. `kind` is manifest, origin or edge."""
+    def announce_content(self, content: CID, kind: str, *, list_now: bool = True) -> None:
+        """Announce that we serve this content. `kind` is manifest, origin or edge.
+
+        Without `list_now`, the provider index learns of a manifest with the next list of its bucket.
+        """
         self._add(Announcement(CONTENT_PROVIDER.code, content, kind))
-        if kind == "manifest":
+        if kind == "manifest" and list_now:
             self.on_stored(content_key(content))
 
     def announce_segment(self, segment_id: SegmentID, index: int, *, hinted: bool = False) -> None:
