@@ -49,7 +49,7 @@ def salted_hashes(asked: Asked, sealed: bytes) -> list[bytes]:
 
 
 def places_of(fragments: Sequence[Scanned], draw: bytes) -> list[tuple[int, int]]:
-    """(fragment's number, its leaf) of each opening."""
+    """Return the fragment number and the leaf index of each sampled position."""
     starts = [0, *accumulate(leaf_count_of(each.size) for each in fragments)]
     drawn = list(islice(xof_integers(draw, starts[-1]), OPENED_LEAVES))
     numbers = [bisect_right(starts, leaf) - 1 for leaf in drawn]

@@ -101,9 +101,10 @@ class Recovering:
     _renewal_max: int = 0  # base units of the accepted quote for segments that the ledger still has
 
     async def run(self, own: Sequence[ContentNote], foreign: Sequence[CID] = ()) -> RecoveryResult:
-        """Raises:
-        InputError: the term is invalid, the account has too little, or the quote was declined.
-        UnavailableError: the ledger does not allow recovery now. RemoteError: it is unreachable.
+        """
+        Raises:
+            InputError: the term is invalid, the account has too little, or the quote was declined.
+            UnavailableError: the ledger does not allow recovery now. RemoteError: it is unreachable.
         """
         found = await load_terms(self.network, self.catalog, self.ledger, own, wanted=[note.cid for note in own])
         others = {cid: await find_foreign(self.network, self.catalog, cid) for cid in foreign}

@@ -59,9 +59,10 @@ class Removal:
     confirm: Callable[[RemovalPlan], bool] = lambda plan: True
 
     async def run(self, now_ms: int) -> RemovalPlan:
-        """Raises:
-        InputError: the plan was declined, and nothing has changed.
-        UnavailableError: another object's segments are unknown. RemoteError: the ledger is unreachable.
+        """
+        Raises:
+            InputError: the plan was declined, and nothing has changed.
+            UnavailableError: another object's segments are unknown. RemoteError: the ledger is unreachable.
         """
         books = self.found.books
         own = {segment for note in self.chosen for segment in self.found.needs.get(note.cid, ())}

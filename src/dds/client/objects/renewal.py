@@ -120,9 +120,10 @@ class Renewal:
     _new: dict[bytes, OpenContract] = field(default_factory=dict)  # contracts to open, by ID
 
     async def run(self) -> RenewalResult:
-        """Raises:
-        InputError: the term is invalid, the account has too little, or the quote was declined. Nothing has changed.
-        RemoteError: the ledger is unreachable. Running it again resumes.
+        """
+        Raises:
+            InputError: the term is invalid, the account has too little, or the quote was declined. Nothing has changed.
+            RemoteError: the ledger is unreachable. Running it again resumes.
         """
         books = self.found.books
         if books is None:

@@ -266,9 +266,10 @@ class Purse:
         return "set reading_deposit in config.toml to the number of base units to deposit for paid reads"
 
     async def _pay(self, node: NodeID, terms: ReadingTerms) -> None:
-        """Raises:
-        PaymentRequired: the price is too high, the node charges for more than was read, or funds are insufficient.
-        DDSError: the node or the ledger is unreachable.
+        """
+        Raises:
+            PaymentRequired: the price is too high, the node charges for more than was read, or funds are insufficient.
+            DDSError: the node or the ledger is unreachable.
         """
         for round_ in range(ROUNDS_MAX):
             step = await asyncio.to_thread(self._book.promise, node, self._decide(terms), self._limit)

@@ -94,8 +94,9 @@ async def site_names(client: ClientSession) -> list[str]:
 
 
 async def show_site(client: ClientSession, name: str) -> Site:
-    """Raises:
-    NotFoundError: the site was never published, or has expired. UnavailableError: too few of its holders answer.
+    """
+    Raises:
+        NotFoundError: the site was never published, or has expired. UnavailableError: too few of its holders answer.
     """
     return site_of(name, require_published(await find_site(client, name), name))
 

@@ -65,8 +65,9 @@ class PrivateSource:
 
     @asynccontextmanager
     async def prepared(self, spool: Path) -> AsyncIterator[Path | KeptSource]:
-        """Raises:
-        InputError, SourceChangedError, LimitError: from the source. DiskFullError, StorageError: from the spool.
+        """
+        Raises:
+            InputError, SourceChangedError, LimitError: from the source. DiskFullError, StorageError: from the spool.
         """
         scratch = None
         try:

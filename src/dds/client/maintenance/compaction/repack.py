@@ -80,8 +80,9 @@ class Repacking:
     _stored: dict[SegmentID, Segment] = field(default_factory=dict)
 
     async def run(self) -> Repacked:
-        """Raises:
-        DDSError: a block cannot be read, stored or paid for. New segments stay in the journal, to be released.
+        """
+        Raises:
+            DDSError: a block cannot be read, stored or paid for. New segments stay in the journal, to be released.
         """
         sources = await asyncio.to_thread(self._sources)
         needs = await asyncio.to_thread(self.catalog.terms.needs)

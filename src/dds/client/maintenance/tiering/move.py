@@ -155,10 +155,11 @@ class Move:
     _random: random.Random = field(default_factory=random.SystemRandom)
 
     async def run(self) -> MoveResult:
-        """Raises:
-        InputError: the content is not this home's, others also pay for a segment, or the quote was declined.
-        UnavailableError: there are too few nodes, or one failed its proof. The old encoding is intact, and running the move
-        again resumes it.
+        """
+        Raises:
+            InputError: the content is not this home's, others also pay for a segment, or the quote was declined.
+            UnavailableError: there are too few nodes, or one failed its proof. The old encoding is intact, and running the move
+            again resumes it.
         """
         resolver, fetcher = Resolver(self.network), Fetcher(self.network)
         try:

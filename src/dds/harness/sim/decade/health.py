@@ -1,4 +1,4 @@
-"""What must hold throughout the decade, judged by the truth on the disks.
+"""The invariants of the decade simulation, checked against the data on the nodes' disks.
 
 A funded segment is lost when fewer than k of its shares are on living nodes. It is findable while k of the holders that the
 ledger names are online and have their share. For a segment that the ledger does not have, the holders named by its manifest
