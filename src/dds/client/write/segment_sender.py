@@ -19,7 +19,7 @@ from dds.client.discovery.network import Network
 from dds.client.transfer.share import ShareUpload, Source
 from dds.client.write.spool import Spool
 from dds.erasure.layout import SlotRange
-from dds.erasure.reed_solomon import encode
+from dds.erasure.reed_solomon import decode
 from dds.erasure.stripes import EncodedStripe
 from dds.placement.selection import Draw
 from dds.primitives.errors import (
@@ -402,7 +402,7 @@ class SegmentSender:
             return self._spool.read_slot(number, min(index, shape.k - 1), 0, shape.slot_bytes)
         _, data = self._spool.read(number)
         slots = [memoryview(data)[at : at + shape.slot_bytes] for at in range(0, len(data), shape.slot_bytes)]
-        return encode(shape.k, shape.m, slots)[index - shape.k]
+        return decode(shape.k, shape.m, dict(enumerate(slots)), [index])[index]
 
     async def _commit(self, index: int, node: NodeID) -> None:
         if self.renew_ticket is not None:  # outside the try: a ledger failure is not the node's fault
