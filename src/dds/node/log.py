@@ -290,8 +290,9 @@ class LogKeeper(AnchorKeeper):
         return Offer(key, fence, marks, [] if asked.batch is None else [verify_batch(key, network, asked.batch)])
 
     def _posts_in(self, batches: Sequence[VerifiedBatch]) -> list[CID]:
-        """Raises:
-        ContentRefused: a post is on the denylist. FormatError: a post has no ContentID.
+        """
+        Raises:
+            ContentRefused: a post is on the denylist. FormatError: a post has no ContentID.
         """
         posts = _contents(batches)
         for content in posts:

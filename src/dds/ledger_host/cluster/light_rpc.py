@@ -57,8 +57,9 @@ async def _ask(peers: PeerClient, member: NodeID, call: Call) -> Any:
 
 
 async def block_hash(peers: PeerClient, member: NodeID, height: int) -> bytes:
-    """Raises:
-    RemoteError, FormatError: the member gave no valid answer.
+    """
+    Raises:
+        RemoteError, FormatError: the member gave no valid answer.
     """
     result = await _ask(peers, member, Call("commit", {"height": str(height)}))
     try:

@@ -90,8 +90,9 @@ def ticket_text(ticket: Ticket) -> str:
 
 
 def parse_ticket(text: str) -> Ticket:
-    """Raises:
-    InputError: the ticket is malformed, damaged, or from a newer release.
+    """
+    Raises:
+        InputError: the ticket is malformed, damaged, or from a newer release.
     """
     word = "".join(text.split())
     if not word.startswith(PREFIX):

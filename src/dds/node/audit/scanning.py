@@ -44,8 +44,9 @@ class Scan:
         return root_of(self._tops)
 
     def open(self, draw: bytes) -> list[Opening]:
-        """Raises:
-        DDSError: a sampled leaf cannot be read.
+        """
+        Raises:
+            DDSError: a sampled leaf cannot be read.
         """
         return [self._opening(*place) for place in places_of(self.fragments, draw)]
 

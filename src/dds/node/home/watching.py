@@ -48,8 +48,9 @@ class HealthCheckJob(Part):
         return {"home-watch": self.rounds}
 
     async def look(self, now_ms: int) -> None:
-        """Raises:
-        UnavailableError: this machine is offline; the earlier results are kept.
+        """
+        Raises:
+            UnavailableError: this machine is offline; the earlier results are kept.
         """
         catalog = await self._session.catalog()
         if not await asyncio.to_thread(catalog.contents, limit=1):

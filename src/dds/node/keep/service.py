@@ -280,8 +280,9 @@ class NodeService:
             return None
 
     def check_refused(self, *, content: CID | None = None, segment: SegmentID | None = None) -> None:
-        """Raises:
-        ContentRefused: it is on the denylist.
+        """
+        Raises:
+            ContentRefused: it is on the denylist.
         """
         if self._refused is not None:
             self._refused.check(content=content, segment=segment)

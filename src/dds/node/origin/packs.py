@@ -178,8 +178,9 @@ class OriginPacks:
         event(_log, logging.INFO, "pack done", pack=pack.id, jobs=len(pack.jobs))
 
     async def _try(self, pack: Pack) -> None:
-        """Raises:
-        DDSError: the pack was not stored. A single job's failure is recorded in that job.
+        """
+        Raises:
+            DDSError: the pack was not stored. A single job's failure is recorded in that job.
         """
         was_stored = pack.is_stored or any(job.saved.state == DONE for job in pack.jobs)
         wanted = [job for job in pack.jobs if job.is_pending or not was_stored]

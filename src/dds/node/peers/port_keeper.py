@@ -72,8 +72,9 @@ class PmpRouter:
         self._restarts: dict[Port, int] = {}  # the router's restart count when it mapped the port
 
     def _gateway(self) -> NatPmp:
-        """Raises:
-        UnavailableError: no default gateway is known.
+        """
+        Raises:
+            UnavailableError: no default gateway is known.
         """
         gateway = self._find_gateway()
         if gateway is None:

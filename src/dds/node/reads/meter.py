@@ -171,8 +171,9 @@ class PaidMeter(Part):
         return self._terms(reader)
 
     def _opened(self, reader: NodeID, message: VoucherRequest) -> tuple[Voucher, Grant | None]:
-        """Raises:
-        FormatError, IntegrityError: the voucher is forged, for another node, or another reader's.
+        """
+        Raises:
+            FormatError, IntegrityError: the voucher is forged, for another node, or another reader's.
         """
         grants: dict[bytes, Grant] = {}
         networks = self._backings.networks or stated_networks(message.voucher, self._network)

@@ -53,8 +53,9 @@ class ReadingMeter(Protocol):
         ...
 
     def admit(self, request: Request) -> None:
-        """Raises:
-        PaymentRequired: the reader owes too much; the message says how much, and what to do.
+        """
+        Raises:
+            PaymentRequired: the reader owes too much; the message says how much, and what to do.
         """
         ...
 
