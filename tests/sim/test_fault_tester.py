@@ -19,7 +19,7 @@ READ_ONLY = """
     export, get, key link, key list, ledger checkpoint, ledger export, ledger status, ledger verify, list, ls, market asks,
     market price, market quote, node earnings, node status, node usage, placement explain, plan, policy check, policy explain,
     policy show, s3 key list, s3 key show, s3 list, site history, site list, stake show, stat, tier log, tier status, top,
-    verify-evidence, version, wallet list, wallet show
+    verify-evidence, version, wallet list, wallet show, node workers, daemon workers
 """
 LEFT_OUT = {
     "it starts or stops processes, which the tester does itself on the same code": """
