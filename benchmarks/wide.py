@@ -73,7 +73,7 @@ def _follow_up_s(bench: Bench) -> float:
     """CPU seconds that the nodes use from now on beyond their idle rate, which is that of the quietest step."""
     readings = [bench.cpu_s()]
     for _ in range(FOLLOW_UP_STEPS):
-        time.sleep(FOLLOW_UP_STEP_S)
+        time.sleep(FOLLOW_UP_STEP_S)  # the sampling interval: it waits for no event
         readings.append(bench.cpu_s())
     steps = [after - before for before, after in pairwise(readings)]
     return sum(steps) - len(steps) * min(steps)
