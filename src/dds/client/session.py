@@ -84,12 +84,14 @@ class ClientSession(ContentWriter):
         on_plan: Callable[[MovePlan], None] = lambda plan: None,
         progress: Callable[[Progress], None] = silent,
     ) -> MoveResult:
-        """Move one of this home's objects to another class. It keeps its ContentID and stays readable.
+        """Move one of this home's objects to another class. It keeps its ContentID and stays readable. Without a `term`, it
+        stays paid for at least as long as it was.
 
         Raises:
             InputError: it is not this home's, others also pay for it, or the quote was declined.
             UnavailableError: nodes or the ledger failed. The content is intact, and running it again resumes.
         """
+        from dds.client.maintenance.tiering.dependencies import DependencyRenewal
         from dds.client.maintenance.tiering.move import Move, Target
         from dds.client.payment.put_payment import PutPayment
 
@@ -106,15 +108,17 @@ class ClientSession(ContentWriter):
         options = on_network(PutOptions(class_name=class_name, k=k, m=m), config)
         target, address = Target(class_name, class_geometry(class_name, options.k, options.m)), config.ledger
         with quoted(confirm, may_pay_for_reads=True) as limiting:
-            payment = None
+            payment = needed = None
             if address:
                 name, ledger = target.contract_name, self.network.ledger(address)
-                payment = PutPayment(
-                    ledger, key, name, target.geometry, term, price_max, limiting, self._claims, self._standing
-                )
+                needed = await DependencyRenewal.load(self.network, self._catalog, ledger, content)
+                asking = needed.including(limiting)
+                payment = PutPayment(ledger, key, name, target.geometry, term, price_max, asking, self._claims, self._standing)
             moved = await Move(
                 self.network, self._catalog, self._home.spool_dir, note, target, payment, on_plan, progress
             ).run()
+            if needed is not None and moved.payment is not None:
+                moved.notes.extend(await needed.extend(moved.payment.until_ms))
         return self._changed(moved)
 
     async def stat(self, content: CID, *, as_listed: bool = False) -> ContentStat:

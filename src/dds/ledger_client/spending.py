@@ -136,6 +136,11 @@ def amount_left(wanted: int) -> int:
     return min([wanted, *(limit.left for limit in open_limits())])
 
 
+def depositable() -> int:
+    """Return how much the limits allow to move from the account into an escrow."""
+    return min([AMOUNT_MAX, *(max(0, limit.amount - limit.debited) for limit in open_limits())])
+
+
 def require_within(amount: int) -> None:
     """For work that would be wasted if its payment were refused afterwards. Charges nothing.
 

@@ -313,15 +313,18 @@ async def test_packs_are_narrower_while_nodes_hang_and_are_widened_afterwards(tm
                 await put(store, "post", noise(3))
                 await store.maintain()
                 assert store._journal.root.is_narrow and store.status().warnings == [upkeep.NARROW]
+                endowed = CID(store.piece(photo.extents[0].piece).pack)
             finally:
                 resumed.set()
             for node in paid.nodes:
                 node.lies = {}
+            body = await sponsoring.endowing(client.network, paid.ledger, await client.parts_of(endowed), 1_000_000)
+            await paid.ledger.submit(CREATOR, body)
             async with asyncio.timeout(HANG_S):
                 while store.status().warnings:  # a slow node may be taken for silent
                     await store._upkeep.round()
             await store._upkeep.round()
-            assert {client.catalog.tier(note.cid).k for note in client.catalog.named("bucket/*")} == {2}
+            assert {note.cid for note in client.catalog.named("bucket/*") if client.catalog.tier(note.cid).k != 2} == {endowed}
         async with machine(paid, "third", read_only=True) as (_, store):
             assert await everything(store) == {"photo": noise(1, 200_000), "film": noise(2, MIB + 9), "post": noise(3)}
             assert await get(store, "film", MIB - 20, MIB + 5) == noise(2, MIB + 9)[MIB - 20 : MIB + 5]

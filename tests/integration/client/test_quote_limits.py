@@ -18,6 +18,7 @@ from dds.ledger.records import ACCOUNTS, CONTRACTS, Contract, contract_id
 from dds.ledger_client.client import LedgerClient
 from dds.node.origin.jobs import Job
 from dds.node.origin.sending import Sending
+from dds.primitives.amounts import YEAR_MS
 from dds.primitives.errors import OverLimit
 from dds.primitives.money import TOKEN
 from dds.primitives.units import MIB
@@ -27,7 +28,7 @@ from dds.storage.node_state.origin_jobs import SavedJob
 from dds.storage.trees.source import SourceOptions, build_dag
 from dds.wire.ledger import OpenContract, SetContract
 from dds.wire.origin import OriginPut
-from tests.support.ledger.ledger_desk import CREATOR
+from tests.support.ledger.ledger_desk import BEGAN_MS, CREATOR
 from tests.support.network.bucket_kit import noise, session
 from tests.support.network.paid_network import PaidNetwork, paid_network
 
@@ -169,6 +170,26 @@ class Borrowed:
 
     def ledger(self, network: Network) -> LedgerClient | None:
         return network.configured_ledger()
+
+
+async def test_a_move_keeps_a_long_term_and_extends_the_address_within_its_quote(tmp_path: Path) -> None:
+    site = tree(tmp_path / "site", index=noise("index", 100_000))
+    async with paid_network(tmp_path, 6) as paid, session(paid, "own") as client:
+        content = (await publish(client, site, "blog", PutOptions("custom", k=1, m=1, term="2y"))).stored.content
+
+        async def move(k: int, m: int, term: str = "") -> set[int]:
+            """Return the years for which the version and its address are paid."""
+            await paid.pass_epochs(2)
+            quotes, before = Quotes(), balance(paid)
+            moved = await client.move(content, "custom", k=k, m=m, term=term, confirm=quotes)
+            assert not moved.notes and moved.payment.total <= quotes[0].total >= before - balance(paid)
+            rows = (await client.contents(health=False)).contents
+            assert len(rows) == 2
+            return {round((row.paid_until_ms - BEGAN_MS) / YEAR_MS) for row in rows}
+
+        assert await move(1, 2) == {2}
+        assert await move(2, 1, "5y") == {5}
+        assert await move(1, 1, "1y") == {1, 5}
 
 
 async def test_the_daemon_pays_no_more_than_the_quote_that_was_handed_over(tmp_path: Path) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+from dataclasses import replace
 from pathlib import Path
 from random import Random
 
@@ -14,7 +15,7 @@ from dds.client.results import PutOptions
 from dds.client.session import ClientSession, open_client
 from dds.ledger.records import ACCOUNTS, CONTRACTS, SEGMENTS, contract_id
 from dds.placement.sizing import default_geometry, upgrade_geometry
-from dds.primitives.errors import LedgerRefused, NotEnoughNodes, PeerUnreachable, UnavailableError
+from dds.primitives.errors import LedgerRefused, NotEnoughNodes, OverLimit, PeerUnreachable, UnavailableError
 from dds.primitives.money import TOKEN
 from dds.primitives.units import MIB
 from dds.storage.client_state.catalog import Catalog
@@ -129,4 +130,8 @@ async def test_an_upgrade_beyond_the_accepted_price_limit_waits_for_approval(tmp
             await paid.pass_epochs(2)
             assert "needs your approval" in (await client.contents()).notes[-1]
             assert not (await upgraded(paid, client, unasked=True)).upgraded
+            with Catalog(paid.desk.home.catalog_file) as catalog:
+                upgrader = Upgrader(client.network, catalog, paid.desk.home, paid.ledger)
+                halved = await upgrader.run(lambda plan: [replace(step, total=step.total // 2) for step in plan.steps])
+            assert isinstance(halved.failed[post.content], OverLimit)
             assert (await upgraded(paid, client)).upgraded == [post.content]

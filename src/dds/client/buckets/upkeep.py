@@ -47,6 +47,7 @@ class Upkeep:
         self._view, self._journal, self._checkpoints, self._packs, self._bodies = view, journal, checkpoints, packs, bodies
         self._terms, self._pieces_max, self._one = terms, pieces_max, asyncio.Lock()
         self.warnings: dict[str, str] = {}  # by failed task
+        self._endowed: set[bytes] = set()  # packs that compaction has had to leave
 
     async def keep_log_short(self) -> None:
         while True:
@@ -153,7 +154,8 @@ class Upkeep:
     def _has_narrow(self) -> bool:
         if self._journal.failure is not None:
             return False
-        return self._journal.root.is_narrow or any(pack.is_narrow and pack.live for pack in self._view.packs().values())
+        packs = (pack for content, pack in self._view.packs().items() if content not in self._endowed)
+        return self._journal.root.is_narrow or any(pack.is_narrow and pack.live for pack in packs)
 
     async def _compact(self) -> None:
         widen = self._has_narrow() and await self._packs.can_widen()
@@ -170,11 +172,13 @@ class Upkeep:
             await self._checkpoints.commit(change)
 
     async def _choose_packs(self, *, widen: bool) -> set[bytes]:
-        """An endowed pack is copied only to widen it, because the copy loses the endowment."""
+        """An endowed pack stays, because a copy would not have the endowment."""
         packs = dict(self._view.packs())
+        self._endowed &= packs.keys()
         while True:
             chosen = packs_to_compact(packs, self._pieces_max, widen=widen)
-            if not (endowed := await self._packs.endowed([each for each in chosen if not (widen and packs[each].is_narrow)])):
+            if not (endowed := await self._packs.endowed(chosen)):
                 return chosen
+            self._endowed |= endowed
             for content in endowed:
                 del packs[content]

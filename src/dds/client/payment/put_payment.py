@@ -61,6 +61,7 @@ from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.ledger import (
     AnyBody,
     CancelReservations,
+    ExtendSegments,
     Reencode,
     RegisterSegments,
     Reserve,
@@ -301,21 +302,16 @@ class PutPayment:
             LedgerRefused
             UnavailableError: the segment already exists and cannot be paid for.
         """
-        entry, everything = _entry(reserved, record, payload, receipts), set(range(len(record.stripes)))
+        entry = _entry(reserved, record, payload, receipts)
         try:
-            done = await self._shielded(self._close(reserved, record, RegisterSegments([entry])))
+            rent_paid = await self._shielded(self._close(reserved, record, RegisterSegments([entry])))
         except LedgerRefused as refusal:
             if refusal.refusal not in (SEGMENT_EXISTS, NO_RESERVATION):  # NO_RESERVATION: a twin of this put has used it
                 raise
             await self._cancel([reserved.id])
-            await self.reuse(record.segment_id, record, everything)
+            await self.reuse(record.segment_id, record, set(range(len(record.stripes))))
             return False
-        agreed = quote(self.terms.params, sizes_of(record, everything), reserved.price, self.terms.epochs)
-        if _amount_of(done, "rent") < agreed.rent:  # the contract's term is shorter, or a concurrent put shortened it
-            await self._pay_shares([(record, everything)])
-        else:
-            self._ends.add(self.terms.end_epoch + 1)  # a term starts with the epoch after the registration
-        await self._seal(record.segment_id, everything)
+        await self._complete(reserved, record, rent_paid)
         return True
 
     async def reencode(self, reserved: Reserved, record: EncodingRecord, payload: bytes, receipts: Sequence[bytes]) -> None:
@@ -323,20 +319,39 @@ class PutPayment:
 
         Raises:
             LedgerRefused: the old encoding remains in place.
+            UnavailableError: the new encoding is in place, but paid only for the contract's term.
         """
-        await self._shielded(self._close(reserved, record, Reencode(_entry(reserved, record, payload, receipts))))
-        await self._seal(record.segment_id, set(range(len(record.stripes))))
+        body = Reencode(_entry(reserved, record, payload, receipts))
+        await self._complete(reserved, record, await self._shielded(self._close(reserved, record, body)))
 
-    async def _close(self, reserved: Reserved, record: EncodingRecord, body: AnyBody) -> TxDone:
-        sizes, first = sizes_by_index(list(record.stripes)), await self._escrow.restating(body)
-        cost = quote(self.terms.params, sizes, reserved.price, self.terms.drawn_epochs).total
-        *_, done = await self.ledger.submit_many(self.key, [*first, body], escrow_max=[0] * len(first) + [cost])
-        if isinstance(done, LedgerRefused):
-            raise done
+    async def _close(self, reserved: Reserved, record: EncodingRecord, body: AnyBody) -> int:
+        """Send `body`, and return the rent that was paid. A re-encoding refunds the former term, so its extension goes in the
+        same request: a kill between the two must not shorten that term.
+        """
+        terms, sizes, first = self.terms, sizes_by_index(list(record.stripes)), await self._escrow.restating(body)
+        bodies, costs = [body], [quote(terms.params, sizes, reserved.price, terms.drawn_epochs).total]
+        if isinstance(body, Reencode) and terms.epochs > terms.drawn_epochs:
+            bodies.append(ExtendSegments(terms.contract, [record.segment_id], terms.epochs - terms.drawn_epochs))
+            costs.append(quote(terms.params, sizes, terms.price, terms.epochs).total - costs[0])
+        outcomes = await self.ledger.submit_many(self.key, [*first, *bodies], escrow_max=[0] * len(first) + costs)
+        if isinstance(refusal := outcomes[len(first)], LedgerRefused):
+            raise refusal
         self._open.discard(reserved.id)
         self.spent.segments += 1
-        self._charge(done, reserved.price)
-        return done
+        done = [each for each in outcomes[len(first) :] if isinstance(each, TxDone)]
+        for each in done:
+            self._charge(each, reserved.price)
+        return sum(_amount_of(each, "rent") for each in done)
+
+    async def _complete(self, reserved: Reserved, record: EncodingRecord, rent_paid: int) -> None:
+        """Pay for the rest of a new encoding's term, and for its seals."""
+        everything = set(range(len(record.stripes)))
+        agreed = quote(self.terms.params, sizes_of(record, everything), reserved.price, self.terms.epochs)
+        if rent_paid < agreed.rent:  # the contract's term is shorter, or a concurrent put shortened it
+            await self._pay_shares([(record, everything)])
+        else:
+            self._ends.add(self.terms.end_epoch + 1)  # a term starts with the epoch after the registration
+        await self._seal(record.segment_id, everything)
 
     def payment(self) -> Payment:
         spent = self.spent

@@ -84,7 +84,7 @@ def _share_owed(
         without_block = max(0, terms.epoch - chain.epoch)  # epochs without a block are not charged
         return ours.end_epoch + (without_block if is_rated(segment) else 0)
     longer = ExtendSegments(terms.contract, [segment_id], end - ours.end_epoch)
-    return Share(longer, max(ours.price, today), _cost_until(terms.params, segment, ours, ours.stripes, end, today))
+    return Share(longer, max(ours.price, today), cost_until(terms.params, segment, ours, ours.stripes, end, today))
 
 
 def term_cost(terms: PutTerms, chain: Chain, segment: Segment, reused: Reused, *, sealed: bool) -> int:
@@ -94,7 +94,7 @@ def term_cost(terms: PutTerms, chain: Chain, segment: Segment, reused: Reused, *
     if ours is None or wanted & ~ours.stripes:
         cost = _joining_cost(terms, chain, segment, wanted, terms.epochs)
     else:
-        cost = 0 if ours.end_epoch >= end else _cost_until(terms.params, segment, ours, ours.stripes, end, today)
+        cost = 0 if ours.end_epoch >= end else cost_until(terms.params, segment, ours, ours.stripes, end, today)
     if sealed:
         size = rent.sponsored_bytes(segment.stripes, wanted & ~(0 if ours is None else ours.sealed))
         cost += quote(terms.params, [size], first_term_price(today, terms.epochs) - today, terms.epochs).total
@@ -119,10 +119,10 @@ def _joining_cost(terms: PutTerms, chain: Chain, segment: Segment, wanted: int, 
     if ours is None:
         return quote(terms.params, [rent.sponsored_bytes(segment.stripes, wanted)], price, epochs).total
     end = max(ours.end_epoch, chain.epoch + 1 + epochs)
-    return _cost_until(terms.params, segment, ours, ours.stripes | wanted, end, price)
+    return cost_until(terms.params, segment, ours, ours.stripes | wanted, end, price)
 
 
-def _cost_until(params: Params, segment: Segment, ours: SponsorEntry, stripes: int, end: int, today: int) -> int:
+def cost_until(params: Params, segment: Segment, ours: SponsorEntry, stripes: int, end: int, today: int) -> int:
     """Return the ledger's charge for a sponsorship of `stripes` until `end`."""
     if is_rated(segment):
         return quote_rent(params, rent.more_time(segment, ours, stripes, end, today)[0]).total

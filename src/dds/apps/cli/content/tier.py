@@ -206,16 +206,17 @@ def upgrade(session: Session, yes: YesOption = False) -> None:
         raise typer.Exit(1)
 
 
-def _approve(session: Session, plan: UpgradePlan, *, yes: bool) -> list[Step]:
+def _upgrade_quote(plan: UpgradePlan) -> str:
+    total, refund = short_tokens(plan.total, up=True), short_tokens(sum(step.refund for step in plan.steps))
+    return f"quote: at most {total} for the rest of the term; {refund} of unused rent is refunded"
 
+
+def _approve(session: Session, plan: UpgradePlan, *, yes: bool) -> list[Step]:
     for target in dict.fromkeys(step.target for step in plan.steps):
         size = human_bytes(sum(step.stored_bytes for step in plan.steps if step.target == target))
         session.say(
             f"{size} to send as {target.class_name} ({target.geometry}), which survives the loss of {target.geometry.m} nodes"
         )
-    cost, refund = sum(step.cost for step in plan.steps), sum(step.refund for step in plan.steps)
-    session.say(
-        f"quote: about {short_tokens(cost)} for the rest of the term; {short_tokens(refund)} of unused rent is refunded"
-    )
+    session.say(_upgrade_quote(plan))
     ledger_session.confirm(session, "Upgrade?", yes=yes)
     return plan.steps

@@ -1,14 +1,16 @@
 """Carries a segment's paid term and its share of the renewal escrow over to the contract that an upgrade moves it to.
 
-The ledger re-encodes only into another contract, charges that one for a single term, and refunds the old one. Left at that,
-content that was paid for years, or funded to renew itself, would end within a month.
+The ledger re-encodes only into another contract, and refunds the old one. Left at that, content that was funded to renew itself
+would end with its term. The move pays for that term; what it left unpaid is paid here.
 """
 
 from __future__ import annotations
 
+from dds.client.payment.stored_share import cost_until
 from dds.ledger import rent
 from dds.ledger.records import ACCOUNTS, CHAIN, CONTRACTS, PARAMS, SEGMENTS, Contract, Segment, contract_id
 from dds.ledger_client.client import LedgerClient
+from dds.ledger_client.spending import depositable
 from dds.primitives.errors import InputError
 from dds.primitives.keys import SigningKey
 from dds.storage.client_state.upgrade_journal import Handover
@@ -58,21 +60,18 @@ async def complete_handover(ledger: LedgerClient, key: SigningKey, plan: Handove
     if source is not None and (surplus := source.withdrawable - plan.source_escrow) > 0:
         await ledger.submit(key, WithdrawEscrow(plan.source, min(surplus, plan.moved_max)))
     if (epochs := plan.end_epoch - sponsor.end_epoch) > 0:
-        price = max(sponsor.price, chain.lane(entry.role).price)
-        whole_term = rent.quote(
-            params, [rent.sponsored_bytes(entry.stripes, sponsor.stripes)], price, plan.end_epoch - chain.epoch
-        )
-        await _fill(ledger, key, plan, whole_term.total)
-        await ledger.submit(key, ExtendSegments(plan.target, [plan.segment], epochs))
+        cost = cost_until(params, entry, sponsor, sponsor.stripes, plan.end_epoch, chain.lane(entry.role).price)
+        await _fill(ledger, key, plan, cost)
+        await ledger.submit(key, ExtendSegments(plan.target, [plan.segment], epochs), escrow_max=cost)
     if excess := await _fill(ledger, key, plan, plan.target_escrow):
         await ledger.submit(key, WithdrawEscrow(plan.target, min(excess, plan.moved_max)))
     return True
 
 
 async def _fill(ledger: LedgerClient, key: SigningKey, plan: Handover, level: int) -> int:
-    """Raise the target's free escrow to `level`, as far as the account allows. Returns any excess above `level`."""
+    """Raise the target's free escrow to `level`, as far as the account and the quote allow. Returns any excess."""
     target, account = await ledger.find_many([(CONTRACTS, plan.target), (ACCOUNTS, key.public)])
     missing: int = level - target.withdrawable
-    if (amount := min(missing, plan.moved_max, account.balance)) > 0:
+    if (amount := min(missing, plan.moved_max, account.balance, depositable())) > 0:
         await ledger.submit(key, TopUp(plan.target, amount))
     return max(0, -missing)

@@ -48,7 +48,7 @@ from dds.erasure.geometry import (
 from dds.erasure.rooms import blank_segment
 from dds.erasure.segment_builder import ClosedSegment, SegmentBuilder
 from dds.ledger import rent
-from dds.ledger.records import CHAIN, CONTRACTS, NODES, SEGMENTS, Holding, contract_id, number_key, room_of
+from dds.ledger.records import CHAIN, CONTRACTS, NODES, PARAMS, SEGMENTS, Holding, contract_id, number_key, room_of
 from dds.ledger.records import Segment as LedgerSegment
 from dds.placement.roles import ASN, storage_role
 from dds.primitives.cid import CID
@@ -57,6 +57,7 @@ from dds.primitives.hashing import sha256, tagged_hash
 from dds.primitives.ids import NodeID, SegmentID, UploadID, id_text
 from dds.primitives.units import MIB
 from dds.protocol.quote import MONTH_EPOCHS, sizes_by_index
+from dds.protocol.terms import paid_until_ms
 from dds.protocol.tiering import Tier
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.wire.ledger import stripe_runs
@@ -267,6 +268,8 @@ class Move:
             return []
         if self.desk is not None:
             self.desk.segments = [part.shapes for part in moving]
+            if self.only is None:  # an upgrade names the exact term
+                self.desk.until_ms_min = await self._prepaid_until_ms(self.desk, moving)
             await self.desk.begin(sum(part.data_bytes for part in moving))
         total = sum(part.data_bytes for part in moving)
         carrier = next((part for part in reversed(moving) if names_segment(found.manifest, part.row.segment_id)), None)
@@ -283,6 +286,12 @@ class Move:
             if self.desk is not None:
                 self.desk.end()
         return list(keepers)
+
+    async def _prepaid_until_ms(self, payment: PutPayment, parts: Sequence[_Part]) -> int:
+        """The end that the move must keep. A term that the user named may shorten only segments that no other object needs."""
+        kept = [part.paid for part in parts if not payment.term or await self._sharing(part.row.segment_id)]
+        ends = [sponsor.end_epoch for paid in kept if paid is not None for sponsor in paid.sponsors]
+        return paid_until_ms(await payment.ledger.find(PARAMS, b""), max(ends)) if ends else 0
 
     async def _move(self, blocks: ContentBlocks, part: _Part, manifest: bytes | None, total: int) -> tuple[NodeID, ...]:
         placing = Placing(self.network, self.catalog, self.spool_dir, self.desk, self._notes, self._count)

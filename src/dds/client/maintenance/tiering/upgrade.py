@@ -11,7 +11,6 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import Final
 
 from dds.client.discovery.network import Network
 from dds.client.discovery.segments import open_segment
@@ -38,6 +37,7 @@ from dds.erasure.geometry import SIZED_CLASSES, WIDE_LADDER, WIDE_SHORT
 from dds.ledger.records import CONTRACTS, RENEWAL_BUDGETS, UPGRADE, Segment, contract_id
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
+from dds.ledger_client.spending import spending_limit
 from dds.placement.policy import FALLBACK_CLASS
 from dds.placement.roles import SSN
 from dds.primitives.cid import CID
@@ -48,8 +48,6 @@ from dds.protocol.tiering import Tier
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.upgrade_journal import UpgradeJournal
 from dds.storage.homes.home import Home
-
-COST_HEADROOM: Final = 2  # a quote adds the repair reserve and some slack to a step's cost
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,12 +105,14 @@ class Upgrader:
             plan = await _plan(self.ledger, found)
             steps, failed = approve(plan) if plan.steps else [], dict[CID, DDSError]()
             for step in steps:
-                try:
-                    await self._move(step, journal)
-                except DDSError as error:
-                    failed.update({note.cid: error for note in step.contents})
-                finally:  # after Ctrl-C too
-                    await self._finish(journal)
+                with spending_limit(step.total) as limit:
+                    limit.may_pay_for_reads = True
+                    try:
+                        await self._move(step, journal)
+                    except DDSError as error:
+                        failed.update({note.cid: error for note in step.contents})
+                    finally:  # after Ctrl-C too
+                        await self._finish(journal)
         done = dict.fromkeys(note.cid for step in steps for note in step.contents if note.cid not in failed)
         allowed = await self._allow_widening(await self._read_terms() if steps else found, failed)
         return UpgradeResult(list(done), failed, plan.waiting, allowed)
@@ -147,9 +147,10 @@ class Upgrader:
         )
         if target is not None and target.cancelled_epoch >= 0:
             target = None
-        handover = plan_handover(step.segment, entry, source, name, target, step.cost * COST_HEADROOM)
+        handover = plan_handover(step.segment, entry, source, name, target, step.total)
         await asyncio.to_thread(journal.write, handover)
-        term = str(max(1, handover.end_epoch - books.epoch - 1))  # rent begins with the next epoch
+        # Rent begins with the next epoch, and another may begin during the move. The handover pays the exact rest.
+        term = str(max(1, handover.end_epoch - books.epoch - 2))
         payment = PutPayment(self.ledger, key, name, step.target.geometry, term, (target or source).price_max, accept)
         spool = self.home.spool_dir
         await Move(

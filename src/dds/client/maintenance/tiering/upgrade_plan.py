@@ -10,6 +10,7 @@ from typing import Final
 
 from dds.client.maintenance.tiering.move import Target
 from dds.client.objects.home_terms import HomeTerms
+from dds.client.payment.put_terms import PRICE_SLACK_PPM
 from dds.client.replicated.heads.anchors import is_anchor
 from dds.erasure.geometry import SIZED_CLASSES, SMALL_CLASS, STANDARD, WIDE_LADDER, stored_bytes, stripe_shapes
 from dds.ledger import rent
@@ -19,6 +20,8 @@ from dds.placement.policy import FALLBACK_CLASS
 from dds.placement.roles import SSN
 from dds.placement.sizing import WIDE_BYTES_MIN, DefaultClass, default_class, nodes_to_move, upgrade_class, widest_geometry
 from dds.primitives.ids import SegmentID
+from dds.primitives.money import share_ppm
+from dds.protocol.quote import reserved_shapes, segments_quote
 from dds.protocol.terms import LedgerSnapshot
 from dds.storage.client_state.catalog import ContentNote
 
@@ -37,6 +40,7 @@ class Step:
     cost: int  # rent and fee at today's price
     refund: int  # the unused rent of the old encoding
     is_within_limit: bool  # costs no more than the old encoding would at the price limit that the creator accepted
+    total: int = 0  # the most that it may cost: its spending limit
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +51,10 @@ class UpgradePlan:
     @property
     def contents(self) -> list[ContentNote]:
         return list(dict.fromkeys(note for step in self.steps for note in step.contents))
+
+    @property
+    def total(self) -> int:
+        return sum(step.total for step in self.steps)
 
     def notes(self) -> list[str]:
         """Return the notes for a listing."""
@@ -140,12 +148,13 @@ def _step(books: LedgerSnapshot, narrow: Narrow, nodes: int, more_spares: bool) 
         return reason
     (sponsor,) = entry.sponsors
     epochs, before = sponsor.end_epoch - books.epoch, rent.sponsored_bytes(entry.stripes, sponsor.stripes)
-    after = stored_bytes(stripe_shapes(chosen.geometry, data_bytes(entry.stripes)))
-    quote = rent.quote(books.params, [after], books.chain.lane(entry.role).price, epochs)
+    shapes, price = stripe_shapes(chosen.geometry, data_bytes(entry.stripes)), books.chain.lane(entry.role).price
+    after = stored_bytes(shapes)
+    quote = rent.quote(books.params, [after], price, epochs)
+    most = segments_quote(books.params, [reserved_shapes(shapes)], 0, price + share_ppm(price, PRICE_SLACK_PPM), epochs + 1)
     cost, limit = quote.rent + quote.fee, rent.rent(before, books.contracts[sponsor.contract].price_max, epochs)
-    return Step(
-        narrow.segment, narrow.contents, Target(*chosen), after, cost, rent.rent(before, sponsor.price, epochs), cost <= limit
-    )
+    refund = rent.rent(before, sponsor.price, epochs)
+    return Step(narrow.segment, narrow.contents, Target(*chosen), after, cost, refund, cost <= limit, most.total)
 
 
 def obstacle(books: LedgerSnapshot, entry: Segment) -> str:

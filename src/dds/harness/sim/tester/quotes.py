@@ -12,7 +12,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from dds.apps.cli.content import compact, put, renew
+from dds.apps.cli.content import compact, put, renew, tier
 from dds.client.stores.catalog.sync import CatalogSync
 from dds.client.stores.posts.posts import Posts
 from dds.client.write.storing import Storing
@@ -63,7 +63,7 @@ class Quotes:
         self._world = world
         self._commands: dict[Process, Bill] = defaultdict(Bill)
         self._daemons: dict[str, Bill] = defaultdict(Bill)  # by machine
-        for module, name in ((put, "quote_lines"), (renew, "quote_lines"), (compact, "_money")):
+        for module, name in ((put, "quote_lines"), (renew, "quote_lines"), (compact, "_money"), (tier, "_upgrade_quote")):
             setattr(module, name, self._showing(getattr(module, name)))
         for owner, name in SEPARATE:
             setattr(owner, name, _paid_by("nobody", getattr(owner, name)))
