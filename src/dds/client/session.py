@@ -229,7 +229,9 @@ class ClientSession(ContentWriter):
             InputError, RemoteError: as `renew`. UnavailableError: the ledger's nodes have reported no rollback.
         """
         self._catalog.check_writable()
-        return self._changed(await self._own_terms().recover(await self._log.with_anchor(contents), term, confirm))
+        notes = await self.refresh_catalog()  # this home may have been restored too, or another may have stored what is lost
+        result = await self._own_terms().recover(await self._log.with_anchor(contents), term, confirm)
+        return self._changed(replace(result, notes=[*notes, *result.notes]) if result.contents else result)
 
     @upkeep
     async def remove(

@@ -125,16 +125,18 @@ class LedgerClient(LedgerReader):
         return outcome
 
     async def submit_many(
-        self, key: SigningKey, bodies: Sequence[AnyBody], *, escrow_max: Sequence[int] | None = None
+        self, key: SigningKey, bodies: Sequence[AnyBody], *, escrow_max: Sequence[int] | None = None, guard: int | None = None
     ) -> list[TxDone | LedgerRefused]:
         """Send transactions in order, each at most once. A refused one does not block later ones. `escrow_max` is as in
-        `submit`, for each body.
+        `submit`, for each body. `guard`: the index of a body that no other transaction of the account may separate from the
+        next one; both must be among the first SUBMIT_TXS_MAX.
         """
         done: list[TxDone | LedgerRefused] = []
         sender = self._sender_of(key)
         for start in range(0, len(bodies), SUBMIT_TXS_MAX):
             part = slice(start, start + SUBMIT_TXS_MAX)
-            done += [self._outcome(*sent) for sent in await sender.send(bodies[part], escrow_max and escrow_max[part])]
+            sent = await sender.send(bodies[part], escrow_max and escrow_max[part], None if start else guard)
+            done += [self._outcome(*each) for each in sent]
             note_events(event for each in done[start:] if isinstance(each, TxDone) for event in each.events)
         return done
 

@@ -80,6 +80,7 @@ class LedgerReader:
         self.survey = Survey(peers, self._heads, self._failover)
         self._looked_height = 0  # of the newest head whose entries this program has seen
         self.numbers = NodeNumbers()
+        self._shown: Head | None = None  # the newest head of a ticket, until `head_since` has checked it
         self.rollbacks = 0  # noticed so far; entries read before one may be wrong
 
     @property
@@ -173,12 +174,29 @@ class LedgerReader:
         """The last durable block, as its host signed it."""
         return await self._ask(self._head_of, READ_HEDGE_S)
 
+    def note_shown(self, head: Head) -> None:
+        """Note a verified head that a peer has shown. If the ledger loses it, `head_since` counts a rollback."""
+        if self._shown is None or head.height > self._shown.height:
+            self._shown = head
+
+    async def _check_shown(self) -> None:
+        if (shown := self._shown) is None:
+            return
+        newest = self._heads.newest
+        if not await self._continues(shown, newest if newest and newest.height >= shown.height else await self.head()):
+            if not await self.survey.has_lost(shown):  # the host lags
+                return
+            self._start_over(shown)
+        if self._shown is shown:
+            self._shown = None
+
     async def head_since(self, earlier: Head | None) -> tuple[Head, bool]:
         """The newest head that this client has seen, and whether the ledger has lost `earlier`.
 
         Raises:
             UnavailableError: the hosts lag behind it, or disagree without a majority.
         """
+        await self._check_shown()
         newest = self._heads.newest or await self.head()
         if earlier is None or await self._continues(earlier, newest):
             return newest, False

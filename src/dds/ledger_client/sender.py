@@ -15,7 +15,8 @@ else is signed. Submitting the same body again returns the first outcome, unless
 since that transaction was included; it then counts as a new transaction.
 
 The transactions of one call are applied in order. If one arrived too late and a later one was refused, both are sent again,
-because the later one may depend on the first.
+because the later one may depend on the first. A *guard* sets the state that the next transaction of its call relies on. That
+one is sent only after the guard has used the preceding nonce, so no other program can get between them.
 
 Before anything is signed, it is charged to the caller's spending limits (spending.py).
 
@@ -40,6 +41,7 @@ from dds.wire.ledger_api import OTHER_RULES, OUTCOME_PRUNED, SUBMIT_BYTES_MAX, S
 from dds.wire.seal import plain_name
 
 BAD_NONCE: Final = "bad-nonce"
+LATE: Final = (BAD_NONCE, OTHER_RULES)  # refusals that use no nonce; the transaction is signed again
 NONCE_ATTEMPTS_MAX: Final = 24  # per transaction
 CONTENDED_PAUSE_S: Final = 0.004  # the longest pause before the second attempt; doubled each time
 CONTENDED_PAUSE_S_MAX: Final = 0.25
@@ -66,6 +68,7 @@ class _Item:
     call: object
     done: asyncio.Future[Sent]
     attempts: int = 0
+    is_guard: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,9 +115,11 @@ class AccountSender:
     def forget_nonce(self) -> None:
         self._nonce = None
 
-    async def send(self, bodies: Sequence[AnyBody], escrow_max: Sequence[int] | None = None) -> list[Sent]:
+    async def send(
+        self, bodies: Sequence[AnyBody], escrow_max: Sequence[int] | None = None, guard: int | None = None
+    ) -> list[Sent]:
         """Return when all transactions are final. On cancellation, queued ones are not sent, and the outcomes of those in
-        flight stay unknown. `escrow_max` is the most that each body takes from an escrow.
+        flight stay unknown. `escrow_max` is the most that each body takes from an escrow. `guard`: the index of a guard.
 
         Raises:
             OverLimit: they exceed a spending limit, and none is sent.
@@ -122,7 +127,7 @@ class AccountSender:
         """
         charges = Charges(bodies, escrow_max)
         loop, call = asyncio.get_running_loop(), object()
-        items = [_Item(body, call, loop.create_future()) for body in bodies]
+        items = [_Item(body, call, loop.create_future(), is_guard=at == guard) for at, body in enumerate(bodies)]
         self._waiting += items
         if items and self._task is None:
             self._task = loop.create_task(self._run(), name="ledger-sender")
@@ -152,9 +157,10 @@ class AccountSender:
             self._waiting.clear()
 
     def _take(self) -> list[_Item]:
-        """Take as many items as fit one request."""
+        """Take as many items as fit one request. A guard can only be the first."""
         self._waiting = [item for item in self._waiting if not item.done.cancelled()]
-        batch, self._waiting = self._waiting[:SUBMIT_TXS_MAX], self._waiting[SUBMIT_TXS_MAX:]
+        size = next((at for at, item in enumerate(self._waiting[:SUBMIT_TXS_MAX]) if at and item.is_guard), SUBMIT_TXS_MAX)
+        batch, self._waiting = self._waiting[:size], self._waiting[size:]
         return batch
 
     async def _pause(self, batch: Sequence[_Item]) -> None:
@@ -174,11 +180,7 @@ class AccountSender:
             raws = self._signed(batch, nonce)
             batch, behind = batch[: len(raws)], batch[len(raws) :]
             self._waiting[:0] = behind
-            if self._journal is not None:
-                self._journal.note(raws)
-            self._unknown = _Unknown([item.body for item in batch], raws, nonce)
-            outcomes = await self._final(raws, nonce, is_reached=True)
-            self._unknown = None
+            outcomes = await (self._request_guarded if batch[0].is_guard else self._request)(batch, raws, nonce)
         except Exception as error:  # passed on to the callers
             for item in batch:
                 if not item.done.done():
@@ -188,6 +190,22 @@ class AccountSender:
             self._nonce = nonce + len(raws)
         late = self._settle(batch, raws, outcomes)
         self._waiting[:0] = late
+
+    async def _request(self, batch: Sequence[_Item], raws: Sequence[bytes], nonce: int) -> list[TxOutcome]:
+        if self._journal is not None:
+            self._journal.note(raws)
+        self._unknown = _Unknown([item.body for item in batch], raws, nonce)
+        outcomes = await self._final(raws, nonce, is_reached=True)
+        self._unknown = None
+        return outcomes
+
+    async def _request_guarded(self, batch: Sequence[_Item], raws: Sequence[bytes], nonce: int) -> list[TxOutcome]:
+        """Send the guard by itself, then the others. If its successor is late, the guard is sent again too."""
+        (guard,) = await self._request(batch[:1], raws[:1], nonce)
+        if guard.code in LATE or len(batch) == 1:
+            return [guard] * len(batch)
+        others = await self._request(batch[1:], raws[1:], nonce + 1)
+        return [others[0] if others[0].code in LATE else guard, *others]
 
     async def _resolve_unknown(self, batch: list[_Item]) -> None:
         """Resolve the unknown outcomes. A queued item with the same body gets that outcome and leaves the batch."""
@@ -201,7 +219,7 @@ class AccountSender:
             raise
         self._unknown = None
         for body, raw, outcome in zip(left.bodies, left.raws, outcomes, strict=True):
-            same = next((item for item in batch if item.body == body), None)
+            same = next((item for item in batch if item.body == body and not item.is_guard), None)
             is_done = not outcome.code and outcome.height > looked
             if same is not None and (is_done or outcome.code == OUTCOME_PRUNED):  # it may have been applied
                 batch.remove(same)
@@ -315,7 +333,7 @@ class AccountSender:
         late_calls: set[object] = set()
         for item, raw, outcome in zip(batch, raws, outcomes, strict=True):
             item.attempts += 1
-            is_late = outcome.code in (BAD_NONCE, OTHER_RULES) or (bool(outcome.code) and item.call in late_calls)
+            is_late = outcome.code in LATE or (bool(outcome.code) and item.call in late_calls)
             if is_late and item.attempts < NONCE_ATTEMPTS_MAX:
                 late.append(item)
                 late_calls.add(item.call)

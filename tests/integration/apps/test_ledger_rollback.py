@@ -128,11 +128,12 @@ class World:
         async with open_client(self.home(key)) as client:
             return await client.recover(contents)
 
-    async def put(self) -> ContentRow:
+    async def put(self, *, is_seen: bool = True) -> ContentRow:
         (self.directory / "file").write_bytes(random.Random(1).randbytes(90_000))
         async with open_client(self.home(CREATOR)) as client:
             await client.put(self.directory / "file", PutOptions(class_name="custom", k=2, m=2, term="1y"))
-        await self.poll()
+        if is_seen:
+            await self.poll()
         return await self.listed()
 
 
@@ -182,6 +183,14 @@ async def test_a_node_deletes_nothing_after_a_rollback_until_its_operator_accept
     assert await holder.recovery.count_unrecovered() == 0
     assert await holder.let_go.look_through() == 0  # the grace begins now
     assert await world.collect_garbage(holder) == 1
+
+
+async def test_a_ledger_that_fails_before_nodes_have_checked_it_again_is_known_to_be_restored(world: World) -> None:
+    world.back_up()
+    row = await world.put(is_seen=False)
+    await world.serve("backup")
+    await world.poll()
+    assert [(each.content, each.problem) for each in (await world.recover()).contents] == [(row.content, None)]
 
 
 @pytest.mark.parametrize("case", ["publisher", "stranger", "daemon", "new ledger"])

@@ -16,6 +16,7 @@ from dds.client.session import ClientSession
 from dds.client.sites.sites import publish
 from dds.ledger.records import ACCOUNTS, CONTRACTS, Contract, contract_id
 from dds.ledger_client.client import LedgerClient
+from dds.ledger_client.sender import AccountSender
 from dds.node.origin.jobs import Job
 from dds.node.origin.sending import Sending
 from dds.primitives.amounts import YEAR_MS
@@ -26,7 +27,7 @@ from dds.storage.client_state.catalog import Catalog
 from dds.storage.node_state.block_file import BlockFileWriter
 from dds.storage.node_state.origin_jobs import SavedJob
 from dds.storage.trees.source import SourceOptions, build_dag
-from dds.wire.ledger import OpenContract, SetContract
+from dds.wire.ledger import OpenContract, RegisterSegments, SetContract
 from dds.wire.origin import OriginPut
 from tests.support.ledger.ledger_desk import BEGAN_MS, CREATOR
 from tests.support.network.bucket_kit import noise, session
@@ -214,3 +215,44 @@ async def test_the_daemon_pays_no_more_than_the_quote_that_was_handed_over(tmp_p
         finally:
             writer.close()
             blocks.close()
+
+
+@pytest.mark.parametrize("overtaken", [SetContract, RegisterSegments])
+async def test_a_short_term_is_paid_as_quoted_while_another_program_resets_the_contract(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, overtaken: type
+) -> None:
+    source, quotes, request = tree(tmp_path / "tree", file=noise("short", 50_000)), Quotes(), AccountSender._request
+    resets, due = [], []
+
+    async def overtaking(sender, batch, raws, nonce):
+        if due and isinstance(batch[0].body, overtaken):
+            await second.network.configured_ledger().submit(CREATOR, due.pop())
+        return await request(sender, batch, raws, nonce)
+
+    def uploading(progress: Progress) -> None:
+        if not resets and (found := contract(paid)) is not None and found.reserved:
+            resets.append(SetContract(contract_id(CREATOR.public, CLASS), 720, found.price_max))
+            due.extend(resets)
+
+    monkeypatch.setattr(AccountSender, "_request", overtaking)
+    async with paid_network(tmp_path, 4) as paid, session(paid, "own") as client, session(paid, "other") as second:
+        result = await client.put(source, options(24), uploading, confirm=quotes)
+        assert resets and not due and 0 < result.payment.total <= quotes[0].total
+
+
+@pytest.mark.parametrize("is_post", [False, True])
+async def test_retention_keeps_a_version_that_was_also_put_while_it_was_published(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_post: bool
+) -> None:
+    site, later = tree(tmp_path / "site", index=b"one"), tree(tmp_path / "later", index=b"two")
+    async with paid_network(tmp_path, 4) as paid, session(paid, "own") as client:
+
+        async def both(*args, **named):
+            monkeypatch.undo()
+            await client.put(site, PutOptions(log=is_post))
+            return await client.put(*args, **named)
+
+        monkeypatch.setattr(client, "put", both)
+        first = await publish(client, site, "blog", keep=1)
+        assert (await publish(client, later, "blog")).removed == []
+        assert first.stored.content in {row.content for row in (await client.contents()).contents}

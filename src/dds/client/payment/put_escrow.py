@@ -72,16 +72,23 @@ class PutEscrow:
         """Return the escrow minus reservations and the claims of the session's other puts."""
         return max(0, contract.escrow - contract.reserved - self.claims.of_others(self.terms.contract, self.claim))
 
-    async def restating(self, body: AnyBody) -> list[AnyBody]:
-        """Return the transactions that must precede `body` in its request. The ledger charges for the contract's term, and
-        another put may have reset that term since this put shortened it.
+    async def submit(
+        self, bodies: Sequence[AnyBody], costs: Sequence[int], first: Sequence[AnyBody] = ()
+    ) -> list[TxDone | LedgerRefused]:
+        """Send `first` and `bodies`, and return their outcomes. `costs`: the most that each of `bodies` takes from the escrow.
+
+        The ledger charges for the contract's term, and another put may have reset that term since this put shortened it. So a
+        short term is set again directly before the first of `bodies`.
         """
-        terms = self.terms
-        if terms.drawn_epochs == terms.usual_epochs or not isinstance(body, Reserve | RegisterSegments | Reencode | Sponsor):
-            return []
-        if not isinstance(body, Reserve):  # if another program has used our next nonce, only `body` would be applied
-            await self.ledger.find_before_signing(self.key, [])
-        return [SetContract(terms.contract, terms.drawn_epochs, terms.limit)]
+        terms, body, restated = self.terms, bodies[0], list[AnyBody]()
+        if terms.drawn_epochs != terms.usual_epochs and isinstance(body, Reserve | RegisterSegments | Reencode | Sponsor):
+            restated = [SetContract(terms.contract, terms.drawn_epochs, terms.limit)]
+        guard = len(first) if restated and not isinstance(body, Reserve) else None  # a reservation spends nothing
+        before = [*first, *restated]
+        outcomes = await self.ledger.submit_many(
+            self.key, [*before, *bodies], escrow_max=[0] * len(before) + [*costs], guard=guard
+        )
+        return outcomes[: len(first)] + outcomes[len(before) :]
 
     async def _send(self, body: AnyBody, before: Sequence[AnyBody], needed: int) -> TxDone:
         """Send the queued transactions, then `before`, then `body`.
@@ -93,8 +100,7 @@ class PutEscrow:
         for terms in [each for each in agreed if isinstance(each, SetContract)]:
             await self.ledger.submit(self.key, terms)  # sent first, so nothing is reserved on the old terms
         first = [*(each for each in agreed if not isinstance(each, SetContract)), *before]
-        bodies = [*first, *await self.restating(body), body]
-        *outcomes, done = await self.ledger.submit_many(self.key, bodies, escrow_max=[0] * (len(bodies) - 1) + [needed])
+        *outcomes, done = await self.submit([body], [needed], first)
         moved = sum(_deposit_of(each) for each, outcome in zip(first, outcomes, strict=False) if isinstance(outcome, TxDone))
         self.spent.deposited += moved
         self.claim.unsent = 0

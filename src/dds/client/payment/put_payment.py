@@ -328,17 +328,17 @@ class PutPayment:
         """Send `body`, and return the rent that was paid. A re-encoding refunds the former term, so its extension goes in the
         same request: a kill between the two must not shorten that term.
         """
-        terms, sizes, first = self.terms, sizes_by_index(list(record.stripes)), await self._escrow.restating(body)
+        terms, sizes = self.terms, sizes_by_index(list(record.stripes))
         bodies, costs = [body], [quote(terms.params, sizes, reserved.price, terms.drawn_epochs).total]
         if isinstance(body, Reencode) and terms.epochs > terms.drawn_epochs:
             bodies.append(ExtendSegments(terms.contract, [record.segment_id], terms.epochs - terms.drawn_epochs))
             costs.append(quote(terms.params, sizes, terms.price, terms.epochs).total - costs[0])
-        outcomes = await self.ledger.submit_many(self.key, [*first, *bodies], escrow_max=[0] * len(first) + costs)
-        if isinstance(refusal := outcomes[len(first)], LedgerRefused):
+        outcomes = await self._escrow.submit(bodies, costs)
+        if isinstance(refusal := outcomes[0], LedgerRefused):
             raise refusal
         self._open.discard(reserved.id)
         self.spent.segments += 1
-        done = [each for each in outcomes[len(first) :] if isinstance(each, TxDone)]
+        done = [each for each in outcomes if isinstance(each, TxDone)]
         for each in done:
             self._charge(each, reserved.price)
         return sum(_amount_of(each, "rent") for each in done)

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import structs
 
+from dds.client.objects.dependencies import SITE_PREFIX
 from dds.client.payment.offers import Confirm, accept
 from dds.client.payment.put_terms import TERM
 from dds.client.reader import silent
@@ -32,7 +33,6 @@ from dds.client.sites.site_head import (
     require_published,
     require_unrevoked,
 )
-from dds.client.write.renaming import RENAMED
 from dds.ledger_client.spending import counting, quoted
 from dds.primitives.amounts import parse_duration_ms
 from dds.primitives.cid import CID
@@ -49,7 +49,7 @@ from dds.wire.site_history import KEEP_MAX, History, Version
 if TYPE_CHECKING:
     from dds.client.objects.renewal import RenewalOffer
 
-CATALOG_PREFIX: Final = "site/"  # marks versions that retention may remove; no put file has such a name
+CATALOG_PREFIX: Final = SITE_PREFIX  # marks versions that retention may remove
 TERM_SLACK_MS: Final = 3_600_000  # terms are whole epochs, so equal ones may end an epoch apart
 ABANDONED_MS: Final = 24 * 3_600_000  # until then, an unlisted version may belong to a running publication
 
@@ -271,12 +271,7 @@ async def _store(
         )
     with suppress(NotFoundError):  # the log has expired
         await client.pack([tree.root.cid])  # a post that was put by hand may not be in the catalog yet
-    before = await asyncio.to_thread(client.catalog.content, tree.root.cid)
-    stored = await client.put(source, options, progress, confirm=confirm)
-    if stored.content == tree.root.cid and (before is None or before.name == CATALOG_PREFIX + name):
-        await asyncio.to_thread(client.catalog.rename, stored.content, CATALOG_PREFIX + name)
-        return replace(stored, notes=[note for note in stored.notes if not note.startswith(RENAMED)])
-    return stored
+    return await client.put(source, replace(options, version_name=CATALOG_PREFIX + name), progress, confirm=confirm)
 
 
 async def pay_for(
@@ -318,6 +313,7 @@ async def _remove_old_versions(client: ClientSession, name: str, before: SiteHea
     dropped = [
         each.cid for each in notes if each.cid not in kept and (each.cid in listed or each.put_ms < now_ms - ABANDONED_MS)
     ]
+    dropped = await asyncio.to_thread(lambda: [each for each in dropped if not client.catalog.posts.get(each)])  # put by hand
     if not dropped:
         return done
     if not await asyncio.to_thread(lambda: all(map(client.catalog.content, kept))):

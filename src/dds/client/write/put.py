@@ -44,7 +44,7 @@ from dds.client.write.put_source import Packed as Packed
 from dds.client.write.put_source import Source as Source
 from dds.client.write.put_source import SourceReader, resume_key
 from dds.client.write.put_source import listed_name as listed_name
-from dds.client.write.renaming import renaming_notes
+from dds.client.write.renaming import name_to_list, renaming_notes
 from dds.client.write.reuse_cost import Copies
 from dds.client.write.reuse_paid import cheaper_to_copy, pay_for_reused
 from dds.client.write.stored_segments import RepairSegment, StoredSegments
@@ -217,6 +217,7 @@ class Put:
         return await asyncio.to_thread(preview_segment, source, self.options)
 
     async def _publish(self, name: str, built: BuiltTree) -> Manifest:
+        name = await asyncio.to_thread(name_to_list, self.catalog, built.root.cid, name, self.options.version_name)
         self._notes += await asyncio.to_thread(renaming_notes, self.catalog, built.root.cid, name)
         if self._origin is not None:
             self._origin.start_soon(built.root.cid, built.content_bytes)
@@ -387,7 +388,7 @@ class Put:
         self.catalog.add_content(
             ContentNote(
                 cid=manifest.content,
-                name=listed_name(source),
+                name=name_to_list(self.catalog, manifest.content, listed_name(source), self.options.version_name),
                 size_bytes=manifest.content_bytes,
                 class_name=manifest.class_name,
                 kind=manifest.kind,

@@ -237,6 +237,7 @@ class Admission:
         if contract.publisher != writer:
             raise PaymentRequired("the reservation belongs to another publisher", hint="upload with the key that pays")
         self._check_age(head, TICKET_MS_MAX)
+        self._ledger.note_shown(head)
         return head, reservation
 
     def _verify_ticket(self, ticket: bytes) -> tuple[Head, list[ProvenEntry]]:

@@ -291,7 +291,7 @@ class Move:
         """The end that the move must keep. A term that the user named may shorten only segments that no other object needs."""
         kept = [part.paid for part in parts if not payment.term or await self._sharing(part.row.segment_id)]
         ends = [sponsor.end_epoch for paid in kept if paid is not None for sponsor in paid.sponsors]
-        return paid_until_ms(await payment.ledger.find(PARAMS, b""), max(ends)) if ends else 0
+        return paid_until_ms((await payment.ledger.find_many([(PARAMS, b"")]))[0], max(ends)) if ends else 0
 
     async def _move(self, blocks: ContentBlocks, part: _Part, manifest: bytes | None, total: int) -> tuple[NodeID, ...]:
         placing = Placing(self.network, self.catalog, self.spool_dir, self.desk, self._notes, self._count)

@@ -16,6 +16,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from dds.client.discovery.network import Network
+from dds.client.objects.dependencies import SITE_PREFIX
 from dds.client.objects.removal import RemovalPlan
 from dds.client.objects.segment_lock import only_packing
 from dds.client.replicated.log.holders import count_denials
@@ -291,7 +292,9 @@ class Posts:
     def _is_packed(self, post: LoggedPost) -> bool:
         """Whether the post was packed, or put again since, for at least the term that it was promised."""
         note, end = self._catalog.content(post.content), self._catalog.terms.end(post.content)
-        return note is not None and note.put_ms >= post.entry.put_ms and (end is None or end.ends_ms >= post.entry.ends_ms)
+        if note is None or note.name.startswith(SITE_PREFIX):  # a site's retention must not remove a post
+            return False
+        return note.put_ms >= post.entry.put_ms and (end is None or end.ends_ms >= post.entry.ends_ms)
 
     async def _drop_denylisted(self, refused: Sequence[LoggedPost], *, must_empty: bool) -> list[int]:
         """Forget the posts that m + 1 holders of the log have on their denylists. Fewer may be lying, or holders that would
