@@ -95,6 +95,7 @@ class Assembly:
         """Build all parts, in start order."""
         config, store = context.config, context.store
         audits = make_audits(context)
+        self._is_paid = audits is not None  # then every holder of a segment can name the others
         self._committee = Committee() if audits is None or audits.auditor is None else audits.auditor.committee
         self._manifests = make_manifest_sync(context, audits, self._service, self._published)
         self._heads = make_heads(context, audits, self._service)
@@ -240,13 +241,13 @@ class Assembly:
         segment_id, manifest = done.encoding.segment_id, done.manifest
         rows = () if manifest is None else manifest.body.segments + manifest.meta.segments
         hinted = any(row.segment_id == segment_id and self._node_id in row.holders for row in rows)
-        self._context.announcer.announce_segment(segment_id, done.index, hinted=hinted)
+        is_prompt = done.is_repair or lists_manifest_at_once(done.index, done.encoding.stripes[0].m)
+        self._context.announcer.announce_segment(segment_id, done.index, hinted=hinted, list_now=is_prompt or not self._is_paid)
         for keeper in (self._heads, self._logs):
             if keeper is not None:
                 keeper.committed(done)
         if done.manifest is not None:
-            is_put = hinted and not done.is_repair
-            self._published(done.manifest, not is_put or lists_manifest_at_once(done.index, done.encoding.stripes[0].m))
+            self._published(done.manifest, is_prompt or not hinted)
         elif self._manifests is not None:
             self._manifests.arrived(done.encoding.segment_id)
 

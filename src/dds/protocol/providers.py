@@ -37,7 +37,7 @@ def is_member(peer: Peer, now_ms: int) -> bool:
 
 
 def lists_manifest_at_once(index: int, m: int) -> bool:
-    """Whether the holder of this fragment index lists a put's manifest at once, and not with its next daily refresh.
+    """Whether the holder of this index lists a put's manifest and paid share at once, and not with its next daily refresh.
 
     All holders would dial the same REPLICAS nodes. One of m + 1 survives any loss that the content survives.
     """

@@ -171,10 +171,13 @@ class Announcer(Part):
         if kind == "manifest" and list_now:
             self.on_stored(content_key(content))
 
-    def announce_segment(self, segment_id: SegmentID, index: int, *, hinted: bool = False) -> None:
-        """Announce that we hold this index of the segment. `hinted`: the object's manifest already names us as a holder."""
+    def announce_segment(self, segment_id: SegmentID, index: int, *, hinted: bool = False, list_now: bool = True) -> None:
+        """Announce that we hold this index of the segment. `hinted`: the object's manifest already names us as a holder.
+        `list_now`: as for `announce_content`.
+        """
         self._add(Announcement(SEGMENT_PROVIDER.code, segment_id, str(index)), hinted=hinted)
-        self.on_stored(segment_key(segment_id))
+        if list_now:
+            self.on_stored(segment_key(segment_id))
 
     def repeat(self, signed: bytes) -> None:
         """Keep a publisher's ContentAnnounce in the DHT until it expires.
