@@ -244,6 +244,10 @@ NAMES: Final[dict[str, dict[str, str]]] = {  # by old module, what was renamed i
     "dds.storage.term_notes": {"TermNotes": "TermRecords", "Soon": "ExpirySummary", "Ahead": "RenewalState"},
     "dds.transport.lines": {"Line": "PooledConnection", "Lines": "ConnectionPool"},
 }
+CONSTANTS: Final[dict[str, dict[str, object]]] = {  # by old module, values that DDS no longer uses
+    "dds.client.move.upgrade": {"COST_HEADROOM": 2},
+    "dds.client.repair.places": {"HELD": "index-held"},
+}
 
 
 class _Alias(Loader):
@@ -255,6 +259,7 @@ class _Alias(Loader):
         for old, new in NAMES.get(module.__name__, {}).items():
             owner, _, name = old.rpartition(".")
             setattr(getattr(target, owner) if owner else target, name, attrgetter(new)(target))
+        vars(target).update(CONSTANTS.get(module.__name__, {}))
         if hasattr(target, "__path__"):  # a copy, or the package's modules would be loaded again under their old names
             vars(module).update({name: value for name, value in vars(target).items() if not name.startswith("__")})
         else:

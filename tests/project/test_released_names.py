@@ -1,6 +1,7 @@
 """What programs and service files of users name goes on working, wherever the code lives now."""
 
 import importlib
+import inspect
 import subprocess
 import sys
 from operator import attrgetter
@@ -69,3 +70,14 @@ def test_modules_that_have_moved_are_imported_by_their_old_names() -> None:
 def test_a_daemon_is_started_by_the_name_that_it_had(daemon: str) -> None:
     done = subprocess.run([sys.executable, "-m", daemon, "--help"], capture_output=True, text=True, timeout=HANG_S, check=False)
     assert done.returncode == 0 and "--home" in done.stdout, done.stderr
+
+
+def test_the_released_calls_of_the_python_api_still_bind() -> None:
+    """A line names a module, a function and its arguments: `=` marks a keyword, and `?` an optional one."""
+    for line in Path(__file__).with_name("released_signatures.txt").read_text().splitlines():
+        module, name, *arguments = line.split()
+        signature = inspect.signature(attrgetter(name)(importlib.import_module(module)))
+        for given in (arguments, [each for each in arguments if "?" not in each]):
+            positional = [each.rstrip("?") for each in given if "=" not in each]
+            bound = signature.bind(*positional, **{each.rstrip("=?"): None for each in given if "=" in each})
+            assert all(bound.arguments[each] == each for each in positional), line

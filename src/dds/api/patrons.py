@@ -60,8 +60,8 @@ async def stop_sponsoring(client: ClientSession, content: CID) -> Sponsorship:
     return Sponsorship(**asdict(await patronage.stop(ledger, key.public, content, lambda body: ledger.submit(key, body))))
 
 
-async def endow(client: ClientSession, target: CID | str, amount: object) -> Endowed:
-    """`target`: an object, or the name in a site's address."""
+async def endow(client: ClientSession, content: CID | str, amount: object) -> Endowed:
+    """`content`: an object, or the name in a site's address."""
     from dds.client.endowing import gift_for_object, prepay_replaceable
     from dds.client.objects import sponsoring as patronage
     from dds.client.sites.by_address import contents_at
@@ -69,7 +69,7 @@ async def endow(client: ClientSession, target: CID | str, amount: object) -> End
     from dds.ledger.rules.content_endowments import endowed_contract_id
 
     units, ledger = _units(amount), client.ledger()
-    content, *anchors = await contents_at(client, target) if isinstance(target, str) else [target]
+    content, *anchors = await contents_at(client, content) if isinstance(content, str) else [content]
     gift = await gift_for_object(client, found := await client.parts_of(content), units, anchors)
     body = await patronage.endowing(client.network, ledger, found, gift.rest)
     for each in (*gift.anchors, body):

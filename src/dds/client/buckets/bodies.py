@@ -124,7 +124,7 @@ class Bodies:
                 async for chunk in chunks:
                     yield cipher.update(chunk)
 
-    async def pack(self, pieces: AsyncIterable[tuple[bytes, bytes]], until_ms: int) -> Change:
+    async def pack(self, pieces: AsyncIterable[tuple[bytes, bytes]], until_ms: int = 0) -> Change:
         """Store these pieces, each an id and ciphertext, as one pack that is paid at least until `until_ms`.
         Returns the change that moves them there."""
         ids = []

@@ -37,7 +37,7 @@ class Segment:
     _holders: dict[int, list[NodeID]] = field(default_factory=dict)
     shunned: set[NodeID] = field(default_factory=set)
     entries: list[IndexEntry] | None = None
-    room: Room | None = None  # set if the holders have no fragments and the blocks derive from a room (rooms.py)
+    room: Room | None = field(default=None, kw_only=True)  # the blocks derive from it, not from fragments (rooms.py)
     files_read: int = 0  # small files read one at a time (read/read_ahead.py)
     by_cid: dict[CID, int] = field(default_factory=dict)
     inline: dict[FragmentRoot, tuple[NodeID, bytes]] = field(

@@ -100,7 +100,7 @@ class SegmentSender:
     there: dict[NodeID, frozenset[FragmentRoot]] = field(default_factory=dict)  # still held from an expired segment
     operation: Operation = field(default_factory=Operation)
     renew_ticket: Callable[[], Awaitable[bytes]] | None = None  # a slow upload outlasts its ticket
-    room: Room | None = None  # if set, the nodes reserve this room and get no stripes
+    room: Room | None = field(default=None, kw_only=True)  # if set, the nodes reserve this room and get no stripes
     enough: asyncio.Event = field(default_factory=asyncio.Event)  # set when `fast_m` has enough receipts
     _regenerating: asyncio.Lock = field(default_factory=asyncio.Lock)  # one fragment is regenerated at a time
     _machine: SegmentUpload = field(init=False)

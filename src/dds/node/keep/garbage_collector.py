@@ -82,7 +82,7 @@ class Kept:
     bytes: Counter[Fate] = field(default_factory=Counter)
     without_ledger_bytes: int = 0  # with no evidence that this ledger ever assigned them
     protected_bytes: int = 0  # because of a ledger rollback
-    rollback: Rollback | None = None  # the last one known when the scan began
+    rollback: Rollback | None = field(default=None, kw_only=True)  # the last one known when the scan began
     until_ms: int | None = None  # when the first expired share will be collected
 
     def summary(self) -> dict[str, object]:

@@ -22,7 +22,7 @@ class Job:
     blocks: BlockFile | None = None
     done_bytes: int = 0
     total_bytes: int = 0
-    spent: int = 0  # base units spent by earlier attempts since the daemon started
+    spent: int = field(default=0, kw_only=True)  # base units spent by earlier attempts since the daemon started
     failure: DDSError | None = None  # of the latest attempt
     saving: asyncio.Lock = field(default_factory=asyncio.Lock)
     sending: asyncio.Lock = field(default_factory=asyncio.Lock)  # held during its individual put

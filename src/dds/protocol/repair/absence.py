@@ -37,7 +37,7 @@ class Absences:
     params: Params = field(default_factory=Params)
     members: dict[int, Member] = field(default_factory=dict)
     gone: dict[int, int] = field(default_factory=dict)  # replaceable nodes, with epochs missed in a row
-    silent: dict[int, int] = field(default_factory=dict)  # replaceable in an endangered segment; includes `gone`
+    silent: dict[int, int] = field(default_factory=dict, kw_only=True)  # replaceable in an endangered segment; includes `gone`
     silent_ppm: int = 0  # the brake's input: the share of live nodes recently offline; 0 if they are few
     _wants_all: bool = True
     _deaf_epochs: int = 0  # consecutive epochs whose votes were missed

@@ -8,6 +8,7 @@ from typing import Annotated
 
 import typer
 
+from dds.apps.cli.common import passphrases
 from dds.apps.cli.common.ledger_text import table
 from dds.apps.cli.common.passphrases import WEAK, is_weak, new_passphrase, spellings
 from dds.apps.cli.common.session import Session, command, fields, group, with_client
@@ -116,3 +117,6 @@ def restore(
         session.say("restart any daemon that runs in this home; until then it uses the old key")
     if any(key.name == home.identity_file.name for key in keys):
         after_restore(session)
+
+
+PASSPHRASE_CHARS_MIN, PASSPHRASE_BYTES_MAX = passphrases.PASSPHRASE_CHARS_MIN, passphrases.PASSPHRASE_BYTES_MAX  # released
