@@ -244,7 +244,5 @@ def _as_s3_error(failure: Exception) -> S3Error:
     if isinstance(failure, BucketError):
         code = type(failure).__name__
         return S3Error(code if code in STATUS else "InvalidRequest", _MESSAGES.get(code, message))
-    if isinstance(failure, OutOfMoney):
-        return S3Error("PaymentRequired", message)
     _log.warning("an S3 request failed: %s", message)
-    return S3Error("ServiceUnavailable", message)
+    return S3Error("PaymentRequired" if isinstance(failure, OutOfMoney) else "ServiceUnavailable", message)

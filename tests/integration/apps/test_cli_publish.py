@@ -310,11 +310,15 @@ def test_a_build_server_that_starts_clean_keeps_only_its_newest_versions_renewed
         assert [row["content"] for row in listed["contents"] if row["name"] == "site/blog"].count(built[1]["content"]) == 1
         assert listed["renew_limit"] == 2 * TOKEN
 
-        with SyncClient(world.creator("fan").root) as fan:  # it knows only the address, which leads through two heads
+        supporter = world.creator("fan")
+        with SyncClient(supporter.root) as fan:  # it knows only the address, which leads through two heads
             rows = fan.renew(address, term="2y", max_cost="1")
             assert [row.name for row in rows] == [address, f"{address}.head", f"{address}.head"]
             assert rows[0].content == built[2]["content"] == fan.endow(address, "0.01").content
         assert all(world.dds(home, "endow", row.content, "--show")["endowments"] for row in rows)
+        assert "older version" not in str(world.dds(supporter, "list")["notes"])
+        world.publish(home, "newer")
+        assert f"you pay for an older version of {address}" in str(world.dds(supporter, "list")["notes"])
         world.dds(home, "site", "revoke", "blog", "--yes")
         assert world.dds(key, "list")["renew_limit"] == 0
 

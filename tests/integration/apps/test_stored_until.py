@@ -120,11 +120,17 @@ def test_a_file_a_site_and_a_bucket_have_one_date_everywhere(
 
         world.dds(home, "renew", "--auto", "off")
         assert "automatic renewal is off" in renewal_warning(home)
+        renewed = world.dds(home, "renew", "S3 buckets", "--term", "1h", "--yes")["contents"]
+        assert renewed and all(is_of_buckets(row["name"]) for row in renewed)
 
         world.dds(home, "renew", "--auto", "1")
         with SyncClient(home.root) as python:
             assert {each.stored_until and each.stored_until.year for each in python.list()} == {MAXYEAR}
         assert not renewal_warning(home)
+
+        needed = re.search(r"may take ([\d.]+ \w*ECHO)", world.dds(home, "renew", "--auto", "0.000000000001")["problem"])
+        assert needed and needed[0] in renewal_warning(home) and needed[0] in str(world.dds(home, "list")["notes"])
+        world.dds(home, "renew", "--auto", "1")
 
         def keep_only(amount: int) -> None:
             balance = world.paid.desk.replica.find(ACCOUNTS, CREATOR.public).balance

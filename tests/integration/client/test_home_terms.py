@@ -356,7 +356,7 @@ def test_what_ends_soon_is_said_in_one_line_and_never_to_machines(desk: LedgerDe
     assert line.startswith(f"warning: 1 object expires soon, on {date_text(now + 5 * DAY_MS)}")
     assert f"1 object expired, on {date_text(now - DAY_MS)}" in line and line.endswith("dds renew --all")
     renewal, check = check_contents(desk.home)
-    assert renewal.found == f"stored until {date_text(now + DAY_MS)} or later; automatic renewal is off for 3 objects"
+    assert renewal.found == f"stored until {date_text(now + DAY_MS)} or later; automatic renewal is off"
     assert check.grade == "warn" and "its term ended on" in check.found and "2 more" in check.found and "dds get" in check.todo
 
 

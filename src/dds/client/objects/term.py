@@ -127,7 +127,8 @@ def term_text(stat: ContentStat, now_ms: int) -> str | None:
     if stat.paid_until_ms is None or stat.stored_until_ms is None:
         return until
     if is_estimate(stat):
-        return f"{until}, with renewals at today's price; prepaid to {date_text(stat.paid_until_ms)}"
+        needed = ", when its address, log or catalog ends" if stat.stored_until_ms < (stat.kept_until_ms or 0) else ""
+        return f"{until}{needed}, with renewals at today's price; prepaid to {date_text(stat.paid_until_ms)}"
     if stat.in_grace:
         return f"{until}, paid from its repair reserve; extend it with: dds renew {cid_text(stat.content)}"
     if stat.stored_until_ms < max(stat.paid_until_ms, stat.kept_until_ms or 0):

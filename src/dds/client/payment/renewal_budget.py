@@ -6,6 +6,7 @@ Source: docs/spec/lifetime.md.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -16,6 +17,7 @@ from dds.ledger.records import CONTRACTS, RENEWAL_BUDGETS, UPGRADE, contract_id
 from dds.ledger.rent import quote_rent
 from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import storage_role
+from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import AMOUNT_MAX, format_tokens, short_tokens
 from dds.primitives.units import GIB
@@ -88,8 +90,20 @@ def _ample_limit(books: LedgerSnapshot) -> int:
 
 
 async def read_budget_books(ledger: LedgerClient, key: SigningKey, catalog: Catalog) -> LedgerSnapshot:
-    """Read the budget and the contracts, including those of the home's custom geometries, but no segments."""
-    books = await read_books(ledger, key.public, ())
+    """Read the budget and the contracts, including those of the home's custom geometries. Segments that are not read count as
+    due at the worst time, so the home's are read before that leads to a warning which a listing would not give.
+    """
+    books = await _read_with_custom(ledger, key, catalog, ())
+    if books.budget is None or not budget_problem(books, books.budget):
+        return books
+    needs = await asyncio.to_thread(catalog.terms.needs)
+    return await _read_with_custom(ledger, key, catalog, [segment for each in needs.values() for segment in each])
+
+
+async def _read_with_custom(
+    ledger: LedgerClient, key: SigningKey, catalog: Catalog, segments: Sequence[SegmentID]
+) -> LedgerSnapshot:
+    books = await read_books(ledger, key.public, segments)
     if books.budget is None:
         return books
     shapes = sorted(await asyncio.to_thread(catalog.geometries))

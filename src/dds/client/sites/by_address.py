@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -11,7 +12,7 @@ from dds.client.objects.dependencies import ADDRESS_PREFIX, HEAD_ENDING
 from dds.client.replicated.heads.names import STEPS_MAX
 from dds.client.session import ClientSession
 from dds.primitives.cid import CID, cid_text, parse_cid
-from dds.primitives.errors import FormatError, NotFoundError
+from dds.primitives.errors import DDSError, FormatError, NotFoundError
 from dds.primitives.ipns_names import ed25519_public
 from dds.wire.heads import anchor_of
 
@@ -36,6 +37,17 @@ async def contents_at(client: ClientSession, address: str) -> list[CID]:
         if kind == "ipfs":
             return [parse_cid(name), *anchors]
     raise FormatError(f"{address} does not lead to content", hint="ask its publisher to publish it again")
+
+
+async def outdated_sites(client: ClientSession) -> list[str]:
+    """Return a note for each site that this home renewed by its address, and whose live version it does not pay for."""
+    names, notes = {each.name for each in await asyncio.to_thread(client.catalog.named, f"{ADDRESS_PREFIX}*")}, []
+    for name in sorted(each for each in names if not each.endswith(HEAD_ENDING)):
+        with suppress(DDSError):
+            live, *_ = await contents_at(client, name.removeprefix(ADDRESS_PREFIX))
+            if await asyncio.to_thread(client.catalog.content, live) is None:
+                notes.append(f"you pay for an older version of {name}; to pay for the live one, run: dds renew {name}")
+    return notes
 
 
 async def renew_with_sites(

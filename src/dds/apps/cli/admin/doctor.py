@@ -203,7 +203,7 @@ def _renewal_problem(paid: list[ContentRow], books: LedgerSnapshot | None) -> tu
             f"the renewal budget does not renew {counted(count, 'object')}",
             "to see why, run: dds contract list",
         )
-    return f"automatic renewal is off for {counted(count, 'object')}", "turn it on: dds renew --auto AMOUNT"
+    return "automatic renewal is off", "turn it on: dds renew --auto AMOUNT"
 
 
 async def note_lost_contents(home: Home, catalog: Catalog) -> LedgerSnapshot | None:

@@ -17,7 +17,7 @@ from dds.apps.cli.admin.gateway import HostOption, ProxyOption, browser_name, is
 from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.ledger_text import table
 from dds.apps.cli.common.session import Session, command, fields, group, printable, with_client
-from dds.apps.cli.content.auto_renew import set_limit
+from dds.apps.cli.content.auto_renew import parse_limit, set_limit
 from dds.apps.cli.content.publish import tell_publication
 from dds.apps.cli.content.put import ClassName, MaxPriceOption, TermOption, parse_price_max, put_options, quote_prompt
 from dds.primitives.amounts import parse_duration_ms, parse_epochs
@@ -89,7 +89,7 @@ def check_run_options(words: Sequence[str]) -> None:
     _options(given["class_name"], given["k"], given["m"], given["term"], given["max_price"])
     _idle_ms(given["abort_uploads_after"])
     parse_tokens(given["read_limit"])
-    parse_tokens(given["renew_limit"] or "0")
+    parse_limit(given["renew_limit"] or "0")
     if given["term"]:
         parse_epochs(given["term"], 1)
     if (log := given["request_log"]) and not (Path(log).is_absolute() and Path(log).parent.is_dir()):
@@ -140,7 +140,7 @@ def run(
     """
     options = _options(class_name, k, m, term, max_price)
     idle_ms, read_units = _idle_ms(abort_uploads_after), parse_tokens(read_limit)
-    renew_units = parse_tokens(renew_limit) if renew_limit else None
+    renew_units = parse_limit(renew_limit) if renew_limit else None
 
     def warn(warning: str) -> None:
         if session.json:

@@ -19,11 +19,15 @@ OFF: Final = "off"
 OFFERED_LIMIT_MIN: Final = TOKEN  # per month: about a TiB of fragments at the starting price
 
 
+def parse_limit(amount: str) -> int:
+    return 0 if amount.lower() == OFF else parse_tokens(amount)
+
+
 def set_auto_renewal(session: Session, amount: str) -> None:
     """`amount`: tokens per month, or "off"."""
     if not session.open_home().client_config().ledger:
         raise InputError("this network has no ledger: content has no term to renew")
-    limit = 0 if amount.lower() == OFF else parse_tokens(amount)
+    limit = parse_limit(amount)
     _write_limit(session, limit)
     if not limit:
         with_client(session, lambda client: _set_on_ledger(client, 0))
@@ -138,7 +142,7 @@ def _lines(session: Session, limit: int, funded: Funded) -> list[str]:
     lines = [f"automatic renewal is on, for at most {format_tokens(limit)} per month from your account"]
     if funded.deposited:
         lines.append(f"moved {short_tokens(funded.deposited)} into escrow")
-    if funded.covered_ms is not None:
+    if funded.covered_ms is not None and (funded.covered_ms or not funded.problem):
         payer = "escrow" if funded.budget is None else "your balance"
         lines.append(
             f"renewals cost about {short_tokens(funded.month_cost)} per month; while you are offline, {payer} pays for about "

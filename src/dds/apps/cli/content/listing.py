@@ -9,6 +9,7 @@ import typer
 from dds.apps.cli.common.ends_notice import contents_text
 from dds.apps.cli.common.session import Session, command, command_hint, fields, printable, with_client
 from dds.apps.cli.content.held import held_lines, held_rows
+from dds.apps.cli.content.own_contents import BUCKETS_NAME
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import UnavailableError
 from dds.primitives.money import largest, short_tokens
@@ -50,9 +51,14 @@ def list_contents(
     from dds.storage.disk.database import damaged_copies
 
     async def work(client: ClientSession) -> tuple[HomeList, list[SitePart]]:
+        from dataclasses import replace
+
+        from dds.client.sites.by_address import outdated_sites
         from dds.client.sites.site_parts import site_parts
 
-        return await client.contents(health=health), await site_parts(client, ask=health)
+        found = await client.contents(health=health)
+        outdated = await outdated_sites(client) if health else []
+        return replace(found, notes=[*found.notes, *outdated]), await site_parts(client, ask=health)
 
     try:
         found, parts = with_client(session, work)
@@ -142,7 +148,7 @@ def _merged(group: Sequence[ContentRow]) -> ContentRow:
     worst, rents = min(group, key=lambda row: (row.live or 0) - (row.fragments or 0)), [row.rent_month for row in group]
     return replace(
         group[0],
-        name="S3 buckets",
+        name=BUCKETS_NAME,
         class_name="+".join(sorted({row.class_name for row in group})),
         size_bytes=sum(row.size_bytes for row in group),
         room=None,
@@ -225,7 +231,8 @@ def totals(found: HomeList) -> str:
         parts.append(f"{len(grace):,} in the grace period, paid from the repair reserve: renew with '{todo}'")
     short = sum(row.renews is False and not row.in_grace for row in found.contents)
     if short:
-        parts.append(f"{short:,} will not renew automatically: see 'dds renew --help'")
+        problem = f"{short:,} will not renew automatically" if found.renew_limit != 0 else "automatic renewal is off"
+        parts.append(f"{problem}: see 'dds renew --help'")
     if unregistered := sum(row.term == "unregistered" for row in found.contents):
         parts.append(f"{unregistered:,} paid for, but no longer known to the ledger: {RECOVER}")
     ended = [row for row in found.contents if row.term == "ended"]

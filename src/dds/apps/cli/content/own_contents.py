@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from dds.storage.client_state.catalog import ContentNote
 
 SAME_NAME_SHOWN_MAX: Final = 5
+BUCKETS_NAME: Final = "S3 buckets"  # a listing shows their packs and log as one row
 
 ContentsArgument = Annotated[
     list[str] | None,
@@ -60,6 +61,17 @@ def with_sites(session: Session, named: Sequence[str], *, old_versions: bool = F
             parts += _adopted_versions(session, notes, text)
         found += [cid_text(each) for each in parts] or [text]
     return found
+
+
+def with_buckets(session: Session, named: Sequence[str]) -> list[str]:
+    """Replace BUCKETS_NAME in `named` with the ContentIDs of the buckets' packs and log."""
+    if BUCKETS_NAME not in named:
+        return [*named]
+    from dds.client.sites.site_parts import is_of_buckets
+
+    refresh_catalog(session)
+    parts = [cid_text(note.cid) for note in _notes(session, with_held=False) if is_of_buckets(note.name)]
+    return [each for text in named for each in (parts if parts and text == BUCKETS_NAME else [text])]
 
 
 def _adopted_versions(session: Session, notes: Sequence[ContentNote], name: str) -> list[CID]:

@@ -293,14 +293,14 @@ def paid(payment: Payment) -> str:
     from dds.runtime.dates import date_text
 
     cost = f"paid {short_tokens(payment.total)}" if payment.total else "nothing more to pay"
-    return cost + (f"; stored until {date_text(payment.until_ms)}" if payment.until_ms else "")
+    return cost + (f"; prepaid to {date_text(payment.until_ms)}" if payment.until_ms else "")
 
 
 def _logged(payment: Payment) -> str:
     from dds.runtime.dates import date_text
 
     cost = f"paid {short_tokens(payment.total)}; " if payment.total else ""
-    return f"{cost}stored until {date_text(payment.until_ms)}; it is in the append log, and pays its own rent once packed"
+    return f"{cost}prepaid to {date_text(payment.until_ms)}; it is in the append log, and pays its own rent once packed"
 
 
 def _here_only(result: PutResult) -> list[str]:

@@ -10,7 +10,7 @@ from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.ends_notice import contents_text
 from dds.apps.cli.common.session import Session, command, command_hint, fields, printable, with_client
 from dds.apps.cli.content.auto_renew import keep_by_budget, set_auto_renewal
-from dds.apps.cli.content.own_contents import ContentsArgument, foreign_contents, own_contents, with_sites
+from dds.apps.cli.content.own_contents import ContentsArgument, foreign_contents, own_contents, with_buckets, with_sites
 from dds.client.named_links import find_address, find_name
 from dds.primitives.errors import InputError
 from dds.primitives.money import short_tokens
@@ -70,7 +70,7 @@ def renew(
     if keep is not None and any(map(find_name, contents or ())):
         raise InputError("--keep marks single objects, and a site has several", hint="keep sites with: dds renew --auto AMOUNT")
     if contents and keep is None:
-        contents = with_sites(session, contents)
+        contents = with_sites(session, with_buckets(session, contents))
     addresses = [address for text in contents or () if (address := find_address(text))]
     contents = [text for text in contents or () if not find_address(text)]
     others = {} if keep is not None else foreign_contents(session, contents or [])

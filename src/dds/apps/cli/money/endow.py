@@ -181,7 +181,7 @@ async def _send(desk: LedgerSession, gift: Gift, body: AnyBody) -> TxDone:
     for each in gift.anchors:
         await desk.send(each)
     if shares := sum(each.amount for each in gift.anchors):
-        desk.session.say(f"{short_tokens(shares)} of the gift keep what leads to the content (address, catalog or log) as long")
+        desk.session.say(f"{short_tokens(shares)} of the gift endows the address, catalog or log that the content needs")
     return await desk.send(body)
 
 

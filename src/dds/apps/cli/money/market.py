@@ -136,7 +136,10 @@ def quote(
     epochs: Annotated[
         str | None,
         typer.Option(
-            "--epochs", metavar="SPAN", help="How long to store it: a number of epochs, or for example 30d. [default: 30d]"
+            "--epochs",
+            "--term",
+            metavar="SPAN",
+            help="How long to store it: a number of epochs, or for example 30d. [default: 30d]",
         ),
     ] = None,
 ) -> None:
