@@ -264,6 +264,22 @@ def test_ctrl_c_ends_with_130_and_one_line(tmp_path: Path) -> None:
     assert (process.returncode, err) == (exits.INTERRUPTED, b"dds: interrupted\n")
 
 
+def test_a_ctrl_c_that_arrives_in_a_finalizer_is_not_lost() -> None:
+    program = """
+import signal, sys, weakref
+from dds.apps.cli import main
+
+def command(argv):
+    weakref.finalize(set(), signal.raise_signal, signal.SIGINT)
+    sys.stdin.read()
+
+main._dispatch = command
+main.main()
+"""
+    with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stderr=subprocess.PIPE) as process:
+        assert (process.wait(HANG_S), process.stderr.read()) == (exits.INTERRUPTED, b"dds: interrupted\n")
+
+
 def test_node_init_writes_a_configuration_that_holds(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     argv = ["--home", str(tmp_path / "h"), "node", "init", "--network", "n", "--role", "ssn", "--role", "origin"]
     assert run([*argv, "--capacity", "5GiB", "--upload", "1M"]) == exits.OK

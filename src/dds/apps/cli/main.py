@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     import typer
 
 YOUNG_OBJECTS_MAX: Final = 5_000  # allocations between collections; loading the program makes about 100,000 live objects
+INTERRUPT_AGAIN_S: Final = 0.05  # by then the finalizer has returned
 _EPILOG: Final = "\n\n".join(
     (
         "Run 'dds COMMAND --help' for details on a command.",
@@ -204,6 +205,17 @@ def _drop_output() -> None:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
+def _repeat_lost_interrupt(lost: sys.UnraisableHookArgs) -> None:
+    """Python discards an exception in a finalizer, and a Ctrl-C can arrive in one."""
+    if not issubclass(lost.exc_type, KeyboardInterrupt):
+        sys.__unraisablehook__(lost)
+        return
+    import signal
+    import threading
+
+    threading.Timer(INTERRUPT_AGAIN_S, os.kill, (os.getpid(), signal.SIGINT)).start()
+
+
 def main() -> None:
     """Run this process's command line, and exit."""
     for name in ("stdin", "stdout", "stderr"):
@@ -212,6 +224,7 @@ def main() -> None:
     for stream in (sys.stdout, sys.stderr):
         if hasattr(stream, "reconfigure"):
             stream.reconfigure(errors="backslashreplace")  # foreign names may hold what the terminal's encoding lacks
+    sys.unraisablehook = _repeat_lost_interrupt
     gc.freeze()
     gc.set_threshold(YOUNG_OBJECTS_MAX)
     gc.enable()

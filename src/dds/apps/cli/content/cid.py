@@ -12,7 +12,6 @@ import typer
 from dds.apps.cli.common.session import Session, command
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError
-from dds.primitives.units import CHUNK_BYTES
 
 if TYPE_CHECKING:
     from dds.storage.trees.source import SourceOptions
@@ -114,13 +113,12 @@ def path_cid(path: Path, options: SourceOptions) -> CID:
 
 def stream_cid(stream: BinaryIO, chunker: str) -> CID:
     """The ContentID of a file with the stream's bytes."""
+    from dds.client.write.stoppable_input import StoppableInput
     from dds.content.builder import FileBuilder, PostOrder
-    from dds.content.chunking import make_chunker
+    from dds.content.chunking import make_chunker, read_chunks
 
-    cutter, builder = make_chunker(chunker), FileBuilder(PostOrder(lambda block, position: None))
-    while data := stream.read(CHUNK_BYTES):
-        for chunk in cutter.feed(data):
-            builder.add(chunk)
-    for chunk in cutter.finish():
+    source = StoppableInput(stream, lambda: False)  # it polls: a blocking read misses a Ctrl-C that arrives as it begins
+    builder = FileBuilder(PostOrder(lambda block, position: None))
+    for chunk in read_chunks(source.read, make_chunker(chunker)):
         builder.add(chunk)
     return builder.finish().cid
