@@ -1,4 +1,4 @@
-"""Directories, names, ranges, listings, liars, and the devnet itself: through the program, against 17 nodes."""
+"""Directories, names, ranges, listings, liars, and the devnet itself: through the program, against six nodes."""
 
 import asyncio
 import json
@@ -25,13 +25,15 @@ from tests.support.patience import HANG_S
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.xdist_group("cli-content")]
 
+NODES = 6
 UNKNOWN = cid_text(cid_of(b"nobody has this"))
 STATUS_KEYS = ["name", "id", "pid", "region", "operator", "roles", "state", "address"]
 
 
 @pytest.fixture(scope="module")
 def dds(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Program]:
-    with running_devnet(tmp_path_factory.mktemp("content") / "home", "--nodes", "17") as program:
+    with running_devnet(tmp_path_factory.mktemp("content") / "home", "--nodes", str(NODES)) as program:
+        (program.home / "policy.toml").write_text('[[rule]]\nclass = "custom"\nk = 3\nm = 3\n')
         yield program
 
 
@@ -189,14 +191,6 @@ def test_an_existing_output_is_kept_unless_forced(dds: Program, tmp_path: Path) 
     assert out.read_text() == "new"
 
 
-def test_stat_counts_places_and_what_may_be_lost(dds: Program, tmp_path: Path) -> None:
-    content = dds.text("put", write_random(tmp_path / "in", 3_000_000, seed=1))
-    told = dds.json_when(lambda told: told["losses_survived"] == 6, "stat", content)
-    assert (told["content"], told["content_bytes"], told["class_name"]) == (content, 3_000_000, "standard")
-    assert all(segment["live"] == segment["n"] for segment in told["segments"])
-    wait_until(lambda: "any 6 more nodes" in dds.text("stat", content))
-
-
 def test_a_custom_geometry_is_what_was_asked_for(dds: Program, tmp_path: Path) -> None:
     source = write_random(tmp_path / "in", 500_000, seed=2)
     content = dds.text("put", "--class", "custom", "-k", "3", "-m", "2", source)
@@ -246,7 +240,7 @@ def test_devnet_status_has_exactly_the_documented_keys(dds: Program) -> None:
     told = dds.json("devnet", "status")
     assert list(told) == ["nodes", "ledger", "parameters"] and told["ledger"] is None
     assert all(list(row) == STATUS_KEYS for row in told["nodes"])
-    assert [row["name"] for row in told["nodes"]] == [f"node-{number:02}" for number in range(17)]
+    assert [row["name"] for row in told["nodes"]] == [f"node-{number:02}" for number in range(NODES)]
     assert {row["state"] for row in told["nodes"]} == {"running"}
 
 

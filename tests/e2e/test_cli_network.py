@@ -67,6 +67,14 @@ def test_any_six_may_be_killed_the_moment_put_returns(dds: Program, stored: str,
     assert dds.text("cid", large) == stored  # the fixture has fetched it with six nodes gone
 
 
+def test_stat_counts_places_and_what_may_be_lost(dds: Program, tmp_path: Path) -> None:
+    content = dds.text("put", "--class", "standard", write_random(tmp_path / "in", 3_000_000, seed=1))
+    told = dds.json_when(lambda told: told["losses_survived"] == 6, "stat", content)
+    assert (told["content"], told["content_bytes"], told["class_name"]) == (content, 3_000_000, "standard")
+    assert all(segment["live"] == segment["n"] for segment in told["segments"])
+    wait_until(lambda: "any 6 more nodes" in dds.text("stat", content))
+
+
 def test_six_paused_in_mid_get_do_not_stop_it(dds: Program, stored: str, large: Path, tmp_path: Path) -> None:
     """How little time they cost is tested on a clock of its own: tests/sim/test_download_faults.py."""
     out = tmp_path / "out"

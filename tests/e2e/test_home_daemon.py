@@ -21,7 +21,7 @@ from dds.wire.workers import WORKERS_BYTES_MAX, WORKERS_PATH
 from tests.e2e.devnet_cli import running_devnet, wait_until, write_random
 from tests.support.patience import HANG_S
 
-pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("home-daemon")]
+pytestmark = [pytest.mark.e2e]
 
 
 def test_a_home_is_looked_after_from_one_command_on(tmp_path: Path) -> None:

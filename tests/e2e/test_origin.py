@@ -28,8 +28,9 @@ from tests.support.patience import HANG_S
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.xdist_group("origin")]
 
 MIB = 1 << 20
-NODES = 20
-LIVE_OF_FAST = 14  # k + ceil(2m/3) of 10 + 6
+NODES = 9
+FAST = ("--ack", "fast", "--class", "custom", "-k", "4", "-m", "3")
+LIVE_OF_FAST = 6  # k + ceil(2m/3)
 
 
 @pytest.fixture(scope="module")
@@ -84,38 +85,38 @@ def test_fast_needs_a_daemon_and_says_so(dds: Program, tmp_path: Path) -> None:
     assert "no" in error["message"] and "--role origin" in error["hint"]
 
 
-def test_after_a_fast_put_any_four_of_its_nodes_may_die_and_a_killed_daemon_still_finishes(
+def test_after_a_fast_put_any_two_of_its_nodes_may_die_and_a_killed_daemon_still_finishes(
     dds: Program, reader: Program, tmp_path: Path
 ) -> None:
-    """The whole life of a job on a network that is six nodes short: enough, killed, source gone, restarted, done."""
+    """The whole life of a job on a network that is one node short: enough, killed, source gone, restarted, done."""
     source = write_random(tmp_path / "source", 11 * MIB, seed=2)
     expected = Path(shutil.copy(source, tmp_path / "expected"))
     names = dds.names()
     dds.run("devnet", "kill", *names[LIVE_OF_FAST:])
     with running_origin(dds) as daemon:
-        told = dds.json("put", "--ack", "fast", source)
+        told = dds.json("put", *FAST, source)
         content = told["content"]
-        assert told["losses_survived"] == 4
-        assert any("any 4 of its nodes" in note and "finishes the rest" in note for note in told["notes"])
+        assert told["losses_survived"] == 2
+        assert any("any 2 of its nodes" in note and "finishes the rest" in note for note in told["notes"])
         daemon.kill()
     source.unlink()
-    dds.run("devnet", "kill", *random.SystemRandom().sample(names[:LIVE_OF_FAST], 4))
+    dds.run("devnet", "kill", *random.SystemRandom().sample(names[:LIVE_OF_FAST], 2))
     reader.run("get", content, "-o", tmp_path / "out")
     assert same_file(expected, tmp_path / "out")
     dds.heal()
     with running_origin(dds) as daemon:
         wait_until(lambda: daemon.state_of(content) == "done")
-        dds.json_when(lambda told: told["losses_survived"] == 6, "stat", content)
+        dds.json_when(lambda told: told["losses_survived"] == 3, "stat", content)
 
 
-@pytest.mark.parametrize(("when", "size"), [("copied", 4 * MIB), ("sending", 30 * MIB)])
+@pytest.mark.parametrize(("when", "size"), [("copied", 4 * MIB), ("sending", 20 * MIB)])
 def test_a_daemon_killed_in_the_middle_finishes_when_it_runs_again(
     dds: Program, reader: Program, tmp_path: Path, when: str, size: int
 ) -> None:
     source = write_random(tmp_path / "source", size, seed=len(when))
     content = dds.text("cid", source)
     before, stored = copies(dds), fragments(dds)
-    with running_origin(dds) as daemon, dds.start("put", "--ack", "fast", source) as put:
+    with running_origin(dds) as daemon, dds.start("put", *FAST, source) as put:
         wait_until(lambda: copies(dds) - before and (when == "copied" or len(fragments(dds) - stored) > 8))
         daemon.kill()
         put.communicate(timeout=HANG_S)

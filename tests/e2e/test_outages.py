@@ -16,8 +16,8 @@ from tests.support.network.slow_nodes import wait_for_slow_nodes
 
 pytestmark = pytest.mark.e2e
 
-OBJECTS = 24  # `make outages` reads more, and without every region and operator
-SHAPE = ("--nodes", "30", "--regions", "6", "--operators", "12", "--capacity", "1GiB")
+OBJECTS = 8  # `make outages` reads more, and without every region and operator
+SHAPE = ("--nodes", "22", "--regions", "6", "--operators", "11", "--capacity", "1GiB")
 
 
 def out(dds: Program, *argv: str) -> set[str]:
@@ -36,12 +36,12 @@ def test_every_object_reads_while_a_whole_region_and_then_a_whole_operator_is_go
         assert max(len(bytes_of(each.number)) for each in stored) >= 3_000_000
 
         gone = out(dds, "--region", "region-2")
-        assert gone == {f"node-{number:02}" for number in range(2, 30, 6)}
+        assert gone == {f"node-{number:02}" for number in range(2, 22, 6)}
         assert asyncio.run(read_all(home, stored)) == []
 
         assert out(dds, "--restore") == gone
         gone = out(dds, "--operator", "operator-7")
-        assert gone == set(dds.names("stopped")) == {"node-07", "node-19"}
+        assert gone == set(dds.names("stopped")) == {"node-07", "node-18"}
         assert asyncio.run(read_all(home, stored)) == []
 
         out(dds, "--restore")

@@ -34,10 +34,11 @@ from dds.storage.homes.home import Home, load_client_config, write_client_config
 from tests.e2e.devnet_cli import Program, running_devnet, running_origin, same_file, sizes, wait_until, write_random
 from tests.support.patience import HANG_S
 
-pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("paid")]
+pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("paid-put")]
 
 CLASS = ("--class", "custom", "-k", "4", "-m", "2")
 NODES = 8
+PUBLISHERS = 9
 EPOCH_S = 60  # every epoch audits all that the tests have stored
 
 
@@ -271,6 +272,16 @@ def test_reused_chunks_of_another_publisher_are_sponsored_stripe_by_stripe_and_s
     shares = stat["attributed_bytes"] // 3
     assert shares * 0.9 < stat["shared_bytes"] < shares * 1.3  # one stripe of three, and the small one
     assert stat["findings"] == []
+
+
+def test_nine_publishers_of_one_file_share_its_segment(dds: Program, tmp_path: Path) -> None:
+    source = write_random(tmp_path / "source", MIB + 1000, seed=310)
+    content = put(dds, source)["content"]
+    for number in range(PUBLISHERS - 1):
+        publisher = other_home(dds, tmp_path / f"publisher-{number}")
+        dds.run("wallet", "send", id_text(Home(publisher.home).identity().public), 1, "--yes")
+        assert put(publisher, source)["content"] == content
+    assert [segment["sponsors"] for segment in dds.json("stat", content)["segments"]] == [PUBLISHERS]
 
 
 def test_a_reader_without_the_files_keeps_what_somebody_else_has_published(dds: Program, tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""Who pays on a network of real nodes and edges: readers by voucher, sponsors of reads, endowments, and many publishers.
+"""Who pays on a network of real nodes and edges: readers by voucher, sponsors of reads, and endowments.
 
 The stories share one devnet. Those that use the `dear` fixture come last: it takes the free allowance away.
 """
@@ -26,7 +26,7 @@ from dds.storage.homes.home import Home, NodeHome, load_client_config, load_node
 from dds.storage.node_state.reader_accounts import Earnings, ReaderAccountStore
 from tests.e2e.devnet_cli import Program, remind_until, running_devnet, same_file, wait_until, write_random
 
-pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("paid")]
+pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("paid-reads")]
 
 CLASS = ("--class", "custom", "-k", "2", "-m", "1")
 SIZE_BYTES, BLOCKS = 5 * MIB, 6  # the root and five chunks
@@ -35,7 +35,6 @@ RTT_S = 0.08
 PRICE = 1_862  # base units per KiB
 METADATA_BYTES_MAX = 64 * KIB  # who is there, terms, voucher
 ATTEMPTS_MAX = 100
-PUBLISHERS = 9
 CACHE_BYTES = 8 * MIB  # less than two objects
 ASK_MIN = 2_000  # above the devnet's asks
 
@@ -43,7 +42,7 @@ ASK_MIN = 2_000  # above the devnet's asks
 @pytest.fixture(scope="module")
 def dds(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Program]:
     home = tmp_path_factory.mktemp("paid") / "home"
-    shape = ("--nodes", "6", "--regions", "3", "--operators", "6", "--ecn", "2", "--latency", "80", "--epoch", "2")
+    shape = ("--nodes", "6", "--regions", "3", "--operators", "6", "--ecn", "2", "--latency", "80", "--epoch", "4")
     with running_devnet(home, *shape, "--ledger", "embedded") as program:
         yield program
 
@@ -140,14 +139,6 @@ def test_the_second_read_from_another_region_comes_faster_from_an_edge_that_is_p
     assert sum(row["delta"] for row in story["events"] if row["name"] == "retrieval") == promised
     assert balance(dds, next(row["id"] for row in dds.nodes() if row["name"] == EDGE)) == promised
     assert dds.json("wallet", "show")["deposit"] == TOKEN - promised
-
-
-def test_nine_publishers_of_one_file_share_its_segment(dds: Program, tmp_path: Path) -> None:
-    source = write_random(tmp_path / "source", MIB + KIB, seed=31)
-    content = put(dds, source)
-    for number in range(PUBLISHERS - 1):
-        assert put(stranger(dds, tmp_path / f"publisher-{number}", tokens=1), source) == content
-    assert sponsors(dds, content) == [PUBLISHERS]
 
 
 def test_a_strangers_endowment_keeps_one_object_after_its_publisher_has_removed_everything(

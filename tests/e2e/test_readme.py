@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 def test_the_readmes_commands_store_read_and_renew(tmp_path: Path) -> None:
     with guard(tmp_path / "net"):
-        shown = Page(REPOSITORY / "README.md").follow(Machine(tmp_path, warm=False))
+        shown = Page(REPOSITORY / "README.md").follow(Machine(tmp_path))
         assert (tmp_path / "copy" / "index.html").read_text() == "Hello\n"
         assert "4 nodes" in shown  # of the region that failed
         assert "site: paid until" in shown

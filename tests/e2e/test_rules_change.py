@@ -35,7 +35,7 @@ from tests.support.patience import HANG_S
 
 pytestmark = pytest.mark.e2e
 
-WRITE_EVERY_S = 0.5
+WRITE_EVERY_S = 1.0
 POLL_S = 1.0
 ANCHORS = {"default.buckets.log", "posts.log", "site.site.head"}
 

@@ -22,7 +22,7 @@ from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
 from dds.storage.homes.home import Home
 from tests.e2e.devnet_cli import Program, running_devnet, write_random
 
-pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("paid")]
+pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("posts")]
 
 CLASS = ("--class", "custom", "-k", "4", "-m", "2")
 POSTS = 6

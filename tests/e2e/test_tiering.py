@@ -36,7 +36,7 @@ SLOW = WITNESSES[2]
 
 @pytest.fixture(scope="module")
 def dds(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Program]:
-    shape = ("--nodes", "4", "--asn", "12", "--regions", "3", "--operators", "3", "--epoch", "4")
+    shape = ("--nodes", "4", "--asn", "12", "--regions", "3", "--operators", "3", "--epoch", "5")
     with running_devnet(tmp_path_factory.mktemp("tiering") / "home", *shape, "--ledger", "embedded") as program:
         yield program
 
