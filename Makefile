@@ -1,11 +1,14 @@
 # Everything a person or a machine runs. `make demo` and `make test` are enough to begin.
-PYTHON ?= python3
+# The python3 on the PATH. A build without optimizations (pyenv's default) gives way to the system's, which is a tenth faster.
+IS_OPTIMIZED := import sysconfig; assert "enable-optimizations" in sysconfig.get_config_var("CONFIG_ARGS")
+CAN_BUILD := import ensurepip, os, sys, sysconfig; assert sys.version_info >= (3, 11); os.stat(sysconfig.get_path("include") + "/Python.h")
+PYTHON ?= $(shell { ! python3 -c '$(IS_OPTIMIZED)' && /usr/bin/python3 -c '$(CAN_BUILD)'; } 2>/dev/null && echo /usr/bin/python3 || echo python3)
 VENV := .venv
 BIN := $(VENV)/bin
 RUNTIME := $(VENV)/.runs
 STAMP := $(VENV)/.ready
-# The locks name all that is needed: nothing is left to resolve.
-PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps
+# The locks name all that is needed: nothing is left to resolve. The few modules that are used are compiled on first use.
+PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --no-compile
 SEED ?= 1
 RUNS ?=
 MINUTES ?= 10
@@ -39,9 +42,8 @@ $(RUNTIME): requirements/runtime.txt requirements/build.txt pyproject.toml $(wil
 	$(PIP) --no-build-isolation -e .
 	@touch $@
 
-# The tests import a small part of these packages, which is compiled on first use.
 $(STAMP): $(RUNTIME) requirements/dev.txt
-	$(PIP) --no-compile --require-hashes -r requirements/dev.txt
+	$(PIP) --require-hashes -r requirements/dev.txt
 	@touch $@
 
 venv: $(STAMP) ## set up .venv from the hash-locked requirements
