@@ -1,4 +1,4 @@
-"""The demonstration itself: it holds, and whatever stops it, nothing is left behind."""
+"""Whatever stops the demonstration, nothing is left behind. It checks its own claims, and `.ci/run` runs it to the end."""
 
 import os
 import signal
@@ -16,7 +16,7 @@ from dds.harness.demo.stage import ClaimFailed
 from tests.e2e.devnet_cli import wait_until, write_random
 from tests.support.patience import HANG_S
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.xdist_group("demo")]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 
 @contextmanager
@@ -51,27 +51,6 @@ def tree(tmp_path: Path) -> Path:
     write_random(root / "sub" / "small", 10_000, seed=2)
     (root / ".hidden").write_text("not stored")
     return root
-
-
-def test_every_claim_of_the_demonstration_holds(tree: Path, tmp_path: Path) -> None:
-    with demo(tree, tmp_path / "t") as process:
-        out, _ = process.communicate(timeout=HANG_S)
-    assert process.returncode == 0, out
-    for told in (
-        "28 nodes",
-        "ContentID",
-        "expansion",
-        "paid",
-        "Second post",
-        "caught",
-        "2 files compared",
-        "16 of 16 fragments",
-        "empty disk",
-        "same root",
-    ):
-        assert told in out
-    assert "Traceback" not in out
-    assert left_behind(tmp_path / "t") == []
 
 
 def wait_for_a_node(temporary: Path) -> None:
