@@ -21,11 +21,13 @@ import sys
 import pytest
 from hypothesis import HealthCheck, settings
 
+from tests.support.effort import repeats
+
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
 settings.register_profile("explore", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=False)
-settings.register_profile("any machine", settings.get_profile("explore"), derandomize=True)
+settings.register_profile("any machine", settings.get_profile("explore"), derandomize=True, max_examples=repeats(100))
 settings.load_profile("any machine")
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:

@@ -1,4 +1,4 @@
-"""The same 3,000 transactions on every engine, with a crash half-way, make one app hash."""
+"""The same transactions on every engine, with a crash half-way, make one app hash."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class Expected:
 @pytest.fixture(scope="module")
 def expected(tmp_path_factory: pytest.TempPathFactory) -> Expected:
     genesis, sent = busy_genesis(time.time_ns() // 1_000_000), rounds()
-    assert len({raw for txs in sent for raw in txs}) == len(SENDERS) * TXS_EACH == 3_000
+    assert len({raw for txs in sent for raw in txs}) == len(SENDERS) * TXS_EACH
     path = tmp_path_factory.mktemp("embedded") / "ledger.db"
     return Expected(genesis, sent, asyncio.run(embedded_root(path, genesis, sent)))
 

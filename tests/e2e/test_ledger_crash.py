@@ -17,11 +17,12 @@ from dds.engines.replica import Replica
 from dds.ledger.records import ACCOUNTS
 from dds.ledger.tree import bucket_of
 from dds.primitives.errors import CorruptError, StorageError
+from tests.support.effort import repeats
 from tests.support.ledger.ledger_kit import ANNA, BERT, EPOCH_MS, FUNDS, START_MS, small_genesis, transfer
 from tests.support.ledger.ledger_writer import TXS_PER_BLOCK
 
 REPOSITORY = Path(__file__).resolve().parents[2]
-KILLS = 30
+KILLS = repeats(30)
 
 
 def check_whole(path: Path, height_min: int) -> int:
@@ -56,7 +57,7 @@ def kill_after(path: Path, lines: int, delay_s: float) -> int:
     return int(said[-1]) if said else 0
 
 
-def test_a_killed_ledger_opens_whole_thirty_times(tmp_path: Path) -> None:
+def test_a_killed_ledger_opens_whole_every_time(tmp_path: Path) -> None:
     path, height = tmp_path / "ledger.sqlite", 0
     chance = random.Random(7)
     for _ in range(KILLS):

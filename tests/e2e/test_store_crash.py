@@ -1,4 +1,4 @@
-"""A writer is killed at random instants, hundreds of times: what it had acknowledged is there, and nothing is half there."""
+"""A writer is killed at random instants, again and again: what it had acknowledged is there, and nothing is half there."""
 
 from __future__ import annotations
 
@@ -17,11 +17,12 @@ import pytest
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.fsck import fsck
 from dds.storage.fragments.upkeep import Upkeep
+from tests.support.effort import repeats
 from tests.support.patience import HANG_S
 from tests.support.storage.store_kit import OWNER, fast_directory, manifest_of, raw_of
 from tests.support.storage.store_writer import CONFIG, Change, Op, change_of, data_of, encoding_of, segment_id_of, upload_of
 
-KILLS = 210
+KILLS = repeats(210)
 CHECKED_AGAIN = 20  # facts of earlier rounds looked at in each round
 FSCK_EVERY = 12
 
@@ -119,7 +120,7 @@ def check_under_way(store: FragmentStore, op: Op, known: Change) -> None:
     known.update(zip(change, seen, strict=True))
 
 
-def test_nothing_acknowledged_is_lost_when_the_writer_is_killed_hundreds_of_times(writer: Writer, fast_path: Path) -> None:
+def test_nothing_acknowledged_is_lost_when_the_writer_is_killed_again_and_again(writer: Writer, fast_path: Path) -> None:
     path, rng = fast_path / "store", random.Random(7)
     known: Change = {}
     acknowledged = torn = 0

@@ -38,19 +38,20 @@ def test_imports_go_downward_only_and_pure_rooms_do_no_io(tree: Path) -> None:
     assert done.returncode == 0, done.stdout
 
 
-@pytest.mark.parametrize(
-    ("module", "planted", "told"),
-    [
-        ("wire/signed.py", "from dds.storage import home", "Imports go downward only"),
-        ("content/unixfs.py", "import dds.erasure.stripes", "Imports go downward only"),
-        ("transport/client.py", "def late() -> None:\n    from dds.runtime import client", "Imports go downward only"),
-        ("protocol/upload.py", "import asyncio", "Pure packages do no I/O"),
-        ("placement/selection.py", "from random import choice", "Pure packages do no I/O"),
-    ],
-)
-def test_a_planted_violation_is_caught(tree: Path, module: str, planted: str, told: str) -> None:
-    path = tree / "src" / "dds" / module
-    path.write_text(path.read_text() + f"\n{planted}\n")
+PLANTED = {
+    "wire.signed": ("from dds.storage import homes", "dds.storage"),
+    "content.unixfs": ("import dds.erasure.stripes", "dds.erasure"),
+    "transport.client": ("def late() -> None:\n    from dds.runtime import tasks", "dds.runtime"),
+    "protocol.upload": ("import asyncio", "asyncio"),
+    "placement.selection": ("from random import choice", "random"),
+}
+
+
+def test_planted_violations_are_caught(tree: Path) -> None:
+    for module, (planted, _) in PLANTED.items():
+        path = tree / "src" / "dds" / f"{module.replace('.', '/')}.py"
+        path.write_text(path.read_text() + f"\n{planted}\n")
     done = lint_imports(tree)
-    assert done.returncode == 1, done.stdout
-    assert f"{told}" in done.stdout.split("Broken contracts")[-1]
+    broken = done.stdout.split("Broken contracts")[-1]
+    assert done.returncode == 1 and "Imports go downward only" in broken and "Pure packages do no I/O" in broken, done.stdout
+    assert [module for module, (_, imported) in PLANTED.items() if f"dds.{module} -> {imported}" not in broken] == []

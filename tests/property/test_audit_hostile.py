@@ -14,6 +14,7 @@ from dds.proofs.challenge import SegmentFacts, Target
 from dds.proofs.evidence import verify_evidence
 from dds.protocol.audit_round import AuditRound, Close, Derived, MessageReceived, RecheckDue, Vote
 from dds.wire.audit import STATEMENT_BYTES_MAX, LeafStatement, sign_answer
+from tests.support.effort import repeats
 from tests.support.network.audit_kit import BEACON, EPOCH, HOLDER, NETWORK, answer, sample
 from tests.vectors.audit_samples import samples
 
@@ -29,7 +30,7 @@ class Facts:
         return ONE.facts() if segment_id == ONE.segment_id else None
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=repeats(150), deadline=None)
 @given(raw=st.binary(max_size=400))
 @example(raw=b"")
 @example(raw=b"\x92" * 10_000)
@@ -69,7 +70,7 @@ statements = st.builds(
 )
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=repeats(100), deadline=None)
 @given(made_up=st.lists(statements, max_size=5), epoch=st.integers(0, 1 << 40))
 def test_statements_made_up_never_pass(made_up: list[LeafStatement], epoch: int) -> None:
     judged = verify(answer(made_up), ASKED)
@@ -83,7 +84,7 @@ fields = st.sampled_from(
 )
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=repeats(150), deadline=None)
 @given(one=st.sampled_from(TARGETS), other=st.sampled_from(TARGETS), field=fields)
 def test_parts_of_true_statements_exchanged_prove_nothing_false(one: Target, other: Target, field: str) -> None:
     """Whatever is put together of true parts, it passes only as the very statement that is true."""
@@ -94,7 +95,7 @@ def test_parts_of_true_statements_exchanged_prove_nothing_false(one: Target, oth
         assert mixed == true
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=repeats(60), deadline=None)
 @given(
     chosen=st.lists(st.lists(st.sampled_from(TARGETS), max_size=6), max_size=6),
     epochs=st.lists(st.sampled_from([EPOCH, EPOCH - 1]), min_size=6, max_size=6),

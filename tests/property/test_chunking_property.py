@@ -24,6 +24,7 @@ from dds.content.chunking import (
 from dds.primitives.errors import InputError
 from dds.primitives.units import CHUNK_BYTES, MIB
 from tests.support.content.content_trees import keystream
+from tests.support.effort import repeats
 
 STREAM = keystream("chunking-property", 9 * MIB + 4321)
 VECTOR = json.loads((Path(__file__).parent.parent / "vectors" / "fastcdc.json").read_text())
@@ -48,7 +49,7 @@ def sliced(data: bytes, seed: int, mean_bytes: int) -> list[bytes]:
 
 
 @pytest.mark.parametrize("name", CHUNKERS)
-@settings(max_examples=15, deadline=None)
+@settings(max_examples=repeats(15), deadline=None)
 @given(size=st.integers(0, len(STREAM)), seed=st.integers(0, 1 << 30), mean=st.sampled_from([100_000, 700_000, 5_000_000]))
 def test_chunks_do_not_depend_on_how_reads_were_sliced(name: str, size: int, seed: int, mean: int) -> None:
     data = STREAM[:size]

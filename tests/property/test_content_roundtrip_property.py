@@ -16,6 +16,7 @@ from dds.content.reader import EMPTY_BLOCK, DagReader, Window, read_file, read_t
 from dds.primitives.cid import RAW, codec_of
 from dds.primitives.units import CHUNK_BYTES
 from tests.support.content.content_dags import Store, Tree, stored, tree_of
+from tests.support.effort import repeats
 
 NAMES = st.binary(min_size=1, max_size=12).filter(lambda name: name not in (b".", b"..") and not {0, 47} & set(name))
 TARGETS = st.text(st.characters(min_codepoint=1, exclude_categories=["Cs"]), min_size=1, max_size=20)
@@ -44,7 +45,7 @@ def read_shuffled(reader: DagReader, store: Store, seed: int) -> list[Event]:
     return events
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=repeats(60), deadline=None)
 @given(TREES, st.integers(1, 64), st.integers(0, 1000))
 def test_a_tree_is_read_back_whatever_order_its_blocks_arrive_in(tree: Tree, chunk_bytes: int, seed: int) -> None:
     store, root = stored(tree, chunk_bytes)
@@ -70,7 +71,7 @@ def check_positions(store: Store, root: Ref) -> int:
     return looked_up
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=repeats(60), deadline=None)
 @given(TREES)
 def test_every_block_is_found_by_its_position(tree: Tree) -> None:
     store, root = stored(tree)
@@ -85,7 +86,7 @@ def test_positions_hold_within_sharded_directories() -> None:
     assert store.positions[-1][0] + store.positions[-1][2] == root.tsize
 
 
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=repeats(40), deadline=None)
 @given(st.lists(NAMES, min_size=1, max_size=300, unique=True))
 def test_every_entry_of_a_sharded_directory_is_found_by_name(names: list[bytes]) -> None:
     store = Store()
@@ -114,7 +115,7 @@ def found(root: Ref, store: Store, path: list[bytes]) -> Ref:
         return result
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=repeats(60), deadline=None)
 @example(3, 2, 1, 1)
 @given(st.integers(0, 3000), st.integers(1, 40), st.integers(0, 3100), st.integers(0, 3100))
 def test_a_range_is_exactly_those_bytes_and_touches_only_their_leaves(size: int, chunk: int, one: int, other: int) -> None:
@@ -134,7 +135,7 @@ def test_a_range_is_exactly_those_bytes_and_touches_only_their_leaves(size: int,
         assert sum(codec_of(cid) == RAW for cid in asked) == touched  # type: ignore[arg-type]
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=repeats(200), deadline=None)
 @given(st.integers(0, 5 * CHUNK_BYTES) | st.integers(0, 1 << 50))
 def test_the_size_of_a_file_s_dag_follows_from_the_file_s_size(size: int) -> None:
     tsize = fixed_file_tsize(size)

@@ -30,6 +30,7 @@ from dds.wire.discovery import (
     seal,
 )
 from dds.wire.signed import Signed, sign
+from tests.support.effort import repeats
 from tests.support.network.discovery_samples import (
     CONTENT,
     NETWORK,
@@ -79,7 +80,7 @@ def is_genuine(raw: bytes) -> bool:
 
 
 @given(st.one_of(st.binary(max_size=1500), damaged()))
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=repeats(300), deadline=None)
 def test_no_damaged_record_opens(raw: bytes) -> None:
     for kind in KINDS:
         with suppress(FormatError):
@@ -88,7 +89,7 @@ def test_no_damaged_record_opens(raw: bytes) -> None:
 
 
 @given(signed_nonsense())
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=repeats(300), deadline=None)
 def test_whatever_opens_is_within_its_bounds_and_parses_again(raw: bytes) -> None:
     for kind in KINDS:
         with suppress(FormatError):
@@ -100,7 +101,7 @@ def test_whatever_opens_is_within_its_bounds_and_parses_again(raw: bytes) -> Non
 
 
 @given(st.lists(st.one_of(st.binary(max_size=400), damaged(), signed_nonsense()), max_size=20))
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=repeats(100), deadline=None)
 def test_selection_holds_verified_records_only(values: list[bytes]) -> None:
     for kind in KINDS:
         for claim in select_records(values, kind, NETWORK, NOW_MS).claims:
@@ -115,7 +116,7 @@ def test_selection_holds_verified_records_only(values: list[bytes]) -> None:
 
 
 @given(st.lists(st.tuples(st.one_of(st.binary(max_size=400), damaged(), signed_nonsense()), st.integers(0, 3)), max_size=20))
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=repeats(100), deadline=None)
 def test_peer_table_takes_nothing_that_is_not_signed(offers: list[tuple[bytes, int]]) -> None:
     peers = PeerTable(NETWORK, node_id(9), bytes(32))
     for raw, source in offers:
@@ -126,7 +127,7 @@ def test_peer_table_takes_nothing_that_is_not_signed(offers: list[tuple[bytes, i
 
 
 @given(st.text(max_size=120))
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=repeats(300), deadline=None)
 def test_address_and_bootstrap_text_parse_to_themselves_or_not_at_all(text: str) -> None:
     with suppress(FormatError):
         assert format_address(*parse_address(text)) == text
@@ -135,7 +136,7 @@ def test_address_and_bootstrap_text_parse_to_themselves_or_not_at_all(text: str)
 
 
 @given(st.binary(max_size=300))
-@settings(max_examples=50, deadline=None)
+@settings(max_examples=repeats(50), deadline=None)
 def test_old_queue_that_is_damaged_is_refused_and_left_as_it_is(state: bytes) -> None:
     with TemporaryDirectory() as directory:
         old, queue = Path(directory) / "old", AnnounceQueue(Path(directory) / "queue")

@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 from dds.placement.selection import WEIGHT_MAX, Bend, Candidate, Draw, SpreadLimits, draw
 from dds.primitives.errors import NotEnoughNodes
 from dds.primitives.ids import NodeID
+from tests.support.effort import repeats
 from tests.vectors.draw_oracle import Oracle
 
 STANDARD = SpreadLimits.for_loss_tolerance(6)  # 10 + 6: 5 a region, 2 an operator, 1 a subnet
@@ -93,7 +94,7 @@ def test_one_rule_alone_bends_only_when_it_must_and_no_more_than_it_must(m: int,
 
 
 @given(networks.filter(lambda each: len(each) >= 7), st.integers(5, 7), st.binary(max_size=8), st.integers(2, 8))
-@settings(max_examples=60)
+@settings(max_examples=repeats(60))
 def test_the_specification_followed_to_the_letter_gives_the_same_draw(
     network: list[Candidate], n: int, seed: bytes, m: int
 ) -> None:
@@ -143,7 +144,7 @@ def test_fewer_than_one_in_a_hundred_tight_networks_lose_a_rule_they_could_keep(
 
 
 @given(st.integers(0, 2**32), st.binary(max_size=8))
-@settings(max_examples=50)
+@settings(max_examples=repeats(50))
 def test_without_shared_subnets_and_operators_every_arrangement_is_found(number: int, seed: bytes) -> None:
     """With one rule that matters the draw is exact."""
     rng = Random(number)
@@ -153,7 +154,7 @@ def test_without_shared_subnets_and_operators_every_arrangement_is_found(number:
         assert draw(network, 16, STANDARD, seed).bends == ()
 
 
-@pytest.mark.parametrize("key", range(3))
+@pytest.mark.parametrize("key", range(repeats(3)))
 def test_nodes_are_drawn_in_proportion_to_their_weight(key: int) -> None:
     """Chi-square over 4,000 first picks among 20 nodes; 19 degrees of freedom, 43.8 is exceeded once in 1,000."""
     network = [a_node(i, i, i, i, weight=1 + 3 * (i % 4)) for i in range(20)]

@@ -6,6 +6,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from dds.ledger.rules.endowments import YEAR_PPM, spendable
+from tests.support.effort import repeats
 
 pools = st.integers(0, 1 << 63) | st.integers(0, 1 << 30)
 costs = st.integers(0, 1 << 40) | st.integers(0, 1 << 63)
@@ -20,7 +21,7 @@ def stepped(pool: int, cost: int, epochs: int, share: int) -> int:
     return pool - left
 
 
-@settings(deadline=None, max_examples=300)
+@settings(deadline=None, max_examples=repeats(300))
 @given(pool=pools, cost=costs, epochs=st.integers(0, 300), share=shares)
 @example(pool=AT_THE_TURN, cost=1_000, epochs=50, share=15_000)
 def test_a_pause_spends_at_most_what_stepping_spends(pool: int, cost: int, epochs: int, share: int) -> None:

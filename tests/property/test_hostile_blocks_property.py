@@ -15,6 +15,7 @@ from dds.content.unixfs import DataType, UnixFSData, decode_unixfs, encode_unixf
 from dds.primitives.cid import CID, DAG_PB, RAW, cid_from_digest, cid_of
 from dds.primitives.errors import FormatError
 from dds.primitives.foreign_cid import is_kept
+from tests.support.effort import repeats
 
 UINTS = st.integers(0, (1 << 63) - 1)
 CIDS = st.builds(cid_from_digest, st.binary(min_size=32, max_size=32), st.sampled_from([RAW, DAG_PB]))
@@ -56,7 +57,7 @@ def mutated(block: bytes, at: int, value: int, cut: int) -> bytes:
     return bytes(changed[: len(changed) - cut % 8])
 
 
-@settings(max_examples=400)
+@settings(max_examples=repeats(400))
 @given(st.binary(max_size=200) | NODES.map(encode_node), UINTS, st.integers(0, 255), st.integers(0, 7))
 @example(b"\x12\xff\xff\xff\xff\xff\xff\xff\xff\x7f", 0, 0x12, 0)
 @example(b"\x0a", 0, 0x0A, 0)
@@ -70,14 +71,14 @@ def test_what_decodes_was_spelled_as_the_codec_allows(block: bytes, at: int, val
             assert hostile in (links + data, data + links)
 
 
-@settings(max_examples=400)
+@settings(max_examples=repeats(400))
 @given(st.binary(max_size=100) | DATAS.map(encode_unixfs), UINTS, st.integers(0, 255), st.integers(0, 7))
 def test_hostile_unixfs_data_raise_nothing_but_format_errors(raw: bytes, at: int, value: int, cut: int) -> None:
     with contextlib.suppress(FormatError):
         decode_unixfs(mutated(raw, at, value, cut))
 
 
-@settings(max_examples=400)
+@settings(max_examples=repeats(400))
 @given(st.binary(max_size=200) | PLAUSIBLE, UINTS, st.integers(0, 255), st.integers(0, 7), st.sampled_from([RAW, DAG_PB]))
 def test_a_reader_of_hostile_blocks_raises_nothing_but_format_errors(
     block: bytes, at: int, value: int, cut: int, codec: int

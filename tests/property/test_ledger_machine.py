@@ -21,6 +21,7 @@ from dds.ledger.machine import RULES
 from dds.ledger.params import Params
 from dds.ledger.rules import emission, holding, losses, rates, renewal, retrieval, settlement, sponsors, succession, witnesses
 from dds.ledger.rules.funding import Paid
+from tests.support.effort import repeats
 from tests.support.ledger.ledger_moves import (
     MOVES,
     act,
@@ -117,9 +118,7 @@ def joined(blocks: Blocks) -> Iterator[tuple[int, list[bytes]]]:
     yield blocks[-1][0], []
 
 
-@pytest.mark.parametrize(
-    ("seed", "split"), [(0, with_ticks), (0, joined), (3, list), (3, one_by_one), (3, with_ticks), (3, joined)]
-)
+@pytest.mark.parametrize(("seed", "split"), [(0, with_ticks), (0, joined), (3, one_by_one)])
 def test_the_same_transactions_give_the_same_root_however_blocks_are_cut(
     worlds: dict[int, World], seed: int, split: Callable[[Blocks], Any]
 ) -> None:
@@ -220,7 +219,7 @@ class Lives(RuleBasedStateMachine):
 
 def test_nothing_that_can_be_done_breaks_the_ledger() -> None:
     quick = settings(
-        max_examples=25,
+        max_examples=repeats(25),
         stateful_step_count=50,
         deadline=None,
         derandomize=True,

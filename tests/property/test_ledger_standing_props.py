@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 
 from dds.ledger.records import RUNS_MAX, Node, Standing
 from dds.ledger.rules.standing import is_suspended, is_vetted, passes_in, record_miss, record_pass, score_ppm
+from tests.support.effort import repeats
 from tests.support.ledger.ledger_committee import Ledger, small_params
 
 NUMBER = 0
@@ -34,7 +35,7 @@ def judged(history: list[Verdict]) -> tuple[Ledger, Standing]:
     return ledger, ledger.standing(NUMBER)
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=repeats(60), deadline=None)
 @given(verdicts(), st.integers(0, 200), st.integers(0, 200))
 def test_passes_in_a_range_are_those_that_were_recorded(history: list[Verdict], first: int, end: int) -> None:
     _, standing = judged(history)
@@ -42,7 +43,7 @@ def test_passes_in_a_range_are_those_that_were_recorded(history: list[Verdict], 
     assert passes_in(standing, first, end) == (len(scales), sum(scales))
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=repeats(60), deadline=None)
 @given(verdicts(), st.integers(0, 100), st.integers(0, 100), st.integers(0, 100))
 def test_passes_of_adjoining_ranges_add_up(history: list[Verdict], a: int, b: int, c: int) -> None:
     _, standing = judged(history)
@@ -51,7 +52,7 @@ def test_passes_of_adjoining_ranges_add_up(history: list[Verdict], a: int, b: in
     assert tuple(one + two for one, two in parts) == passes_in(standing, low, high)
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=repeats(60), deadline=None)
 @given(verdicts())
 def test_the_score_lies_between_nothing_and_all_and_a_verdict_moves_it_its_way(history: list[Verdict]) -> None:
     ledger, standing = judged(history)
@@ -64,7 +65,7 @@ def test_the_score_lies_between_nothing_and_all_and_a_verdict_moves_it_its_way(h
     assert worse <= before and better >= worse
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=repeats(60), deadline=None)
 @given(verdicts(), st.integers(0, 1000))
 def test_a_node_is_suspended_exactly_when_too_few_of_the_windows_with_a_verdict_had_a_pass(
     history: list[Verdict], later: int
@@ -77,7 +78,7 @@ def test_a_node_is_suspended_exactly_when_too_few_of_the_windows_with_a_verdict_
     assert is_suspended(standing, params, now) == (len(up) * 1_000_000 < len(seen) * params.downtime_suspend_ppm)
 
 
-@settings(max_examples=30, deadline=None)
+@settings(max_examples=repeats(30), deadline=None)
 @given(st.lists(st.sampled_from((1, 2)), min_size=RUNS_MAX, max_size=RUNS_MAX + 60))
 def test_memory_is_bounded_and_never_pays_more_than_was_passed(gaps: list[int]) -> None:
     history = ever_changing(gaps)

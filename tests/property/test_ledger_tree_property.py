@@ -9,12 +9,13 @@ from dds.ledger.tree import BucketTree, verify_proof
 from dds.primitives.errors import FormatError
 from dds.wire.codec import decode, encode
 from dds.wire.ledger_api import Proof
+from tests.support.effort import repeats
 
 KEYS = st.binary(min_size=1, max_size=2)
 CHANGES = st.dictionaries(KEYS, st.one_of(st.none(), st.binary(max_size=8)), max_size=12)
 
 
-@settings(max_examples=25, deadline=None)
+@settings(max_examples=repeats(25), deadline=None)
 @given(st.lists(CHANGES, max_size=5), KEYS, st.binary(max_size=8))
 def test_the_root_is_that_of_the_entries_that_are_left(
     history: list[dict[bytes, bytes | None]], key: bytes, other: bytes
@@ -40,7 +41,7 @@ TREE.update({b"%d" % number: b"value" for number in range(50)})
 PROOF = encode(TREE.prove(b"7"))
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=repeats(300), deadline=None)
 @given(st.integers(0, len(PROOF) - 1), st.integers(1, 255))
 def test_a_proof_with_any_byte_changed_does_not_hold(at: int, change: int) -> None:
     raw = bytearray(PROOF)

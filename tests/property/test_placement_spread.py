@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 from dds.placement.selection import Candidate, SpreadLimits, draw
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID
+from tests.support.effort import repeats
 
 SEEDS = st.binary(min_size=1, max_size=8)
 GEOMETRIES = ((32, 16), (20, 10), (16, 6), (12, 6), (7, 6), (6, 3), (4, 2), (2, 1), (1, 1))  # n, m
@@ -83,7 +84,7 @@ def geometry_for(network: Network, data: st.DataObject) -> tuple[int, SpreadLimi
 
 
 @given(networks(weights=st.integers(1, 10**6)), st.data(), SEEDS)
-@settings(max_examples=40)
+@settings(max_examples=repeats(40))
 def test_every_network_that_can_keep_the_rules_keeps_them(network: Network, data: st.DataObject, seed: bytes) -> None:
     n, rules = geometry_for(network, data)
     drawn = draw(network.nodes, n, rules, seed)
@@ -92,7 +93,7 @@ def test_every_network_that_can_keep_the_rules_keeps_them(network: Network, data
 
 
 @given(networks(weights=st.integers(1, 10**6)), st.data(), SEEDS)
-@settings(max_examples=40)
+@settings(max_examples=repeats(40))
 def test_a_redraw_keeps_the_rules_together_with_those_who_hold(network: Network, data: st.DataObject, seed: bytes) -> None:
     """Each redraw used to look at itself alone, so that two of them could overfill a region."""
     n, rules = geometry_for(network, data)
@@ -109,7 +110,7 @@ def test_a_redraw_keeps_the_rules_together_with_those_who_hold(network: Network,
 
 
 @given(networks(weights=st.just(1)), st.data(), SEEDS)
-@settings(max_examples=40, suppress_health_check=[HealthCheck.filter_too_much])
+@settings(max_examples=repeats(40), suppress_health_check=[HealthCheck.filter_too_much])
 def test_the_fullest_region_holds_as_little_as_it_can_where_weights_are_equal(
     network: Network, data: st.DataObject, seed: bytes
 ) -> None:

@@ -16,6 +16,7 @@ from dds.protocol.providers import (
     Ring,
 )
 from dds.wire.providers import BUCKETS, ENTRY_BYTES, NEAREST_PER_REPLY_MAX, entry, indices_in
+from tests.support.effort import repeats
 
 BUCKET = st.sampled_from((0, 1, 2, 30_000, BUCKETS - 2, BUCKETS - 1))  # few, so that nodes share buckets and arcs wrap
 NODE = st.builds(lambda bucket, fill: bucket.to_bytes(2, "big") + bytes((fill,)) * 30, BUCKET, st.sampled_from((0, 7, 255)))
@@ -36,7 +37,7 @@ def keepers(ring):
     return {(node, bucket) for bucket in WATCHED for node in ring.nearest(bucket)}
 
 
-@settings(max_examples=60)
+@settings(max_examples=repeats(60))
 @given(st.lists(st.sets(NODE, min_size=1), min_size=1, max_size=4))
 def test_a_node_is_sent_exactly_the_buckets_that_it_gains_and_all_of_them_daily(views):
     outbox, before = Outbox(), set()

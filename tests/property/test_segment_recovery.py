@@ -19,6 +19,7 @@ from dds.primitives.cid import cid_of, matches
 from dds.primitives.errors import NotEnoughFragments
 from dds.primitives.units import MIB, SLOT_BYTES_MIN
 from dds.wire.segment import EncodingRecord, decode_encoding, decode_index, segment_id_of
+from tests.support.effort import repeats
 
 geometries = st.tuples(st.integers(1, 20), st.integers(1, 16)).map(lambda pair: Geometry(*pair))
 block_sizes = st.one_of(st.integers(0, 300), st.integers(0, 40_000), st.sampled_from([MIB - 1, MIB]))
@@ -41,7 +42,7 @@ def build(geometry: Geometry, made: list[bytes]) -> tuple[list[EncodedStripe], E
     return stripes + closed.stripes, decode_encoding(closed.record.encode())
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=repeats(60), deadline=None)
 @given(geometry=geometries, made=blocks(), seed=st.integers(0, 1 << 32))
 def test_any_m_fragments_of_each_stripe_may_be_lost(geometry: Geometry, made: list[bytes], seed: int) -> None:
     stripes, record = build(geometry, made)
@@ -62,7 +63,7 @@ def test_any_m_fragments_of_each_stripe_may_be_lost(geometry: Geometry, made: li
     assert all(matches(entry.cid, block) for entry, block in zip(decode_index(index), made, strict=True))
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=repeats(60), deadline=None)
 @given(geometry=geometries, made=blocks(), seed=st.integers(0, 1 << 32))
 def test_any_range_is_read_from_slots_or_decoded_from_the_same_columns(
     geometry: Geometry, made: list[bytes], seed: int
@@ -84,7 +85,7 @@ def test_any_range_is_read_from_slots_or_decoded_from_the_same_columns(
     assert assemble(layout.locate(lo, hi), parts) == space[lo:hi]
 
 
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=repeats(40), deadline=None)
 @given(geometry=geometries, made=blocks(), seed=st.integers(0, 1 << 32))
 def test_any_fragment_is_rebuilt_to_its_record_and_k_minus_one_never_suffice(
     geometry: Geometry, made: list[bytes], seed: int

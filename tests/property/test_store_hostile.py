@@ -13,6 +13,7 @@ from dds.primitives.errors import FormatError
 from dds.storage.disk.fileops import FileOps
 from dds.storage.fragments.journal import Close, Stage, decode_ops
 from dds.storage.fragments.packs import PACK_HEAD_BYTES, Damage, PackLog, Record, Torn
+from tests.support.effort import repeats
 
 SALT = b"saltsalt"
 
@@ -34,7 +35,7 @@ def pack_with(directory: Path) -> tuple[bytes, list[int]]:
     return (directory / "00000001.pack").read_bytes(), starts
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=repeats(150), deadline=None)
 @given(
     at=st.integers(0, 700),
     junk=st.one_of(st.binary(min_size=1, max_size=200), st.just(SALT), st.just(SALT + b"\xff" * 24), st.just(SALT * 9)),

@@ -19,6 +19,7 @@ from dds.storage.fragments.image import build_image
 from dds.storage.fragments.manifest_index import Rank, rank_of
 from dds.storage.fragments.upkeep import Upkeep
 from dds.wire.api import MANIFESTS_PER_CONTENT_MAX
+from tests.support.effort import repeats
 from tests.support.storage.store_kit import (
     SMALL,
     Clock,
@@ -216,5 +217,5 @@ def _root(pick: int) -> FragmentRoot:
 
 TestStoreModel = StoreMachine.TestCase
 TestStoreModel.settings = settings(
-    max_examples=20, stateful_step_count=40, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+    max_examples=repeats(24), stateful_step_count=40, deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )

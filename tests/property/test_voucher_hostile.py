@@ -18,6 +18,7 @@ from dds.wire.codec import Message, encode
 from dds.wire.ledger import EPOCH_MAX
 from dds.wire.signed import sign
 from dds.wire.vouchers import GRANT_TAG, VOUCHER_TAG, Grant, Voucher, grant_name, open_grant, open_voucher
+from tests.support.effort import repeats
 from tests.vectors.voucher_samples import GRANT, GRANTED, GRANTEE, NETWORK, NODE_ID, PAYER, VOUCHER, samples
 
 GRANTS = {grant_name(GRANT): GRANT}
@@ -59,7 +60,7 @@ def test_damage_anywhere_is_noticed(name: str) -> None:
             PARSERS[name](wrong)
 
 
-@settings(deadline=None, max_examples=60)
+@settings(deadline=None, max_examples=repeats(60))
 @given(
     cumulative=st.integers(0, AMOUNT_MAX),
     epoch=st.integers(0, EPOCH_MAX),

@@ -27,6 +27,7 @@ from dds.wire.segment import (
     encode_index,
 )
 from dds.wire.signed import Signed, open_signed, sign
+from tests.support.effort import repeats
 from tests.vectors.wire_samples import NETWORK, SAMPLE_KEY, samples
 
 PARSERS: dict[str, Callable[[bytes], object]] = {
@@ -61,7 +62,7 @@ def parses_or_is_refused(name: str, raw: bytes) -> None:
 
 @pytest.mark.parametrize("name", PARSERS)
 def test_arbitrary_bytes_are_refused_cleanly(name: str) -> None:
-    @settings(max_examples=60, deadline=None)
+    @settings(max_examples=repeats(60), deadline=None)
     @given(raw=st.binary(max_size=300))
     @example(raw=b"")
     def check(raw: bytes) -> None:

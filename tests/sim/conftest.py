@@ -6,6 +6,8 @@ from collections.abc import Generator
 
 import pytest
 
+from tests.support.effort import repeats
+
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--sim-seed", type=int, default=None, help="replay the simulation with this seed only")
@@ -17,12 +19,12 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     chosen = metafunc.config.getoption("--sim-seed", None)
     marker = metafunc.definition.get_closest_marker("seeds")
     count = marker.args[0] if marker else 20
-    seeds = [chosen] if chosen is not None else list(range(count))
+    seeds = [chosen] if chosen is not None else list(range(repeats(count)))
     metafunc.parametrize("seed", seeds, ids=[f"seed{seed}" for seed in seeds])
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "seeds(count): how many seeds a plain run of this simulation plays")
+    config.addinivalue_line("markers", "seeds(count): how many seeds a thorough run of this simulation plays")
 
 
 @pytest.hookimpl(wrapper=True)

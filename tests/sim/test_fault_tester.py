@@ -12,6 +12,7 @@ from dds.apps.cli.common import exits
 from dds.harness import simulate
 from dds.harness.sim import tester
 from dds.harness.sim.tester.oracle import Register, instant
+from tests.support.effort import repeats
 
 ROOT = Path(__file__).parents[2]
 READ_ONLY = """
@@ -66,18 +67,19 @@ def test_every_command_is_in_the_tester_or_changes_nothing_or_has_a_reason():
 
 
 def test_fixed_seeds_keep_every_promise():
-    done = sim("--seed", "1", "--runs", "10", "--jobs", "1")
-    assert done.returncode == exits.OK and "10 of 10 seeds kept every promise" in done.stdout, done.stdout + done.stderr
+    runs = str(repeats(9))
+    done = sim("--seed", "1", "--runs", runs, "--jobs", "1")
+    assert done.returncode == exits.OK and f"{runs} of {runs} seeds kept every" in done.stdout, done.stdout + done.stderr
     assert all(f"{what} read back" in done.stdout for what in ("objects", "sites", "buckets"))
 
 
 def test_what_has_expired_is_revived_when_its_owner_returns():
-    done = sim("--seed", "1", "--runs", "2", "--jobs", "1", "--fault", "expiry", "--feature", "objects")
+    done = sim("--seed", "1", "--nodes", "5", "--fault", "expiry", "--feature", "objects")
     assert done.returncode == exits.OK and "revivals" in done.stdout, done.stdout + done.stderr
 
 
 def test_a_seed_replays_exactly():
-    first, second = (sim("--seed", "11", "--log", "info").stdout.partition("seed 11: ")[0] for _ in range(2))
+    first, second = (sim("--seed", "11", "--nodes", "5", "--log", "info").stdout.partition("seed 11: ")[0] for _ in range(2))
     assert first.count("\n") > 50
     assert re.sub(r"dds-sim-\w+", "", first) == re.sub(r"dds-sim-\w+", "", second)
 

@@ -17,6 +17,7 @@ from dds.proofs.fold import Fold
 from dds.proofs.possession import agreeing
 from dds.wire.codec import decode, encode
 from dds.wire.fold import FoldReply, FoldRequest, fold_seed
+from tests.support.effort import repeats
 from tests.vectors.keystream import keystream
 
 SEED = fold_seed(b"a" * 32, b"n" * 32)
@@ -53,7 +54,7 @@ def test_a_fold_is_what_the_specification_says_and_what_it_was() -> None:
     assert encode(FoldReply(told)) == b"\x91\xc4@" + told
 
 
-@settings(max_examples=15)
+@settings(max_examples=repeats(15))
 @given(st.integers(1, 4), st.integers(2, 4), st.integers(1, 140_000), st.data())
 def test_folds_are_a_codeword_and_one_wrong_bit_names_its_holder(k: int, m: int, size: int, data: st.DataObject) -> None:
     slots = [shake_128(bytes([at])).digest(size) for at in range(k)]

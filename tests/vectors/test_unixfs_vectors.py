@@ -27,8 +27,11 @@ from dds.primitives.cid import RAW, cid_of, cid_text
 from dds.primitives.errors import SourceChangedError
 from dds.storage.trees.source import SourceOptions, build_dag
 from tests.support.content.content_trees import Node, children, file_bytes, keystream_slices, kubo_names, materialize
+from tests.support.effort import IS_THOROUGH
 
 VECTORS: dict[str, Any] = json.loads(Path(__file__).with_name("unixfs_v1_2025.json").read_text())
+# The published vectors have a file of 1,025 chunks too.
+CASES = [case for case in VECTORS["cases"] if IS_THOROUGH or case["name"] != "file of 1025 chunks"]
 ON_DISK_ENTRIES_MAX = 100
 
 
@@ -65,7 +68,7 @@ def entries(node: Node) -> int:
     return sum(1 + entries(child) for child in children(node).values()) if {"dir", "many"} & node.keys() else 0
 
 
-@pytest.mark.parametrize("case", VECTORS["cases"], ids=lambda case: case["name"])
+@pytest.mark.parametrize("case", CASES, ids=lambda case: case["name"])
 def test_content_ids_and_sizes_are_those_of_boxo(case: dict[str, Any]) -> None:
     built = build(discard(), case["tree"])
     assert (cid_text(built.cid), built.tsize) == (case["cid"], case["tsize"])

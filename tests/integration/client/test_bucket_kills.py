@@ -3,13 +3,12 @@
 After each kill a snapshot by the key alone must show the state before the change or after it, with every pack paid for. Then
 the killed home takes over again, and is killed one step later. Now and then a whole recovery comes between, with a checkpoint
 and a round of upkeep: by the same home, or by a new one with the key. All packs take the same steps in the home's catalog, so
-each kind of those is fatal only once. With DDS_EVERY_KILL=1 all are, and both recoveries follow each, which takes minutes.
+each kind of those is fatal only once. With DDS_THOROUGH=1 all are, and both recoveries follow each, which takes minutes.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
 import random
 import shutil
 from collections import Counter
@@ -33,13 +32,13 @@ from dds.primitives.ids import SegmentID
 from dds.primitives.units import KIB
 from dds.protocol.buckets.compaction import packs_to_compact
 from dds.storage.homes.home import Home
+from tests.support.effort import IS_THOROUGH
 from tests.support.ledger.ledger_desk import CREATOR
 from tests.support.network.killing import Step, Victim
 from tests.support.network.node_sites import home_of
 from tests.support.network.paid_network import PaidNetwork, paid_network
 
-IS_EXHAUSTIVE = os.environ.get("DDS_EVERY_KILL") == "1"
-KILLS_PER_RECOVERY = 1 if IS_EXHAUSTIVE else 16
+KILLS_PER_RECOVERY = 1 if IS_THOROUGH else 16
 ROOM_BYTES = 256 * KIB
 SMALL_BYTES, LARGE_BYTES = 1000, 17 * KIB  # for the log, and for a pack of its own
 OPTIONS = PutOptions(class_name="custom", k=1, m=1)
@@ -245,13 +244,13 @@ async def test_no_kill_loses_or_stops_paying_for_what_was_acknowledged(tmp_path:
             writer.home = writer.new_home()
             async with writer.opened() as store:
                 await store.create_bucket("media")
-            for disks in [cycle([True]), cycle([False])] if IS_EXHAUSTIVE else [cycle([True, False])]:
+            for disks in [cycle([True]), cycle([False])] if IS_THOROUGH else [cycle([True, False])]:
                 for story, kinds in STORIES.items():
                     killed = set[Step]()
                     while (step := await writer.live(story, killed)) is not None:
                         print(story.__name__, step)  # shown if the test fails
                         killed.add(step)
-                        if not IS_EXHAUSTIVE and step.what.startswith(STATEMENTS):
+                        if not IS_THOROUGH and step.what.startswith(STATEMENTS):
                             writer.spared.add(step.what)
                         await writer.check_snapshot()
                         if not next(kills) % KILLS_PER_RECOVERY:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import gzip
 import io
 import json
+import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -106,7 +107,7 @@ def of_json(made: Made) -> bytes:
 def of_many_levels(made: Made) -> bytes:
     """A chain that no call stack would follow."""
     root = made.add(b"\xa0", DAG_CBOR)
-    for _ in range(3000):
+    for _ in range(sys.getrecursionlimit() + 100):
         root = made.add(cbor_with([root]), DAG_CBOR)
     return root
 

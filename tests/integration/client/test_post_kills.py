@@ -2,7 +2,7 @@
 
 After each kill the nodes alone must serve the posts, and another home must list them. Then the killed home tries again, and is
 killed one step later. Now and then the same home, a new one with the key, or the daemon recovers and packs everything.
-With DDS_EVERY_KILL=1 each of the three follows each step, which takes some minutes.
+With DDS_THOROUGH=1 each of the three follows each step, which takes some minutes.
 """
 
 from __future__ import annotations
@@ -32,16 +32,16 @@ from dds.storage.homes.home import Home, NodeConfig
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.dht import DHTNode
 from dds.wire.ledger import Transfer
+from tests.support.effort import IS_THOROUGH
 from tests.support.ledger.ledger_desk import CREATOR
 from tests.support.network.discovery_samples import NETWORK
 from tests.support.network.killing import Step, Victim
 from tests.support.network.node_sites import home_of
 from tests.support.network.paid_network import PaidNetwork, paid_network
 
-IS_EXHAUSTIVE = os.environ.get("DDS_EVERY_KILL") == "1"
 LOGGED = PutOptions(log=True)
-NODES = 4 if IS_EXHAUSTIVE else 3
-KILLS_PER_RECOVERY = 1 if IS_EXHAUSTIVE else 24
+NODES = 4 if IS_THOROUGH else 3
+KILLS_PER_RECOVERY = 1 if IS_THOROUGH else 24
 
 
 @dataclass
@@ -130,7 +130,7 @@ async def by_the_daemon(writer: Writer) -> None:
 
 def is_tried(step: Step) -> bool:
     """The fragments of the anchor are many and large, and nodes only stage them."""
-    return IS_EXHAUSTIVE or step.number == 1 or not step.what.endswith(("/v1/tickets", "/v1/uploads"))
+    return IS_THOROUGH or step.number == 1 or not step.what.endswith(("/v1/tickets", "/v1/uploads"))
 
 
 async def kill_at_every_step(
@@ -141,7 +141,7 @@ async def kill_at_every_step(
     `prepare` runs first, and after each whole recovery. `other`: a home that shares the writer's catalog.
     """
     killed = set[Step]()
-    for turns in [cycle([each]) for each in recoveries] if IS_EXHAUSTIVE else [cycle(recoveries)]:
+    for turns in [cycle([each]) for each in recoveries] if IS_THOROUGH else [cycle(recoveries)]:
         killed.clear()
         await prepare(writer)
         while (victim := await writer.live(story, lambda step: step not in killed and is_tried(step))).is_dead:

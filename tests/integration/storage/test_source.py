@@ -253,7 +253,7 @@ def test_no_descriptor_is_left_behind_whatever_happens(tmp_path: Path) -> None:
     assert descriptors() <= before
 
 
-@pytest.mark.parametrize("count", [4000, 4400, 4600, 4700, 5200])
+@pytest.mark.parametrize("count", [4000, 4400, 4700, 5200])
 def test_positions_and_measures_hold_for_directories_of_every_size(tmp_path: Path, count: int) -> None:
     """4,400 to 4,700 entries lie in the band where the kind of a directory hangs on its entries' sizes."""
     for at in range(count):

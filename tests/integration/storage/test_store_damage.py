@@ -22,6 +22,7 @@ from dds.storage.fragments.fragment_store import FragmentStore, StoreConfig
 from dds.storage.fragments.fsck import fsck
 from dds.storage.fragments.image import build_image
 from dds.storage.fragments.upkeep import Upkeep
+from tests.support.effort import IS_THOROUGH
 from tests.support.storage.store_kit import (
     OWNER,
     SMALL,
@@ -76,11 +77,11 @@ def test_a_tail_torn_at_any_byte_leaves_what_was_acknowledged_before(place: Path
     pack, copy = path / "packs" / "00000001.pack", place / "copy"
     raw = pack.read_bytes()
     shutil.copytree(path, copy)
-    for cut in range(before, after + 1):
+    for cut in (*range(before, after - 1, 1 if IS_THOROUGH else 7), after - 1, after):
         for name in ("index.db", "index.db-wal", "index.db-shm"):
             (copy / name).unlink(missing_ok=True)
         (copy / "packs" / "00000001.pack").write_bytes(raw[:cut])
-        if cut % 50 == 0:
+        if cut % 25 == 0:
             assert fsck(copy).clean
         with open_store(copy) as store:
             whole = cut >= after

@@ -34,15 +34,15 @@ from dds.wire.ledger import (
     WithdrawEscrow,
     sign_tx,
 )
+from tests.support.effort import repeats
 
 NETWORK: Final = "agree"
 EPOCH_MS: Final = 30 * 24 * 3_600_000  # nobody crosses it
-SENDERS: Final = tuple(SigningKey(number.to_bytes(32, "big")) for number in range(1, 101))
+SENDERS: Final = tuple(SigningKey(number.to_bytes(32, "big")) for number in range(1, repeats(100) + 1))
 TXS_EACH: Final = 30  # the opening, and each kind of the mix at least once
-ROUND_TXS: Final = 500  # of all senders a few, in one submission
+NONCES_A_ROUND: Final = 5
+ROUND_TXS: Final = NONCES_A_ROUND * len(SENDERS)  # in one submission
 CLASS: Final = "standard"
-
-NONCES_A_ROUND: Final = ROUND_TXS // len(SENDERS)
 
 
 def busy_genesis(genesis_ms: int) -> Genesis:

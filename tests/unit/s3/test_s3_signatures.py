@@ -20,6 +20,7 @@ from dds.s3.core.errors import S3Error
 from dds.s3.core.payload import Payload
 from dds.s3.core.request import parse_request
 from dds.s3.core.signatures import ChunkVerifier, _signing_key, authenticate
+from tests.support.effort import repeats
 
 KEY = Credentials("AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY")
 SIGNERS = {
@@ -53,7 +54,7 @@ def refusal(call, *args, **kwargs) -> str:
 
 
 @pytest.mark.parametrize("signer", SIGNERS)
-@settings(max_examples=25, deadline=None)
+@settings(max_examples=repeats(25), deadline=None)
 @given(key=st.just(ODD_KEY) | st.text(min_size=1, max_size=30), is_virtual=st.booleans())
 def test_what_botocore_signs_is_accepted(signer: str, key: str, is_virtual: bool) -> None:
     found = verified(**signed(signer, key, is_virtual=is_virtual))
@@ -87,7 +88,7 @@ def test_a_presigned_checksum_is_enforced_unless_it_is_that_of_no_body(crc32: st
     assert found.request.headers.get("x-amz-checksum-crc32") == enforced
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=repeats(150), deadline=None)
 @given(
     signer=st.sampled_from(list(SIGNERS)),
     name=st.sampled_from(["target", "Authorization", "Date", "X-Amz-Date", "Host"]),
