@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import tarfile
 from pathlib import Path
 
 import pytest
@@ -14,6 +13,7 @@ from dds.runtime.ports import free_ports
 from dds.storage.fragments.fsck import fsck
 from tests.e2e.devnet_cli import Program
 from tests.homes.make import CLASS, PRIVATE, contents, write
+from tests.support.archives import extract
 
 pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("homes")]
 
@@ -24,8 +24,7 @@ PORT = re.compile(r"(?<=127\.0\.0\.1:)\d+|(?<=port = )[1-9]\d*")
 
 def unpack(archive: Path, directory: Path) -> Path:
     """The home with ports that are free on this machine, as its owner would write them into its files."""
-    with tarfile.open(archive) as tar:
-        tar.extractall(directory, filter="data")
+    extract(archive, directory)
     home = directory / "home"
     files = {path: path.read_text() for kind in ("*.toml", "*.json") for path in home.rglob(kind)}
     old = sorted({port for text in files.values() for port in PORT.findall(text)})

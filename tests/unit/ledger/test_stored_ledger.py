@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import tarfile
 from pathlib import Path
 
 import msgspec
@@ -16,6 +15,7 @@ from dds.primitives.keys import SigningKey
 from dds.storage.homes.keyfile import load_key
 from dds.storage.ledger_state.ledger_home import LedgerHome
 from dds.wire.ledger import AcceptRules, CollectPay, Settle, WitnessReport, sign_tx
+from tests.support.archives import extract
 from tests.support.ledger.ledger_committee import bitmap
 
 HOMES = Path(__file__).parents[2] / "homes"
@@ -25,8 +25,7 @@ class Old:
     """The ledger of a stored home, with a clock that can be moved and all keys at hand."""
 
     def __init__(self, directory: Path, release: str) -> None:
-        with tarfile.open(HOMES / f"{release}.tar.xz") as tar:
-            tar.extractall(directory, filter="data")
+        extract(HOMES / f"{release}.tar.xz", directory)
         home = directory / "home"
         files = LedgerHome(home / "devnet/ledger/host-0")
         self.replica = Replica.open(files.store_file, files.genesis())

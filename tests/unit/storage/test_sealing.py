@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import tarfile
 from collections.abc import Iterator
 from dataclasses import replace
 from hashlib import shake_128
@@ -23,6 +22,7 @@ from dds.storage.fragments import image
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.fsck import fsck
 from dds.storage.fragments.upkeep import Upkeep
+from tests.support.archives import extract
 from tests.support.network.audit_kit import HOLDER
 from tests.support.network.scan_kit import ASKED, CONFIG, ONE, SHARE, fill, holding, scanned, unsealed
 from tests.vectors.keystream import keystream
@@ -93,8 +93,7 @@ def test_a_store_keeps_its_format_until_it_seals_and_then_reads_and_proves_as_be
 
 
 def test_a_sealed_store_that_was_written_once_opens_for_good(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with tarfile.open(STORED) as tar:
-        tar.extractall(tmp_path, filter="data")
+    extract(STORED, tmp_path)
     (tmp_path / "store").chmod(0o700)
     monkeypatch.delattr(image, "seal_leaves")
     with FragmentStore(tmp_path / "store", CONFIG) as store:
