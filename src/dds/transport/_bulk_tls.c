@@ -3,6 +3,7 @@
  *
  * All of TLS stays in OpenSSL, in the connection that Python's ssl module made. This file only gives that connection a BIO
  * (OpenSSL's interface to a byte stream) that makes one system call for many records and holds no memory while it is idle.
+ * It also shortens the handshake (`omit_issuer`).
  * It calls the library that the ssl module has loaded, so it needs no OpenSSL to build. The declarations are those of
  * OpenSSL 3's stable ABI.
  */
@@ -27,11 +28,13 @@ typedef struct ssl_st SSL;
 typedef struct bio_st BIO;
 typedef struct bio_method_st BIO_METHOD;
 enum { SSL_ERROR_WANT_READ = 2, SSL_ERROR_ZERO_RETURN = 6 };
+enum { SSL_CTRL_MODE = 33, SSL_MODE_NO_AUTO_CHAIN = 8 };
 enum { BIO_FLAGS_READ = 1, BIO_FLAGS_SHOULD_RETRY = 8, BIO_RETRY_FLAGS = 15 };
 enum { BIO_CTRL_FLUSH = 11, BIO_TYPE_SOURCE_SINK = 0x400 };
 
 #define OPENSSL_FUNCTIONS(F) \
     F(void *, SSL_get_ex_data, (const SSL *, int)) \
+    F(long, SSL_ctrl, (SSL *, int, long, void *)) \
     F(BIO *, SSL_get_rbio, (const SSL *)) \
     F(void, SSL_set_bio, (SSL *, BIO *, BIO *)) \
     F(int, SSL_read_ex, (SSL *, void *, size_t, size_t *)) \
@@ -237,6 +240,20 @@ static int is_as_declared(const PythonTls *tls, const PyObject *context)
     return tls->context == context && !tls->socket && SSL_get_ex_data(tls->ssl, 0) == tls;
 }
 
+/* (_SSLSocket, its SSLContext), before the handshake: send the own certificate alone. Python's ssl cannot set this mode. */
+static PyObject *omit_issuer(PyObject *Py_UNUSED(module), PyObject *arguments)
+{
+    PythonTls *tls;
+    PyObject *context;
+    if (!method)
+        Py_RETURN_NONE;
+    if (!PyArg_ParseTuple(arguments, "O!O", python_tls_type, &tls, &context))
+        return NULL;
+    if (is_as_declared(tls, context))
+        SSL_ctrl(tls->ssl, SSL_CTRL_MODE, SSL_MODE_NO_AUTO_CHAIN, NULL);
+    Py_RETURN_NONE;
+}
+
 /* (_SSLSocket, its SSLContext, socket's descriptor, bytes received and not yet read by TLS) -> whether it can now be used here */
 static PyObject *attach(PyObject *Py_UNUSED(module), PyObject *arguments)
 {
@@ -300,6 +317,7 @@ static PyObject *load(PyObject *Py_UNUSED(module), PyObject *arguments)
 
 static PyMethodDef methods[] = {
     {"load", load, METH_VARARGS, NULL},
+    {"omit_issuer", omit_issuer, METH_VARARGS, NULL},
     {"attach", attach, METH_VARARGS, NULL},
     {"read_into", read_into, METH_VARARGS, NULL},
     {"write", write_from, METH_VARARGS, NULL},

@@ -41,7 +41,8 @@ def compiled() -> ModuleType | None:
     except ImportError:
         return None
     is_known = ssl.OPENSSL_VERSION.startswith("OpenSSL ") and ssl.OPENSSL_VERSION_INFO[0] in OPENSSL_MAJOR_VERSIONS
-    return module if is_known and module.load(getattr(python_tls, "__file__", None), python_tls._SSLSocket) else None
+    is_usable = is_known and hasattr(module, "omit_issuer")  # a checkout may have an earlier build
+    return module if is_usable and module.load(getattr(python_tls, "__file__", None), python_tls._SSLSocket) else None
 
 
 def describe() -> str:
@@ -58,6 +59,8 @@ class OneByOne:
         self.ssl_object = context.wrap_bio(self._in, self._out, server_name is None, server_name)
         self._inner = self.ssl_object._sslobj  # type: ignore[attr-defined]  # private; the extension needs it, and it reads faster
         self._unsent = memoryview(b"")
+        if (module := compiled()) is not None:  # the peer has the issuer, and OpenSSL 3.0 parses certificates slowly
+            module.omit_issuer(self._inner, context)
 
     def fastest(self) -> Records:
         """Call once, after the handshake and with nothing unsent. The result must not be used after the socket is closed."""

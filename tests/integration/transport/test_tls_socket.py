@@ -103,6 +103,11 @@ def wait_for_reset(connection):
     assert poll.poll(HANG_S * 1000)
 
 
+async def test_the_extension_keeps_the_issuer_out_of_the_handshake(records):
+    async with connected(Collector()) as peer:
+        assert len(peer._sslobj.get_unverified_chain()) == (1 if records == "bulk" else 2)
+
+
 async def test_the_extension_is_used_wherever_it_was_built_for_a_shared_openssl(records):
     if not find_spec("dds.transport._bulk_tls") or sys.platform != "linux":
         pytest.skip("the extension is not compiled")
