@@ -41,7 +41,7 @@ from dds.wire.ledger_api import OTHER_RULES, OUTCOME_PRUNED, SUBMIT_BYTES_MAX, S
 from dds.wire.seal import plain_name
 
 BAD_NONCE: Final = "bad-nonce"
-LATE: Final = (BAD_NONCE, OTHER_RULES)  # refusals that use no nonce; the transaction is signed again
+SIGN_AGAIN: Final = (BAD_NONCE, OTHER_RULES)  # refusals that use no nonce
 NONCE_ATTEMPTS_MAX: Final = 24  # per transaction
 CONTENDED_PAUSE_S: Final = 0.004  # the longest pause before the second attempt; doubled each time
 CONTENDED_PAUSE_S_MAX: Final = 0.25
@@ -202,10 +202,10 @@ class AccountSender:
     async def _request_guarded(self, batch: Sequence[_Item], raws: Sequence[bytes], nonce: int) -> list[TxOutcome]:
         """Send the guard by itself, then the others. If its successor is late, the guard is sent again too."""
         (guard,) = await self._request(batch[:1], raws[:1], nonce)
-        if guard.code in LATE or len(batch) == 1:
+        if guard.code in SIGN_AGAIN or len(batch) == 1:
             return [guard] * len(batch)
         others = await self._request(batch[1:], raws[1:], nonce + 1)
-        return [others[0] if others[0].code in LATE else guard, *others]
+        return [others[0] if others[0].code in SIGN_AGAIN else guard, *others]
 
     async def _resolve_unknown(self, batch: list[_Item]) -> None:
         """Resolve the unknown outcomes. A queued item with the same body gets that outcome and leaves the batch."""
@@ -330,13 +330,13 @@ class AccountSender:
     def _settle(self, batch: Sequence[_Item], raws: Sequence[bytes], outcomes: Sequence[TxOutcome]) -> list[_Item]:
         """Return the items to send again, in order."""
         late: list[_Item] = []
-        late_calls: set[object] = set()
+        retried_calls: set[object] = set()
         for item, raw, outcome in zip(batch, raws, outcomes, strict=True):
             item.attempts += 1
-            is_late = outcome.code in LATE or (bool(outcome.code) and item.call in late_calls)
-            if is_late and item.attempts < NONCE_ATTEMPTS_MAX:
+            needs_signing = outcome.code in SIGN_AGAIN or (bool(outcome.code) and item.call in retried_calls)
+            if needs_signing and item.attempts < NONCE_ATTEMPTS_MAX:
                 late.append(item)
-                late_calls.add(item.call)
+                retried_calls.add(item.call)
             elif not item.done.done():
                 item.done.set_result((raw, outcome))
         return late

@@ -85,11 +85,11 @@ class Upkeep:
     def due(self, items: int = SWEEP_ITEMS) -> list[HoldKey]:
         """List what the next `sweep_step` would purge if approved. When space is short, the trash window is ignored."""
         store = self._store
-        return store.trash_before(store.time.now_ms() - self._window_ms(asked=True), items)
+        return store.trash_before(store.time.now_ms() - self._window_ms(is_approved=True), items)
 
-    def _window_ms(self, *, asked: bool) -> int:
-        """`asked` means that each purge needs approval. The window is never shortened without it."""
-        return 0 if asked and is_short(self._store) else self._store.config.trash_window_ms
+    def _window_ms(self, *, is_approved: bool) -> int:
+        """The trash window. It is shortened only if the caller approves each purge, after asking the ledger."""
+        return 0 if is_approved and is_short(self._store) else self._store.config.trash_window_ms
 
     def sweep_step(self, items: int = SWEEP_ITEMS, approved: Collection[HoldKey] | None = None) -> Swept:
         """Expire, purge and unlink up to `items` each. If `approved` is given, purge only those shares.
@@ -100,7 +100,7 @@ class Upkeep:
         store = self._store
         now_ms = store.time.now_ms()
         with disk_errors("sweeping the store"):
-            until_ms = now_ms - self._window_ms(asked=bool(approved))
+            until_ms = now_ms - self._window_ms(is_approved=bool(approved))
             expired = store.writer.submit(lambda index: self._expire(index, now_ms, items))
             purged = store.writer.submit(lambda index: self._purge(index, until_ms, items, approved))
             unlinked = self._unlink(items)

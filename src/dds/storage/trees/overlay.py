@@ -152,7 +152,7 @@ class Overlay:
     """
 
     def __init__(self, tree_fd: int, directory_fd: int, old_fd: int, where: str, *, overwrite: bool, fsync: bool) -> None:
-        self._tree, self._ground = DirectoryCursor(tree_fd), DirectoryCursor(directory_fd)
+        self._tree, self._target = DirectoryCursor(tree_fd), DirectoryCursor(directory_fd)
         self._directory_fd, self._old_fd = directory_fd, old_fd
         self._where, self._overwrite, self._fsync = where, overwrite, fsync
         self._done: list[_Done] = []
@@ -164,50 +164,50 @@ class Overlay:
             InputError: an entry conflicts. OSError: a disk error. In both cases the merge is rolled back.
         """
         try:
-            self._lay()
+            self._merge()
         except BaseException:
             self._undo()
             raise
         finally:
             self._tree.close()
-            self._ground.close()
+            self._target.close()
 
-    def _lay(self) -> None:
+    def _merge(self) -> None:
         waiting = [_entries(self._tree.fd)]
         while waiting:
             entry = next(waiting[-1], None)
             if entry is not None and self._place(*entry):
                 self._tree.down(entry[0])
-                self._ground.down(entry[0])
+                self._target.down(entry[0])
                 waiting.append(_entries(self._tree.fd))
             elif entry is None:
                 if self._fsync:
-                    os.fsync(self._ground.fd)
+                    os.fsync(self._target.fd)
                 waiting.pop()
                 if waiting:
                     self._tree.up()
-                    self._ground.up()
+                    self._target.up()
 
     def _place(self, name: bytes, mode: int) -> bool:
         """Move an entry into place. Returns True if it is a directory that exists on both sides and must be merged."""
-        there = mode_at(name, self._ground.fd)
-        check_place(path_text(self._where, *self._ground.names, name), there, mode, overwrite=self._overwrite)
+        there = mode_at(name, self._target.fd)
+        check_place(path_text(self._where, *self._target.names, name), there, mode, overwrite=self._overwrite)
         if there is None:
-            appear(name, self._tree.fd, name, self._ground.fd)
-            self._done.append(_Done(self._ground.names, name, None))
+            appear(name, self._tree.fd, name, self._target.fd)
+            self._done.append(_Done(self._target.names, name, None))
             return False
         if stat.S_ISDIR(mode):
             return True
         old = b"%d" % len(self._done)
-        step = _Done(self._ground.names, name, old)
+        step = _Done(self._target.names, name, old)
         try:
-            os.link(name, old, src_dir_fd=self._ground.fd, dst_dir_fd=self._old_fd, follow_symlinks=False)
+            os.link(name, old, src_dir_fd=self._target.fd, dst_dir_fd=self._old_fd, follow_symlinks=False)
         except OSError as error:
             if error.errno not in _NO_LINKS:
                 raise
-            os.rename(name, old, src_dir_fd=self._ground.fd, dst_dir_fd=self._old_fd)
+            os.rename(name, old, src_dir_fd=self._target.fd, dst_dir_fd=self._old_fd)
         self._done.append(step)
-        os.rename(name, name, src_dir_fd=self._tree.fd, dst_dir_fd=self._ground.fd)
+        os.rename(name, name, src_dir_fd=self._tree.fd, dst_dir_fd=self._target.fd)
         return False
 
     def _undo(self) -> None:

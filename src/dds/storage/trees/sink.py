@@ -86,7 +86,7 @@ class TreeWriter:
         self._file: OutputFile | None = None
         self._file_name = b""
         self._directories: list[bytes] = []  # names of the open directories, root first
-        self._ground: ConflictChecker | None = None
+        self._conflicts: ConflictChecker | None = None
         self._links: list[list[tuple[bytes, bytes]]] = []  # per open directory: the symbolic links still to be created
         if self._is_new_directory and os.path.lexists(self._target):
             raise InputError(f"{self._target} is not a directory", hint="remove the trailing slash to write a file")
@@ -106,8 +106,8 @@ class TreeWriter:
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         self._close_file()
-        if self._ground is not None:
-            self._ground.close()
+        if self._conflicts is not None:
+            self._conflicts.close()
         os.close(self._cwd)
         os.close(self._base_fd)
         remove(self._temporary)
@@ -159,10 +159,10 @@ class TreeWriter:
             self.write(CLOSE)
         assert not self._links, "commit comes after the last event"
         try:
-            if self._ground is None:
+            if self._conflicts is None:
                 self._settle()
             else:
-                self._lay()
+                self._merge_into_target()
             if self._fsync:
                 os.fsync(self._base_fd)
         except OSError as error:
@@ -212,8 +212,8 @@ class TreeWriter:
         if self._fsync:
             os.fsync(self._cwd)
         self._move(os.open("..", OPEN_DIRECTORY, dir_fd=self._cwd))
-        if self._ground is not None and self._links:
-            self._ground.leave()
+        if self._conflicts is not None and self._links:
+            self._conflicts.leave()
 
     def _symlink(self, name: bytes, target: bytes) -> None:
         if self._links:
@@ -231,12 +231,12 @@ class TreeWriter:
         """Check an entry for conflicts before its bytes are fetched."""
         if not self._links:
             self._check_target(mode)
-        elif self._ground is not None:
-            self._ground.enter(name) if stat.S_ISDIR(mode) else self._ground.check(name, mode)
+        elif self._conflicts is not None:
+            self._conflicts.enter(name) if stat.S_ISDIR(mode) else self._conflicts.check(name, mode)
 
     def _check_target(self, mode: int) -> None:
         if self._is_into and stat.S_ISDIR(mode):
-            self._ground = ConflictChecker(self._base_fd, str(self._target), overwrite=self._overwrite)
+            self._conflicts = ConflictChecker(self._base_fd, str(self._target), overwrite=self._overwrite)
             return
         if not self._name:
             raise InputError(f"{self._target} is a directory, but the content is not", hint="give the path of a file inside it")
@@ -261,7 +261,7 @@ class TreeWriter:
         else:
             os.rename(made, self._name, src_dir_fd=self._base_fd, dst_dir_fd=self._base_fd)
 
-    def _lay(self) -> None:
+    def _merge_into_target(self) -> None:
         os.mkdir(self._old.name, 0o700, dir_fd=self._base_fd)
         tree_fd, old_fd = (os.open(path.name, OPEN_DIRECTORY, dir_fd=self._base_fd) for path in (self._temporary, self._old))
         overlay = Overlay(tree_fd, self._base_fd, old_fd, str(self._target), overwrite=self._overwrite, fsync=self._fsync)
