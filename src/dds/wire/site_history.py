@@ -14,7 +14,7 @@ from dds.primitives.units import CID_BYTES
 from dds.wire.codec import Message, decode_versioned
 
 HISTORY_VERSION: Final = 1
-KEEP: Final = 10
+KEEP: Final = 10  # versions, unless the history says otherwise
 KEEP_MAX: Final = 100  # versions: 7 KiB
 SALT_BYTES: Final = 16
 TIME_MS_MAX: Final = 1 << 47  # the year 6429
@@ -39,7 +39,7 @@ class History(Message, frozen=True):
 
     @property
     def is_revoked(self) -> bool:
-        """A salt in a build key's head marks it as revoked, since older releases would refuse an extra field."""
+        """In a build key's own head, `build_salt` is reused as this flag: older releases would refuse an extra field."""
         return bool(self.parent and self.build_salt)
 
     def with_version(self, content: bytes, size_bytes: int, now_ms: int, restores: int = 0) -> History:

@@ -1,8 +1,8 @@
 """Hands this node's shares to the successors that the ledger selects, a few segments at a time.
 
-    HandOver -> the share is copied from this disk to who was drawn -> AddReceipts: the index is the successor's
+    HandOver selects a successor -> the share is copied to it -> AddReceipts assigns the share to it
 
-Until the successor's receipt arrives, this node holds the index, proves it and is paid. No state is kept here: the ledger knows
+Until the successor's receipt arrives, this node holds the share, proves it and is paid. No state is kept here: the ledger knows
 the successor, and the successor knows what it has received, so an interrupted handover resumes when given the same segments.
 Fragments missing from this disk are rebuilt from other holders (client/maintenance/repair). graceful.py chooses the shares.
 Source: docs/spec/repair.md, "Graceful exit".
