@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import random
+import shutil
 import tempfile
 from contextlib import AbstractContextManager
 from pathlib import Path
@@ -54,7 +55,8 @@ def manifest_of(number: int, publisher: int = 0, created_ms: int = 1) -> Manifes
 def fast_directory(fallback: Path) -> AbstractContextManager[str]:
     """A directory in memory where there is one: what survives a kill is in the page cache, on a disk or not."""
     memory = Path("/dev/shm")
-    return tempfile.TemporaryDirectory(dir=memory if memory.is_dir() else fallback, prefix="dds-test-")
+    has_room = memory.is_dir() and shutil.disk_usage(memory).free > 8 << 30  # a container's has 64 MiB
+    return tempfile.TemporaryDirectory(dir=memory if has_room else fallback, prefix="dds-test-")
 
 
 class Clock:
