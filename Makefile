@@ -80,10 +80,10 @@ lint-layers:
 compile-tests:
 	-@$(BIN)/pytest --collect-only > /dev/null
 
-# Four at a time on two cores: tests spend much of their time waiting for epochs and timeouts.
+# Five at a time on two cores: tests spend much of their time waiting for epochs and timeouts.
 test: $(STAMP) ## lint, then every test
 	@$(MAKE) --no-print-directory -j 4 lint-style lint-types lint-layers compile-tests
-	$(BIN)/pytest -n 4 --dist loadgroup --durations 10
+	$(BIN)/pytest -n 5 --dist loadgroup --durations 10
 
 test-fast: $(STAMP) ## unit, property and vector tests only
 	$(BIN)/pytest -n 2 tests/unit tests/property tests/vectors
