@@ -1,4 +1,4 @@
-"""Tests of whole networks in one process keep their files in memory. Those of `storage`, and all of `e2e`, use a disk."""
+"""Tests of whole networks in one process keep their files in memory. The devnets of `e2e` use a disk."""
 
 from pathlib import Path
 
