@@ -197,7 +197,7 @@ class Catalog:
 
     @property
     def database(self) -> Database:
-        """For sync_state.py."""
+        """For sync_state.py, and for `Database.batch`."""
         return self._db
 
     def check_writable(self) -> None:

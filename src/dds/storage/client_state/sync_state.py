@@ -4,7 +4,7 @@
     sync_state the last root, this home's id as a writer, and whether an update of its own is unconfirmed
     unchecked  per object whose segments another home may have released before it learned of the object
 
-Pending changes are the difference between `synced` and the other tables, so a put records nothing extra. A row that is merely
+Pending changes are the difference between `synced` and the other tables (see touched_keys.py). A row that is merely
 missing is not a removal, and is restored. Part of the catalog (catalog.py). Source: docs/spec/catalog.md.
 """
 
@@ -18,6 +18,7 @@ from dds.primitives.cid import CID
 from dds.primitives.ids import ID_BYTES
 from dds.protocol.catalog import descends, is_changed, is_stored_again, merge
 from dds.storage.client_state.term_records import OWN_PREFIX, unpack_needs
+from dds.storage.client_state.touched_keys import set_touched, touched_keys
 from dds.storage.disk.database import Database
 from dds.wire.catalog import CONTENT_KEY, PRIVATE_NAME_KEY, Changes, Entry, Root, decode_entry, decode_root, encode
 
@@ -32,15 +33,15 @@ LEFT JOIN needs n ON n.cid = c.cid AND n.put_ms = c.put_ms AND n.moved_ms = coal
 LEFT JOIN ends e ON e.cid = n.cid LEFT JOIN keeps k ON k.cid = c.cid LEFT JOIN privates p ON p.cid = c.cid
 LEFT JOIN partials a ON a.cid = c.cid AND a.put_ms = c.put_ms LEFT JOIN tiers t ON t.cid = c.cid
 """  # noqa: S608 - a constant
-_LOST: Final = """
-SELECT key, value FROM synced
-WHERE NOT is_removed AND substr(key, 1, 1) = ? AND substr(key, 2) NOT IN (SELECT cid FROM contents)
-"""
 _LAST_END: Final = """
+SELECT ends_ms FROM ends CROSS JOIN contents USING(cid) WHERE name NOT GLOB :own ORDER BY ends_ms DESC LIMIT 1
+"""
+_LAST_FORECAST: Final = """
 WITH own AS MATERIALIZED (SELECT DISTINCT class, k, m FROM contents LEFT JOIN tiers USING(cid) WHERE name GLOB :own)
-SELECT max(CASE WHEN EXISTS (SELECT 1 FROM own WHERE (own.class, own.k, own.m) IS NOT (c.class, t.k, t.m))
-    THEN max(ends_ms, min(coalesce(kept_ms, 0), :most)) ELSE ends_ms END)
-FROM ends JOIN contents c USING(cid) LEFT JOIN tiers t USING(cid) LEFT JOIN aheads USING(cid, ends_ms) WHERE name NOT GLOB :own
+SELECT max(kept_ms)
+FROM aheads CROSS JOIN ends USING(cid, ends_ms) CROSS JOIN contents c USING(cid) LEFT JOIN tiers t USING(cid)
+WHERE kept_ms > :end AND name NOT GLOB :own
+AND EXISTS (SELECT 1 FROM own WHERE (own.class, own.k, own.m) IS NOT (c.class, t.k, t.m))
 """
 _RELEASED: Final = "SELECT segment FROM forgotten UNION SELECT segment FROM retiring"
 _ROWS: Final = ("contents", "tiers", "moves", "needs", "ends", "privates", "partials")  # the tables that an entry replaces
@@ -77,16 +78,7 @@ class SyncState:
 
         def look() -> Changes:
             self._db.check_intact()
-            synced, changes = dict(self._db.execute("SELECT key, value FROM synced")), Changes()
-            ours = self._entries("WHERE c.name NOT GLOB ?", OWN_PREFIX + "*")
-            for cid, entry in ours.items():
-                base, raw = synced.get(CONTENT_KEY + cid), encode(entry)
-                if base is None or (base != raw and is_changed(decode_entry(base), entry)):
-                    changes[CONTENT_KEY + cid] = raw
-            removed = self._db.execute("SELECT key FROM synced WHERE is_removed")
-            changes.update((key, None) for (key,) in removed if key[1:] not in ours)
-            names = (PRIVATE_NAME_KEY + name for (name,) in self._db.execute("SELECT name FROM guarded"))
-            return changes | {key: b"" for key in names if key not in synced}
+            return self._differences()[0]
 
         return self._db.run("comparing the catalog with the network's", look)
 
@@ -99,12 +91,13 @@ class SyncState:
             theirs = Changes.fromkeys(key for (key,) in self._db.execute("SELECT key FROM synced")) if is_complete else {}
             released = {segment for (segment,) in self._db.execute(_RELEASED)}
             count = sum(self._receive(key, value, released) for key, value in (theirs | changes).items())
-            rows = self._db.execute(_LOST, (CONTENT_KEY,)).fetchall()
-            for cid, entry in [*((CID(key[1:]), decode_entry(value)) for key, value in rows), *own.items()]:
+            pending, lost = self._differences()
+            set_touched(self._db, [*pending, *lost])
+            for cid, entry in [*((CID(key[1:]), decode_entry(value)) for key, value in lost.items()), *own.items()]:
                 if self._entry(cid) is None:
                     self._write(cid, None, entry)
             self._set("root", encode(root))
-            return count + len(rows)
+            return count + len(lost)
 
         return self._db.write("merging the network's catalog", write)
 
@@ -150,6 +143,8 @@ class SyncState:
                 self._note(key, value)
             self._set("root", encode(root))
             self._set("unconfirmed", b"")
+            pending, lost = self._differences()
+            set_touched(self._db, [*pending, *lost])
 
         self._db.write("recording a catalog update", write)
 
@@ -157,7 +152,7 @@ class SyncState:
         """Return the network's entries, since a listing may have recorded a shorter term locally."""
 
         def look() -> dict[CID, Entry]:
-            cids = self._db.execute("SELECT cid FROM unchecked JOIN contents USING(cid)").fetchall()
+            cids = self._db.execute("SELECT cid FROM unchecked CROSS JOIN contents USING(cid)").fetchall()
             return {CID(cid): decode_entry(raw) for (cid,) in cids if (raw := self._synced(CONTENT_KEY + cid)[0])}
 
         return self._db.run("looking up new objects", look)
@@ -170,10 +165,33 @@ class SyncState:
         """Return when the longest-lasting object ends. Renewals from escrow count up to `kept_ms_max`, unless the whole catalog
         is under the same contract and so is renewed with the object.
         """
-        values = {"own": OWN_PREFIX + "*", "most": kept_ms_max}
-        return int(self._db.run("looking up terms", lambda: self._db.execute(_LAST_END, values).fetchone())[0] or 0)
+
+        def look() -> int:
+            (end_ms,) = self._db.execute(_LAST_END, {"own": OWN_PREFIX + "*"}).fetchone() or (0,)
+            (kept_ms,) = self._db.execute(_LAST_FORECAST, {"own": OWN_PREFIX + "*", "end": end_ms}).fetchone()
+            return int(max(end_ms, min(kept_ms or 0, kept_ms_max)))
+
+        return self._db.run("looking up terms", look)
 
     # -- inside an operation ----------------------------------------------------------------------------------------------
+
+    def _differences(self) -> tuple[Changes, dict[bytes, bytes]]:
+        """Return the pending changes, and the network's entries that are missing here without having been removed."""
+        changes, lost = Changes(), dict[bytes, bytes]()
+        for key in touched_keys(self._db):
+            base, is_removed = self._synced(key)
+            entry = self._entry(CID(key[1:])) if key.startswith(CONTENT_KEY) else None
+            if entry is not None and not entry.name.startswith(OWN_PREFIX):
+                raw = encode(entry)
+                if base is None or (base != raw and is_changed(decode_entry(base), entry)):
+                    changes[key] = raw
+            elif is_removed:
+                changes[key] = None
+            elif key.startswith(CONTENT_KEY) and entry is None and base is not None:
+                lost[key] = base
+            elif key.startswith(PRIVATE_NAME_KEY) and base is None:
+                changes.update((key, b"") for _ in self._db.execute("SELECT 1 FROM guarded WHERE name = ?", (key[1:],)))
+        return changes, lost
 
     def _receive(self, key: bytes, value: bytes | None, released: set[bytes]) -> bool:
         base_raw, is_removed = self._synced(key)

@@ -101,6 +101,7 @@ class Database:
         self.refusal, self._is_abandoned = "", False
         self.rebuilds = 0
         self._lock = threading.RLock()
+        self._batching: int | None = None  # the thread that is inside `batch`
         self._db: sqlite3.Connection | None = None
         self._guard: int | None = None  # a descriptor of the lock file
         self._inode: int | None = None  # of the file that was opened
@@ -139,6 +140,8 @@ class Database:
         Raises:
             StorageError
         """
+        if self._batching == threading.get_ident():
+            return action()
         with self._errors(doing), self._lock:
             try:
                 return self._retry_locked(action)
@@ -170,7 +173,21 @@ class Database:
 
     def write(self, doing: str, action: Callable[[], T]) -> T:
         """Like `run`, in one transaction."""
+        if self._batching == threading.get_ident():
+            return action()
         return self.run(doing, lambda: in_transaction(self._connection, action))
+
+    def batch(self, doing: str, action: Callable[[], T]) -> T:
+        """Like `write`, for an action that itself calls `run` and `write`: they all join its transaction."""
+
+        def joined() -> T:
+            outer, self._batching = self._batching, threading.get_ident()
+            try:
+                return action()
+            finally:
+                self._batching = outer
+
+        return self.write(doing, joined)
 
     def execute(self, statement: str, values: Any = ()) -> sqlite3.Cursor:
         return self._connection.execute(statement, values)
