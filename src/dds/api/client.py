@@ -23,7 +23,7 @@ from dds.api.arguments import Options as Options
 from dds.api.arguments import checked_term, content_id, put_options, site_or_content
 from dds.api.costs import accepting
 from dds.api.file import File
-from dds.api.incoming import Source, as_path, local_path
+from dds.api.incoming import Source, as_path, file_name, local_path
 from dds.api.results import (
     Audited,
     Endowed,
@@ -149,8 +149,10 @@ class Client:
         elif not name:  # unnamed data cannot be a new version of private content
             options.setdefault("private", False)
         chosen = put_options(options)
-        async with as_path(source, home.spool_dir, name) as path:
-            with accepting(home, max_cost, "storing") as confirm:
+        with accepting(home, max_cost, "storing") as confirm:
+            if isinstance(source, bytes) and (posted := await client.post(file_name(name), source, chosen, confirm)):
+                return stored_of(posted)
+            async with as_path(source, home.spool_dir, name) as path:
                 return stored_of(await client.put(path, chosen, progress, confirm=confirm))
 
     async def publish(

@@ -21,6 +21,7 @@ from dds.primitives.units import MIB
 from dds.storage.disk.scratch import make_scratch
 
 NAME: Final = "bytes"
+NAME_BYTES_MAX: Final = 255
 
 
 class AsyncReadable(Protocol):
@@ -38,6 +39,15 @@ def local_path(given: str | os.PathLike[str]) -> Path:
     return path if path.parts and os.path.lexists(path.parts[0]) else Path(os.path.expanduser(path))
 
 
+def file_name(name: str) -> str:
+    """The name under which bytes or a stream are listed. Raises InputError if no file could have it."""
+    if os.path.basename(name) != name or name in (".", "..") or "\0" in name:
+        raise InputError(f"invalid file name: {name[:80]!r}")
+    if len(name.encode(errors="replace")) > NAME_BYTES_MAX:
+        raise InputError(f"the file name {name[:80]!r}... is longer than {NAME_BYTES_MAX} bytes")
+    return name or NAME
+
+
 @asynccontextmanager
 async def as_path(source: Source, directory: Path, name: str) -> AsyncIterator[Path]:
     """`source` as a path. A temporary file is called `name` and is created under `directory`.
@@ -53,12 +63,10 @@ async def as_path(source: Source, directory: Path, name: str) -> AsyncIterator[P
             raise InputError("the path is empty", hint='use "." for the current directory')
         yield local_path(source)
         return
-    if name and (os.path.basename(name) != name or name in (".", "..") or "\0" in name):
-        raise InputError(f"invalid file name: {name[:80]!r}")
-    read = _reader_of(source)
+    name, read = file_name(name), _reader_of(source)
     made = await asyncio.to_thread(make_scratch, directory)
     try:
-        path = made / (name or NAME)
+        path = made / name
         await _write(path, read)
         yield path
     finally:

@@ -205,6 +205,12 @@ class ContentWriter(Reader):
                 result = await self.storing.put(opened, options, progress, total_bytes, confirm, salt)
         return self._changed(result) if result.on_network and result.class_name != LOGGED_CLASS else result
 
+    async def post(self, name: str, data: bytes, options: PutOptions, confirm: Confirm = accept) -> PutResult | None:
+        """Like `put` of a file with this name, from memory, if this session has the log of posts open and the log takes it.
+        Otherwise returns None, and the caller uses `put`.
+        """
+        return await self.posting.put_bytes(name, data, options, confirm) if "posting" in vars(self) else None
+
     async def put_anchor(self, name: str, room: Room, options: PutOptions) -> PutResult:
         """For `heads.keep`. Raises as `put`."""
         return self._changed(await self.storing.put_anchor(name, room, options))

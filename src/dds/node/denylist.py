@@ -28,6 +28,7 @@ from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.runtime.logs import event
 from dds.runtime.workers import NOW, Wait, Worker
+from dds.storage.fragments.pack_members import all_manifests
 from dds.storage.node_state.denylist import DenylistFile, Refused
 
 SEGMENTS_AT_ONCE: Final = 16
@@ -106,7 +107,7 @@ class Denylist(Part):
         try:
             _, rows = await Reading(network, content).segments()
         except UnavailableError:
-            kept = await asyncio.to_thread(self._node.store.manifests, content, 1)
+            kept = await asyncio.to_thread(all_manifests, self._node.store, content, 1)
             return named_segments(own_manifest(kept[0])) if kept else sorted(await segments_of_part(network, content))
         return [row.segment_id for row in rows]
 

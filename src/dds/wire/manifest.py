@@ -30,6 +30,7 @@ MANIFEST_TAG = b"dds/manifest/v1"
 MANIFEST_BYTES_MAX = SECTION_BYTES_MAX
 SIGNED_MANIFEST_BYTES_MAX = MANIFEST_BYTES_MAX + ENVELOPE_BYTES_MAX
 INLINE_BODY_BYTES_MAX = 64 << 10  # a larger body goes into sections, since the root section is stored m+1 times
+PACK_KIND = "pack"  # only this kind has members
 SECTIONS_MAX = 4096
 TEXT_CHARS_MAX = 64
 _SIZE_MAX = (1 << 63) - 1
@@ -84,6 +85,7 @@ class Manifest:
     body: Body = field(default_factory=Body)
     sections: tuple[Section, ...] = ()
     meta: Body = field(default_factory=Body)
+    members: bytes = b""  # see pack_manifest.py
 
     def encode(self) -> bytes:
         return encode_dag_cbor(
@@ -96,6 +98,7 @@ class Manifest:
                 "created_ms": self.created_ms,
                 "dag_bytes": self.dag_bytes,
                 "kind": self.kind,
+                **({"members": self.members} if self.members else {}),
                 "meta": self.meta.to_plain(),
                 "publisher": self.publisher,
                 "sections": [[section.cid, section.position] for section in self.sections],
@@ -147,6 +150,7 @@ def decode_manifest(payload: bytes) -> Manifest:
     if type(plain) is not dict or type(plain.get("version")) is not int:
         raise FormatError("not a manifest")
     check_version(plain["version"], MANIFEST_VERSION, "this manifest")
+    members = _bytes(plain.pop("members", b"")) if plain.get("kind") == PACK_KIND else b""
     if plain.keys() != _ROOT_KEYS:
         raise FormatError("a manifest has missing or unknown fields")
     return Manifest(
@@ -163,6 +167,7 @@ def decode_manifest(payload: bytes) -> Manifest:
         body=_body(plain["body"]),
         sections=tuple(_section(row) for row in _list(plain["sections"], SECTIONS_MAX)),
         meta=_body(plain["meta"]),
+        members=members,
     )
 
 

@@ -17,6 +17,7 @@ from dds.client.discovery.resolver import Found, Resolver
 from dds.client.discovery.retry import SilentAnswers
 from dds.client.discovery.segments import Segment
 from dds.client.read.fetcher import Fetcher
+from dds.client.read.known_packs import KnownPacks
 from dds.client.read.read_ahead import ReadAhead
 from dds.content.block import Ref
 from dds.primitives.cid import CID, cid_text, matches
@@ -42,6 +43,7 @@ class Kept(NamedTuple):
     segments: int
     entries: int
     ahead: ReadAhead | None = None  # set if blocks are cached too
+    packs: KnownPacks | None = None  # shared by a session's objects
 
 
 class ContentBlocks:
@@ -228,6 +230,8 @@ class ContentBlocks:
                 if segment.entries is None:
                     segment = await self._load_index(segment)
                     self._make_room()
+                    if self._kept.packs is not None:
+                        self._kept.packs.add(self.found.manifest, segment)
             self._loading.pop(row.segment_id, None)
         return segment
 

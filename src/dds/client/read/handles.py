@@ -22,6 +22,7 @@ from dds.client.read.disk_cache import DiskCache
 from dds.client.read.edge_blocks import BlockSource
 from dds.client.read.fetcher import Fetcher, PieceCache
 from dds.client.read.hedged import as_named_by
+from dds.client.read.known_packs import KnownPacks, PackedBlocks
 from dds.client.read.memory_cache import MemoryCache
 from dds.client.read.own_parts import OwnParts
 from dds.client.read.read_ahead import ReadAhead
@@ -52,7 +53,7 @@ class ContentHandles:
         self.network, self.hints = network, hints
         self.shelf, self.pieces = MemoryCache(), PieceCache()
         self.disk: DiskCache | None = None  # behind the memory cache
-        self.kept = KEPT._replace(ahead=ReadAhead(self.shelf))
+        self.kept = KEPT._replace(ahead=ReadAhead(self.shelf), packs=KnownPacks())
         self.under_way: set[asyncio.Task[None]] = set()  # read-ahead tasks, whose streams may be abandoned
         self.is_closed = False
         self._held: dict[CID, ContentHandle] = {}  # most recently used last
@@ -194,6 +195,8 @@ class _Search:
         """Fetch only from the source that served last. A block that it does not list is no reason to doubt it."""
         source = await self._source(self._best)
         assert source is not None
+        if isinstance(source, PackedBlocks):  # it may have only a part of the object
+            return await self.fetch(refs)
         return await source.fetch(as_named_by(source, refs))
 
     async def _source(self, at: int) -> BlockSource | None:

@@ -93,6 +93,8 @@ class Sources:
         Raises:
             NotFoundError, UnavailableError: no reachable node has a manifest, and the DHT names no origin.
         """
+        if self._kept and self._kept.packs and (packed := self._kept.packs.source(self._content, self._fetcher)):
+            yield packed
         silence = SilentAnswers(self._network.count_silent).unless_answered
         manifests = self._fetcher.patience.run_stream(lambda: self._resolver.manifests(self._content, self._hints), silence)
         upcoming: asyncio.Task[Found | None] | None = None

@@ -134,8 +134,9 @@ async def choose_class(source: Path | BinaryIO | Facts, options: PutOptions, pol
     return replace(choice, options=replace(chosen, by_default=choice.is_default))
 
 
-async def fit_network(source: Path | BinaryIO | Facts, choice: Choice, nodes: int) -> Choice:
+async def fit_network(source: Path | BinaryIO | Facts, choice: Choice, nodes: int, *, is_one_block: bool = False) -> Choice:
     """Fit the choice to a network with `nodes` registered nodes of the class's role. Only the default class is ever changed.
+    `is_one_block`: the source is a single block, so its width follows from its size.
 
     Raises:
         LedgerRefused: the class, or every default, needs more nodes. This is the same refusal as a reservation's.
@@ -143,6 +144,9 @@ async def fit_network(source: Path | BinaryIO | Facts, choice: Choice, nodes: in
     options = choice.options
     geometry, role = class_geometry(options.class_name, options.k, options.m), storage_role(options.class_name)
     width = geometry.n if nodes >= geometry.n else await _width(source, choice, geometry)
+    if width is None and is_one_block:
+        (shapes,) = segments_of(geometry, packed_bytes_max(geometry, choice.facts.size_bytes or 0, 1))
+        width = len(sizes_by_index(shapes))
     if nodes >= ((width or geometry.n) if choice.is_default else geometry.m + 1):  # a source may compress to m + 1 copies
         return choice
     small = default_geometry(nodes) if choice.is_default else None

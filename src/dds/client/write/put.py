@@ -28,7 +28,7 @@ from dds.client.discovery.network import Network
 from dds.client.objects.home_terms import note_put
 from dds.client.objects.segment_lock import using_segments
 from dds.client.payment.put_payment import PutPayment
-from dds.client.results import Progress, PutOptions, PutResult, noted_geometry
+from dds.client.results import Payment, Progress, PutOptions, PutResult, noted_geometry
 from dds.client.write.anchor_source import anchor_tree
 from dds.client.write.dedup import NETWORK, Reuse
 from dds.client.write.lookahead import LookAhead
@@ -125,8 +125,8 @@ class Put:
         return self._result(manifest)
 
     async def run_pack(self, pack: KeptPack, block_bytes: int) -> Packed:
-        """Store a pack's blocks without a manifest or catalog entry. Each of its objects is then put separately with the result
-        as `packed`, which sends only its manifest.
+        """Store a pack's blocks without a manifest or catalog entry. Its objects are then published together
+        (pack_publishing.py), or singly with `run_packed`.
 
         Raises:
             CorruptError: a local copy is damaged. Otherwise as `run`.
@@ -240,8 +240,11 @@ class Put:
         if self._publishing.last is not None:
             await self._segments.finish_soon(*self._publishing.last)
         sent = {each.segment_id for each in await asyncio.gather(*self._segments.finishing.values())}
-        until_ms = None if self.desk is None else self.desk.terms.until_ms
-        return Packed(frozenset(sent | self._rows.keys()), frozenset(sent), until_ms)
+        if self.desk is None:
+            return Packed(frozenset(sent | self._rows.keys()), frozenset(sent))
+        terms = self.desk.terms
+        free = Payment(terms.contract, terms.price_now, terms.epochs, 0, 0, 0, 0, 0, terms.until_ms)
+        return Packed(frozenset(sent | self._rows.keys()), frozenset(sent), terms.until_ms, free)
 
     async def _announce_hooks(self) -> None:
         if self.options.dedup == NETWORK and self._segments.hooks:

@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final, Protocol
 
-from dds.client.results import PutOptions
+from dds.client.results import Payment, PutOptions
 from dds.client.write.resume_key import path_key
 from dds.client.write.stoppable_input import StoppableInput
 from dds.content.block import Block
@@ -59,6 +59,7 @@ class Packed:
     segments: frozenset[SegmentID] = frozenset()  # just confirmed healthy, with every receipt
     paid: frozenset[SegmentID] = frozenset()  # those that were just stored and paid for
     until_ms: int | None = None  # Unix time until which those are paid; None on an unpaid network
+    payment: Payment | None = None  # of each of its objects: the terms, and no charges
 
 
 Source = Path | BinaryIO | KeptSource

@@ -359,10 +359,11 @@ class Storing:
         counting: bool = True,
         with_rules: bool = True,
         data_bytes: int | None = None,
+        is_one_block: bool = False,
     ) -> Choice:
         """Choose the class. `data_bytes` overrides the source's size in choosing a geometry of class wide."""
         await self.network.keep_current()
-        policy = await asyncio.to_thread(load_policy, self._home)
+        policy = load_policy(self._home)
         policy = policy if with_rules else replace(policy, rules=())
         config = self._home.client_config()
         has_archive = len(self.network.candidates(ARCHIVE_CLASS)) >= ARCHIVES[config.archive].n
@@ -379,7 +380,7 @@ class Storing:
             if choice.is_default and nodes >= STANDARD.n:
                 supply = await self._counts.supply(ledger, widest_geometry(data_bytes))
         with self._watching_size(choice.options):
-            return self._widened(await fit_network(source, choice, nodes), supply, data_bytes)
+            return self._widened(await fit_network(source, choice, nodes, is_one_block=is_one_block), supply, data_bytes)
 
     def _widened(self, choice: Choice, supply: Supply | None, data_bytes: int | None) -> Choice:
         if supply is None or not choice.is_default:

@@ -18,6 +18,7 @@ from dds.primitives.ids import SegmentID
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.manifest_anchors import Anchored, anchored, catch_up, digest_of
 from dds.storage.fragments.manifest_index import Rank
+from dds.storage.fragments.pack_members import members
 from dds.storage.fragments.pointers import pointed_to
 from dds.transport.routes import Request, Response, Route, message_response, rpc_route
 from dds.wire.annotations import (
@@ -116,7 +117,9 @@ class ManifestExchange:
 
     def _held(self, publisher: bytes, contents: Sequence[bytes]) -> HeldReply:
         def has(content: CID) -> bool:
-            return self._is_served(content) and self._store.manifest_of(content, publisher) is not None
+            return self._is_served(content) and bool(
+                self._store.manifest_of(content, publisher) or members(self._store, content, 1, publisher=publisher)
+            )
 
         return HeldReply([has(CID(content)) for content in contents])
 

@@ -17,6 +17,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Final
 
 from dds.ledger.records import CONTRACTS, ENDOWMENTS, SEGMENTS, Contract, Segment
@@ -29,7 +30,7 @@ from dds.primitives.errors import CorruptError, DDSError
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import PublisherID, SegmentID
 from dds.runtime.logs import event
-from dds.runtime.workers import Wait, Worker
+from dds.runtime.workers import NOW, Wait, Worker
 from dds.storage.fragments import strangers
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.manifest_anchors import unsettled_after
@@ -57,7 +58,11 @@ class ManifestKeeper(Part):
         self._seed = b""  # varies which manifests of an object each round checks
 
     def jobs(self) -> Mapping[str, Worker]:
-        return {"manifests": Worker(self.look_through, Wait(ROUND_S), first=Wait(FIRST_S))}
+        return {
+            "manifests": Worker(self.look_through, Wait(ROUND_S), first=Wait(FIRST_S)),
+            # After a crash or a rebuild of the index, the members of packs are served only once this has run.
+            "manifest-index": Worker(partial(file_all, self._store), Wait(ROUND_S), first=NOW),
+        }
 
     async def look_through(self) -> int:
         """Run one round. Returns the number of manifests deleted.

@@ -336,8 +336,8 @@ class NodeRoutes:
         wants_all = "?" + request.query_string == FULL_ANSWER
         return CommitAnswer(done.receipt, done.manifest_kept) if wants_all else CommitReply(done.receipt)
 
-    async def _manifest(self, _request: Request, message: ManifestRequest) -> ManifestReply:
-        manifest, kept = await self._run(self._service.keep_manifest, message.manifest)
+    async def _manifest(self, request: Request, message: ManifestRequest) -> ManifestReply:
+        manifest, kept = await self._run(self._service.keep_manifest, message.manifest, request.peer)
         if not kept and self._faces.make_room is not None and await self._faces.make_room(manifest):
             _, kept = await self._run(self._service.keep_manifest, message.manifest)
         if kept:

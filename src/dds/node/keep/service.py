@@ -32,8 +32,10 @@ from dds.primitives.units import RECORD_BYTES_MAX, STRIPES_PER_SEGMENT_MAX
 from dds.storage.fragments.commit import Committed, ManifestNote
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.image import ImageBuffer
+from dds.storage.fragments.manifest_anchors import file_now
 from dds.storage.fragments.manifest_index import Rank
 from dds.storage.fragments.manifest_order import named_segments as named_segments
+from dds.storage.fragments.pack_members import all_manifests, members
 from dds.storage.fragments.upkeep import Upkeep
 from dds.storage.node_state.denylist import DenylistFile
 from dds.transport.routes import Span
@@ -55,6 +57,7 @@ from dds.wire.api import (
 from dds.wire.codec import decode, encode
 from dds.wire.ledger import stripe_runs, stripes_hash
 from dds.wire.manifest import SIGNED_MANIFEST_BYTES_MAX, Manifest, decode_manifest, open_manifest
+from dds.wire.pack_manifest import member_contents
 from dds.wire.receipts import CONTRACT_BYTES_MAX, RECEIPT_VERSION, Receipt, is_contract, sign_receipt
 from dds.wire.rooms import Room, room_named
 from dds.wire.segment import ENCODING_TAG, ENCODING_VERSION, EncodingRecord, decode_encoding
@@ -168,8 +171,10 @@ class NodeService:
         receipt = self._receipt(encoding, request.index, held, request.contract)
         return CommitResult(receipt, encoding, request.index, manifest, self.left(owner, upload), held.manifest_kept)
 
-    def keep_manifest(self, raw: bytes) -> tuple[Manifest, bool]:
+    def keep_manifest(self, raw: bytes, sender: bytes | None = None) -> tuple[Manifest, bool]:
         """Store a manifest that names a segment held here, or that replaces its publisher's manifest after a compaction.
+
+        A pack with a denylisted member is refused only if its publisher is the `sender`, who can send the others singly.
 
         Returns:
             the manifest and whether it was kept. It is not if its publisher has a better one here, or the slots for publishers
@@ -182,12 +187,22 @@ class NodeService:
         """
         manifest = open_manifest(raw, self._network)
         self.check_refused(content=manifest.content)
+        contents = member_contents(manifest)
+        for content in contents if sender == manifest.publisher else ():
+            self.check_refused(content=content)
         named = named_segments(manifest)
         held = [segment for segment, indices in zip(named, self._store.holding(named), strict=True) if indices]
-        if not held and self._store.manifest_rank(manifest.content, manifest.publisher) == Rank.ALONE:
+        if not held and self._rank_of(manifest.content, manifest.publisher) == Rank.ALONE:
             raise InputError("this node holds no segment that the manifest lists", hint="send it to the segments' holders")
         rank = Rank.OWNED if not held or has_encoded(self._store, manifest.publisher, held) else Rank.ALONE
-        return manifest, self._store.put_manifest(_note(manifest, raw), rank)
+        is_kept = self._store.put_manifest(_note(manifest, raw), rank)
+        if is_kept and contents:
+            file_now(self._store, manifest)
+        return manifest, is_kept
+
+    def _rank_of(self, content: CID, publisher: PublisherID) -> Rank:
+        packed = members(self._store, content, 1, publisher=publisher)
+        return max([self._store.manifest_rank(content, publisher), *(each.rank for each in packed)])
 
     # ---- reading
 
@@ -198,7 +213,7 @@ class NodeService:
             NotFoundError: the object is unknown. ContentRefused: it is on the denylist.
         """
         self.check_refused(content=cid)
-        manifests = self._store.manifests(cid, MANIFESTS_PER_REPLY_MAX, self.node_id)
+        manifests = all_manifests(self._store, cid, MANIFESTS_PER_REPLY_MAX, self.node_id)
         if not manifests:
             raise NotFoundError(f"no manifest of {cid_text(cid)} is held here")
         return ContentReply(manifests, *self._parts_of(manifests))
@@ -322,12 +337,16 @@ class NodeService:
         inline: list[InlineFragment] = []
         seen: set[SegmentID] = set()
         for raw in manifests:
-            named = set(named_segments(own_manifest(raw))) - seen
+            manifest = own_manifest(raw)
+            named = set(named_segments(manifest)) - seen
             if len(seen) + len(named) > SMALL_SEGMENTS_MAX:
                 continue
             seen |= named
             records, wanted = self._small_parts(named, ENCODINGS_BYTES_MAX - sum(map(len, encodings)))
             encodings += records
+            is_mostly_others = sum(wanted.values()) > manifest.stored_bytes + PROBE_REPLY_BYTES_MAX
+            if is_mostly_others and all(own_encoding(each).stripes[0].k > 1 for each in records):
+                continue  # a slot of a pack is unlikely to contain this object
             if sum(wanted.values()) <= INLINE_BYTES_MAX - sum(len(each.data) for each in inline):
                 parts = [(root, self._read_item(root, 0, size)) for root, size in wanted.items()]
                 inline += [InlineFragment(root, bytes(data)) for root, data in parts if data is not None]

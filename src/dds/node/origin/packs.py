@@ -1,7 +1,7 @@
 """Uploads a batch (pack) of small puts as one segment, which is registered on the ledger once.
 
 A pack's jobs are recorded before anything is sent, so a crash at any point leads to the same segment and never to a second paid
-one. Then its blocks are stored, and each object is put separately at no extra cost. Every failure is retried, because these
+one. Then its blocks are stored, and its objects are published at no extra cost. Every failure is retried, because these
 puts were already acknowledged.
 
 gathering.py forms the packs, and sending.py uploads them.
@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -195,6 +195,13 @@ class OriginPacks:
             packed = await self.sending.pack(pack.id, whole)
         pack.is_stored = True
         network = await self.session.network()
+        async with AsyncExitStack() as sending:
+            for job in whole:
+                await sending.enter_async_context(job.sending)
+            results = await self.sending.publish_pack([job for job in whole if job.is_pending], network, packed)
+            for job in whole:
+                if job.id in results:
+                    await self._finish(job, results[job.id])
 
         async def put(job: Job) -> None:
             async with job.sending, self.senders:
@@ -205,11 +212,14 @@ class OriginPacks:
                 except DDSError as error:
                     job.failure = error
                 else:
-                    job.failure = None
-                    await self.done(job, result)
-                    self._settle(job)
+                    await self._finish(job, result)
 
         await gather_all([put(job) for job in whole])
+
+    async def _finish(self, job: Job, result: OriginResult) -> None:
+        job.failure = None
+        await self.done(job, result)
+        self._settle(job)
 
     async def _is_intact(self, job: Job) -> bool:
         """A damaged or unreadable copy must not delay the others."""

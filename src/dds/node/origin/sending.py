@@ -9,6 +9,8 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import fields, replace
 
+from msgspec.structs import replace as replace_fields
+
 from dds.client.discovery.network import Network
 from dds.client.maintenance.repair.segment import repair_for_put
 from dds.client.payment.escrow_claims import EscrowClaims
@@ -16,6 +18,7 @@ from dds.client.payment.offers import accept
 from dds.client.payment.put_payment import PutPayment, open_payment
 from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.write.dedup import HOME
+from dds.client.write.pack_publishing import PackObject, PackPublishing
 from dds.client.write.put import KeptPack, KeptSource, Packed, Put
 from dds.erasure.geometry import class_geometry
 from dds.ledger_client.spending import spending_limit
@@ -58,6 +61,26 @@ class Sending:
         key = tagged_hash(b"dds/origin-pack/v1", self._session.identity.public, name.encode())
         blocks = [job.blocks for job in jobs if job.blocks is not None]
         return await put.run_pack(KeptPack(blocks, key), sum(map(_packed_bytes, jobs)))
+
+    async def publish_pack(self, jobs: Sequence[Job], network: Network, packed: Packed) -> dict[str, OriginResult]:
+        """Publish the objects of a stored pack together. Returns the results by job; the other jobs need `put_packed`."""
+        objects, results = [PackObject(self._source(job), _options(job.saved.put)) for job in jobs], {}
+        published = await PackPublishing(network, await self._session.catalog(), packed).publish(objects)
+        for job, (source, options) in zip(jobs, objects, strict=True):
+            if job.blocks is not None and (manifest := published.get(source.key)) is not None:
+                regions, operators = zip(*map(network.labels, manifest.body.segments[0].holders), strict=True)
+                results[job.id] = replace_fields(
+                    result_here(job.blocks.built, options.class_name),
+                    unique_bytes=manifest.unique_bytes,
+                    stored_bytes=manifest.stored_bytes,
+                    segments=1,
+                    payment=packed.payment,
+                    nodes=len(regions),
+                    regions=len(set(regions)),
+                    operators=len(set(operators)),
+                    losses_survived=class_geometry(options.class_name, options.k, options.m).m,
+                )
+        return results
 
     async def put_packed(self, job: Job, network: Network, packed: Packed) -> OriginResult:
         """Put an object whose blocks `pack` has just stored. Only its manifest is sent, and nothing is paid."""

@@ -22,6 +22,7 @@ from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.index import Blob, Index
 from dds.storage.fragments.manifest_index import Rank
 from dds.storage.fragments.manifest_order import named_segments, parse_stored
+from dds.storage.fragments.pack_members import file_members
 from dds.storage.fragments.pointers import file_pointers
 from dds.storage.fragments.writer import Draft
 from dds.wire.manifest import Manifest
@@ -72,6 +73,12 @@ def catch_up(store: FragmentStore) -> bool:
         return bool(store.query("SELECT 1 FROM manifests_unfiled LIMIT 1")) and store.writer.submit(prepare)
 
 
+def file_now(store: FragmentStore, manifest: Manifest) -> None:
+    """Index a stored manifest ahead of the queue. Raises StorageError."""
+    with disk_errors("indexing a manifest"):
+        store.writer.submit(lambda index: Draft(_file(store, index, (manifest.content, manifest.publisher)), noted=True))
+
+
 def _file(store: FragmentStore, index: Index, key: tuple[bytes, bytes]) -> int:
     """Returns the bytes read. A damaged manifest keeps the anchors that it had."""
     held = index.manifest_of(*key)
@@ -80,6 +87,7 @@ def _file(store: FragmentStore, index: Index, key: tuple[bytes, bytes]) -> int:
     if held is None or manifest is not None:
         index.db.execute("DELETE FROM manifest_anchors WHERE cid = ? AND publisher = ?", key)
         file_pointers(index, key, manifest, store.read_back)
+        file_members(index, key, manifest)
     if manifest is not None:
         anchors = anchors_of(manifest, lambda segment: bool(index.holds_of(segment)))
         index.db.executemany("INSERT INTO manifest_anchors VALUES (?, ?, ?)", [(segment, *key) for segment in anchors])

@@ -64,12 +64,23 @@ CREATE INDEX pointers_annotation ON pointers(annotation);
 INSERT OR IGNORE INTO manifests_unfiled SELECT cid, publisher FROM manifests;
 COMMIT;
 """  # see pointers.py
+_MEMBER_TABLES = """
+BEGIN;
+CREATE TABLE pack_manifests(id INTEGER PRIMARY KEY, cid BLOB, publisher BLOB, UNIQUE(cid, publisher));
+CREATE TABLE pack_members(content BLOB, manifest INT, number INT, PRIMARY KEY(content, manifest)) WITHOUT ROWID;
+CREATE INDEX pack_members_manifest ON pack_members(manifest);
+COMMIT;
+"""  # see pack_members.py
 
 
 def prepare(db: sqlite3.Connection) -> None:
     """Create missing tables and recount, since an older release may have written to the store."""
     db.executescript(_TABLES)
-    for table, script in (("manifest_anchors", _ANCHOR_TABLES), ("pointers", _POINTER_TABLES)):
+    for table, script in (
+        ("manifest_anchors", _ANCHOR_TABLES),
+        ("pointers", _POINTER_TABLES),
+        ("pack_members", _MEMBER_TABLES),
+    ):
         if db.execute("SELECT 1 FROM sqlite_master WHERE name = ?", (table,)).fetchone() is None:
             db.executescript(script)
 

@@ -290,8 +290,11 @@ class FragmentReader:
             return self._reader.db.execute(query, (low, high, limit)).fetchall()
 
     def contents_between(self, low: bytes, high: bytes, limit: int) -> list[CID]:
-        """List up to `limit` ContentIDs in [low, high] that have a manifest here, in order."""
-        query = "SELECT DISTINCT cid FROM manifests WHERE cid BETWEEN ? AND ? ORDER BY cid LIMIT ?"
+        """List up to `limit` ContentIDs in [low, high] that have a manifest here, also in a pack, in order."""
+        query = (
+            "SELECT cid FROM manifests WHERE cid BETWEEN ?1 AND ?2 "
+            "UNION SELECT content FROM pack_members WHERE content BETWEEN ?1 AND ?2 ORDER BY 1 LIMIT ?3"
+        )
         with disk_errors("listing manifests"), self._read_lock:
             return [cid for (cid,) in self._reader.db.execute(query, (low, high, limit))]
 

@@ -20,6 +20,7 @@ from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.index import Index
 from dds.storage.fragments.journal import DropManifest, Op, Unstage
 from dds.storage.fragments.manifest_index import Rank
+from dds.storage.fragments.pack_members import is_member
 from dds.storage.fragments.writer import Draft
 
 RELEASED_AT_ONCE = 1000  # operations per journal record
@@ -73,12 +74,17 @@ def release(store: FragmentStore, key: bytes) -> int:
 
 
 def drop_unused(store: FragmentStore, cid: CID, publisher: PublisherID, raw: bytes, segments: Sequence[SegmentID]) -> bool:
-    """Delete this manifest if none of its `segments` is here, even in the trash. Returns whether it was deleted.
+    """Delete this manifest if none of its `segments` is here, even in the trash. Returns whether it was deleted. One that
+    supersedes a member of a pack stays as long as that pack.
 
     Raises:
         StorageError
     """
-    return _drop(store, cid, publisher, raw, lambda index: not any(index.holds_of(segment) for segment in segments))
+
+    def is_unused(index: Index) -> bool:
+        return not any(index.holds_of(segment) for segment in segments) and not is_member(index, cid, publisher)
+
+    return _drop(store, cid, publisher, raw, is_unused)
 
 
 def drop_unpaid(store: FragmentStore, cid: CID, publisher: PublisherID, raw: bytes) -> bool:

@@ -6,7 +6,7 @@ Source: docs/manual/configuration.md, "policy.toml".
 
 from __future__ import annotations
 
-from functools import cache
+from functools import cache, lru_cache
 from importlib import resources
 from pathlib import Path
 from typing import Final
@@ -17,6 +17,7 @@ from dds.storage.disk.config_file import read_text
 from dds.storage.homes.home import Home, write_atomic
 
 BUILT_IN: Final = "the built-in policy"
+_parsed: Final = lru_cache(1)(parse_policy)  # a session reads the file for every put
 
 
 def default_policy_text() -> str:
@@ -51,7 +52,7 @@ def read_policy(path: Path) -> Policy:
     Raises:
         ConfigError: it cannot be read, or is invalid.
     """
-    return parse_policy(read_text(path, POLICY_BYTES_MAX), str(path))
+    return _parsed(read_text(path, POLICY_BYTES_MAX), str(path))
 
 
 def write_default_policy(home: Home, *, overwrite: bool) -> Path:

@@ -62,6 +62,11 @@ class PostLog:
         self.logs, self.key = logs, logs.key(LABEL, ROOM_BYTES)
         self._log: Log | None = None
         self._opening = asyncio.Lock()
+        self._salvaged: tuple[Log, Salvage] | None = None  # its positions hold until another writer takes the log
+
+    @property
+    def is_open(self) -> bool:
+        return self._log is not None and self._log.is_open
 
     async def open(self) -> Log:
         async with self._opening:
@@ -113,7 +118,8 @@ class PostLog:
 
         async def salvage(log: Log) -> Salvage:
             await log.check()
-            return await log.salvage()
+            self._salvaged = log, await log.salvage()
+            return self._salvaged[1]
 
         return await self._with_open_log(salvage)
 
@@ -132,7 +138,8 @@ class PostLog:
         known = {each.data for each in records}
 
         async def truncate(log: Log) -> int:
-            found = await log.salvage()
+            last, self._salvaged = self._salvaged, None
+            found = last[1] if last and last[0] is log and not last[1].gaps else await log.salvage()
             stops = [each.position for each in found.records if each.data not in known]
             stops += [gap.start for gap in found.gaps if gap not in given_up]
             await log.truncate(max(min(stops, default=found.end), log.start))

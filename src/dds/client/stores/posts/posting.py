@@ -27,7 +27,7 @@ from dds.client.replicated.log.holders import has_log_nodes
 from dds.client.replicated.log.writer import Log
 from dds.client.results import Payment, Progress, PutOptions, PutResult
 from dds.client.stores.catalog.schedule import SyncScheduler
-from dds.client.stores.posts.choice import ANCHOR_NAME, ROOM_BYTES, noted_anchor
+from dds.client.stores.posts.choice import ANCHOR_NAME, ROOM_BYTES, may_share, noted_anchor
 from dds.client.stores.posts.post_format import NewPost, make_post
 from dds.client.stores.posts.post_log import LoggedPost
 from dds.client.stores.posts.posts import Posts
@@ -38,6 +38,8 @@ from dds.client.write.stoppable_input import read_ahead
 from dds.client.write.storing import BytesSource, Storing, limited
 from dds.erasure.geometry import Geometry, class_geometry
 from dds.ledger_client.outage import surviving_outages
+from dds.placement.content_type import content_type
+from dds.placement.policy import Facts
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, LogFenced, LogFull, NotEnoughNodes, NotFoundError
 from dds.primitives.money import format_tokens
 from dds.primitives.text import valid_name
@@ -116,6 +118,21 @@ class Posting:
 
         return await storing.with_class(source, options, attempt)
 
+    async def put_bytes(self, name: str, data: bytes, options: PutOptions, confirm: Confirm) -> PutResult | None:
+        """See `ClientSession.post`. It neither encrypts, nor pays for the anchor."""
+        if len(data) > POST_BYTES_MAX or not self._log.is_open or not may_share(options) or options.private or options.key_of:
+            return None
+        if options.private is None and await asyncio.to_thread(self._catalog.care.is_guarded, name):
+            return None
+        choice = await self._storing.choose(Facts(name, "file", content_type(name), len(data)), options, is_one_block=True)
+        asking = choice.warning(confirm)
+        if not choice.is_default or (desk := self._storing.payment(choice.options, asking)) is None:
+            return None
+        source = KeptSource(BytesSource(data, SourceOptions.of(options)), name, b"")
+        with limited(asking) as limiting:
+            result = await self._post(source, choice.options, desk, limiting, None, may_pay=False)
+        return result and replace(result, notes=[*choice.notes, *result.notes])
+
     async def _post(
         self,
         source: Path | KeptSource,
@@ -136,7 +153,8 @@ class Posting:
             return None
         if (new := await asyncio.to_thread(self._make, source, options, now_ms)) is None:
             return None
-        self._network.connections.detach(asyncio.create_task(self._log.open()))  # its round trips overlap the ledger's
+        if not self._log.is_open:
+            self._network.connections.detach(asyncio.create_task(self._log.open()))  # its round trips overlap the ledger's
         with surviving_outages():
             prices = await self._current_prices(desk)
             is_paid = await self._term.is_paid(prices.terms.until_ms)

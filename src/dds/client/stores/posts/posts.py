@@ -1,6 +1,6 @@
 """The posts of a session that are still in the log: `client.posts`. Lists, removes and packs them; posting.py puts them.
 
-Packing stores the posts in one segment, gives each its manifest and its place in the catalog, uploads the catalog, and only
+Packing stores the posts in one segment, publishes them together (write/pack_publishing.py), uploads the catalog, and only
 then truncates the log. Any step can be killed and repeated, by any home of the identity. Source: docs/spec/log.md, "Posts".
 """
 
@@ -28,6 +28,7 @@ from dds.client.stores.posts.listing import notes_of_posts
 from dds.client.stores.posts.post_format import PostBlocks
 from dds.client.stores.posts.post_log import AnchorTerm, LoggedPost, PostLog
 from dds.client.write.dedup import HOME, OFF
+from dds.client.write.pack_publishing import PackObject, PackPublishing
 from dds.client.write.put import KeptPack, KeptSource, Packed
 from dds.erasure.geometry import class_geometry
 from dds.ledger_client.spending import separately
@@ -353,18 +354,18 @@ class Posts:
         pack = self._storing.new_put(options)
         packed = await pack.run_pack(KeptPack(blocks, key), size) if len(posts) > 1 else None
         spent = 0 if pack.desk is None else pack.desk.spent.total
+        objects = [_pack_object(*each, options, key) for each in zip(posts, blocks, strict=True)]
+        published = {} if packed is None else await PackPublishing(self._network, self._catalog, packed).publish(objects)
         room = asyncio.Semaphore(MANIFESTS_AT_ONCE)
 
-        async def put(post: LoggedPost, source: PostBlocks) -> int:
-            entry = post.entry
-            own = replace(options, chunker=entry.chunker, archive_after_days=entry.archive_after_days)
-            kept = KeptSource(source, entry.name, tagged_hash(b"dds/post-put/v1", key, post.content), source.packed_bytes)
+        async def put(post: LoggedPost, single: PackObject) -> int:
             async with room:
-                result = await self._put_packed(post.content, kept, own, packed)
+                result = await self._put_packed(post.content, single.source, single.options, packed)
             refused.extend([post] if result is None else [])
             return 0 if result is None or result.payment is None else result.payment.total
 
-        spent += sum(await gather_all([put(*each) for each in zip(posts, blocks, strict=True)]))
+        singles = [(post, each) for post, each in zip(posts, objects, strict=True) if each.source.key not in published]
+        spent += sum(await gather_all([put(*each) for each in singles]))
         for note in await self._storing.fund_renewals():
             told.warning("%s", note)
         return spent, refused
@@ -384,6 +385,12 @@ class Posts:
         with suppress(NotEnoughNodes):
             return await self._storing.new_put(replace(options, dedup=OFF)).run(kept, None, kept.packed_bytes)
         return None
+
+
+def _pack_object(post: LoggedPost, blocks: PostBlocks, options: PutOptions, pack_key: bytes) -> PackObject:
+    entry, key = post.entry, tagged_hash(b"dds/post-put/v1", pack_key, post.content)
+    own = replace(options, chunker=entry.chunker, archive_after_days=entry.archive_after_days)
+    return PackObject(KeptSource(blocks, entry.name, key, blocks.packed_bytes), own)
 
 
 def _rows_in(gaps: Sequence[range], rows: Sequence[PostRow]) -> list[PostRow]:

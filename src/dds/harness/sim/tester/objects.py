@@ -31,6 +31,13 @@ class Objects:
         for _ in range(self._random.choice((1, 1, 3))):
             await self._put(user, home, {"": self._users.data(SMALL_BYTES)}, "--append-log")
 
+    async def pack_posts(self) -> None:
+        """Make a pack: `compact` packs the log first."""
+        user, home = self._users.pick()
+        for _ in range(self._random.choice((2, 4))):
+            await self._put(user, home, {"": self._users.data(SMALL_BYTES)}, "--append-log")
+        await self._users.dds(home, "compact", "--yes")
+
     async def put_again(self) -> None:
         """Put any user's object or site version again, even a removed one."""
         if known := self._users.known_files():

@@ -188,7 +188,8 @@ class Run:
                 objects.compact: 1,
             }
             | dict.fromkeys((objects.endow, objects.sponsor, objects.index, objects.tier, objects.export_and_import), 1),
-            "posts": {objects.post: 10, objects.put_again: 2, objects.remove: 4, objects.compact: 1, objects.endow: 1},
+            "posts": {objects.post: 8, objects.pack_posts: 3, objects.put_again: 2, objects.remove: 4}
+            | dict.fromkeys((objects.compact, objects.endow, objects.move), 1),
             "sites": {
                 sites.publish: 12,
                 sites.roll_back: 2,

@@ -1,0 +1,180 @@
+"""Posts through the Python client, eight at a time, beside MinIO 10+6 without TLS.
+
+    MINIO=/path/to/minio python -m benchmarks.social [--nodes 20 60] [--posts 2000] [--size 2000] [--others 1000000]
+
+DDS is a paid devnet with production parameters, and its catalog is on the network. CPU covers all processes, clients included,
+and bytes all of loopback. A put includes packing and the 15 s that follow. "net" subtracts what the same network uses when idle
+for as long. A stranger then reads every post in random order, in one session; a cold get is one that knows nothing of its pack.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import random
+import tempfile
+import time
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack
+from dataclasses import replace
+from pathlib import Path
+from typing import Final, NamedTuple, TypeVar
+
+import aiohttp
+import uvloop
+from botocore.auth import S3SigV4Auth
+from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials
+
+from benchmarks.compare import minio, usage
+from benchmarks.compare.isolation import isolate
+from benchmarks.compare.programs import Programs
+from benchmarks.network import AT_ONCE, Bench, running_devnet
+from benchmarks.rows import Row, print_head, print_rows
+from benchmarks.small_objects import AFTER_PUTS_S, BUCKET, EPOCH_MS, ledger_pids
+from dds import Client
+from dds.client.session import ClientSession
+from dds.primitives.cid import cid_of
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
+from dds.storage.homes.home import Home, write_client_config
+
+T = TypeVar("T")
+WARM_UP_POSTS: Final = 16
+COLD_GETS: Final = 300
+IDLE_S: Final = 10.0
+
+
+class Usage(NamedTuple):
+    cpu_s: float
+    moved_bytes: float
+    seconds: float
+
+
+async def measured(pids: Sequence[int], work: Awaitable[object], count: int = 1) -> Usage:
+    def now() -> Usage:
+        return Usage(time.process_time() + sum(map(usage.cpu_s, pids)), usage.loopback_bytes(), time.perf_counter())
+
+    before = now()
+    await work
+    return Usage(*((late - early) / count for early, late in zip(before, now(), strict=True)))
+
+
+async def each_of(items: Iterable[T], do: Callable[[T], Awaitable[object]]) -> None:
+    queue = iter(items)
+
+    async def work() -> None:
+        for item in queue:
+            await do(item)
+
+    await asyncio.gather(*(work() for _ in range(AT_ONCE)))
+
+
+async def minio_usage(cluster: minio.Cluster, pids: Sequence[int], posts: Sequence[bytes]) -> dict[str, Usage]:
+    signer = S3SigV4Auth(Credentials(cluster.access_key, cluster.secret_key), "s3", minio.REGION)
+    async with aiohttp.ClientSession() as session:
+
+        async def send(method: str, number: int) -> None:
+            body = posts[number] if method == "PUT" else None
+            signer.add_auth(request := AWSRequest(method, f"{cluster.url}/{BUCKET}/{number}", data=body))
+            async with session.request(method, request.url, data=body, headers=dict(request.headers)) as response:
+                assert response.ok and await response.read() == (b"" if body else posts[number])
+
+        async def put_all() -> None:
+            await each_of(range(len(posts)), lambda number: send("PUT", number))
+            await asyncio.sleep(AFTER_PUTS_S)
+
+        put, order = await measured(pids, put_all(), len(posts)), random.Random(0).sample(range(len(posts)), len(posts))
+        get = await measured(pids, each_of(order, lambda number: send("GET", number)), len(posts))
+    return {"put": put, "get": get, "cold get": get}
+
+
+def run_minio(posts: Sequence[bytes]) -> dict[str, Usage]:
+    with tempfile.TemporaryDirectory(prefix="dds-bench-") as folder, ExitStack() as stack:
+        programs = Programs(stack, {"PATH": os.environ["PATH"], "HOME": folder})
+        cluster = minio.Cluster(Path(folder), programs)
+        cluster.start()
+        cluster.make_bucket(BUCKET)
+        return uvloop.run(minio_usage(cluster, [process.pid for process in programs.daemons.values()], posts))
+
+
+def session_of(client: Client) -> ClientSession:
+    return client._opened()[0]
+
+
+def add_others(catalog: Catalog, count: int) -> None:
+    """List copies of a packed post's catalog entry. They are not stored on the nodes."""
+    note = catalog.named("bytes")[0]
+    tier, needs, end = catalog.tier(note.cid), catalog.terms.needs()[note.cid], catalog.terms.ends()[note.cid]
+
+    def add() -> None:
+        for cid in sorted(cid_of(number.to_bytes(8, "big")) for number in range(count)):
+            catalog.add_content(replace(note, cid=cid), tier)
+            catalog.terms.set_needs(cid, needs)
+            catalog.terms.note_end(cid, end.ends_ms, note.put_ms)
+
+    catalog.database.batch("adding other posts", add)
+
+
+async def dds_usage(bench: Bench, posts: Sequence[bytes], others: int) -> dict[str, Usage]:
+    pids, stored = [*ledger_pids(bench), *(each.pid for each in bench.devnet.status() if each.pid)], dict[str, bytes]()
+    set_catalog_mode(bench.home, CatalogMode.ON)
+    async with Client(bench.home.root) as author:
+
+        async def put(post: bytes) -> None:
+            stored[(await author.put(post)).content] = post
+
+        async def put_all(some: Sequence[bytes], others: int = 0) -> None:
+            await each_of(some, put)
+            await session_of(author).pack()
+            if others:
+                await asyncio.to_thread(add_others, session_of(author).catalog, others)
+            await session_of(author).catalog_sync.sync()
+            await asyncio.sleep(AFTER_PUTS_S)
+
+        await put_all([os.urandom(len(posts[0])) for _ in range(WARM_UP_POSTS)], others)
+        stored.clear()
+        found = {"idle": await measured(pids, asyncio.sleep(IDLE_S)), "put": await measured(pids, put_all(posts), len(posts))}
+    home = Home.open(bench.scratch / "stranger")
+    write_client_config(home.config_file, bench.home.client_config())
+
+    async def get_all(count: int, *, is_cold: bool) -> Usage:
+        async with Client(home.root) as reader:
+            if is_cold:
+                handles = session_of(reader)._contents
+                handles.kept = handles.kept._replace(packs=None)
+
+            async def get(content: str) -> None:
+                assert await reader.read(content) == stored[content]
+
+            return await measured(pids, each_of(random.Random(0).sample(list(stored), count), get), count)
+
+    found["get"] = await get_all(len(posts), is_cold=False)
+    return found | {"cold get": await get_all(min(COLD_GETS, len(posts)), is_cold=True)}
+
+
+def run(sizes: Sequence[int] = (20,), count: int = 2000, post_bytes: int = 2000, others: int = 0) -> Iterator[Row]:
+    posts = [os.urandom(post_bytes) for _ in range(count)]
+    baselines = run_minio(posts) if minio.PROGRAM.is_file() else {}
+    for nodes in sizes:
+        with running_devnet("embedded", epoch_ms=EPOCH_MS, production=True, nodes=nodes) as bench:
+            found = uvloop.run(dds_usage(bench, posts, others))
+        idle = found.pop("idle")
+        for what, used in found.items():
+            for name, unit, field, scale in (("CPU", "ms", 0, 1e3), ("moved", "KB", 1, 1e-3)):
+                value, base = scale * used[field], scale * baselines[what][field] if baselines else None
+                yield Row(f"{nodes} nodes, {what}: {name}", value, unit, base, base and value / base)
+                yield Row("    net", value - scale * idle[field] * used.seconds / idle.seconds, unit)
+
+
+if __name__ == "__main__":
+    isolate()
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--nodes", type=int, nargs="+", default=[20])
+    parser.add_argument("--posts", type=int, default=2000)
+    parser.add_argument("--size", type=int, default=2000, help="bytes of a post")
+    parser.add_argument("--others", type=int, default=0, help="entries that the author's catalog has beforehand")
+    args = parser.parse_args()
+    print_head()
+    print_rows(run(args.nodes, args.posts, args.size, args.others))

@@ -1,0 +1,135 @@
+"""Publishes the objects of a stored pack together: one manifest, one batch of index entries and one catalog transaction.
+
+This covers new objects that lie entirely in a segment that the pack has just paid for. The caller puts the others singly, with
+`Put.run_packed`. Source: docs/spec/manifest.md, "Packs".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import NamedTuple
+
+from dds.client.discovery.network import Network
+from dds.client.discovery.segments import Segment
+from dds.client.objects.home_terms import need_of, remembered_segment
+from dds.client.objects.segment_lock import using_segments
+from dds.client.results import PutOptions, noted_geometry
+from dds.client.transfer.manifest import takes_manifest
+from dds.client.write.anchor_source import has_rooms
+from dds.client.write.put_source import KeptSource, Packed, listed_name
+from dds.content.block import Block
+from dds.primitives.cid import CID
+from dds.primitives.ids import NodeID, PublisherID
+from dds.runtime.tasks import gather_all
+from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
+from dds.wire.manifest import Body, Manifest, Run, SegmentRow
+from dds.wire.pack_manifest import MEMBER_RUNS_MAX, MEMBERS_MAX, pack_manifest
+
+
+class PackObject(NamedTuple):
+    """All objects of a pack have the same class."""
+
+    source: KeptSource
+    options: PutOptions
+
+
+class _Member(NamedTuple):
+    put: PackObject
+    manifest: Manifest
+    raw: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class PackPublishing:
+    network: Network
+    catalog: Catalog
+    packed: Packed
+
+    async def publish(self, objects: Sequence[PackObject]) -> dict[bytes, Manifest]:
+        """Returns the manifests of the objects that were published, by `KeptSource.key`. Before rules 8 there are none, because
+        a repair may move the segment to nodes that do not know packs.
+
+        Raises:
+            LinkDown, RemoteError, StorageError. CorruptError: a local copy is damaged.
+        """
+        published: dict[bytes, Manifest] = {}
+        if not await has_rooms(self.network.configured_ledger()):
+            return published
+        async with using_segments(self.catalog):
+            for segment, members, raw in await asyncio.to_thread(lambda: list(self._packs(objects))):
+                if keepers := await self._send(segment, raw):
+                    await self.network.announce_all({each.manifest.content: keepers for each in members})
+                    record = partial(self._record, segment, members, keepers)
+                    await asyncio.to_thread(self.catalog.database.batch, "recording a pack", record)
+                    published |= {each.put.source.key: each.manifest for each in members}
+        return published
+
+    def _packs(self, objects: Sequence[PackObject]) -> Iterator[tuple[Segment, list[_Member], bytes]]:
+        key, name, now_ms = self.network.key, self.network.name, self.network.now_ms()
+        for segment_id in sorted(self.packed.paid):
+            if (segment := remembered_segment(self.catalog, segment_id, name)) is None:
+                continue
+            row, found = SegmentRow(segment_id, tuple(segment.nodes())), dict[CID, _Member]()
+            for each in objects:
+                manifest = _manifest_in(segment, row, each, PublisherID(key.public), now_ms)
+                if manifest is not None and self.catalog.content(manifest.content) is None:
+                    found.setdefault(manifest.content, _Member(each, manifest, manifest.sign(key, name)))
+            members = list(found.values())
+            for at in range(0, len(members), MEMBERS_MAX):
+                part = members[at : at + MEMBERS_MAX]
+                yield segment, part, pack_manifest([(each.manifest, each.raw) for each in part]).sign(key, name)
+
+    async def _send(self, segment: Segment, raw: bytes) -> list[NodeID]:
+        """Return the holders that keep the manifest; none if they are fewer than m + 1."""
+        nodes = segment.nodes()
+        answers = await gather_all([takes_manifest(self.network, node, raw) for node in nodes])
+        keepers = [node for node, is_kept in zip(nodes, answers, strict=True) if is_kept]
+        return keepers if len(keepers) > segment.record.loss_tolerance else []
+
+    def _record(self, segment: Segment, members: Sequence[_Member], keepers: Sequence[NodeID]) -> None:
+        catalog, until_ms = self.catalog, self.packed.until_ms
+        holders = tuple(keepers[: segment.record.loss_tolerance + 1])
+        for (source, options), manifest, raw in members:
+            content, size, put_ms = manifest.content, manifest.content_bytes, manifest.created_ms
+            note = ContentNote(content, listed_name(source), size, manifest.class_name, manifest.kind, put_ms, holders)
+            catalog.add_content(note, TierNote(*noted_geometry(options), options.archive_after_days))
+            catalog.care.note_manifest(content, raw)
+            rows = sum((1 << run.count) - 1 << run.first for run in manifest.body.runs)
+            catalog.terms.set_needs(content, {segment.segment_id: need_of(segment, rows)})
+        if until_ms is not None:
+            catalog.terms.note_ends({each.manifest.content: until_ms for each in members}, self.network.now_ms())
+
+
+def _manifest_in(segment: Segment, row: SegmentRow, put: PackObject, publisher: PublisherID, now_ms: int) -> Manifest | None:
+    """Return the object's manifest, or None if it cannot be a member of this segment's pack."""
+    positions, runs = dict[CID, int](), list[Run]()
+
+    def add(block: Block, position: int) -> None:
+        positions.setdefault(block.cid, position)
+
+    built = put.source.blocks.replay(add)
+    entries = [entry for cid in positions if (entry := segment.entry_of(cid)) is not None]
+    for entry in entries:
+        at = segment.by_cid[entry.cid]
+        if runs and runs[-1].first + runs[-1].count == at:
+            runs[-1] = replace(runs[-1], count=runs[-1].count + 1)
+        else:
+            runs.append(Run(0, at, 1, positions[entry.cid]))
+    if len(entries) < len(positions) or len(runs) > MEMBER_RUNS_MAX:
+        return None
+    return Manifest(
+        content=built.root.cid,
+        publisher=publisher,
+        kind=built.kind,
+        class_name=put.options.class_name,
+        chunker=put.options.chunker,
+        content_bytes=built.content_bytes,
+        dag_bytes=built.root.tsize,
+        unique_bytes=sum(each.raw_bytes for each in entries),
+        stored_bytes=sum(each.stored_bytes for each in entries),
+        created_ms=now_ms,
+        body=Body((row,), tuple(runs)),
+    )

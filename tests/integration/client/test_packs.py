@@ -1,0 +1,99 @@
+"""Packed posts share one manifest, and each remains an object of its own."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from dds import Client
+from dds.api import incoming
+from dds.node.keep.manifest_exchange import file_all
+from dds.node.keep.manifest_keeper import ManifestKeeper
+from dds.primitives.cid import cid_text, parse_cid
+from dds.primitives.errors import ContentRefused, InputError, NotFoundError
+from dds.primitives.ids import SegmentID
+from dds.storage.fragments.manifest_anchors import anchored
+from dds.storage.node_state.denylist import DenylistFile
+from dds.wire.manifest import Body, SegmentRow, open_manifest
+from tests.integration.client.test_posts import data_of, world
+from tests.support.ledger.ledger_desk import CREATOR
+from tests.support.network.discovery_samples import NETWORK
+
+
+async def packed_posts(here, count, size=2000):
+    """Returns their bytes by ContentID, their segment and its holders."""
+    posts = {(await here.put(str(n), size=size)).content: data_of(str(n), size) for n in range(count)}
+    await here.client.pack()
+    (segment,) = {place.segment_id for place in here.client.catalog.lookup(list(posts)).values()}
+    return posts, segment, [node for node in here.paid.nodes if node.store.holding([segment])[0]]
+
+
+async def test_a_pack_has_one_manifest_and_its_other_posts_cost_a_reader_one_request(tmp_path):
+    async with world(tmp_path) as here:
+        posts, segment, holders = await packed_posts(here, 12, 9000)
+        for node in holders:
+            assert len(anchored(node.store, segment)) == 1
+            assert set(posts) < set(node.store.contents_between(b"", b"\xff", 100))
+            for content in posts:
+                reply = node.service.content(content)
+                assert reply.manifests == [here.client.catalog.care.manifest(content)] and not reply.inline
+        assert {row.health for row in (await here.client.contents()).contents} == {"healthy"}
+
+        async def requests_to_read(content):
+            before = here.stranger.network.client.total().requests
+            assert await (await here.stranger.open(content)).read(0, None) == posts[content]
+            return here.stranger.network.client.total().requests - before
+
+        first, *others, last = posts
+        assert await requests_to_read(first) >= 3
+        assert min([await requests_to_read(each) for each in others]) == 1  # a slow node adds a hedge
+
+        known = here.stranger._contents.kept.packs._packs[segment]
+        known.shunned.update(node.node_id for node in here.paid.nodes)  # as when its former holders have deleted it
+        assert await requests_to_read(last) > 1
+
+
+async def test_members_follow_their_pack_and_yield_to_a_later_manifest(tmp_path):
+    async with world(tmp_path) as here:
+        (denied, compacted, other), segment, (node, peer, *_) = await packed_posts(here, 3)
+        (pack,) = anchored(node.store, segment)
+        raw = node.store.manifest_of(pack.cid, pack.publisher)
+        node.store.drop_manifests(pack.cid)
+        await file_all(node.store)
+        with pytest.raises(NotFoundError):
+            node.service.content(other)
+        assert not node.store.contents_between(other, other, 1)
+
+        node.service._refused = DenylistFile(tmp_path / "denier")
+        (tmp_path / "denier").mkdir(exist_ok=True)
+        node.service._refused.add([cid_text(denied)])
+        with pytest.raises(ContentRefused):
+            node.service.keep_manifest(raw, CREATOR.public)
+        assert node.service.keep_manifest(raw, peer.node_id)[1]  # as after a repair
+        assert node.service.content(other).manifests == peer.service.content(other).manifests
+        with pytest.raises(ContentRefused):
+            node.service.content(denied)
+
+        old = open_manifest(node.service.content(compacted).manifests[0], NETWORK)
+        elsewhere = Body((SegmentRow(SegmentID(bytes(32)), ()),), old.body.runs)
+        later = replace(old, created_ms=old.created_ms + 1, body=elsewhere).sign(CREATOR, NETWORK)
+        assert node.service.keep_manifest(later)[1]
+        keeper = ManifestKeeper(node.store, None)
+        assert [await keeper.look_through() for _ in range(2)] == [0, 0]
+        assert node.service.content(compacted).manifests[0] == later
+
+
+async def test_bytes_reach_an_open_log_without_a_file_under_the_same_checks(tmp_path, monkeypatch):
+    async with world(tmp_path) as here, Client(here.client.home.root) as client:
+        await here.put("opens the log")
+        await client.put(b"secret", name="diary", private=True, max_cost="1")
+        with pytest.raises(InputError, match="was private"):
+            await client.put(b"public", name="diary", max_cost="1")
+        quote = await client.quote(b"post 0")
+        monkeypatch.delattr(incoming, "make_scratch")
+        for wrong in ({"max_cost": 0}, {"name": "a/b"}, {"name": "x" * 256}):
+            with pytest.raises(InputError):
+                await client.put(b"refused", **{"max_cost": "1", **wrong})
+        stored = await asyncio.gather(*(client.put(b"post %d" % n, name=str(n), max_cost=quote.cost) for n in range(4)))
+        assert [await here.read(parse_cid(each.content)) for each in stored] == [b"post %d" % n for n in range(4)]
+        assert {row.name for row in await client.list()} == {"opens the log", "diary", "posts.log", *"0123"}
