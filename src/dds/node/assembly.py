@@ -53,7 +53,6 @@ from dds.storage.node_state.head_file import HeadFile
 from dds.transport.routes import Route
 from dds.wire.annotations import annotation_of
 from dds.wire.manifest import Manifest
-from dds.wire.providers import content_key
 
 if TYPE_CHECKING:
     from dds.client.payment.channels import Purse
@@ -162,7 +161,7 @@ class Assembly:
             self._logs,
             *self._rooms(audits, collector),
             self._keeper,
-            HoldingsAnnouncer(store, context.announcer),
+            HoldingsAnnouncer(store, context.announcer, None if audits is None else audits.ledger),
         ]
         return [part for part in parts if part is not None]
 
@@ -175,8 +174,8 @@ class Assembly:
         context, ledger = self._context, None if audits is None else audits.ledger
 
         def posted(content: CID) -> None:
-            """Announce to the provider index only; the DHT is told when the post is packed."""
-            context.announcer.on_stored(content_key(content))
+            if self._lists is not None:
+                self._lists.logged(content)
 
         return LogKeeper(context.logs, context.store, self._service, context.config.network, self._heads.client, ledger, posted)
 

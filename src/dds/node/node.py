@@ -76,7 +76,7 @@ from dds.transport.limits import ServerLimits
 from dds.transport.routes import Request, Response, Route, refusal
 from dds.transport.server import PeerServer
 from dds.wire.discovery import RECORD_VERSION, NodeRecord, format_address
-from dds.wire.providers import INDEX_FEATURE
+from dds.wire.providers import HINTS_FEATURE, INDEX_FEATURE
 from dds.wire.workers import WORKERS_PATH
 
 STOP_GRACE_S: Final = 8.0  # for running requests; a devnet kills a node after 10 s
@@ -368,7 +368,7 @@ class Node:
             free_bytes=self._free_bytes(),
             capacity_bytes=config.capacity_bytes,
             price=0,
-            software=f"dds/{__version__}{INDEX_FEATURE if self._stores else ''}",
+            software=f"dds/{__version__}{HINTS_FEATURE + INDEX_FEATURE if self._stores else ''}",
             dht=self._reach.dht_address(),
             iroh=self._reach.iroh,
             seq=0,  # seq and expires_ms are filled in when it is signed

@@ -7,22 +7,26 @@ send their lists directly. A reader knows a sample and follows referrals. Source
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from collections.abc import Iterable, Iterator
+from bisect import bisect_left, bisect_right
+from collections.abc import Container, Iterable, Iterator
 from dataclasses import dataclass
-from heapq import nsmallest
-from typing import Final
+from itertools import chain, zip_longest
+from typing import Final, TypeVar
 
 from dds.primitives.ids import ID_BYTES, NodeID
 from dds.protocol.peers import Peer
 from dds.wire.providers import BUCKET_BYTES, BUCKETS, NEAREST_PER_REPLY_MAX, bucket_of, is_index_node
 
+T = TypeVar("T")
+
 REPLICAS: Final = 5
+PROMPT_REPLICAS: Final = 2  # of those get the hint of a single put, which its holders soon list at all of them
 PROMPT_HOLDERS_MIN: Final = 16  # that list a new manifest at once, and so share its first reads
 ABSENT_AFTER_MS: Final = 10 * 60_000  # a restart moves no lists; a longer outage hands the node's arc to its neighbours
 REFRESH_EVERY_MS: Final = 24 * 3_600_000  # a seventh of a list's life
 RETRY_MS_MIN: Final = 10_000
 RETRY_MS_MAX: Final = 30 * 60_000
+INDEX_ONLY_RULES: Final = 8  # releases without the index refuse such a ledger; a number, so that a read loads no ledger code
 ASKED_AT_ONCE: Final = 3
 ASKED_MAX: Final = 32  # per lookup, besides the REPLICAS nearest nodes that the reader already knew
 
@@ -44,6 +48,16 @@ def lists_manifest_at_once(index: int, m: int) -> bool:
     return index < max(m + 1, PROMPT_HOLDERS_MIN)
 
 
+def is_index_enough(rules: int) -> bool:
+    """Whether holdings stay out of the DHT under these ledger rules."""
+    return rules >= INDEX_ONLY_RULES
+
+
+def by_turns(groups: Iterable[Iterable[T]]) -> list[T]:
+    """Interleave the groups, without repetitions."""
+    return [each for each in dict.fromkeys(chain.from_iterable(zip_longest(*groups))) if each is not None]
+
+
 def _end_of(bucket: int) -> bytes:
     """The greatest NodeID in the bucket."""
     return bucket.to_bytes(BUCKET_BYTES, "big").ljust(ID_BYTES, b"\xff")
@@ -54,6 +68,9 @@ class Ring:
 
     def __init__(self, members: Iterable[NodeID] = ()) -> None:
         self.members = sorted(members)
+
+    def update(self, node: NodeID, *, is_member: bool) -> None:
+        self.members[bisect_left(self.members, node) : bisect_right(self.members, node)] = [node] if is_member else []
 
     def nearest(self, bucket: int, count: int = REPLICAS) -> list[NodeID]:
         """The nodes nearest to a bucket. The first REPLICAS keep it; the next ones are their fallbacks."""
@@ -162,43 +179,49 @@ class Outbox:
 
 
 class Lookup:
-    """One reader's search for the index nodes of a bucket.
+    """One search for the index nodes of a bucket, by a reader or a publisher.
 
-    It asks the REPLICAS nearest nodes that answer, or twice as many while none names a provider, since the nearest may have
-    just joined. The nearest nodes that the reader already knew are asked whatever the referrals say. With `is_quick`, the
-    answer of the nearest node is enough.
+    A narrow one ends when the `width` nearest nodes have answered; among the bucket's keepers it takes `avoided` ones last.
+    A wide one asks the REPLICAS nearest nodes that answer, or twice as many while none has a holder's list, since the nearest
+    may have just joined. It asks the nearest nodes that were known at first whatever the referrals say.
     """
 
-    def __init__(self, bucket: int, known: Iterable[NodeID]) -> None:
+    def __init__(self, bucket: int, known: Iterable[NodeID], width: int | None = None, avoided: Container[NodeID] = ()) -> None:
         self.asked: set[NodeID] = set()
-        self.is_quick = False
-        self._end = int.from_bytes(_end_of(bucket), "big")
-        self._candidates = nsmallest(ASKED_MAX, known, key=self._distance)
+        self._bucket, self._width, self._avoided = bucket, width, avoided
+        self._candidates = Ring(known).nearest(bucket, ASKED_MAX)
         self._own = self._candidates[:REPLICAS]
         self._waiting: set[NodeID] = set()
+        self._answered: set[NodeID] = set()
         self._passed_over: set[NodeID] = set()  # failed or slow
         self._has_found = False
 
-    def _distance(self, node: NodeID) -> int:
-        return (self._end - int.from_bytes(node, "big")) % (1 << 8 * ID_BYTES)
+    def widen(self) -> None:
+        self._width = None
 
     def _wanted(self) -> list[NodeID]:
-        usable = [node for node in self._candidates if node not in self._passed_over]
-        width = 1 if self.is_quick else REPLICAS if self._has_found else NEAREST_PER_REPLY_MAX
-        nearest = usable[:width] if len(self.asked) < ASKED_MAX else []
-        return [node for node in dict.fromkeys(nearest + ([] if self.is_quick else self._own)) if node not in self.asked]
+        usable = [node for node in self._candidates if node not in self._passed_over] if len(self.asked) < ASKED_MAX else []
+        if self._width is None:
+            nodes = usable[: REPLICAS if self._has_found else NEAREST_PER_REPLY_MAX] + self._own
+        else:
+            nodes = sorted(usable[:REPLICAS], key=self._avoided.__contains__)[: self._width]
+        return [node for node in dict.fromkeys(nodes) if node not in self.asked]
 
     def next_requests(self) -> list[NodeID]:
         """The nodes to ask now."""
-        nodes = self._wanted()[: ASKED_AT_ONCE - len(self._waiting - self._passed_over)]
+        nodes = self._wanted()[: max(0, (self._width or ASKED_AT_ONCE) - len(self._waiting - self._passed_over))]
         self.asked.update(nodes)
         self._waiting.update(nodes)
         return nodes
 
     def answered(self, node: NodeID, nearest: Iterable[NodeID], *, has_providers: bool) -> None:
         self._waiting.discard(node)
+        self._passed_over.discard(node)
+        self._answered.add(node)
         self._has_found |= has_providers
-        self._candidates = sorted({*self._candidates, *nearest}, key=self._distance)
+        if new := set(nearest).difference(self._candidates):
+            known = self._candidates + Ring(new).nearest(self._bucket, NEAREST_PER_REPLY_MAX)
+            self._candidates = Ring(known).nearest(self._bucket, len(known))
 
     def failed(self, node: NodeID) -> None:
         self._waiting.discard(node)
@@ -209,7 +232,12 @@ class Lookup:
         self._passed_over |= self._waiting
 
     @property
+    def has_arrived(self) -> bool:
+        """Whether a node has answered that a wide lookup asks too."""
+        return not self._answered.isdisjoint(self._candidates[:NEAREST_PER_REPLY_MAX])
+
+    @property
     def is_over(self) -> bool:
-        """Slow nodes are waited for only while nothing has been found, and never by a quick lookup."""
-        is_patient = not (self._has_found or self.is_quick)
-        return not self._wanted() and not (self._waiting if is_patient else self._waiting - self._passed_over)
+        """Slow nodes are waited for only while nothing has been found, or a narrow lookup has not arrived."""
+        is_patient = not (self._has_found if self._width is None else self.has_arrived)
+        return not (self._waiting if is_patient else self._waiting - self._passed_over) and not self._wanted()

@@ -39,7 +39,15 @@ from dds.wire.codec import Message, decode, encode
 M = TypeVar("M", bound=Message)
 
 TRANSACTIONS: Final = "/v1/ledger/txs"
-BORROWED_PATHS: Final = ("/v1/content/", "/v1/segments", "/v1/commit", "/v1/manifests", "/v1/ledger/entries", TRANSACTIONS)
+BORROWED_PATHS: Final = (
+    "/v1/content/",
+    "/v1/segments",
+    "/v1/commit",
+    "/v1/manifests",
+    "/v1/index",
+    "/v1/ledger/entries",
+    TRANSACTIONS,
+)
 BODY_BYTES_MAX: Final = 16 * KIB  # a larger upload needs the command's own scheduling and rate limit
 MESSAGE_BYTES_MAX: Final = 16 * MIB
 HEARTBEAT_S: Final = 0.25

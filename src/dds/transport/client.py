@@ -142,6 +142,10 @@ class PeerClient:
     def known(self, node_id: NodeID) -> tuple[Address, ...]:
         return self._book.known(node_id)
 
+    def has_idle_connection(self, node_id: NodeID) -> bool:
+        """Whether a request to the node would need no handshake."""
+        return self._lines.has_idle(node_id)
+
     def watch_unreachable(self, callback: Callable[[NodeID], None]) -> None:
         """Call back when dialling a node fails or is overdue: its addresses may be stale."""
         self._book.on_unreachable = callback

@@ -21,6 +21,7 @@ from dds.transport.tcp_info import TcpInfo, discard_unsent, tcp_info
 from dds.transport.tls_socket import TlsSocket
 
 SCRATCH_BYTES: Final = 64 * KIB  # also the most that is read at once under a rate limit
+IDLE_NODES_MAX: Final = 256  # with idle connections; on a large network nearly every lookup dials new nodes
 
 _threads = threading.local()  # an event loop fills a scratch buffer and hands it over in one step
 
@@ -170,12 +171,19 @@ class ConnectionPool:
         self._taken.add(line)
         return line
 
+    def has_idle(self, node: NodeID) -> bool:
+        idle = self._idle.get(node)
+        return idle[-1].is_open if idle else False
+
     def give_back(self, node: NodeID, line: PooledConnection) -> None:
         self._taken.discard(line)
         if line.is_open:
             loop = asyncio.get_running_loop()
             line.idle_since_s = loop.time()
-            self._idle.setdefault(node, []).append(line)
+            self._idle[node] = [*self._idle.pop(node, ()), line]
+            if len(self._idle) > IDLE_NODES_MAX:
+                for oldest in self._idle.pop(next(iter(self._idle))):
+                    oldest.close()
             self._sweeping = self._sweeping or loop.call_later(self._limits.idle_timeout_s, self._sweep)
 
     def close_idle(self) -> None:

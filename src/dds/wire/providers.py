@@ -1,16 +1,18 @@
 """The provider index on the wire: which nodes hold a manifest or a fragment of a segment.
 
     POST /v1/providers             ProviderLists: the caller's own lists, each replacing its earlier list of that bucket
-    GET  /v1/providers/{key}       ProvidersReply; {key} is hexadecimal
+    POST /v1/index                 IndexRequest -> IndexReply: looks keys up, and leaves a publisher's hints
+    GET  /v1/providers/{key}       ProvidersReply: the lookup of older releases; {key} is hexadecimal
     GET  /v1/holders/{segment}     HoldersReply: the segment's present holders, as one of them knows them
 
 A key is the first 8 bytes of a segment id or of a ContentID's digest, so it reveals neither. Its first 2 bytes are its bucket.
 A list has one entry for everything that a node holds in one bucket: the rest of the key, then a fragment index or MANIFEST.
-Lists are authenticated by the connection. Replies are hints. Source: docs/spec/discovery.md, "The provider index".
+Lists are authenticated by the connection. No reply is trusted. Source: docs/spec/discovery.md, "The provider index".
 """
 
 from __future__ import annotations
 
+import zlib
 from typing import Annotated, Final, NewType
 
 from msgspec import Meta
@@ -25,8 +27,10 @@ from dds.wire.discovery import SIGNED_RECORD_BYTES_MAX, NodeRecord
 ProviderKey = NewType("ProviderKey", bytes)
 
 PROVIDERS_PATH: Final = "/v1/providers"
+INDEX_PATH: Final = "/v1/index"
 HOLDERS_PATH: Final = "/v1/holders"
 INDEX_FEATURE: Final = "+index"  # ends `software` in the record of an index node; older releases reject new fields and roles
+HINTS_FEATURE: Final = "+hints"  # precedes INDEX_FEATURE if the node serves INDEX_PATH
 
 KEY_BYTES: Final = 8
 BUCKET_BYTES: Final = 2
@@ -43,9 +47,24 @@ PROVIDERS_PER_REPLY_MAX: Final = N_MAX + 32  # the widest segment, and some form
 NEAREST_PER_REPLY_MAX: Final = 10
 REPLY_BYTES_MAX: Final = (PROVIDERS_PER_REPLY_MAX + NEAREST_PER_REPLY_MAX) * (SIGNED_RECORD_BYTES_MAX + 64)
 
+HINT_HOLDERS_MAX: Final = 16
+HINTS_PER_KEY_MAX: Final = 4  # each of another sender
+HINT_LIFETIME_MS: Final = 2 * 24 * 3_600_000  # holders send all their lists twice in this time
+HINTED_KEYS_MAX: Final = 512  # per request, as are the next three
+SOUGHT_KEYS_MAX: Final = 16
+TAGS_MAX: Final = 320  # a peer exchange, and the nodes that a home remembers
+REFERRALS_MAX: Final = SOUGHT_KEYS_MAX * NEAREST_PER_REPLY_MAX
+TAG_BYTES: Final = 4
+INDEX_REQUEST_BYTES_MAX: Final = 272 * KIB
+INDEX_REPLY_BYTES_MAX: Final = 576 * KIB
+
 _BYTES: Final = [bytes((value,)) for value in range(256)]
 
 SignedRecord = Annotated[bytes, Meta(max_length=SIGNED_RECORD_BYTES_MAX)]
+_Key = Annotated[bytes, Meta(min_length=KEY_BYTES, max_length=KEY_BYTES)]
+_Node = Annotated[bytes, Meta(min_length=ID_BYTES, max_length=ID_BYTES)]
+_Nodes = Annotated[bytes, Meta(min_length=ID_BYTES, max_length=HINT_HOLDERS_MAX * ID_BYTES)]  # concatenated
+_Indices = Annotated[bytes, Meta(max_length=INDICES_PER_PROVIDER_MAX)]  # one byte each: a fragment index or MANIFEST
 
 
 class ProviderList(Message, frozen=True):
@@ -59,8 +78,8 @@ class ProviderLists(Message, frozen=True):
 
 
 class Provider(Message, frozen=True):
-    node_id: Annotated[bytes, Meta(min_length=ID_BYTES, max_length=ID_BYTES)]
-    indices: Annotated[bytes, Meta(max_length=INDICES_PER_PROVIDER_MAX)]  # one byte each: a fragment index or MANIFEST
+    node_id: _Node
+    indices: _Indices
     record: SignedRecord  # the provider's latest node record, which may have expired; empty if none is known
 
 
@@ -71,6 +90,49 @@ class ProvidersReply(Message, frozen=True):
 
 class HoldersReply(Message, frozen=True):
     holders: Annotated[list[Provider], Meta(max_length=PROVIDERS_PER_REPLY_MAX)]
+
+
+class Hint(Message, frozen=True):
+    """A publisher's claim that these nodes hold the manifests of these keys."""
+
+    holders: _Nodes
+    keys: Annotated[bytes, Meta(min_length=KEY_BYTES)]  # concatenated
+
+    def __post_init__(self) -> None:
+        if len(self.holders) % ID_BYTES or len(self.keys) % KEY_BYTES:
+            raise ValueError(f"a hint consists of NodeIDs of {ID_BYTES} bytes and keys of {KEY_BYTES} bytes")
+
+
+class IndexRequest(Message, frozen=True):
+    sought: Annotated[list[_Key], Meta(max_length=SOUGHT_KEYS_MAX)]
+    hints: Annotated[list[Hint], Meta(max_length=HINTED_KEYS_MAX)]
+    known: Annotated[bytes, Meta(max_length=TAGS_MAX * TAG_BYTES)]  # tags of node records that the reply omits, concatenated
+
+    def __post_init__(self) -> None:
+        if sum(len(hint.keys) for hint in self.hints) > HINTED_KEYS_MAX * KEY_BYTES:
+            raise ValueError(f"a request may have hints for {HINTED_KEYS_MAX} keys at most")
+
+
+class KeyHolders(Message, frozen=True):
+    hinted: Annotated[list[_Nodes], Meta(max_length=HINTS_PER_KEY_MAX)]  # the latest sender's first
+    listed: Annotated[list[tuple[_Node, _Indices]], Meta(max_length=PROVIDERS_PER_REPLY_MAX)]
+
+
+class IndexReply(Message, frozen=True):
+    holders: Annotated[list[KeyHolders], Meta(max_length=SOUGHT_KEYS_MAX)]  # for each sought key
+    records: Annotated[list[SignedRecord], Meta(max_length=PROVIDERS_PER_REPLY_MAX)]  # of those holders
+    nearest: Annotated[list[SignedRecord], Meta(max_length=REFERRALS_MAX)]  # index nodes of the sought and hinted keys
+
+
+def split(joined: bytes, size: int) -> list[bytes]:
+    """The whole items of `size` bytes."""
+    return [joined[at : at + size] for at in range(0, len(joined) - size + 1, size)]
+
+
+def record_tag(record: NodeRecord) -> bytes:
+    """A checksum of what a lookup needs from a node record. A mere renewal does not change it."""
+    text = " ".join((record.software, *record.addresses, *record.iroh))
+    return zlib.crc32(record.node_id + text.encode()).to_bytes(TAG_BYTES, "big")
 
 
 def content_key(content: CID) -> ProviderKey:
@@ -110,6 +172,10 @@ def indices_in(entries: bytes, key: ProviderKey) -> bytes:
             found += entries[at + ENTRY_BYTES - 1 : at + ENTRY_BYTES]
         at = entries.find(rest, at - at % ENTRY_BYTES + ENTRY_BYTES)
     return found
+
+
+def takes_hints(record: NodeRecord) -> bool:
+    return record.software.endswith(HINTS_FEATURE + INDEX_FEATURE)
 
 
 def is_index_node(record: NodeRecord) -> bool:

@@ -82,6 +82,19 @@ async def test_announced_content_and_segments_are_found_from_another_node(tmp_pa
             await host.stop()
 
 
+async def test_once_holdings_are_omitted_queued_ones_are_dropped_and_edges_are_still_announced(tmp_path: Path) -> None:
+    async with dht_network(2, NETWORK) as dhts:
+        host = announcer(1, dhts[1], tmp_path / "queue")
+        host.announce_segment(SEGMENT, 1)
+        host.omits_holdings = lambda: True
+        host.announce_content(CONTENT, "manifest")
+        host.announce_content(CONTENT, "edge")
+        await host.start()
+        assert await host.settled(HANG_S)
+        assert len(host) == 1 and await host.contents_announced("edge", 9) == [CONTENT]
+        await host.stop()
+
+
 async def test_restarted_announcer_says_nothing_that_was_said_already(tmp_path: Path) -> None:
     async with dht_network(3, NETWORK) as dhts:
         first = announcer(1, dhts[1], tmp_path / "queue")

@@ -37,6 +37,7 @@ from dds.wire.discovery import NODE, open_record
 from dds.wire.manifest import SegmentRow
 from dds.wire.providers import (
     BUCKETS,
+    HINTS_FEATURE,
     INDEX_FEATURE,
     LIST_ENTRIES_MAX,
     LIST_LIFETIME_MS,
@@ -67,7 +68,7 @@ def patient(monkeypatch):
         monkeypatch.setattr(f"dds.client.discovery.{name}", HANG_S)
 
 
-async def add_index(site, nodes, stack, ledger=None):
+async def add_index(site, nodes, stack, ledger=None, features=HINTS_FEATURE + INDEX_FEATURE):
     """Restart a site as an index node."""
     client = await stack.enter_async_context(PeerClient(site.key, network=NETWORK))
     table = PeerTable(NETWORK, site.node_id, b"s" * 32)
@@ -83,7 +84,7 @@ async def add_index(site, nodes, stack, ledger=None):
     directory.mkdir()
     site.index = IndexNode(directory, MIB, site.peers, ledger and LedgerCoHolders(site.store, ledger))
     site.sender = ListSender(site.store, site.index, site.peers, questions.send_lists, UNPACED)
-    site.software, site.more_routes = site.software + INDEX_FEATURE, site.index.routes()
+    site.software, site.more_routes = site.software + features, site.index.routes()
     await site.index.start()
     stack.push_async_callback(site.index.stop)
     await site.stop()
@@ -173,7 +174,7 @@ async def test_the_later_holders_of_a_put_list_its_manifest_only_with_their_next
 async def test_a_stranger_who_knows_one_node_reads_though_index_nodes_have_died_or_are_of_an_older_release(tmp_path):
     async with sites(tmp_path, 12) as nodes, AsyncExitStack() as stack:
         for site in (indexed := nodes[2:]):
-            await add_index(site, nodes, stack)
+            await add_index(site, nodes, stack, features=HINTS_FEATURE * (site.number % 2) + INDEX_FEATURE)
         await announce(indexed, nodes)
         async with reader(indexed) as network:
             content = (await put(network, tmp_path / "home", a_file(tmp_path), COPIES)).content

@@ -7,7 +7,7 @@ in use. Pings also keep NAT mappings alive, and work whatever a node's idle time
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
@@ -19,6 +19,9 @@ from dds.runtime.tasks import cancel_all
 from dds.transport.client import PeerClient
 
 SMALL_NETWORK_NODES_MAX: Final = 24  # storage nodes; querying all of them costs less than a DHT lookup
+WARM_NODES_MAX: Final = 64  # storage nodes; up to this many, a session stays connected to all
+AVOIDED_S: Final = 60.0  # after a node has failed or stalled, lookups prefer others for this long
+AVOIDED_NODES_MAX: Final = 1024
 DISTANT_S: Final = 0.01  # below this round-trip time, extra requests cost more CPU than they save waiting
 WAIT_ROUND_TRIPS: Final = 6  # twice what a request on a new connection takes
 PROGRESS_BYTES_MIN: Final = 2 * KIB  # per wait, so that a peer that trickles data cannot stall a read
@@ -39,6 +42,21 @@ class Connections:
         self._pinging: asyncio.Task[None] | None = None
         self._rounds_left = 0
         self._detached: set[asyncio.Task[Any]] = set()
+        self._avoided_until_s: dict[NodeID, float] = {}
+
+    def avoid(self, nodes: Iterable[NodeID]) -> None:
+        """Note that these nodes have failed or stalled."""
+        for node in nodes:
+            self._avoided_until_s[node] = asyncio.get_running_loop().time() + AVOIDED_S
+            if len(self._avoided_until_s) > AVOIDED_NODES_MAX:
+                del self._avoided_until_s[next(iter(self._avoided_until_s))]
+
+    def is_avoided(self, node: NodeID) -> bool:
+        return node in self._avoided_until_s and self._avoided_until_s[node] > asyncio.get_running_loop().time()
+
+    def cost(self, node: NodeID) -> tuple[bool, bool, bool]:
+        """A sort key for nodes that can all answer a small request."""
+        return self.is_avoided(node), not self._client.has_idle_connection(node), not self._client.known(node)
 
     @property
     def is_distant(self) -> bool:

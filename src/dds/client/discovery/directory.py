@@ -9,24 +9,25 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import lru_cache
-from itertools import chain, zip_longest
+from itertools import chain, islice
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from dds.client.discovery.exchange import Exchange
 from dds.primitives.errors import ConfigError, FormatError
 from dds.primitives.ids import NodeID
 from dds.protocol.addresses import Address, all_loopback, dht_addresses, dial_addresses, is_private_daemon
+from dds.protocol.providers import Ring, by_turns
 from dds.storage.homes.home import ClientConfig, parse_host_port, parse_node_address
 from dds.storage.homes.known_nodes import NODES_KEPT_MAX, save_known_nodes
 from dds.transport.client import PeerClient
 from dds.wire.discovery import CLOCK_SKEW_MS_MAX, NODE, NodeRecord, is_current, open_record
+from dds.wire.providers import TAGS_MAX, is_index_node, record_tag, takes_hints
 
 log = logging.getLogger(__name__)
-T = TypeVar("T")
 
 NODES_MAX: Final = 4096
 RECORDS_CACHED_MAX: Final = 256  # verified records; every queried node returns much the same ones
@@ -36,6 +37,8 @@ class Directory:
     def __init__(self, config: ClientConfig, client: PeerClient, clock_ms: Callable[[], int]) -> None:
         self._config, self._client, self._clock_ms = config, client, clock_ms
         self.records: dict[NodeID, NodeRecord] = {}  # records that were current when they arrived
+        self.ring = Ring()  # the index nodes among them
+        self._tags: dict[NodeID, bytes] = {}  # of those records
         self.bootstrap: dict[NodeID, list[Address]] = {}
         self.answered: dict[NodeID, float] = {}  # nodes that answered the latest exchange, with response times in seconds
         self._latest: dict[NodeID, tuple[NodeRecord, bytes]] = {}  # includes expired records
@@ -67,8 +70,20 @@ class Directory:
             return
         self._latest[node] = record, raw
         if is_current(record, NODE, now_ms):
-            self.records[node] = record
+            self.records[node], self._tags[node] = record, record_tag(record)
+            self.ring.update(node, is_member=is_index_node(record))
         self.dial_at(node, [])
+
+    def takes_hints(self, node: NodeID) -> bool:
+        return node in self._latest and takes_hints(self._latest[node][0])
+
+    def tags(self, nodes: Iterable[NodeID]) -> bytes:
+        """Return the tags of as many of these members of the ring as fit a request."""
+        return b"".join([self._tags[node] for node in islice(nodes, TAGS_MAX)])
+
+    def all_tags(self) -> bytes | None:
+        """Return the tags of all records, if they fit a request."""
+        return b"".join(self._tags.values()) if len(self._tags) <= TAGS_MAX else None
 
     def dial_at(self, node: NodeID, first: Sequence[Address]) -> None:
         """Dial `first`, then the record's addresses, then the configured ones, since a DNS name outlives a record."""
@@ -77,7 +92,7 @@ class Directory:
 
     async def exchange(self) -> bool:
         """Fetch current records. Returns whether any node answered."""
-        contacts = _interleave(self._best(), list(self.bootstrap))
+        contacts = by_turns([self._best(), self.bootstrap])
         contacts.sort(key=lambda node: node in self._latest and is_private_daemon(self._latest[node][0]))  # their records lag
         exchange = Exchange(self._client, contacts, self._ledger_hosts(), self.learn)
         await exchange.run(one_is_enough=bool(self.records))
@@ -117,15 +132,11 @@ class Directory:
         random.SystemRandom().shuffle(records)
         records.sort(key=lambda record: record.node_id not in self.answered)
         recorded = [address for record in records[:NODES_KEPT_MAX] for address in dht_addresses(record)]
-        return _interleave(recorded, [parse_host_port(text) for text in self._config.dht_bootstrap])
+        return by_turns([recorded, map(parse_host_port, self._config.dht_bootstrap)])
 
     def is_on_loopback(self) -> bool:
         """Whether the whole network is on this machine."""
         return all_loopback([*self.dht_addresses(), *chain.from_iterable(self.bootstrap.values())])
-
-
-def _interleave(first: Sequence[T], second: Sequence[T]) -> list[T]:
-    return list(dict.fromkeys(each for pair in zip_longest(first, second) for each in pair if each is not None))
 
 
 @lru_cache(RECORDS_CACHED_MAX)

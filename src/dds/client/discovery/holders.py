@@ -23,7 +23,7 @@ from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.units import N_MAX
 from dds.runtime.tasks import gather_all
 from dds.wire.codec import decode
-from dds.wire.providers import HOLDERS_PATH, KEY_BYTES, REPLY_BYTES_MAX, HoldersReply, ProviderKey
+from dds.wire.providers import HOLDERS_PATH, REPLY_BYTES_MAX, HoldersReply
 
 log = logging.getLogger(__name__)
 
@@ -125,8 +125,7 @@ async def registered_holders(network: Network, segment_id: SegmentID) -> list[tu
 async def find_addresses(network: Network, nodes: Sequence[NodeID]) -> None:
     """Look up the addresses of nodes that the ledger names. Sends no request if all are known."""
     await find_newcomers(network, nodes)
-    unknown = [node for node in nodes if not network.client.known(node)]  # referrals for a node's own bucket name that node
-    await gather_all([network.search_providers(ProviderKey(node[:KEY_BYTES])).finish() for node in unknown])
+    await gather_all([network.find_address(node) for node in nodes if not network.client.known(node)])
 
 
 async def search_holders(network: Network, segment: Segment) -> bool:

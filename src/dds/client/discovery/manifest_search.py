@@ -1,8 +1,10 @@
 """Decides which nodes to ask for an object's manifests, and when. resolver.py checks the replies.
 
+Remembered holders come first, then those that the provider index names. The DHT and asking known nodes are fallbacks.
+
 A full reply may be large, so full requests go out one at a time, and one more after each wait without progress. Over a distant
-link only remembered and confirmed holders get one. Other nodes are probed in parallel: a probe's reply is small, yet holds a
-whole post. Source: docs/spec/reading.md.
+link the nodes of the fallbacks are probed in parallel: a probe's reply is small, yet holds a whole post.
+Source: docs/spec/reading.md.
 """
 
 from __future__ import annotations
@@ -10,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
-from itertools import chain, islice, zip_longest
+from itertools import islice
 from typing import Final
 
 from dds.client.discovery.connections import SMALL_NETWORK_NODES_MAX
@@ -19,20 +21,20 @@ from dds.client.discovery.upkeep import marked
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, PeerProtocolError, PeerRefused
 from dds.primitives.ids import NodeID
+from dds.protocol.providers import by_turns
 from dds.wire.api import CONTENT_REPLY_BYTES_MAX, PROBE, PROBE_REPLY_BYTES_MAX, PROBED_HOLDERS, ContentReply
 from dds.wire.providers import content_key
 
 ASK_TIMEOUT_S: Final = 5.0
 ASK_PATIENCE_S: Final = 0.4  # without progress for this long, one more node is asked
-HEAD_START_S: Final = 0.05  # for remembered holders, or all nodes of a small network, before announcements are looked up
-DIRECT_PATIENCE_S: Final = 0.3  # how long the lookups run before known nodes are also asked directly
+HEAD_START_S: Final = 0.6  # for remembered holders and the provider index, one hedged request included; then the DHT is asked
+DIRECT_PATIENCE_S: Final = 0.3  # how long the DHT lookup runs before known nodes are also asked directly
 ANNOUNCED_FIRST: Final = 16  # announced holders asked before known nodes; limited, since anyone can announce false ones
 PROBES_AT_ONCE: Final = 9  # two waves cannot miss the 7 copies of a post among 24 nodes
 
 
 class ManifestSearch:
-    """One search. `hints`: holders that this home remembers. `look_up` starts the DHT lookup; the provider
-    index is searched beside it."""
+    """One search. `hints`: holders that this home remembers. `look_up` starts the DHT lookup."""
 
     def __init__(
         self, network: Network, content: CID, hints: Sequence[NodeID], look_up: Callable[[], asyncio.Task[ContentProviders]]
@@ -46,7 +48,8 @@ class ManifestSearch:
         self._index = network.search_providers(content_key(content))
         self._advancing: asyncio.Task[None] | None = None  # the index search, up to its next answer
         self._look_up_at = self._now() + self._wait_s(HEAD_START_S)
-        self._is_direct = network.is_small  # whether unannounced nodes are being asked yet
+        self._named: list[NodeID] = []  # by the index so far, best first
+        self._is_direct = False  # whether unannounced nodes are being asked yet
         self._requests: dict[asyncio.Task[ContentReply], NodeID] = {}
         self._probes: dict[asyncio.Task[ContentReply], NodeID] = {}
         self._confirmed: list[NodeID] = []  # probed nodes whose manifests did not fit in the reply
@@ -58,10 +61,11 @@ class ManifestSearch:
             while True:
                 self._ask_more()
                 running = [*self._requests, *self._probes]
-                if self._lookup is None and (not running or self._now() >= self._look_up_at):
+                is_idle = not running and self._advancing is None
+                if self._lookup is None and (is_idle or self._now() >= self._look_up_at):
                     self._lookup, self._look_up_at = self._look_up(), self._now()
                     continue
-                if not running and self._is_looked_up():
+                if is_idle and self._is_looked_up():
                     return
                 await self._wait()
                 for task in running:
@@ -78,23 +82,29 @@ class ManifestSearch:
     def _is_looked_up(self) -> bool:
         return self._lookup is not None and self._lookup.done() and self._index.is_over
 
-    def _announced(self) -> list[NodeID]:
-        """Interleave the holders that the provider index and the DHT have named so far."""
-        lookup = self._lookup
-        in_dht = lookup.result().holders if lookup is not None and lookup.done() and not lookup.cancelled() else []
-        by_turns = chain.from_iterable(zip_longest(self._index.manifest_holders(), in_dht))
-        return list(dict.fromkeys(node for node in by_turns if node is not None))
-
     def _ask_more(self) -> None:
-        announced = self._announced()
-        self._is_direct |= self._is_looked_up() or self._now() >= self._look_up_at + self._wait_s(DIRECT_PATIENCE_S)
+        if self._advancing is not None and self._advancing.done():
+            self._advancing.result()
+            self._advancing, self._named = None, self._index.manifest_holders(self._cheapest)
+        self._is_direct |= self._now() >= self._look_up_at + self._wait_s(DIRECT_PATIENCE_S)
         while self._confirmed and self._has_room():
             self._request(self._confirmed.pop(0))
-        self._request_some(self._nearest(self._hints))
-        if not self._has_room():
-            return
+        self._request_some(self._nearest(filter(self._network.is_known, self._hints)))
+        if self._lookup is None:
+            self._request_some(self._named[:ANNOUNCED_FIRST])
+        if self._advancing is None and (self._has_room() or self._lookup is not None) and not self._index.is_over:
+            self._advancing = asyncio.create_task(self._index.advance())
+        if self._has_room() and (self._advancing is None or self._lookup is not None):
+            self._ask_fallbacks()
+
+    def _ask_fallbacks(self) -> None:
+        """The index is exhausted or overdue. If all nodes can be asked, that is surer and cheaper than joining the DHT."""
+        lookup = self._lookup
+        in_dht = lookup.result().holders if lookup is not None and lookup.done() and not lookup.cancelled() else []
+        announced = by_turns([self._named, in_dht])
+        self._is_direct |= self._is_looked_up() or self._network.is_small
         known = self._nearest(self._network.storing_nodes())[:SMALL_NETWORK_NODES_MAX] if self._is_direct else []
-        others = [*announced[:ANNOUNCED_FIRST], *known, *announced]
+        others = [*announced[:ANNOUNCED_FIRST], *known, *self._hints, *announced]
         if self._network.connections.is_distant:
             self._probe_some(others, min(PROBES_AT_ONCE, PROBED_HOLDERS + len(self.answered)) if announced else PROBES_AT_ONCE)
         else:
@@ -105,8 +115,11 @@ class ManifestSearch:
 
     def _nearest(self, nodes: Iterable[NodeID]) -> list[NodeID]:
         """Sort by expected latency. Each search breaks ties differently, so that the holders of a post share its reads."""
-        expected_s = self._network.ranking.expected_s
-        return sorted(nodes, key=lambda node: (round(expected_s(node), 2), hash(self._order + node)))
+        expected_s, is_avoided = self._network.ranking.expected_s, self._network.connections.is_avoided
+        return sorted(nodes, key=lambda node: (is_avoided(node), round(expected_s(node), 2), hash(self._order + node)))
+
+    def _cheapest(self, nodes: Iterable[NodeID]) -> list[NodeID]:
+        return sorted(self._nearest(nodes), key=self._network.connections.cost)
 
     def _request_some(self, nodes: Iterable[NodeID]) -> None:
         for node in nodes:
@@ -131,21 +144,19 @@ class ManifestSearch:
     async def _wait(self) -> None:
         """Wait until a reply arrives or the next step is due."""
         if self._lookup is None:
-            wait_s = self._look_up_at - self._now()
+            wait_s = min(self._look_up_at - self._now(), self._wait_s(ASK_PATIENCE_S))
         elif self._is_direct:
             wait_s = self._wait_s(ASK_PATIENCE_S)
         else:
             wait_s = self._look_up_at + self._wait_s(DIRECT_PATIENCE_S) - self._now()
-        if self._advancing is not None and self._advancing.done():
-            self._advancing.result()
-            self._advancing = None
-        if self._advancing is None and self._lookup is not None and not self._index.is_over:
-            self._advancing = asyncio.create_task(self._index.advance())
         lookups = [task for task in (self._lookup, self._advancing) if task is not None and not task.done()]
         running = {**self._requests, **self._probes}
         progress = self._network.connections.progress(running.values())
         done, _ = await asyncio.wait({*running, *lookups}, timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)
-        self._stalls += bool(running) and not done and not progress()
+        if running and not done and not progress():
+            self._stalls += 1
+            if wait_s >= ASK_PATIENCE_S:
+                self._network.connections.avoid(running.values())
 
     def _collect(self, task: asyncio.Task[ContentReply]) -> tuple[NodeID, ContentReply] | None:
         is_probe = task in self._probes

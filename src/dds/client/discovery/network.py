@@ -1,6 +1,6 @@
 """A client's view of the network: connections, known nodes, who holds what, and how each node has behaved.
 
-Nodes are learned by peer exchange (directory.py); the DHT is joined only when something must be looked up or announced. Nothing
+Nodes are learned by peer exchange (directory.py); the DHT is joined only when the provider index is not enough. Nothing
 learned here is trusted: records are signed by the node they describe, and bytes are checked by their hashes elsewhere.
 """
 
@@ -10,17 +10,16 @@ import asyncio
 import contextlib
 import logging
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from itertools import chain, zip_longest
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
-from dds.client.discovery.connections import SMALL_NETWORK_NODES_MAX, Connections
+from dds.client.discovery.connections import SMALL_NETWORK_NODES_MAX, WARM_NODES_MAX, Connections
 from dds.client.discovery.dht_guest import DhtGuest
 from dds.client.discovery.directory import Directory
-from dds.client.discovery.providers import ProviderSearch
+from dds.client.discovery.providers import IndexClient, ProviderSearch
 from dds.client.discovery.retry import is_transient
 from dds.placement.roles import STORAGE_ROLES, storage_role
 from dds.primitives.cid import CID
@@ -30,6 +29,7 @@ from dds.primitives.keys import SigningKey
 from dds.primitives.units import MIB
 from dds.protocol.addresses import is_loopback, is_private_daemon
 from dds.protocol.edge_choice import EdgeChoice
+from dds.protocol.providers import PROMPT_REPLICAS, REPLICAS, by_turns, is_index_enough
 from dds.protocol.ranking import NodeRanking
 from dds.runtime.tasks import gather_all
 from dds.storage.disk.clock import wall_clock_ms
@@ -46,7 +46,7 @@ from dds.wire.discovery import (
     is_current,
     parse_address,
 )
-from dds.wire.providers import ProviderKey, content_key, segment_key
+from dds.wire.providers import KEY_BYTES, ProviderKey, content_key, segment_key
 
 if TYPE_CHECKING:  # imported on use, since reading a post needs none of them
     from dds.client.discovery.lan import LanPeers
@@ -63,6 +63,8 @@ NODES_KNOWN_MS: Final = 5 * 60_000  # then peers are queried again; node records
 RECHECK_MS: Final = 15_000  # minimum time between exchanges triggered by unreachable nodes
 LAN_WAIT_S: Final = 5.0  # for the first LAN node, if no bootstrap node answers
 ANNOUNCING_ENDS_S: Final = 6.0  # how long `stop` waits for pending announcements
+DHT_PUTS_AT_ONCE: Final = 16
+WARM_EDGES_MAX: Final = 48
 EDGE_ROLE: Final = "ecn"
 
 
@@ -126,6 +128,7 @@ class Network:
         self._config = config
         self._directory = Directory(config, client, clock_ms)
         self._nodes = self._directory.records
+        self._index = IndexClient(client, self._directory, self.connections)
         self._remembered, self._cache, self._clock_ms = remembered, cache, clock_ms
         self._rechecking: asyncio.Task[None] | None = None
         self._was_offline = False
@@ -266,6 +269,9 @@ class Network:
 
     # -- known nodes ------------------------------------------------------------------------------------------------------
 
+    def is_known(self, node: NodeID) -> bool:
+        return node in self._nodes or bool(self.client.known(node))
+
     def known_nodes(self) -> list[NodeID]:
         return list(dict.fromkeys([*self._nodes, *self._directory.bootstrap]))
 
@@ -278,9 +284,10 @@ class Network:
         return len(self.storing_nodes()) <= SMALL_NETWORK_NODES_MAX
 
     def _pings(self) -> dict[NodeID, str]:
-        nodes = [*(node for node, is_near in self.edges() if is_near), *(self.storing_nodes() if self.is_small else ())]
+        edges, storing = [node for node, is_near in self.edges() if is_near], self.storing_nodes()
+        nodes = [*edges[:WARM_EDGES_MAX], *(storing if len(storing) <= WARM_NODES_MAX else ())]
         ledger = {self.ledger(self._config.ledger).host: "/v1/ledger/head"} if self._config.ledger else {}
-        return ledger | dict.fromkeys(nodes[: 2 * SMALL_NETWORK_NODES_MAX], "/v1/node")
+        return ledger | dict.fromkeys(nodes, "/v1/node")
 
     def candidates(self, class_name: str) -> list[Candidate]:
         """Return the nodes that store this class and have free space, weighted by that space."""
@@ -341,6 +348,7 @@ class Network:
             RemoteError: the peer failed or is unreachable.
             FormatError: the reply is not a message of this kind.
         """
+        await self.find_address(node, is_quick=True)
         try:
             raw = await self.client.get(node, path, max_bytes=max_bytes, timeout_s=timeout_s)
         except DDSError as error:
@@ -362,7 +370,20 @@ class Network:
 
     def search_providers(self, key: ProviderKey) -> ProviderSearch:
         """Create a lookup in the provider index, without starting it."""
-        return ProviderSearch(key, self.client, self._directory, self.connections)
+        return ProviderSearch(key, self._index)
+
+    async def find_address(self, node: NodeID, *, is_quick: bool = False) -> None:
+        """Look a node up unless it is known. The referrals for a node's own bucket name that node."""
+        if not self.is_known(node):
+            search = self.search_providers(ProviderKey(node[:KEY_BYTES]))
+            if is_quick:
+                search.be_quick()
+            await search.until(lambda: self.is_known(node))
+
+    @property
+    def _is_index_enough(self) -> bool:
+        """False until this session has read the ledger's rules."""
+        return any(is_index_enough(ledger.upgrade.version) for ledger in self._ledgers.values())
 
     async def content_providers(self, content: CID) -> ContentProviders:
         """Find an object's origins, and its manifest's holders in the provider index and the DHT."""
@@ -374,6 +395,9 @@ class Network:
     async def segment_holders(self, segment_id: SegmentID) -> list[tuple[int, NodeID]]:
         """Return the (fragment index, node) pairs that nodes announce in the provider index or the DHT."""
         search = self.search_providers(segment_key(segment_id))
+        if self._is_index_enough:
+            await search.finish()
+            return search.fragment_holders()
         lookup = self._ask_dht(lambda locator: locator.find_segment(segment_id, fresh=True))
         _, records = await gather_all([search.finish(), lookup])
         in_dht = [(record.index, self._provider(record)) for record in records or ()]
@@ -410,12 +434,10 @@ class Network:
             return ContentProviders([node for node, record in self._nodes.items() if not is_private_daemon(record)], [])
         own = [self._provider(record) for record in found.providers if record.kind == "manifest"]
         named = [[NodeID(holder) for holder in record.holders] for record in found.announces]
-        by_turns = chain.from_iterable(zip_longest(*named, own))
         origins = sorted((record for record in found.providers if record.kind == "origin"), key=lambda record: -record.seq)
         for record in origins:  # each put serves from a different address
             self._directory.dial_at(NodeID(record.node_id), [parse_address(address) for address in record.addresses])
-        holders = list(dict.fromkeys(node for node in by_turns if node is not None))
-        return ContentProviders(holders, [NodeID(record.node_id) for record in origins])
+        return ContentProviders(by_turns([*named, own]), [NodeID(record.node_id) for record in origins])
 
     def _provider(self, record: ContentProvider | SegmentProvider) -> NodeID:
         """Return the record's node, and adopt the record's addresses if they are the newest."""
@@ -426,8 +448,24 @@ class Network:
         return node
 
     async def announce(self, content: CID, holders: Sequence[NodeID]) -> None:
-        """Announce the manifest's holders in the DHT, in the background. `stop` waits for it."""
-        self.in_background(self._announce(content, holders))
+        """Tell the provider index who holds the manifest, so that a stranger finds it before the holders list it."""
+        await self._announce({content: holders}, PROMPT_REPLICAS)
+
+    async def announce_all(self, holders: Mapping[CID, Sequence[NodeID]]) -> bool:
+        """Like `announce`, for objects that their holders list only with the daily refresh. It replaces this home's earlier
+        hints. Returns False if the index lacks some, and the network is too large for readers to ask every node.
+        """
+        return await self._announce(holders, REPLICAS)
+
+    async def _announce(self, holders: Mapping[CID, Sequence[NodeID]], replicas: int) -> bool:
+        from dds.client.discovery.hints import send_hints
+
+        missed = await send_hints(self._index, {content_key(content): nodes for content, nodes in holders.items()}, replicas)
+        left = [each for each in holders.items() if not self._is_index_enough or content_key(each[0]) in missed]
+        if not left or self.is_small:
+            return True
+        self.in_background(self._announce_in_dht(left))
+        return not missed
 
     def in_background(self, work: Coroutine[Any, Any, None]) -> None:
         """Run an announcement in the background. Only `stop` waits for it."""
@@ -435,13 +473,14 @@ class Network:
         self._announcing.add(task)
         task.add_done_callback(self._announcing.discard)
 
-    async def _announce(self, content: CID, holders: Sequence[NodeID]) -> None:
+    async def _announce_in_dht(self, holders: Sequence[tuple[CID, Sequence[NodeID]]]) -> None:
         from dds.client.discovery.announcing import put_holders_record
 
         now = self.now_ms()
-        dht = await self.dht()
-        if dht is not None:
-            await put_holders_record(dht, self.key, self.name, content, holders, now)
+        if (dht := await self.dht()) is not None:
+            for at in range(0, len(holders), DHT_PUTS_AT_ONCE):
+                batch = holders[at : at + DHT_PUTS_AT_ONCE]
+                await gather_all([put_holders_record(dht, self.key, self.name, cid, nodes, now) for cid, nodes in batch])
 
     @property
     def origin_host(self) -> str | None:

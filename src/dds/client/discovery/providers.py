@@ -1,31 +1,41 @@
-"""Looks up a key in the provider index. protocol/providers.py decides which nodes to ask; every answer is a hint.
+"""Looks up keys in the provider index. protocol/providers.py decides which nodes to ask; no answer is trusted.
 
-Source: docs/spec/discovery.md, "The provider index".
+Source: docs/spec/discovery.md, "Looking up".
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from itertools import chain, zip_longest
-from typing import Final
+from collections.abc import Callable, Iterable, Sequence
+from itertools import islice
+from typing import Final, NamedTuple
 
 from dds.client.discovery.connections import Connections
 from dds.client.discovery.directory import Directory
-from dds.primitives.errors import DDSError
-from dds.primitives.ids import NodeID, id_text
-from dds.protocol.providers import Lookup
+from dds.primitives.errors import DDSError, FormatError
+from dds.primitives.ids import ID_BYTES, NodeID, id_text
+from dds.protocol.providers import ASKED_MAX, PROMPT_REPLICAS, REPLICAS, Lookup, by_turns
 from dds.transport.client import PeerClient
 from dds.wire.codec import decode
 from dds.wire.providers import (
+    HINT_HOLDERS_MAX,
+    INDEX_PATH,
+    INDEX_REPLY_BYTES_MAX,
+    KEY_BYTES,
     MANIFEST,
+    NEAREST_PER_REPLY_MAX,
     PROVIDERS_PATH,
     REPLY_BYTES_MAX,
-    Provider,
+    SOUGHT_KEYS_MAX,
+    Hint,
+    IndexReply,
+    IndexRequest,
+    KeyHolders,
     ProviderKey,
     ProvidersReply,
     bucket_of,
-    is_index_node,
+    split,
 )
 
 log = logging.getLogger(__name__)
@@ -34,68 +44,176 @@ TIMEOUT_S: Final = 3.0
 HEDGE_S: Final = 0.4  # without a reply for this long, other index nodes are asked
 
 
-class ProviderSearch:
-    """One lookup. It can be abandoned at any time: its requests end by themselves, or with the session."""
+class Answer(NamedTuple):
+    holders: KeyHolders
+    referrals: list[NodeID]
 
-    def __init__(self, key: ProviderKey, client: PeerClient, directory: Directory, connections: Connections) -> None:
-        self._path, self._client, self._directory = f"{PROVIDERS_PATH}/{key.hex()}", client, directory
-        self._connections = connections
-        self._lookup = Lookup(bucket_of(key), [node for node, record in directory.records.items() if is_index_node(record)])
-        self._requests: dict[asyncio.Task[ProvidersReply | None], NodeID] = {}
-        self._answers: list[list[Provider]] = []
+
+_Queue = dict[ProviderKey, asyncio.Future[Answer | None]]
+
+
+class IndexClient:
+    """A session's requests to index nodes. Concurrent lookups at one node share a request, and so need no further handshake."""
+
+    def __init__(self, client: PeerClient, directory: Directory, connections: Connections) -> None:
+        self._client, self._directory, self.connections = client, directory, connections
+        self._queues: dict[NodeID, _Queue] = {}
+
+    @property
+    def hedge_s(self) -> float:
+        return self.connections.wait_s(HEDGE_S)
+
+    def nearest(self, key: bytes) -> list[NodeID]:
+        return self._directory.ring.nearest(bucket_of(key), NEAREST_PER_REPLY_MAX)
+
+    def lookup(self, key: ProviderKey, width: int) -> Lookup:
+        """Plan a narrow lookup. It avoids nodes that were slow lately, and a handshake if it has the choice."""
+        known = self._directory.ring.nearest(bucket_of(key), ASKED_MAX)
+        spared = sorted(known[:PROMPT_REPLICAS], key=self.connections.cost)[width:]
+        return Lookup(bucket_of(key), known, width, {*spared, *filter(self.connections.is_avoided, known[:REPLICAS])})
+
+    async def tell(self, node: NodeID, hints: list[Hint]) -> list[NodeID] | None:
+        """Send hints. Returns the node's referrals, or None if it has failed or takes no hints."""
+        if not self._directory.takes_hints(node):
+            return None
+        known = self._directory.tags(self._nearest_of(key for hint in hints for key in split(hint.keys, KEY_BYTES)))
+        try:
+            return self._directory.learn((await self._call(node, IndexRequest([], hints, known))).nearest)
+        except DDSError as error:
+            self._failed(node, error)
+            return None
+
+    def ask(self, node: NodeID, key: ProviderKey) -> asyncio.Future[Answer | None]:
+        """Return the node's answer, or None if it fails. The future may be shared, so do not cancel it."""
+        if node not in self._queues:
+            queue = self._queues[node] = {}
+            draining = asyncio.create_task(self._drain(node))
+            draining.add_done_callback(lambda _: self._close(node, queue))  # also if it is cancelled before it starts
+            self.connections.detach(draining)
+        return self._queues[node].setdefault(key, asyncio.get_running_loop().create_future())
+
+    async def _drain(self, node: NodeID) -> None:
+        queue, batch = self._queues[node], {}
+        try:
+            while queue:
+                batch = {key: queue.pop(key) for key in list(islice(queue, SOUGHT_KEYS_MAX))}
+                if self._directory.takes_hints(node):
+                    for future, answer in zip(batch.values(), await self._ask_all(node, list(batch)), strict=True):
+                        future.set_result(answer)
+                else:
+                    for key, future in batch.items():
+                        future.set_result(await self._ask_older_release(node, key))
+        except DDSError as error:
+            self._failed(node, error)
+        finally:
+            self._close(node, batch)
+            self._close(node, queue)
+
+    def _close(self, node: NodeID, queue: _Queue) -> None:
+        if self._queues.get(node) is queue:
+            del self._queues[node]
+        for future in queue.values():
+            if not future.done():
+                future.set_result(None)
+
+    async def _ask_all(self, node: NodeID, keys: Sequence[bytes]) -> list[Answer]:
+        known = self._directory.all_tags() or self._directory.tags(self._nearest_of(keys))
+        reply = await self._call(node, IndexRequest(list(keys), [], known))
+        if len(reply.holders) != len(keys):
+            raise FormatError(f"{len(reply.holders)} answers for {len(keys)} keys")
+        self._directory.learn(reply.records)
+        referrals = self._directory.learn(reply.nearest)
+        return [Answer(each, referrals) for each in reply.holders]
+
+    async def _ask_older_release(self, node: NodeID, key: ProviderKey) -> Answer:
+        path, timeout_s = f"{PROVIDERS_PATH}/{key.hex()}", self.connections.wait_s(TIMEOUT_S)
+        raw = await self._client.get(node, path, max_bytes=REPLY_BYTES_MAX, timeout_s=timeout_s)
+        reply = decode(raw, ProvidersReply, max_bytes=REPLY_BYTES_MAX)
+        self._directory.learn([each.record for each in reply.providers])
+        listed = [(each.node_id, each.indices) for each in reply.providers]
+        return Answer(KeyHolders([], listed), self._directory.learn(reply.nearest))
+
+    async def _call(self, node: NodeID, request: IndexRequest) -> IndexReply:
+        most, timeout_s = INDEX_REPLY_BYTES_MAX, self.connections.wait_s(TIMEOUT_S)
+        return await self._client.call(node, INDEX_PATH, request, IndexReply, max_bytes=most, timeout_s=timeout_s)
+
+    def _nearest_of(self, keys: Iterable[bytes]) -> Iterable[NodeID]:
+        return dict.fromkeys(node for key in keys for node in self.nearest(key))
+
+    def _failed(self, node: NodeID, error: DDSError) -> None:
+        log.debug("index node %s does not answer: %s", id_text(node), error.message)
+        self.connections.avoid([node])
+
+
+class ProviderSearch:
+    """One lookup. It asks one node, and more only after a miss, a stall or a further `advance`.
+
+    It can be abandoned at any time: its requests end by themselves, or with the session.
+    """
+
+    def __init__(self, key: ProviderKey, index: IndexClient) -> None:
+        self._key, self._index = key, index
+        self._lookup = index.lookup(key, 1)
+        self._may_widen = True
+        self._requests: dict[asyncio.Future[Answer | None], NodeID] = {}
+        self._answers: list[KeyHolders] = []
 
     def be_quick(self) -> None:
         """Ask only the nearest index node that answers. Call before the lookup starts."""
-        self._lookup.is_quick = True
+        self._may_widen = False
 
     @property
     def is_over(self) -> bool:
         return self._lookup.is_over
 
-    def _providers(self) -> list[Provider]:
-        """Interleave the answers, so that no index node can bury those of the others."""
-        return [each for each in chain.from_iterable(zip_longest(*self._answers)) if each is not None]
+    def manifest_holders(self, order: Callable[[list[NodeID]], list[NodeID]] = list) -> list[NodeID]:
+        """Take turns between answers, and within one between its hints and its lists, so that none can bury the others.
+        `order` sorts the holders of one hint, and as many of the listed ones, which the index node has ranked.
+        """
 
-    def manifest_holders(self) -> list[NodeID]:
-        return list(dict.fromkeys(NodeID(each.node_id) for each in self._providers() if MANIFEST in each.indices))
+        def named(answer: KeyHolders) -> list[NodeID]:
+            hinted = [order([NodeID(node) for node in split(holders, ID_BYTES)]) for holders in answer.hinted]
+            listed = [NodeID(node) for node, indices in answer.listed if MANIFEST in indices]
+            return by_turns([*hinted, order(listed[:HINT_HOLDERS_MAX]) + listed[HINT_HOLDERS_MAX:]])
+
+        return by_turns(map(named, self._answers))
 
     def fragment_holders(self) -> list[tuple[int, NodeID]]:
-        named = ((index, NodeID(each.node_id)) for each in self._providers() for index in each.indices if index != MANIFEST)
-        return list(dict.fromkeys(named))
+        listed = by_turns(answer.listed for answer in self._answers)
+        return list(dict.fromkeys((index, NodeID(node)) for node, indices in listed for index in indices if index != MANIFEST))
 
     async def finish(self) -> None:
+        self._widen()
         while not self.is_over:
             await self.advance()
 
     async def advance(self) -> None:
         """Continue until another index node has named providers, or the lookup is over."""
         answers = len(self._answers)
-        while len(self._answers) == answers and not self.is_over:
+        await self.until(lambda: len(self._answers) > answers)
+
+    async def until(self, is_enough: Callable[[], object]) -> None:
+        while not is_enough() and not self.is_over:
             for node in self._lookup.next_requests():
-                request = asyncio.create_task(self._ask(node))
-                self._requests[request] = node
-                self._connections.detach(request)
-            wait_s = self._connections.wait_s(HEDGE_S)
-            done, _ = await asyncio.wait(self._requests, timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)
+                self._requests[self._index.ask(node, self._key)] = node
+            done, _ = await asyncio.wait(self._requests, timeout=self._index.hedge_s, return_when=asyncio.FIRST_COMPLETED)
             if not done:
+                self._index.connections.avoid(self._requests.values())
                 self._lookup.stalled()
-            for request in done:
-                self._collect(self._requests.pop(request), None if request.cancelled() else request.result())
+            for request in [each for each in self._requests if each in done]:
+                self._collect(self._requests.pop(request), request.result())
+            if not done or self._lookup.is_over:
+                self._widen()
 
-    async def _ask(self, node: NodeID) -> ProvidersReply | None:
-        timeout_s = self._connections.wait_s(TIMEOUT_S)
-        try:
-            raw = await self._client.get(node, self._path, max_bytes=REPLY_BYTES_MAX, timeout_s=timeout_s)
-            return decode(raw, ProvidersReply, max_bytes=REPLY_BYTES_MAX)
-        except DDSError as error:
-            log.debug("index node %s does not answer: %s", id_text(node), error.message)
-            return None
+    def _widen(self) -> None:
+        if self._may_widen:
+            self._lookup.widen()
 
-    def _collect(self, node: NodeID, reply: ProvidersReply | None) -> None:
-        if reply is None:
+    def _collect(self, node: NodeID, answer: Answer | None) -> None:
+        if answer is None:
             self._lookup.failed(node)
             return
-        self._directory.learn([each.record for each in reply.providers])
-        self._lookup.answered(node, self._directory.learn(reply.nearest), has_providers=bool(reply.providers))
-        if reply.providers:
-            self._answers.append(reply.providers)
+        nearest = [*answer.referrals, *self._index.nearest(self._key)]  # a reply omits those that the session knows by now
+        self._lookup.answered(node, nearest, has_providers=bool(answer.holders.listed))
+        if answer.holders.hinted or answer.holders.listed:
+            self._answers.append(answer.holders)

@@ -253,13 +253,6 @@ class Resolver:
         return max(valid, key=lambda each: (each.record.width == len(row.holders), each.publisher == encoder), default=None)
 
 
-def _holders_by_now(lookup: asyncio.Task[ContentProviders]) -> list[NodeID] | None:
-    """Return the lookup's holders, or None while it is running."""
-    if not lookup.done():
-        return None
-    return [] if lookup.cancelled() else lookup.result().holders
-
-
 def _learn_named(segment: Segment, row: SegmentRow) -> None:
     """A row lists the holders of one encoding by index, so it is ignored for an encoding of another width."""
     if segment.record.width == len(row.holders):

@@ -118,9 +118,7 @@ class Put:
             with surviving_outages():
                 manifest = await self._store(source, total_bytes, block_bytes, partial(self._publish, listed_name(source)))
             await asyncio.to_thread(self._remember, source, manifest)
-        # Not worth the round trips on a small network: holders announce it within seconds, and readers ask them directly.
-        if not (self.network.is_small and self.network.connections.is_distant):
-            await self.network.announce(manifest.content, self.manifest_holders)
+        await self.network.announce(manifest.content, self.manifest_holders)
         await self._announce_hooks()
         return self._result(manifest)
 

@@ -3,7 +3,7 @@
 protocol/announce.py decides when one is due, storage/node_state/announce_queue.py stores the queue, and wire/discovery.py
 defines the records.
 
-The DHT has room for only a sample, for older releases and for readers that know no index node. The provider index
+The DHT has room for only a sample, for older releases; under ledger rules 8 it gets no holdings. The provider index
 (provider_lists.py) lists everything that a node holds, and learns of changes through `on_stored`.
 
 DHT nodes keep values in memory, so mass restarts lose announcements long before they are due again. A few of this node's
@@ -104,6 +104,7 @@ class Announcer(Part):
         clock_ms: Callable[[], int] = wall_clock_ms,
     ) -> None:
         self.on_stored: Callable[[ProviderKey], None] = lambda _: None  # called for each new manifest and share
+        self.omits_holdings: Callable[[], bool] = lambda: False  # then only origins and edges are announced
         self._schedule = Schedule(seed, config.puts_per_s)
         self._key = key
         self._network = network
@@ -241,7 +242,12 @@ class Announcer(Part):
     def _add(self, announcement: Announcement, *, hinted: bool = False) -> None:
         self._note(announcement, self._schedule.first(self._clock_ms(), delay_ms=self._delay_ms(), hinted=hinted))
 
+    def _is_omitted(self, announcement: Announcement) -> bool:
+        return (announcement.code == SEGMENT_PROVIDER.code or announcement.detail == "manifest") and self.omits_holdings()
+
     def _note(self, announcement: Announcement, turn: Turn | None) -> None:
+        if self._is_omitted(announcement):
+            return
         if len(self._unwritten) < UNWRITTEN_MAX:
             self._unwritten[announcement.identity] = announcement, turn
         self._wake()
@@ -260,7 +266,7 @@ class Announcer(Part):
         now_ms = self._clock_ms()
         found = await asyncio.to_thread(queue.due, now_ms + REPEAT_MS_MAX, LOOKED_UP)
         said = [each.announcement for each in found if each.turn.lane is not Lane.NEW and each.turn.due_ms > now_ms]
-        known = await asyncio.gather(*(self._is_known(each) for each in said if not each.signed))
+        known = await asyncio.gather(*(self._is_known(each) for each in said if not each.signed and not self._is_omitted(each)))
         return 2 * sum(known) < len(known)
 
     async def _is_known(self, announcement: Announcement) -> bool:
@@ -316,6 +322,7 @@ class Announcer(Part):
         found = queue.due(now_ms, room) if room else []
         held = self._held([each.announcement for each in found])
         batch = [q for q, holds in zip(found, held, strict=True) if holds and not 0 < q.announcement.until_ms <= now_ms]
+        batch = [each for each in batch if not self._is_omitted(each.announcement)]
         if len(batch) < len(found):
             kept = {each.id for each in batch}
             queue.remove([each.announcement for each in found if each.id not in kept])

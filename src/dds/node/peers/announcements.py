@@ -11,20 +11,25 @@ import asyncio
 import logging
 import random
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from dds.node.part import Part
 from dds.node.peers.announce import Announcer
 from dds.primitives.cid import CID, CODEC_NAMES, cid_from_digest
-from dds.primitives.errors import FormatError
+from dds.primitives.errors import DDSError, FormatError
 from dds.primitives.ids import ID_BYTES, SegmentID
 from dds.protocol.announce import ANNOUNCEMENTS_MAX, Announcement
+from dds.protocol.providers import is_index_enough
 from dds.runtime.workers import NOW, Wait, Worker
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.node_state.announce_queue import KEPT_PERCENT, AnnounceQueue
 from dds.wire.discovery import CONTENT_PROVIDER, SEGMENT_PROVIDER
+
+if TYPE_CHECKING:
+    from dds.ledger_client.client import LedgerClient
 
 QUEUE_FILE: Final = "announce.sqlite"
 OLD_STATE_FILE: Final = "announce.state"
@@ -74,10 +79,13 @@ def still_held(store: FragmentStore, announcements: Sequence[Announcement]) -> l
 
 
 class HoldingsAnnouncer(Part):
-    """Offers what the store holds to the announcer, after the start and after each rebuild of its queue."""
+    """Offers what the store holds to the announcer, after the start and after each rebuild of its queue, unless the
+    ledger's rules make that unnecessary.
+    """
 
-    def __init__(self, store: FragmentStore, announcer: Announcer) -> None:
-        self._store, self._announcer = store, announcer
+    def __init__(self, store: FragmentStore, announcer: Announcer, ledger: LedgerClient | None = None) -> None:
+        self._store, self._announcer, self._ledger = store, announcer, ledger
+        announcer.omits_holdings = lambda: ledger is not None and is_index_enough(ledger.upgrade.version)
 
     def jobs(self) -> Mapping[str, Worker]:
         offered_at = None
@@ -85,7 +93,10 @@ class HoldingsAnnouncer(Part):
         async def offer() -> None:
             """At the start, and whenever the announcer's queue has been rebuilt."""
             nonlocal offered_at
-            if (rebuilds := self._announcer.rebuilds) != offered_at:
+            if self._ledger is not None and not self._announcer.omits_holdings():
+                with suppress(DDSError):
+                    await self._ledger.signed_networks()  # reads the rules, at most once an epoch
+            if (rebuilds := self._announcer.rebuilds) != offered_at and not self._announcer.omits_holdings():
                 await announce_all_held(self._store, self._announcer)
                 offered_at = rebuilds
 

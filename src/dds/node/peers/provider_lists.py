@@ -21,7 +21,7 @@ from typing import Final
 from dds.node.part import Part
 from dds.node.peers.host import PeerHost
 from dds.node.peers.index_node import IndexNode
-from dds.primitives.cid import CODEC_NAMES, cid_from_digest, digest_of
+from dds.primitives.cid import CID, CODEC_NAMES, cid_from_digest, digest_of
 from dds.primitives.errors import DDSError, PeerTimeout, PeerUnreachable
 from dds.primitives.ids import ID_BYTES, NodeID, id_text
 from dds.protocol.providers import Delivery, Outbox
@@ -44,6 +44,7 @@ from dds.wire.providers import (
     ProviderList,
     ProviderLists,
     bucket_of,
+    content_key,
     entry,
 )
 
@@ -53,6 +54,8 @@ ENTRIES_PER_REQUEST: Final = 8192  # a request ends with the list that reaches t
 RUNS_PER_REQUEST_MAX: Final = 1024  # ranges of buckets that are read for one request
 SENT_AT_ONCE: Final = 4
 ANNOTATED_KEYS_MAX: Final = 1 << 18  # between two rounds; they touch nearly every bucket by then
+LOGGED_POSTS_MAX: Final = 16_384  # that wait to be listed; the daily refresh covers any excess
+LIST_LOGGED_AFTER_MS: Final = 10 * 60_000  # until then the publisher's hint leads to a post, and a busy log is packed sooner
 
 SendLists = Callable[[NodeID, ProviderLists], Awaitable[None]]  # raises RemoteError
 _Source = Callable[[FragmentReader, bytes, bytes], Sequence[tuple[bytes, int]]]  # (identifier, index) between two identifiers
@@ -89,6 +92,7 @@ class ListSender(Part):
         self._news = asyncio.Event()
         self._paused_until_s = -inf
         self._annotated: list[ProviderKey] = []  # new pointers, which the store may not have filed yet
+        self._logged_ms: dict[CID, int] = {}  # when posts that are not listed yet arrived
 
     def jobs(self) -> Mapping[str, Worker]:
         wait = Wait(self._pace.poll_s, self._news, self._pace.gather_s)
@@ -98,6 +102,20 @@ class ListSender(Part):
         """Note that the store has new data under this key."""
         self._outbox.changed(bucket_of(key))
         self._news.set()
+
+    def logged(self, content: CID) -> None:
+        """Note a new post in a log. It is listed if it is still there after LIST_LOGGED_AFTER_MS."""
+        if len(self._logged_ms) < LOGGED_POSTS_MAX:
+            self._logged_ms.setdefault(content, self._clock_ms())
+
+    async def _still_logged(self) -> list[ProviderKey]:
+        now_ms, logs = self._clock_ms(), self.logs
+        due = [content for content, at_ms in self._logged_ms.items() if abs(now_ms - at_ms) >= LIST_LOGGED_AFTER_MS]
+        for content in due:
+            del self._logged_ms[content]
+        if not due or logs is None:
+            return []
+        return await asyncio.to_thread(lambda: [content_key(each) for each in due if logs.contents_between(each, each, 1)])
 
     def annotated(self, annotation: Annotation) -> None:
         """Note a new annotation. Fingerprints wait for the daily refresh, because the DHT has them for the first days."""
@@ -111,7 +129,7 @@ class ListSender(Part):
         is_behind = bool(keys)
         while is_behind:
             is_behind = await asyncio.to_thread(catch_up, self._store)
-        for bucket in set(map(bucket_of, keys)):
+        for bucket in set(map(bucket_of, keys + await self._still_logged())):
             self._outbox.changed(bucket)
         await gather_all([self._work() for _ in range(SENT_AT_ONCE)])
 

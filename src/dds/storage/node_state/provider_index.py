@@ -18,6 +18,7 @@ from dds.primitives.ids import NodeID
 from dds.primitives.units import KIB, MIB
 from dds.storage.disk.database import Database, Layout
 from dds.storage.disk.sqlite_file import SMALL_PAGE_BYTES, Durability
+from dds.storage.node_state.provider_hints import ProviderHints, add_hint_tables
 from dds.wire.providers import BUCKET_BYTES, LIST_LIFETIME_MS, ProviderKey, ProviderList, bucket_of, indices_in
 
 INDEX_VERSION: Final = 1
@@ -26,6 +27,7 @@ HOLDERS_MAX: Final = 8192  # twice the peer table
 HOLDER_BYTES_MAX: Final = 128 * MIB  # all buckets of a node with 8 million shares and as many manifests
 HOLDER_ROW_BYTES: Final = 2 * KIB  # charged for a holder's row, which has its node record
 LIST_ROW_BYTES: Final = 64  # charged for a list beside its entries
+HINTS_PART: Final = 2  # hints may take 1/N of the bound for lists, in addition
 EVICTED_AT_ONCE: Final = 64  # lists
 _HOLDER_BITS: Final = 40  # a list's id is its bucket, followed by its holder's number
 
@@ -42,6 +44,7 @@ _LAYOUT: Final = Layout(
     Durability.LOSABLE,
     INDEX_VERSION,
     _SCHEMA,
+    add_hint_tables,
     cache_kib=CACHE_KIB,
     is_derived=True,
     is_salvaged=False,
@@ -65,6 +68,7 @@ class ProviderIndex:
             ConfigError: it is from a newer release.
         """
         self._bytes_max, self._db = bytes_max, Database(path, _LAYOUT)
+        self.hints = ProviderHints(self._db, bytes_max // HINTS_PART)
         # as charged; the file takes up to twice as much
         self.size_bytes = self._db.run("measuring the provider index", self._totals)[0]
 

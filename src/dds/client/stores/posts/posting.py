@@ -156,8 +156,7 @@ class Posting:
             self._failed_ms = self._network.now_ms()
             return None
         notes += await asyncio.to_thread(self._remember, LoggedPost(position, new.manifest.content, entry, new.post))
-        if not self._network.is_small:  # on a small network, readers ask every node
-            await self._network.announce(new.manifest.content, taken.holders.preferred)
+        await self._network.announce(new.manifest.content, taken.holders.preferred)
         terms = prices.terms
         payment = payment or Payment(terms.contract, terms.price_now, terms.epochs, 0, 0, 0, 0, 0, ends_ms)
         copies = taken.holders.copies
