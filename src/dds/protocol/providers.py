@@ -196,8 +196,8 @@ class Lookup:
         self._passed_over: set[NodeID] = set()  # failed or slow
         self._has_found = False
 
-    def widen(self) -> None:
-        self._width = None
+    def widen(self, width: int | None = None) -> None:
+        self._width = width
 
     def _wanted(self) -> list[NodeID]:
         usable = [node for node in self._candidates if node not in self._passed_over] if len(self.asked) < ASKED_MAX else []

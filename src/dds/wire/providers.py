@@ -104,7 +104,7 @@ class Hint(Message, frozen=True):
 
 
 class IndexRequest(Message, frozen=True):
-    sought: Annotated[list[_Key], Meta(max_length=SOUGHT_KEYS_MAX)]
+    sought: Annotated[list[tuple[_Key, bool]], Meta(max_length=SOUGHT_KEYS_MAX)]  # and whether a fresh hint is enough
     hints: Annotated[list[Hint], Meta(max_length=HINTED_KEYS_MAX)]
     known: Annotated[bytes, Meta(max_length=TAGS_MAX * TAG_BYTES)]  # tags of node records that the reply omits, concatenated
 

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from dds.client.discovery import manifest_search, providers
+from dds.client.discovery import hints, manifest_search, providers
 from dds.client.read import sources
 from dds.node.peers.index_node import source_of
 from dds.node.peers.provider_lists import LIST_LOGGED_AFTER_MS
@@ -107,6 +107,31 @@ async def test_a_pack_takes_one_request_for_each_node_replaces_earlier_hints_and
         assert [each.node_id for each in reply.providers] == [nodes[1].node_id]
 
 
+async def test_a_busy_session_sends_second_copies_later_but_not_after_a_pack(tmp_path, monkeypatch):
+    monkeypatch.setattr(hints, "BUSY_GAP_S", HANG_S)
+    monkeypatch.setattr(hints, "DEFERRED_S", HANG_S)
+    monkeypatch.setattr("dds.client.discovery.network.ANNOUNCING_ENDS_S", HANG_S)
+    async with indexed(tmp_path, 2) as nodes:
+        async with reader(nodes) as network:
+            for content in (cid_of(b"first"), POST, packed := cid_of(b"packed")):
+                await network.announce(content, [node_id(1)])
+            assert network.client.total().requests == PROMPT_REPLICAS + 2
+            await network.announce_all({packed: [node_id(2)]})
+        for site in nodes:
+            assert [site.index._fresh_hint(content_key(each)) for each in (POST, packed)] == [node_id(1), node_id(2)]
+
+
+async def test_a_fresh_hint_does_not_hide_the_lists_of_the_only_index_node(tmp_path):
+    async with indexed(tmp_path, 1) as (site,), reader([site]) as network:
+        site.index._index.put(node_id(1), b"", one_list(), wall_clock_ms(), is_proven=True)
+        await network._hints.send(KEY, [node_id(2)])
+        search = network.search_providers(KEY)
+        for named in ([node_id(2)], [node_id(2), node_id(1)]):
+            await search.advance()
+            assert search.manifest_holders() == named
+        assert search.is_over
+
+
 async def test_a_publisher_follows_referrals_and_passes_over_dead_and_hung_nodes(tmp_path, monkeypatch):
     async with indexed(tmp_path, 12) as nodes:
         dead, hung, *_, farthest = keepers(nodes, POST)
@@ -148,14 +173,14 @@ async def test_a_holder_lists_a_post_only_if_it_stays_in_the_log(tmp_path):
 
 async def test_malformed_and_oversized_requests_are_refused(tmp_path):
     async with indexed(tmp_path, 1) as (site,), reader([site]) as network:
-        for sought, hints in [
-            ([KEY[1:]], []),
-            ([KEY] * (SOUGHT_KEYS_MAX + 1), []),
+        for sought, hinted in [
+            ([(KEY[1:], True)], []),
+            ([(KEY, True)] * (SOUGHT_KEYS_MAX + 1), []),
             ([], [(bytes(33), KEY)]),
             ([], [(bytes(32), KEY + b"x")]),
             ([], [(bytes(32), KEY * HINTED_KEYS_MAX), (bytes(32), KEY)]),
         ]:
-            body = msgspec.msgpack.encode((sought, hints, b""))
+            body = msgspec.msgpack.encode((sought, hinted, b""))
             with pytest.raises(PeerRefused) as refusal:
                 await network.client.post(site.node_id, INDEX_PATH, body, max_bytes=MIB, timeout_s=HANG_S)
             assert refusal.value.status == 400

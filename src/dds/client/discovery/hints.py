@@ -7,32 +7,86 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from math import inf
+from typing import Any, Final
 
 from dds.client.discovery.providers import IndexClient
 from dds.primitives.ids import NodeID
+from dds.protocol.providers import PROMPT_REPLICAS, REPLICAS, Lookup
+from dds.runtime.tasks import wait_for_event
 from dds.wire.providers import HINT_HOLDERS_MAX, HINTED_KEYS_MAX, Hint, ProviderKey
 
+BUSY_GAP_S: Final = 0.25  # a session with less time between two puts is busy
+DEFERRED_S: Final = 10.0  # for the second copies of a busy session's hints
+DEFERRED_KEYS_MAX: Final = 4096
 
-async def send_hints(index: IndexClient, holders: Mapping[ProviderKey, Sequence[NodeID]], replicas: int) -> set[ProviderKey]:
-    """Tell so many index nodes of each key who holds it. Returns the keys that none of them has taken."""
-    named = [(key, b"".join(nodes[:HINT_HOLDERS_MAX])) for key, nodes in sorted(holders.items()) if nodes]
-    missed = set(holders)
-    for at in range(0, len(named), HINTED_KEYS_MAX):
-        missed -= await _Delivery(index, dict(named[at : at + HINTED_KEYS_MAX]), replicas).run()
-    return missed
+_Planned = dict[ProviderKey, tuple[bytes, Lookup]]  # the holders, concatenated, and the search for the key's index nodes
+
+
+class HintSender:
+    """A session's hints. Its methods return the keys that no index node has taken.
+
+    A busy session waits for one index node only. Its second copies go out together later, unless a pack has replaced them.
+    """
+
+    def __init__(self, index: IndexClient, in_background: Callable[[Coroutine[Any, Any, None]], None]) -> None:
+        self._index, self._in_background = index, in_background
+        self._deferred: _Planned = {}
+        self._is_scheduled = False
+        self._sent_s = -inf
+        self._sending_deferred = asyncio.Lock()  # so that no older hint overtakes a pack's
+        self.closing = asyncio.Event()  # once it is set, deferred hints go out at once
+
+    async def send(self, key: ProviderKey, holders: Sequence[NodeID]) -> set[ProviderKey]:
+        before_s, self._sent_s = self._sent_s, asyncio.get_running_loop().time()
+        self._deferred.pop(key, None)
+        is_busy = self._sent_s - before_s < BUSY_GAP_S and len(self._deferred) < DEFERRED_KEYS_MAX
+        planned = self._plan({key: holders}, 1 if is_busy else PROMPT_REPLICAS)
+        if not await self._deliver(planned):
+            return {key}
+        if is_busy:
+            self._deferred |= planned
+            if not self._is_scheduled:
+                self._is_scheduled = True
+                self._in_background(self._send_deferred())
+        return set()
+
+    async def send_all(self, holders: Mapping[ProviderKey, Sequence[NodeID]]) -> set[ProviderKey]:
+        async with self._sending_deferred:
+            for key in holders:
+                self._deferred.pop(key, None)
+        return holders.keys() - await self._deliver(self._plan(holders, REPLICAS))
+
+    async def _send_deferred(self) -> None:
+        await wait_for_event(self.closing, DEFERRED_S)
+        async with self._sending_deferred:
+            planned, self._deferred, self._is_scheduled = self._deferred, {}, False
+            for _, lookup in planned.values():
+                lookup.widen(PROMPT_REPLICAS)
+            await self._deliver(planned)
+
+    def _plan(self, holders: Mapping[ProviderKey, Sequence[NodeID]], replicas: int) -> _Planned:
+        lookup = self._index.lookup
+        return {key: (b"".join(nodes[:HINT_HOLDERS_MAX]), lookup(key, replicas)) for key, nodes in holders.items() if nodes}
+
+    async def _deliver(self, planned: _Planned) -> set[ProviderKey]:
+        keys, taken = sorted(planned), set[ProviderKey]()
+        for at in range(0, len(keys), HINTED_KEYS_MAX):
+            taken |= await _Delivery(self._index, {key: planned[key] for key in keys[at : at + HINTED_KEYS_MAX]}).run()
+        return taken
 
 
 class _Delivery:
-    def __init__(self, index: IndexClient, holders: Mapping[ProviderKey, bytes], replicas: int) -> None:
-        self._index, self._holders = index, holders
-        self._lookups = {key: index.lookup(key, replicas) for key in holders}  # until they are over
+    def __init__(self, index: IndexClient, planned: _Planned) -> None:
+        self._index, self._holders = index, {key: holders for key, (holders, _) in planned.items()}
+        self._lookups = {key: lookup for key, (_, lookup) in planned.items()}  # until they are over
         self._requests: dict[asyncio.Future[list[NodeID] | None], tuple[NodeID, list[ProviderKey]]] = {}
         self._taken: set[ProviderKey] = set()
 
     async def run(self) -> set[ProviderKey]:
         self._continue(self._holders)
-        while self._lookups:
+        while self._lookups and self._requests:
             done, _ = await asyncio.wait(self._requests, timeout=self._index.hedge_s)
             if not done:
                 self._index.connections.avoid(node for node, _ in self._requests.values())

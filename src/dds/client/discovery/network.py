@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 from dds.client.discovery.connections import SMALL_NETWORK_NODES_MAX, WARM_NODES_MAX, Connections
 from dds.client.discovery.dht_guest import DhtGuest
 from dds.client.discovery.directory import Directory
+from dds.client.discovery.hints import HintSender
 from dds.client.discovery.providers import IndexClient, ProviderSearch
 from dds.client.discovery.retry import is_transient
 from dds.placement.roles import STORAGE_ROLES, storage_role
@@ -29,7 +30,7 @@ from dds.primitives.keys import SigningKey
 from dds.primitives.units import MIB
 from dds.protocol.addresses import is_loopback, is_private_daemon
 from dds.protocol.edge_choice import EdgeChoice
-from dds.protocol.providers import PROMPT_REPLICAS, REPLICAS, by_turns, is_index_enough
+from dds.protocol.providers import by_turns, is_index_enough
 from dds.protocol.ranking import NodeRanking
 from dds.runtime.tasks import gather_all
 from dds.storage.disk.clock import wall_clock_ms
@@ -129,6 +130,7 @@ class Network:
         self._directory = Directory(config, client, clock_ms)
         self._nodes = self._directory.records
         self._index = IndexClient(client, self._directory, self.connections)
+        self._hints = HintSender(self._index, self.in_background)
         self._remembered, self._cache, self._clock_ms = remembered, cache, clock_ms
         self._rechecking: asyncio.Task[None] | None = None
         self._was_offline = False
@@ -255,12 +257,13 @@ class Network:
             self._rechecking.cancel()
             await asyncio.gather(self._rechecking, return_exceptions=True)
         self._refreshed_ms = self.now_ms()  # prevents another recheck
-        await self.connections.close()
+        self._hints.closing.set()
         if self._announcing:
             _, late = await asyncio.wait(self._announcing, timeout=ANNOUNCING_ENDS_S)
             for task in late:
                 task.cancel()
             await asyncio.gather(*late, return_exceptions=True)
+        await self.connections.close()
         if self._link is not None:
             await self._link.stop()
         if self._lan is not None:
@@ -449,23 +452,20 @@ class Network:
 
     async def announce(self, content: CID, holders: Sequence[NodeID]) -> None:
         """Tell the provider index who holds the manifest, so that a stranger finds it before the holders list it."""
-        await self._announce({content: holders}, PROMPT_REPLICAS)
+        self._fall_back_on_dht({content: holders}, await self._hints.send(content_key(content), holders))
 
     async def announce_all(self, holders: Mapping[CID, Sequence[NodeID]]) -> bool:
         """Like `announce`, for objects that their holders list only with the daily refresh. It replaces this home's earlier
         hints. Returns False if the index lacks some, and the network is too large for readers to ask every node.
         """
-        return await self._announce(holders, REPLICAS)
+        missed = await self._hints.send_all({content_key(content): nodes for content, nodes in holders.items()})
+        self._fall_back_on_dht(holders, missed)
+        return not missed or self.is_small
 
-    async def _announce(self, holders: Mapping[CID, Sequence[NodeID]], replicas: int) -> bool:
-        from dds.client.discovery.hints import send_hints
-
-        missed = await send_hints(self._index, {content_key(content): nodes for content, nodes in holders.items()}, replicas)
+    def _fall_back_on_dht(self, holders: Mapping[CID, Sequence[NodeID]], missed: set[ProviderKey]) -> None:
         left = [each for each in holders.items() if not self._is_index_enough or content_key(each[0]) in missed]
-        if not left or self.is_small:
-            return True
-        self.in_background(self._announce_in_dht(left))
-        return not missed
+        if left and not self.is_small:
+            self.in_background(self._announce_in_dht(left))
 
     def in_background(self, work: Coroutine[Any, Any, None]) -> None:
         """Run an announcement in the background. Only `stop` waits for it."""

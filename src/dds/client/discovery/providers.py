@@ -49,7 +49,7 @@ class Answer(NamedTuple):
     referrals: list[NodeID]
 
 
-_Queue = dict[ProviderKey, asyncio.Future[Answer | None]]
+_Queue = dict[tuple[ProviderKey, bool], asyncio.Future[Answer | None]]
 
 
 class IndexClient:
@@ -66,10 +66,10 @@ class IndexClient:
     def nearest(self, key: bytes) -> list[NodeID]:
         return self._directory.ring.nearest(bucket_of(key), NEAREST_PER_REPLY_MAX)
 
-    def lookup(self, key: ProviderKey, width: int) -> Lookup:
-        """Plan a narrow lookup. It avoids nodes that were slow lately, and a handshake if it has the choice."""
+    def lookup(self, key: ProviderKey, width: int, among: int = 0) -> Lookup:
+        """Plan a narrow lookup. It avoids nodes that were slow lately, and a handshake if it may choose `among` so many."""
         known = self._directory.ring.nearest(bucket_of(key), ASKED_MAX)
-        spared = sorted(known[:PROMPT_REPLICAS], key=self.connections.cost)[width:]
+        spared = sorted(known[:among], key=self.connections.cost)[width:]
         return Lookup(bucket_of(key), known, width, {*spared, *filter(self.connections.is_avoided, known[:REPLICAS])})
 
     async def tell(self, node: NodeID, hints: list[Hint]) -> list[NodeID] | None:
@@ -83,14 +83,14 @@ class IndexClient:
             self._failed(node, error)
             return None
 
-    def ask(self, node: NodeID, key: ProviderKey) -> asyncio.Future[Answer | None]:
+    def ask(self, node: NodeID, key: ProviderKey, *, is_hint_enough: bool) -> asyncio.Future[Answer | None]:
         """Return the node's answer, or None if it fails. The future may be shared, so do not cancel it."""
         if node not in self._queues:
             queue = self._queues[node] = {}
             draining = asyncio.create_task(self._drain(node))
             draining.add_done_callback(lambda _: self._close(node, queue))  # also if it is cancelled before it starts
             self.connections.detach(draining)
-        return self._queues[node].setdefault(key, asyncio.get_running_loop().create_future())
+        return self._queues[node].setdefault((key, is_hint_enough), asyncio.get_running_loop().create_future())
 
     async def _drain(self, node: NodeID) -> None:
         queue, batch = self._queues[node], {}
@@ -101,7 +101,7 @@ class IndexClient:
                     for future, answer in zip(batch.values(), await self._ask_all(node, list(batch)), strict=True):
                         future.set_result(answer)
                 else:
-                    for key, future in batch.items():
+                    for (key, _), future in batch.items():
                         future.set_result(await self._ask_older_release(node, key))
         except DDSError as error:
             self._failed(node, error)
@@ -116,9 +116,10 @@ class IndexClient:
             if not future.done():
                 future.set_result(None)
 
-    async def _ask_all(self, node: NodeID, keys: Sequence[bytes]) -> list[Answer]:
+    async def _ask_all(self, node: NodeID, sought: Sequence[tuple[bytes, bool]]) -> list[Answer]:
+        keys = [key for key, _ in sought]
         known = self._directory.all_tags() or self._directory.tags(self._nearest_of(keys))
-        reply = await self._call(node, IndexRequest(list(keys), [], known))
+        reply = await self._call(node, IndexRequest(list(sought), [], known))
         if len(reply.holders) != len(keys):
             raise FormatError(f"{len(reply.holders)} answers for {len(keys)} keys")
         self._directory.learn(reply.records)
@@ -153,8 +154,9 @@ class ProviderSearch:
 
     def __init__(self, key: ProviderKey, index: IndexClient) -> None:
         self._key, self._index = key, index
-        self._lookup = index.lookup(key, 1)
+        self._lookup = index.lookup(key, 1, among=PROMPT_REPLICAS)
         self._may_widen = True
+        self._asked_briefly: set[NodeID] = set()  # these may answer with a fresh hint alone
         self._requests: dict[asyncio.Future[Answer | None], NodeID] = {}
         self._answers: list[KeyHolders] = []
 
@@ -195,7 +197,9 @@ class ProviderSearch:
     async def until(self, is_enough: Callable[[], object]) -> None:
         while not is_enough() and not self.is_over:
             for node in self._lookup.next_requests():
-                self._requests[self._index.ask(node, self._key)] = node
+                if self._may_widen:
+                    self._asked_briefly.add(node)
+                self._requests[self._index.ask(node, self._key, is_hint_enough=self._may_widen)] = node
             done, _ = await asyncio.wait(self._requests, timeout=self._index.hedge_s, return_when=asyncio.FIRST_COMPLETED)
             if not done:
                 self._index.connections.avoid(self._requests.values())
@@ -207,6 +211,7 @@ class ProviderSearch:
 
     def _widen(self) -> None:
         if self._may_widen:
+            self._may_widen = False
             self._lookup.widen()
 
     def _collect(self, node: NodeID, answer: Answer | None) -> None:
@@ -215,5 +220,9 @@ class ProviderSearch:
             return
         nearest = [*answer.referrals, *self._index.nearest(self._key)]  # a reply omits those that the session knows by now
         self._lookup.answered(node, nearest, has_providers=bool(answer.holders.listed))
+        if node in self._asked_briefly and answer.holders.hinted and not answer.holders.listed:
+            self._asked_briefly.remove(node)
+            self._lookup.asked.remove(node)  # if the hint is useless, the node is asked for all that it has
+            self._widen()
         if answer.holders.hinted or answer.holders.listed:
             self._answers.append(answer.holders)

@@ -12,8 +12,10 @@ import asyncio
 import logging
 import random
 import zlib
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import lru_cache
 from itertools import chain, islice
 from pathlib import Path
 from typing import Final
@@ -74,6 +76,8 @@ EXPIRE_EVERY_S: Final = 600.0
 EXPIRED_AT_ONCE: Final = 512  # buckets: a round takes 21 hours
 WRITE_HINTS_AFTER_S: Final = 30.0  # a transaction for each hint would cost more than its request
 UNWRITTEN_KEYS_MAX: Final = 1024
+FRESH_MS: Final = 10 * 60_000  # for this long, the latest hint of a key answers a first lookup without a thread or the disk
+FRESH_KEYS_MAX: Final = 8192
 
 CoHolders = Callable[[SegmentID], Awaitable[Sequence[tuple[int, NodeID]]]]  # (fragment index, node); empty if not known
 
@@ -82,10 +86,11 @@ def index_bytes_max(capacity_bytes: int) -> int:
     return min(max(capacity_bytes // INDEX_SHARE_OF_CAPACITY, INDEX_BYTES_MIN), INDEX_BYTES_MAX)
 
 
+@lru_cache(SOURCES)
 def source_of(address: str) -> int:
     """The group that is charged for hints from this address. One party easily has a /24 of IPv4, or a /48 of IPv6."""
     ip = parse_ip(address)
-    packed = b"" if ip is None else (getattr(ip, "ipv4_mapped", None) or ip).packed
+    packed = b"" if ip is None else ip.packed
     return zlib.crc32(packed[: 3 if len(packed) == 4 else 6]) % SOURCES
 
 
@@ -112,6 +117,7 @@ class IndexNode(Part):
         self._ring, self._ring_as_of = Ring(), (-1, -1)
         self._unwritten: list[ReceivedHint] = []  # oldest first
         self._unwritten_keys = 0
+        self._fresh = OrderedDict[bytes, tuple[int, bytes]]()  # by key: when its latest hint came, and the holders
         self._has_unwritten = asyncio.Event()
         self._expired_to = random.SystemRandom().randrange(0, BUCKETS, EXPIRED_AT_ONCE)
 
@@ -140,6 +146,7 @@ class IndexNode(Part):
         if self._index is not None:
             with suppress(StorageError):
                 await self._write_hints()
+            self._fresh.clear()
             index, self._index = self._index, None
             await asyncio.to_thread(index.close)
 
@@ -196,15 +203,22 @@ class IndexNode(Part):
 
     async def _answer(self, request: Request, asked: IndexRequest) -> IndexReply:
         ring, hinted = self.ring(), (key for hint in asked.hints for key in split(hint.keys, KEY_BYTES))
-        nearest = {key: ring.nearest(bucket_of(key), NEAREST_PER_REPLY_MAX) for key in chain(asked.sought, hinted)}
+        nearest = {key: ring.nearest(bucket_of(key), NEAREST_PER_REPLY_MAX) for key in chain(dict(asked.sought), hinted)}
         if asked.hints:
             own_id = self._peers.table.own_id
             await self._keep_hints(request, asked.hints, {key for key, nodes in nearest.items() if own_id in nodes})
-        holders, stored = await self._find([ProviderKey(key) for key in asked.sought]) if asked.sought else ([], {})
+        fresh = [self._fresh_hint(key) if is_hint_enough else None for key, is_hint_enough in asked.sought]
+        others = [ProviderKey(key) for (key, _), hint in zip(asked.sought, fresh, strict=True) if hint is None]
+        found, stored = await self._find(others) if others else ([], {})
+        holders = [found.pop(0) if hint is None else KeyHolders([hint], []) for hint in fresh]
         referrals = dict(islice(self._unknown(by_turns(nearest.values()), asked.known, {}), REFERRALS_MAX))
         named = (node for node in by_turns(map(_named, holders)) if node not in referrals)
         records = dict(islice(self._unknown(named, asked.known, stored), PROVIDERS_PER_REPLY_MAX))
         return IndexReply(holders, list(records.values()), list(referrals.values()))
+
+    def _fresh_hint(self, key: bytes) -> bytes | None:
+        at_ms, holders = self._fresh.get(key, (0, None))
+        return holders if abs(self._clock_ms() - at_ms) < FRESH_MS else None
 
     def _unknown(self, nodes: Iterable[NodeID], tags: bytes, stored: Mapping[NodeID, bytes]) -> Iterable[tuple[NodeID, bytes]]:
         """Yield the signed records of these nodes, except those whose tags the asker has sent."""
@@ -230,6 +244,9 @@ class IndexNode(Part):
                 self._unwritten.append(ReceivedHint(request.peer, source, expires_ms, hint.holders, keys))
                 self._unwritten_keys += len(keys)
                 self._has_unwritten.set()
+                self._fresh.update(dict.fromkeys(keys, (self._clock_ms(), hint.holders)))
+        while len(self._fresh) > FRESH_KEYS_MAX:
+            self._fresh.popitem(last=False)
 
     async def _write_hints(self) -> None:
         async with self._writing:
