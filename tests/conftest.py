@@ -23,6 +23,8 @@ from hypothesis import HealthCheck, settings
 
 from tests.support.effort import repeats
 
+ID_CHARS_MAX = 200
+
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
@@ -34,6 +36,11 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:  # under nohup; children inherit that, but no handler
     signal.signal(signal.SIGHUP, lambda *_: None)
+
+
+def pytest_make_parametrize_id(val: object, argname: str) -> str | None:
+    """Some inputs have megabytes. As part of a test's name they would be escaped by every worker and sent with every report."""
+    return f"long-{argname}" if isinstance(val, str | bytes) and len(val) > ID_CHARS_MAX else None
 
 
 def pytest_collectstart() -> None:

@@ -6,6 +6,7 @@ Shares nothing with the code under test, so that agreement means something.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cache
 
 POLYNOMIAL = 0x11D
 
@@ -22,6 +23,7 @@ def gf_multiply(a: int, b: int) -> int:
     return product
 
 
+@cache
 def gf_inverse(a: int) -> int:
     return next(b for b in range(1, 256) if gf_multiply(a, b) == 1)
 
@@ -34,9 +36,12 @@ def parity_fragments(k: int, m: int, slots: Sequence[bytes]) -> list[bytes]:
 
 
 def _row(factors: Sequence[int], slots: Sequence[bytes]) -> bytes:
-    total = bytearray(len(slots[0]))
+    total = 0
     for factor, slot in zip(factors, slots, strict=True):
-        table = bytes(gf_multiply(factor, value) for value in range(256))
-        for at, value in enumerate(slot.translate(table)):
-            total[at] ^= value
-    return bytes(total)
+        total ^= int.from_bytes(slot.translate(_products(factor)), "little")
+    return total.to_bytes(len(slots[0]), "little")
+
+
+@cache
+def _products(factor: int) -> bytes:
+    return bytes(gf_multiply(factor, value) for value in range(256))

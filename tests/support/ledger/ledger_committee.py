@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import lru_cache
 from typing import Any
 
 import msgspec
@@ -65,6 +66,11 @@ def small_params(**changes: Any) -> Params:
 def bitmap(numbers: Sequence[int]) -> bytes:
     whole = sum(1 << number for number in set(numbers))
     return whole.to_bytes((whole.bit_length() + 7) // 8, "little")
+
+
+@lru_cache(1 << 13)
+def _decoded(prefix: bytes, raw: bytes) -> object:
+    return msgspec.msgpack.decode(raw, type=BY_PREFIX[prefix].kind)
 
 
 class Ledger:
@@ -147,7 +153,7 @@ class Ledger:
         self.assert_money()
 
     def assert_money(self) -> None:
-        entries = [(key, msgspec.msgpack.decode(raw, type=BY_PREFIX[key[:1]].kind)) for key, raw in self.base.items()]
+        entries = [(key, _decoded(key[:1], raw)) for key, raw in self.base.items()]
         assert sum(held(entries).values()) == owed_to_all(self.state.chain)
 
     # -- what tests ask for and put there -------------------------------------------------------------------------------------

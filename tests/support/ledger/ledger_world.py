@@ -106,7 +106,6 @@ class World:
         self.genesis = self._genesis(rules)
         apply_genesis(self.state, self.genesis)
         self.watch = Watch(self.tables)
-        self.tree = BucketTree()
         self.time_ms = 0
         self.blocks: list[tuple[int, list[bytes]]] = [(0, [])]
         self.done: Counter[str] = Counter()  # transactions that were kept, by body
@@ -215,13 +214,13 @@ class World:
         self.watch.boundary(events, self._absorb())
 
     def _durable(self) -> None:
-        _keep(self.state, self.base, self.tree)
+        _keep(self.state, self.base)
         self.written = {}
 
     @property
     def root(self) -> bytes:
         """The app hash after the last block that was ended."""
-        return self.tree.root
+        return _root(self.base)
 
     def _absorb(self) -> dict[bytes, tuple[Any, Any]]:
         """What the last step changed: by key, the record before and after."""
@@ -246,19 +245,23 @@ class World:
 def root_of(genesis: Genesis, blocks: Sequence[tuple[int, Sequence[bytes]]]) -> bytes:
     """The app hash after these (time, transactions), through the machine's own door."""
     base: dict[bytes, bytes] = {}
-    state, tree = State(base), BucketTree()
+    state = State(base)
     apply_genesis(state, genesis)
-    _keep(state, base, tree)
+    _keep(state, base)
     for height, (time_ms, raws) in enumerate(blocks, start=1):
         apply_block(state, raws, Context(height, time_ms, sha256(height.to_bytes(8, "big")), hash_of(genesis)))
-        _keep(state, base, tree)
+        _keep(state, base)
+    return _root(base)
+
+
+def _root(base: dict[bytes, bytes]) -> bytes:
+    tree = BucketTree()
+    tree.update(base)
     return tree.root
 
 
-def _keep(state: State, base: dict[bytes, bytes], tree: BucketTree) -> None:
-    changes = state.changes()
-    tree.update(changes)
-    for key, value in changes.items():
+def _keep(state: State, base: dict[bytes, bytes]) -> None:
+    for key, value in state.changes().items():
         if value is None:
             base.pop(key, None)
         else:

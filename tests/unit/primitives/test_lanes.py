@@ -24,7 +24,7 @@ def test_rows_of_any_length_and_number_at_any_address(kernel):
     for width in (*range(1, 200), 3968, 50_000):
         for prefix in (b"", b"\x01", DATA[:33], DATA[:63]):
             count, start = (width + len(prefix)) % 19, width % 7
-            rows = [DATA[start + at * width :][:width] for at in range(count)] + [DATA[-width:]]
+            rows = [DATA[start + at * width : start + (at + 1) * width] for at in range(count)] + [DATA[-width:]]
             buffers = memoryview(DATA)[start : start + (count + 1) * width - 1], b"", bytearray(rows[-1])
             assert kernel.run(buffers, width, prefix) == b"".join(hashlib.sha256(prefix + row).digest() for row in rows)
     assert kernel.run((), 1, b"") == b""
