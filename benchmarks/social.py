@@ -123,7 +123,7 @@ async def dds_usage(bench: Bench, posts: Sequence[bytes], others: int) -> dict[s
     async with Client(bench.home.root) as author:
 
         async def put(post: bytes) -> None:
-            stored[(await author.put(post)).content] = post
+            stored[(await author.put(post, max_cost="1")).content] = post
 
         async def put_all(some: Sequence[bytes], others: int = 0) -> None:
             await each_of(some, put)

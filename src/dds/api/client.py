@@ -419,8 +419,10 @@ class Client:
         """Parse a link into its ContentID, path and key."""
         client, _ = self._opened()
         text = await self._follow(text)
-        link, public = parse_path(text), parse_path(text, is_public=True)
-        if link != public:  # CID/path#KEY, or a file name that only looks like it
+        link = parse_path(text)
+        if link.key and link != (
+            public := parse_path(text, is_public=True)
+        ):  # CID/path#KEY, or a file name that only looks like it
             with suppress(PrivateError):
                 await client.open(link.cid)
                 link = public

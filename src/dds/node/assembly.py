@@ -251,6 +251,8 @@ class Assembly:
             self._manifests.arrived(done.encoding.segment_id)
 
     def _published(self, manifest: Manifest, list_now: bool = True) -> None:
+        if manifest.members:  # its publisher announces them, and they go out with the next refresh
+            return
         if (annotation := annotation_of(manifest)) is None:
             self._context.announcer.announce_content(manifest.content, "manifest", list_now=list_now)
         elif self._lists is not None:

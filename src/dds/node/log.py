@@ -295,8 +295,7 @@ class LogKeeper(AnchorKeeper):
             ContentRefused: a post is on the denylist. FormatError: a post has no ContentID.
         """
         posts = _contents(batches)
-        for content in posts:
-            self._service.check_refused(content=content)
+        self._service.check_none_refused(posts)
         return posts
 
     def _is_denied(self, post: Post) -> bool:

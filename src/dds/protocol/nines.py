@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Iterable
+from functools import lru_cache
 from typing import Final
 
 from dds.erasure.geometry import Geometry
@@ -35,6 +36,7 @@ def nines_text(nines: float) -> str:
     return f"{nines:.1f} nines a year, if nodes fail independently, stay a year and are repaired in a day"
 
 
+@lru_cache(256)  # every post of a session asks the same
 def _loss(geometry: Geometry, live: int, waits: Waits) -> float:
     if live < geometry.k:
         return 1.0

@@ -60,8 +60,8 @@ class PackPublishing:
             return published
         async with using_segments(self.catalog):
             for segment, members, raw in await asyncio.to_thread(lambda: list(self._packs(objects))):
-                if keepers := await self._send(segment, raw):
-                    await self.network.announce_all({each.manifest.content: keepers for each in members})
+                keepers = await self._send(segment, raw)
+                if keepers and await self.network.announce_all({each.manifest.content: keepers for each in members}):
                     record = partial(self._record, segment, members, keepers)
                     await asyncio.to_thread(self.catalog.database.batch, "recording a pack", record)
                     published |= {each.put.source.key: each.manifest for each in members}

@@ -188,8 +188,8 @@ class NodeService:
         manifest = open_manifest(raw, self._network)
         self.check_refused(content=manifest.content)
         contents = member_contents(manifest)
-        for content in contents if sender == manifest.publisher else ():
-            self.check_refused(content=content)
+        if sender == manifest.publisher:
+            self.check_none_refused(contents)
         named = named_segments(manifest)
         held = [segment for segment, indices in zip(named, self._store.holding(named), strict=True) if indices]
         if not held and self._rank_of(manifest.content, manifest.publisher) == Rank.ALONE:
@@ -301,6 +301,11 @@ class NodeService:
         """
         if self._refused is not None:
             self._refused.check(content=content, segment=segment)
+
+    def check_none_refused(self, contents: Sequence[CID]) -> None:
+        """Like `check_refused`, for many objects."""
+        for content in contents if self._refused is not None and contents and self._refused.look() else ():
+            self.check_refused(content=content)
 
     def _check_fragment(self, root: FragmentRoot) -> None:
         """Like `check_refused`, for a fragment's segment."""

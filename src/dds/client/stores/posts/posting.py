@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -41,11 +41,14 @@ from dds.ledger_client.outage import surviving_outages
 from dds.placement.content_type import content_type
 from dds.placement.policy import Facts
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, LogFenced, LogFull, NotEnoughNodes, NotFoundError
+from dds.primitives.ids import NodeID
 from dds.primitives.money import format_tokens
 from dds.primitives.text import valid_name
 from dds.protocol.log_anchor import anchor_bytes
 from dds.protocol.nines import stated_nines
 from dds.protocol.quote import packed_bytes_max, segments_of
+from dds.runtime.coalescing import Coalescer, in_one_thread
+from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.daemon_records import Private
 from dds.storage.trees.source import SourceOptions
@@ -90,6 +93,10 @@ class Posting:
         self._prices: _Prices | None = None
         self._failed_ms = self._packs = 0
         self._paying, self._packing = asyncio.Lock(), asyncio.Lock()
+        own = network.connections.detach  # concurrent puts stay in step through these, and so share their batch in the log
+        self._checking = Coalescer[Callable[[], bool], bool](in_one_thread, own)
+        self._making = Coalescer[Callable[[], NewPost | None], NewPost | None](in_one_thread, own)
+        self._finishing = Coalescer(self._finish, own)
 
     async def put(
         self,
@@ -122,7 +129,7 @@ class Posting:
         """See `ClientSession.post`. It neither encrypts, nor pays for the anchor."""
         if len(data) > POST_BYTES_MAX or not self._log.is_open or not may_share(options) or options.private or options.key_of:
             return None
-        if options.private is None and await asyncio.to_thread(self._catalog.care.is_guarded, name):
+        if options.private is None and await self._checking(partial(self._catalog.care.is_guarded, name)):
             return None
         choice = await self._storing.choose(Facts(name, "file", content_type(name), len(data)), options, is_one_block=True)
         asking = choice.warning(confirm)
@@ -151,7 +158,7 @@ class Posting:
         started, now_ms = time.monotonic(), self._network.now_ms()
         if abs(now_ms - self._failed_ms) < PAUSE_MS:
             return None
-        if (new := await asyncio.to_thread(self._make, source, options, now_ms)) is None:
+        if (new := await self._making(partial(self._make, source, options, now_ms))) is None:
             return None
         if not self._log.is_open:
             self._network.connections.detach(asyncio.create_task(self._log.open()))  # its round trips overlap the ledger's
@@ -173,13 +180,19 @@ class Posting:
             log.info("the log of posts cannot be used, so this put stores a segment: %s", error.message)
             self._failed_ms = self._network.now_ms()
             return None
-        notes += await asyncio.to_thread(self._remember, LoggedPost(position, new.manifest.content, entry, new.post))
-        await self._network.announce(new.manifest.content, taken.holders.preferred)
+        notes += await self._finishing((LoggedPost(position, new.manifest.content, entry, new.post), taken.holders.preferred))
         terms = prices.terms
         payment = payment or Payment(terms.contract, terms.price_now, terms.epochs, 0, 0, 0, 0, 0, ends_ms)
         copies = taken.holders.copies
         nines = stated_nines([(Geometry(1, copies - 1), copies)], terms.params, len(self._network.storing_nodes()))
         return replace(self._result(new, taken, time.monotonic() - started), notes=notes, payment=payment, nines=nines)
+
+    async def _finish(self, posts: list[tuple[LoggedPost, Sequence[NodeID]]]) -> list[list[str]]:
+        """Record and announce appended posts, each with its holders. Returns the notes of each."""
+        batch = self._catalog.database.batch
+        notes = await asyncio.to_thread(batch, "recording posts", lambda: [self._remember(post) for post, _ in posts])
+        await gather_all([self._network.announce(post.content, holders) for post, holders in posts])
+        return notes
 
     def _remember(self, post: LoggedPost) -> list[str]:
         """Record the post in the home, and return notes for the user."""
