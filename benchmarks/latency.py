@@ -31,6 +31,8 @@ PAGE_FILES = 30
 FILE_BYTES = (2_000, 30_000)
 IDLE_S = 90  # longer than any idle timeout of a connection
 READ_ROUND_TRIPS_MAX, PUT_ROUND_TRIPS_MAX, PAGE_RATIO_MAX = 4, 8, 2
+AUTHORS, POSTS_EACH, TIMELINE_ROUND_TRIPS_MAX = 10, 5, 6
+SETTLING_S = 15  # nodes list new segments meanwhile, on the same cores
 
 
 @dataclass(frozen=True)
@@ -95,6 +97,21 @@ class Benchmark:
         return [self.unread.pop() for _ in range(self.runs)]
 
 
+def timelines(community: Community, link: Link, runs: int) -> Iterator[Row]:
+    """An author's first two posts get segments of their own, and are not part of the timeline."""
+    authors, reader = [community.creator(f"author{at}") for at in range(AUTHORS)], community.creator("reader", link)
+    posts = [[content for _, content in _client(each, "session", 0, *["put"] * (2 + POSTS_EACH))] for each in authors]
+    timeline = [content for own in posts for content in own[2:]]
+    for where in ("in their logs", "packed"):
+        for author in authors if where == "packed" else ():
+            author.dds("compact", "--yes")
+        time.sleep(SETTLING_S)
+        seconds = [_client(reader, "timeline", posts[0][0], *timeline) for _ in range(runs)]
+        yield Row(
+            f"{len(timeline)} posts by {AUTHORS} authors, {where}", seconds, TIMELINE_ROUND_TRIPS_MAX * link.rtt_ms / 1000
+        )
+
+
 def _timed(host: Host, *argv: str) -> float:
     began = time.monotonic()
     host.dds(*argv)
@@ -136,6 +153,7 @@ def main() -> int:
     parser.add_argument("--mbit", type=float, default=0, help="in each direction; default: unlimited")
     parser.add_argument("--loss-percent", type=float, default=0)
     parser.add_argument("--runs", type=int, default=5)
+    parser.add_argument("--timeline", action="store_true", help="instead, read the posts of several authors at once")
     given = parser.parse_args()
     if min(given.nodes, given.rtt_ms, given.runs) < 1:
         parser.error("--nodes, --rtt-ms and --runs must be positive")
@@ -143,10 +161,11 @@ def main() -> int:
         parser.error(reason)
     link, is_missed = Link(given.mbit, given.mbit, given.rtt_ms, given.loss_percent), False
     with tempfile.TemporaryDirectory(prefix="dds-lab-") as directory, Lab(Path(directory)) as lab:
-        benchmark = Benchmark(found(lab, given.nodes), link, given.runs)
+        community = found(lab, given.nodes)
+        rows = timelines(community, link, given.runs) if given.timeline else Benchmark(community, link, given.runs).rows()
         print(f"\n| {given.nodes} nodes, {given.rtt_ms} ms | median, s | slowest, s | median, round trips | target, s |")
         print("|---|---|---|---|---|")
-        for row in benchmark.rows():
+        for row in rows:
             print(_line(row, given.rtt_ms), flush=True)
             is_missed |= 0 < row.target_s < median(row.seconds)
     return int(is_missed)

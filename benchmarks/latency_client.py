@@ -62,9 +62,20 @@ async def session(idle_s: str, *steps: str) -> None:
     print(json.dumps(results))
 
 
+async def timeline(*contents: str) -> None:
+    """Read all at once. Prints the seconds."""
+    from dds.api.client import Client
+
+    async with Client() as client:
+        await client.read(contents[0])  # loads the code
+        began = time.monotonic()
+        assert {len(each) for each in await asyncio.gather(*map(client.read, contents[1:]))} == {POST_BYTES}
+        print(time.monotonic() - began)
+
+
 if __name__ == "__main__":
     program, *arguments = sys.argv[1:]
-    if program == "session":
-        asyncio.run(session(*arguments))
+    if program in ("session", "timeline"):
+        asyncio.run((session if program == "session" else timeline)(*arguments))
     else:
         (serve if program == "serve" else browse)(*arguments)

@@ -2,7 +2,6 @@
 
 import json
 import os
-import random
 import subprocess
 import sys
 import time
@@ -12,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
+import numpy
 import pytest
 
 from dds.devnet.guard import guard
@@ -176,10 +176,10 @@ def running_origin(dds: Program) -> Iterator[Daemon]:
 
 def write_random(path: Path, size: int, *, seed: int) -> Path:
     """A file of incompressible bytes, the same for the same seed."""
-    source = random.Random(seed)
+    source = numpy.random.default_rng(seed)
     with path.open("wb") as file:
         for at in range(0, size, 1 << 20):
-            file.write(source.randbytes(min(1 << 20, size - at)))
+            file.write(source.bytes(min(1 << 20, size - at)))
     return path
 
 

@@ -16,7 +16,7 @@ from dds.node.keep.folds import Folds
 from dds.node.keep.garbage_collector import keep_without_ledger
 from dds.node.keep.manifest_keeper import ManifestKeeper
 from dds.node.keep.routes import NodeRoutes, RouteHooks
-from dds.node.keep.service import CommitResult, NodeService
+from dds.node.keep.service import CommitResult, NodeService, named_segments
 from dds.node.keep.staging import StagingQuota
 from dds.node.keep.upkeep import StoreKeeper, pace_for
 from dds.node.part import Part
@@ -248,12 +248,13 @@ class Assembly:
         if done.manifest is not None:
             self._published(done.manifest, is_prompt or not hinted)
         elif self._manifests is not None:
-            self._manifests.arrived(done.encoding.segment_id)
+            self._manifests.arrived(done.encoding.segment_id, is_repair=done.is_repair)
 
     def _published(self, manifest: Manifest, list_now: bool = True) -> None:
         if manifest.members:  # its publisher announces them, and they go out with the next refresh
-            return
-        if (annotation := annotation_of(manifest)) is None:
+            if self._manifests is not None:
+                self._manifests.packed(named_segments(manifest)[0])
+        elif (annotation := annotation_of(manifest)) is None:
             self._context.announcer.announce_content(manifest.content, "manifest", list_now=list_now)
         elif self._lists is not None:
             self._lists.annotated(annotation)

@@ -7,6 +7,7 @@ import pytest
 
 from dds import Client
 from dds.api import incoming
+from dds.client.read.fetcher import Fetcher
 from dds.node.keep.manifest_exchange import file_all
 from dds.node.keep.manifest_keeper import ManifestKeeper
 from dds.primitives.cid import cid_text, parse_cid
@@ -28,7 +29,7 @@ async def packed_posts(here, count, size=2000):
     return posts, segment, [node for node in here.paid.nodes if node.store.holding([segment])[0]]
 
 
-async def test_a_pack_has_one_manifest_and_its_other_posts_cost_a_reader_one_request(tmp_path):
+async def test_a_pack_has_one_manifest_and_its_other_posts_cost_a_reader_one_request(tmp_path, monkeypatch):
     async with world(tmp_path) as here:
         posts, segment, holders = await packed_posts(here, 12, 9000)
         for node in holders:
@@ -44,8 +45,11 @@ async def test_a_pack_has_one_manifest_and_its_other_posts_cost_a_reader_one_req
             assert await (await here.stranger.open(content)).read(0, None) == posts[content]
             return here.stranger.network.client.total().requests - before
 
-        first, *others, last = posts
-        assert await requests_to_read(first) >= 3
+        first, second, *others, last = posts
+        indexes, load = [], Fetcher.index
+        monkeypatch.setattr(Fetcher, "index", lambda *args: indexes.append(1) or load(*args))
+        await asyncio.gather(requests_to_read(first), requests_to_read(second))
+        assert len(indexes) == 1
         assert min([await requests_to_read(each) for each in others]) == 1  # a slow node adds a hedge
 
         known = here.stranger._contents.kept.packs._packs[segment]

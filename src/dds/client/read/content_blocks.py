@@ -230,8 +230,6 @@ class ContentBlocks:
                 if segment.entries is None:
                     segment = await self._load_index(segment)
                     self._make_room()
-                    if self._kept.packs is not None:
-                        self._kept.packs.add(self.found.manifest, segment)
             self._loading.pop(row.segment_id, None)
         return segment
 
@@ -252,7 +250,10 @@ class ContentBlocks:
     async def _load_index(self, segment: Segment) -> Segment:
         for _ in range(RECORDS_TRIED_MAX):
             try:
-                await self._fetcher.index(segment)
+                if self._kept.packs is None:
+                    await self._fetcher.index(segment)
+                else:
+                    await self._kept.packs.load_index(self.found.manifest, segment, self._fetcher)
             except (NotEnoughFragments, IntegrityError):
                 other = await self._other(segment)
                 if other is None:

@@ -6,6 +6,7 @@ Source: docs/spec/reading.md, "Files that stay open".
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from typing import Final
 
@@ -17,6 +18,7 @@ from dds.primitives.errors import DDSError, NotFoundError
 from dds.primitives.ids import SegmentID
 from dds.primitives.units import MIB
 from dds.wire.manifest import Manifest
+from dds.wire.segment import INDEX_ROW_BYTES
 
 ENTRIES_MAX: Final = 32_768  # about 100 full packs, and 15 MB
 PACKS_MAX: Final = 512
@@ -28,13 +30,28 @@ class KnownPacks:
         self._packs: dict[SegmentID, Segment] = {}  # oldest first
         self._by_block: dict[CID, Segment] = {}
         self._entries = 0
+        self._loading: dict[bytes, asyncio.Event] = {}  # by encoding record
 
-    def add(self, manifest: Manifest, segment: Segment) -> None:
-        """Keep a segment with its index, if it has all of this small object and at least as many other blocks."""
-        body = manifest.body
-        if len(body.segments) != 1 or manifest.dag_bytes > MEMBER_BYTES_MAX or segment.segment_id in self._packs:
+    async def load_index(self, manifest: Manifest, segment: Segment, fetcher: Fetcher) -> None:
+        """Load the segment's index; concurrent reads from a pack share one download. Raises as `Fetcher.index`."""
+        if not _is_pack(manifest, segment):
+            await fetcher.index(segment)
             return
-        if len(segment.by_cid) <= 2 * sum(run.count for run in body.runs):
+        if (other := self._loading.get(segment.encoding)) is not None:
+            await other.wait()
+        if (known := self._packs.get(segment.segment_id)) is not None:
+            segment.entries, segment.by_cid = known.entries, known.by_cid
+            return
+        loaded = self._loading[segment.encoding] = asyncio.Event()
+        try:
+            await fetcher.index(segment)
+            self._add(segment)
+        finally:
+            self._loading.pop(segment.encoding, None)
+            loaded.set()
+
+    def _add(self, segment: Segment) -> None:
+        if segment.segment_id in self._packs:  # under another encoding
             return
         self._packs[segment.segment_id] = segment
         self._by_block.update(dict.fromkeys(segment.by_cid, segment))
@@ -53,6 +70,12 @@ class KnownPacks:
     def source(self, content: CID, fetcher: Fetcher) -> PackedBlocks | None:
         segment = self._by_block.get(content)
         return None if segment is None else PackedBlocks(self, segment, content, fetcher)
+
+
+def _is_pack(manifest: Manifest, segment: Segment) -> bool:
+    """Whether the segment has all of a small object, and more blocks of others."""
+    blocks, own = segment.record.index_bytes // INDEX_ROW_BYTES, sum(run.count for run in manifest.body.runs)
+    return len(manifest.body.segments) == 1 and manifest.dag_bytes <= MEMBER_BYTES_MAX and blocks > 2 * own
 
 
 class PackedBlocks:

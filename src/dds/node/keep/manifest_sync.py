@@ -100,7 +100,7 @@ class SyncParts:
 class ManifestSync(Part):
     def __init__(self, parts: SyncParts, now_ms: Callable[[], int] = wall_clock_ms) -> None:
         self._parts, self._now_ms = parts, now_ms
-        self._fresh: set[SegmentID] = set()
+        self._fresh: dict[SegmentID, bool] = {}  # whether it came from a repair
         self._unanswered: dict[SegmentID, int] = {}  # arrivals for which no holder answered -> retries left
         self._arrived = asyncio.Event()
         self._step = self._step_now() - 1  # the last completed step
@@ -114,15 +114,20 @@ class ManifestSync(Part):
             "manifests-round": Worker(self.step, Wait(STEP_S)),
         }
 
-    def arrived(self, segment: SegmentID) -> None:
+    def arrived(self, segment: SegmentID, *, is_repair: bool = False) -> None:
         """Note a share that was committed without a manifest."""
         if len(self._fresh) < FRESH_MAX:
-            self._fresh.add(segment)
+            self._fresh[segment] = is_repair
             self._arrived.set()
+
+    def packed(self, segment: SegmentID) -> None:
+        """Note a pack's manifest. If the share has just come from a put, the other holders have nothing more."""
+        if not self._fresh.get(segment, True):
+            del self._fresh[segment]
 
     async def reconcile_fresh(self) -> None:
         """`step` retries what fails here."""
-        fresh, self._fresh = self._fresh, set()
+        fresh, self._fresh = self._fresh, {}
         await self._reconcile_arrivals(dict.fromkeys(fresh, RETRIES_MAX))
 
     async def _reconcile_arrivals(self, retries: Mapping[SegmentID, int]) -> None:
