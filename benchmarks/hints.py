@@ -32,7 +32,7 @@ POSTS: Final = 2000
 AT_ONCE: Final = 8
 PACK_POSTS: Final = 300
 EPOCH_MS: Final = 3_600_000
-SETTLE_S: Final = 40.0
+SETTLE_S: Final = 80.0
 IDLE_S: Final = 30.0
 
 
@@ -50,15 +50,18 @@ async def _measure(bench: Bench, posts: Sequence[CID]) -> list[Row]:
         await work
         return sum(sum(each.cpu_times()[:2]) for each in processes) - before_s, time.monotonic() - began_s
 
-    rows, idle_cores = [], (await cost(asyncio.sleep(IDLE_S)))[0] / IDLE_S
+    rows, measured = [], []
     for name, work in (("announcing a post", _announce), ("looking it up", _look_up)):
         async with open_client(bench.home) as client:
             before = client.network.client.total()
             cpu_s, wall_s = await cost(work(client.network, posts))
             after = client.network.client.total()
         moved = after.sent_bytes + after.received_bytes - before.sent_bytes - before.received_bytes
+        measured.append((name, cpu_s, wall_s, after.requests - before.requests, moved))
+    idle_cores = (await cost(asyncio.sleep(IDLE_S)))[0] / IDLE_S  # last: a young network is busier
+    for name, cpu_s, wall_s, requests, moved in measured:
         rows.append(Row(f"{name}: CPU", 1000 * (cpu_s - idle_cores * wall_s) / len(posts), "ms"))
-        rows.append(Row(f"{name}: requests", (after.requests - before.requests) / len(posts), ""))
+        rows.append(Row(f"{name}: requests", requests / len(posts), ""))
         rows.append(Row(f"{name}: bodies", moved / len(posts), "B"))
     return rows
 

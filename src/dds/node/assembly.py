@@ -118,7 +118,7 @@ class Assembly:
         pace = replace(
             pace_for(config.trash_window_s), scrub_period_s=config.scrub_period_s, scrub_round_s=config.scrub_round_s
         )
-        providers = make_provider_index(context, audits)
+        providers = make_provider_index(context, audits, own_client)
         self._lists = next((each for each in providers if isinstance(each, ListSender)), None)
         if self._lists is not None:
             self._lists.logs = context.logs

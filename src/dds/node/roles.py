@@ -197,12 +197,13 @@ def make_asking(node: NodeContext, audits: NodeAudits | None) -> Part | None:
     return AskFollower(node.key, node.files, audits.ledger)
 
 
-def make_provider_index(node: NodeContext, audits: NodeAudits | None) -> list[Part]:
+def make_provider_index(node: NodeContext, audits: NodeAudits | None, client: OwnClient | None = None) -> list[Part]:
     """A storage node keeps a part of the provider index, and lists its own holdings there."""
     if not node.stores:
         return []
     from dds.node.peers.index_node import IndexNode, index_bytes_max
     from dds.node.peers.provider_lists import ListSender
+    from dds.node.peers.ring_walk import RingWalk
 
     co_holders = None
     if audits is not None:
@@ -213,7 +214,10 @@ def make_provider_index(node: NodeContext, audits: NodeAudits | None) -> list[Pa
     sender = ListSender(node.store, index, node.peers, node.questions.send_lists)
     node.announcer.on_stored = sender.changed
     node.metrics.gauge("dds_provider_index_bytes", "Bytes of provider lists stored for other nodes.", lambda: index.size_bytes)
-    return [index, sender]
+    if client is None:
+        return [index, sender]
+    sender.walk = RingWalk(node.peers, index, client.network)
+    return [index, sender, sender.walk]
 
 
 def make_garbage_collector(node: NodeContext, audits: NodeAudits | None) -> GarbageCollector | None:

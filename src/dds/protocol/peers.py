@@ -7,6 +7,7 @@ Computer Networks 53 (2009).
 A peer is *proven* once a request to it has succeeded under its own key. Unproven peers never displace proven ones, and have a
 quota per source (the DHT, or the peer that reported them). Over the quota, those with the smallest hash under a secret seed
 stay, so arriving often or late does not help. A source that sends a thousand Sybils per honest node spoils only its own quota.
+A full table still admits landmarks (landmarks.py), under a quota of their own; each displaces a peer only once it is proven.
 
 Health changes only with this node's own requests and probes, never with reports from others:
 
@@ -26,7 +27,9 @@ from typing import Final
 from dds.primitives.errors import FormatError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID
+from dds.protocol.landmarks import COMPLETE_BELOW_NODES, PARTIAL_ABOVE_NODES, estimated_nodes, is_landmark
 from dds.wire.discovery import NODE, Claim, NodeRecord, is_current, is_signed, parse_record
+from dds.wire.providers import is_index_node
 
 PEERS_MAX: Final = 4096
 UNPROVEN_PER_SOURCE_MAX: Final = 256
@@ -37,6 +40,7 @@ SUSPECT_AFTER: Final = 2
 HEALTHY_AFTER: Final = 2
 LATENCY_WEIGHT: Final = 0.25  # of the newest sample in the moving average
 FROM_DHT: Final = b"dht"
+FROM_RING: Final = b"ring"  # landmarks
 FROM_CALLER: Final = b"caller"  # nodes that push their own records share one quota, since keys cost nothing
 
 
@@ -127,6 +131,8 @@ class PeerTable:
         self._worst: dict[bytes, NodeID] = {}  # per source, the next unproven peer to evict; absent: not computed
         self._probes: list[tuple[int, NodeID]] = []
         self._last_ok_ms = 0  # of any peer
+        self._members: list[NodeID] | None = None  # the index nodes that answer, sorted; None: not computed
+        self._is_partial = False
 
     def __len__(self) -> int:
         return len(self._peers)
@@ -136,6 +142,23 @@ class PeerTable:
 
     def get(self, node_id: NodeID) -> Peer | None:
         return self._peers.get(node_id)
+
+    @property
+    def is_partial(self) -> bool:
+        """Whether the network is too large for every node to know all others. Only peers that answer count."""
+        self._ring()
+        return self._is_partial
+
+    def _ring(self) -> list[NodeID]:
+        if self._members is None:
+            answering = [peer for peer in self._peers.values() if peer.answers]
+            self._members = sorted(peer.node_id for peer in answering if peer.record and is_index_node(peer.record))
+            nodes = max(len(answering), estimated_nodes(self.own_id, self._members))
+            self._is_partial = nodes > (COMPLETE_BELOW_NODES if self._is_partial else PARTIAL_ABOVE_NODES)
+        return self._members
+
+    def _is_landmark(self, record: NodeRecord | None) -> bool:
+        return record is not None and is_index_node(record) and is_landmark(self.own_id, NodeID(record.node_id), self._ring())
 
     def pin(self, node_id: NodeID, addresses: Iterable[str], now_ms: int) -> None:
         """Add a bootstrap or remembered node, which is never evicted or expired."""
@@ -172,6 +195,8 @@ class PeerTable:
         if known is not None and known.record is not None and claim.record.seq < known.seq + REFRESH_MS_MIN:
             return Verdict.FLOODED
         priority = tagged_hash(b"dds/peer-sample/v1", self._seed, node_id)
+        if known is None and len(self._peers) >= PEERS_MAX and self._is_landmark(claim.record):
+            source = FROM_RING
         if known is None and not self._has_room(source, priority):
             return Verdict.FULL
         if not is_signed(claim, NODE, self.network):
@@ -201,13 +226,25 @@ class PeerTable:
         peer = self._peers.get(node_id)
         if peer is None:
             return None
+        if ok != peer.answers:
+            self._members = None
         if ok:
             self._after_own_outage(peer, now_ms)
             self._succeeded(peer, now_ms, latency_s)
         else:
             self._failed(peer, now_ms)
         self._plan(peer, now_ms)
+        self._trim()
         return peer.health
+
+    def _trim(self) -> None:
+        """Make up for a landmark that was proven in a full table: drop the least useful peer that is not one."""
+        if len(self._peers) - len(self._unproven.get(FROM_RING, ())) > PEERS_MAX:
+            worst = sorted(self._peers.values(), key=lambda peer: (peer.failures, _preference(peer)), reverse=True)
+            for peer in worst:
+                if not peer.pinned and (peer.failures or not self._is_landmark(peer.record)):
+                    self._remove(peer)
+                    return
 
     def _after_own_outage(self, peer: Peer, now_ms: int) -> None:
         """If several peers failed and none answered meanwhile, this node's own link was down: forget those failures."""
@@ -259,6 +296,8 @@ class PeerTable:
         return [peer.node_id for peer in gone]
 
     def _is_over(self, peer: Peer, now_ms: int) -> bool:
+        if peer.health is Health.LOST and len(self._peers) >= PEERS_MAX:
+            return True
         if peer.proven:
             failing_since_ms = peer.failing_since_ms if peer.failures else None
             return failing_since_ms is not None and now_ms - failing_since_ms > self.policy.forget_after_ms
@@ -304,6 +343,8 @@ class PeerTable:
 
     def stalest(self, now_ms: int) -> NodeID | None:
         """The peer whose record is most overdue for renewal, if any: the DHT is not delivering it."""
+        if self.is_partial:  # then only probes and exchanges renew records
+            return None
         stale = [peer for peer in self._peers.values() if not peer.failures and 0 <= peer.seq < now_ms - STALE_AFTER_MS]
         return min(stale, key=lambda peer: (not peer.proven, peer.seq)).node_id if stale else None
 
@@ -352,13 +393,13 @@ class PeerTable:
     def _has_room(self, source: bytes, priority: bytes) -> bool:
         if len(self._unproven.get(source, ())) >= _quota(source):
             return priority < self._first_to_go(source).priority
-        return len(self._peers) < PEERS_MAX or bool(self._unproven)
+        return len(self._peers) < PEERS_MAX or source == FROM_RING or any(each != FROM_RING for each in self._unproven)
 
     def _make_room(self, source: bytes) -> None:
         if len(self._unproven.get(source, ())) >= _quota(source):
             self._remove(self._first_to_go(source))
-        elif len(self._peers) >= PEERS_MAX:
-            largest = max(self._unproven, key=lambda each: (len(self._unproven[each]), each))
+        elif len(self._peers) >= PEERS_MAX and source != FROM_RING:
+            largest = max(self._unproven.keys() - {FROM_RING}, key=lambda each: (len(self._unproven[each]), each))
             self._remove(self._first_to_go(largest))
 
     def _first_to_go(self, source: bytes) -> Peer:
@@ -369,6 +410,8 @@ class PeerTable:
     def _remove(self, peer: Peer) -> None:
         self._count(peer, False)
         del self._peers[peer.node_id]
+        if peer.answers:
+            self._members = None
 
     def _count(self, peer: Peer, unproven: bool) -> None:
         self._worst.pop(peer.source, None)

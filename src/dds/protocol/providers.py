@@ -1,8 +1,9 @@
 """The provider index: which nodes keep a bucket, which lists a holder must send them, and which a reader asks. No I/O.
 
 NodeIDs and buckets lie on one ring. A bucket belongs to the REPLICAS index nodes at or before it, so each node keeps one arc
-that begins at its own bucket (consistent hashing, as in Stoica et al., Chord, SIGCOMM 2001). Nodes know nearly all peers and
-send their lists directly. A reader knows a sample and follows referrals. Source: docs/spec/discovery.md, "The provider index".
+that begins at its own bucket (consistent hashing, as in Stoica et al., Chord, SIGCOMM 2001). A node that knows nearly all
+peers sends its lists directly. Other nodes (landmarks.py), readers and publishers know a sample and follow referrals.
+Source: docs/spec/discovery.md, "The provider index".
 """
 
 from __future__ import annotations
@@ -230,6 +231,11 @@ class Lookup:
     def stalled(self) -> None:
         """No reply has come for a while: other nodes are asked instead, but a late reply still counts."""
         self._passed_over |= self._waiting
+
+    @property
+    def nearest(self) -> list[NodeID]:
+        """The nearest nodes so far, without failed and slow ones."""
+        return [node for node in self._candidates if node not in self._passed_over][:NEAREST_PER_REPLY_MAX]
 
     @property
     def has_arrived(self) -> bool:

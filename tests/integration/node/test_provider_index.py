@@ -84,7 +84,7 @@ async def add_index(site, nodes, stack, ledger=None, features=HINTS_FEATURE + IN
     directory.mkdir()
     site.index = IndexNode(directory, MIB, site.peers, ledger and LedgerCoHolders(site.store, ledger))
     site.sender = ListSender(site.store, site.index, site.peers, questions.send_lists, UNPACED)
-    site.software, site.more_routes = site.software + features, site.index.routes()
+    site.software, site.more_routes = site.software + features, [*site.index.routes(), *site.peers.routes()]
     await site.index.start()
     stack.push_async_callback(site.index.stop)
     await site.stop()

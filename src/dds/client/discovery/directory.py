@@ -30,6 +30,7 @@ from dds.wire.providers import TAGS_MAX, is_index_node, record_tag, takes_hints
 log = logging.getLogger(__name__)
 
 NODES_MAX: Final = 4096
+FORGOTTEN_PART: Final = 8  # a full directory forgets 1/N of its nodes
 RECORDS_CACHED_MAX: Final = 256  # verified records; every queried node returns much the same ones
 
 
@@ -37,7 +38,7 @@ class Directory:
     def __init__(self, config: ClientConfig, client: PeerClient, clock_ms: Callable[[], int]) -> None:
         self._config, self._client, self._clock_ms = config, client, clock_ms
         self.records: dict[NodeID, NodeRecord] = {}  # records that were current when they arrived
-        self.ring = Ring()  # the index nodes among them
+        self.ring = Ring()  # the index nodes among them, and those that others have referred to
         self._tags: dict[NodeID, bytes] = {}  # of those records
         self.bootstrap: dict[NodeID, list[Address]] = {}
         self.answered: dict[NodeID, float] = {}  # nodes that answered the latest exchange, with response times in seconds
@@ -53,26 +54,56 @@ class Directory:
         self._saved = list(remembered)
         self.learn(remembered)
 
-    def learn(self, records: Sequence[bytes]) -> list[NodeID]:
-        """Store those of these signed records that are new. Returns the nodes of all valid ones."""
+    def learn(self, records: Sequence[bytes], *, are_referrals: bool = False) -> list[NodeID]:
+        """Store those of these signed records that are new. Returns the nodes of all valid ones.
+
+        Referrals join the ring even if they have expired, as most records in the peer tables of a large network have.
+        """
         nodes = []
         for raw in records:
             with suppress(FormatError):
                 record = _verified(raw, self._config.network)
                 self._keep(record, raw)
                 nodes.append(NodeID(record.node_id))
+                if are_referrals and nodes[-1] in self._latest:
+                    self._enter_ring(nodes[-1])
         return nodes
 
     def _keep(self, record: NodeRecord, raw: bytes) -> None:
         node, now_ms = NodeID(record.node_id), self._clock_ms()
-        is_wanted = record.seq > self._latest[node][0].seq if node in self._latest else len(self._latest) < NODES_MAX
+        is_wanted = node not in self._latest or record.seq > self._latest[node][0].seq
         if not is_wanted or record.seq > now_ms + CLOCK_SKEW_MS_MAX:
             return
+        if node not in self._latest and len(self._latest) >= NODES_MAX:
+            self._forget_some(now_ms)
         self._latest[node] = record, raw
         if is_current(record, NODE, now_ms):
-            self.records[node], self._tags[node] = record, record_tag(record)
-            self.ring.update(node, is_member=is_index_node(record))
+            self.records[node] = record
+            self._enter_ring(node)
         self.dial_at(node, [])
+
+    def _forget_some(self, now_ms: int) -> None:
+        """Forget expired records, then some of the later half, so that no flood displaces the nodes that were known first."""
+        nodes = [node for node in self._latest if node not in self.bootstrap and node not in self.answered]
+        expired = [node for node in nodes if self._latest[node][0].expires_ms <= now_ms]
+        for node in islice(dict.fromkeys(expired + nodes[len(nodes) // 2 :]), NODES_MAX // FORGOTTEN_PART):
+            del self._latest[node]
+            self.records.pop(node, None)
+            self._leave_ring(node)
+
+    def _enter_ring(self, node: NodeID) -> None:
+        record = self._latest[node][0]
+        self._tags[node] = record_tag(record)
+        self.ring.update(node, is_member=is_index_node(record))
+
+    def _leave_ring(self, node: NodeID) -> None:
+        self._tags.pop(node, None)
+        self.ring.update(node, is_member=False)
+
+    def failed(self, node: NodeID) -> None:
+        """A node with an expired record has probably left. A new record or a referral brings it back."""
+        if node in self._latest and self._latest[node][0].expires_ms <= self._clock_ms():
+            self._leave_ring(node)
 
     def takes_hints(self, node: NodeID) -> bool:
         return node in self._latest and takes_hints(self._latest[node][0])

@@ -47,7 +47,7 @@ from dds.wire.discovery import (
     is_current,
     parse_address,
 )
-from dds.wire.providers import KEY_BYTES, ProviderKey, content_key, segment_key
+from dds.wire.providers import BUCKET_BYTES, KEY_BYTES, ProviderKey, content_key, segment_key
 
 if TYPE_CHECKING:  # imported on use, since reading a post needs none of them
     from dds.client.discovery.lan import LanPeers
@@ -374,6 +374,11 @@ class Network:
     def search_providers(self, key: ProviderKey) -> ProviderSearch:
         """Create a lookup in the provider index, without starting it."""
         return ProviderSearch(key, self._index)
+
+    async def find_keepers(self, bucket: int, without: NodeID | None = None) -> list[NodeID]:
+        """Find the index nodes nearest to a bucket. `without` is neither asked nor returned."""
+        key = ProviderKey(bucket.to_bytes(BUCKET_BYTES, "big").ljust(KEY_BYTES, b"\x00"))
+        return await self.search_providers(key).keepers(without)
 
     async def find_address(self, node: NodeID, *, is_quick: bool = False) -> None:
         """Look a node up unless it is known. The referrals for a node's own bucket name that node."""

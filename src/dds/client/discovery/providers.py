@@ -78,7 +78,7 @@ class IndexClient:
             return None
         known = self._directory.tags(self._nearest_of(key for hint in hints for key in split(hint.keys, KEY_BYTES)))
         try:
-            return self._directory.learn((await self._call(node, IndexRequest([], hints, known))).nearest)
+            return self._directory.learn((await self._call(node, IndexRequest([], hints, known))).nearest, are_referrals=True)
         except DDSError as error:
             self._failed(node, error)
             return None
@@ -123,7 +123,7 @@ class IndexClient:
         if len(reply.holders) != len(keys):
             raise FormatError(f"{len(reply.holders)} answers for {len(keys)} keys")
         self._directory.learn(reply.records)
-        referrals = self._directory.learn(reply.nearest)
+        referrals = self._directory.learn(reply.nearest, are_referrals=True)
         return [Answer(each, referrals) for each in reply.holders]
 
     async def _ask_older_release(self, node: NodeID, key: ProviderKey) -> Answer:
@@ -132,7 +132,7 @@ class IndexClient:
         reply = decode(raw, ProvidersReply, max_bytes=REPLY_BYTES_MAX)
         self._directory.learn([each.record for each in reply.providers])
         listed = [(each.node_id, each.indices) for each in reply.providers]
-        return Answer(KeyHolders([], listed), self._directory.learn(reply.nearest))
+        return Answer(KeyHolders([], listed), self._directory.learn(reply.nearest, are_referrals=True))
 
     async def _call(self, node: NodeID, request: IndexRequest) -> IndexReply:
         most, timeout_s = INDEX_REPLY_BYTES_MAX, self.connections.wait_s(TIMEOUT_S)
@@ -144,6 +144,7 @@ class IndexClient:
     def _failed(self, node: NodeID, error: DDSError) -> None:
         log.debug("index node %s does not answer: %s", id_text(node), error.message)
         self.connections.avoid([node])
+        self._directory.failed(node)
 
 
 class ProviderSearch:
@@ -167,6 +168,14 @@ class ProviderSearch:
     @property
     def is_over(self) -> bool:
         return self._lookup.is_over
+
+    async def keepers(self, without: NodeID | None) -> list[NodeID]:
+        """Run the lookup only for the key's nearest nodes."""
+        self.be_quick()
+        if without is not None:
+            self._lookup.failed(without)
+        await self.finish()
+        return self._lookup.nearest
 
     def manifest_holders(self, order: Callable[[list[NodeID]], list[NodeID]] = list) -> list[NodeID]:
         """Take turns between answers, and within one between its hints and its lists, so that none can bury the others.

@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from dds.client.discovery.holders import find_addresses
 from dds.client.discovery.network import Network
-from dds.client.discovery.newcomers import find_newcomers
 from dds.client.payment.offers import Reserved
 from dds.client.payment.put_payment import PutPayment
 from dds.client.write.ended_segments import EndedSegment
@@ -73,7 +73,7 @@ class Placing:
         if self.desk is not None:
             reserved = await self.desk.reserve(wanted.width, wanted.m, wanted.fragment_bytes_max, begun)
             order, bends, resumed = without(reserved.draw, taken), list(reserved.bends), note
-            await find_newcomers(self.network, order.chosen)
+            await find_addresses(self.network, order.chosen)
         else:
             order, resumed = self._draw(wanted, note, taken)
             bends = [bend.describe(wanted.m) for bend in order.bends]

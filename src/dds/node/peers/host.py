@@ -343,6 +343,8 @@ class PeerHost(Part):
             assert self._dht is not None
             self._changed.clear()
             self._renew(self._clock_ms())
+            if self.table.is_partial:  # the DHT sends every record to every node
+                return Wait(self._config.publish_every_s, self._changed, self._config.publish_gap_s)
             ok = await self._dht.put(place.key, seal(place, NODE, self.own_record()), ValueType.NODE)
             await asyncio.sleep(self._config.publish_gap_s)
             if ok or not len(self.table):  # a network's first node has no peers; OpenDHT keeps the record for the next node

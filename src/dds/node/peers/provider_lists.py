@@ -21,10 +21,11 @@ from typing import Final
 from dds.node.part import Part
 from dds.node.peers.host import PeerHost
 from dds.node.peers.index_node import IndexNode
+from dds.node.peers.ring_walk import RingWalk
 from dds.primitives.cid import CID, CODEC_NAMES, cid_from_digest, digest_of
 from dds.primitives.errors import DDSError, PeerTimeout, PeerUnreachable
 from dds.primitives.ids import ID_BYTES, NodeID, id_text
-from dds.protocol.providers import Delivery, Outbox
+from dds.protocol.providers import Delivery, Outbox, Ring
 from dds.runtime.tasks import gather_all
 from dds.runtime.workers import Wait, Worker
 from dds.storage.disk.clock import wall_clock_ms
@@ -52,6 +53,7 @@ log = logging.getLogger("dds.announce")
 
 ENTRIES_PER_REQUEST: Final = 8192  # a request ends with the list that reaches this
 RUNS_PER_REQUEST_MAX: Final = 1024  # ranges of buckets that are read for one request
+ROUTED_LISTS_MAX: Final = 64  # whose keepers are looked up together
 SENT_AT_ONCE: Final = 4
 ANNOTATED_KEYS_MAX: Final = 1 << 18  # between two rounds; they touch nearly every bucket by then
 LOGGED_POSTS_MAX: Final = 16_384  # that wait to be listed; the daily refresh covers any excess
@@ -88,9 +90,11 @@ class ListSender(Part):
         self._store, self._index, self._peers, self._send = store, index, peers, send
         self._pace, self._clock_ms = pace, clock_ms
         self.logs: LogStore | None = None  # whose posts are listed too
-        self._outbox = Outbox()
+        self.walk: RingWalk | None = None  # routes the lists while the peer table is partial
+        self._outbox, self._is_routed = Outbox(), False
+        self._whole_ring = Ring([peers.table.own_id])  # routed lists are queued as one arc
         self._news = asyncio.Event()
-        self._paused_until_s = -inf
+        self._paused_until_s = self._queued_s = -inf
         self._annotated: list[ProviderKey] = []  # new pointers, which the store may not have filed yet
         self._logged_ms: dict[CID, int] = {}  # when posts that are not listed yet arrived
 
@@ -125,19 +129,30 @@ class ListSender(Part):
 
     async def send_due(self) -> None:
         """Send all due lists, except to nodes that have just failed."""
+        if self._is_routed != self._must_route():
+            self._outbox, self._is_routed = Outbox(), not self._is_routed
+        await self._queue_news()
+        await gather_all([self._work() for _ in range(SENT_AT_ONCE)])
+
+    async def _queue_news(self) -> None:
+        self._queued_s = asyncio.get_running_loop().time()
         keys, self._annotated = self._annotated, []
         is_behind = bool(keys)
         while is_behind:
             is_behind = await asyncio.to_thread(catch_up, self._store)
         for bucket in set(map(bucket_of, keys + await self._still_logged())):
             self._outbox.changed(bucket)
-        await gather_all([self._work() for _ in range(SENT_AT_ONCE)])
+
+    def _must_route(self) -> bool:
+        return self.walk is not None and self._peers.table.is_partial
 
     async def _work(self) -> None:
         now_s = asyncio.get_running_loop().time
-        while True:
+        while self._is_routed == self._must_route():
             await asyncio.sleep(max(0.0, self._paused_until_s - now_s()))
-            self._outbox.follow(self._index.ring(), self._clock_ms())
+            if now_s() - self._queued_s >= self._pace.poll_s:  # a refresh may take hours
+                await self._queue_news()
+            self._outbox.follow(self._whole_ring if self._is_routed else self._index.ring(), self._clock_ms())
             if (delivery := self._outbox.take(self._clock_ms())) is None:
                 return
             last_bucket = None
@@ -154,11 +169,15 @@ class ListSender(Part):
                     self._outbox.sent(delivery, last_bucket)
 
     async def _deliver(self, delivery: Delivery) -> int:
-        """Send one request. Returns the last bucket that it covers."""
+        """Send one request, or route some lists. Returns the last bucket that it covers."""
         lists, last_bucket = await asyncio.to_thread(read_lists, self._store, delivery.runs(), self.logs)
-        if lists:
-            earliest_s = asyncio.get_running_loop().time() - self._pace.credit_s
-            self._paused_until_s = max(self._paused_until_s, earliest_s) + self._pace.pause_s(lists)
+        if lists and self._is_routed and self.walk is not None:
+            if len(lists) > ROUTED_LISTS_MAX:
+                lists, last_bucket = lists[:ROUTED_LISTS_MAX], lists[ROUTED_LISTS_MAX - 1].bucket
+            for request in await self.walk.send_lists(lists):
+                self._charge(request.lists)
+        elif lists:
+            self._charge(lists)
             message = ProviderLists(self._peers.own_record(), lists)
             if delivery.node == self._peers.table.own_id:
                 await self._index.keep(delivery.node, message)
@@ -166,6 +185,10 @@ class ListSender(Part):
                 await self._send(delivery.node, message)
                 self._peers.report(delivery.node, True)
         return last_bucket
+
+    def _charge(self, lists: Sequence[ProviderList]) -> None:
+        earliest_s = asyncio.get_running_loop().time() - self._pace.credit_s
+        self._paused_until_s = max(self._paused_until_s, earliest_s) + self._pace.pause_s(lists)
 
 
 def read_lists(store: FragmentReader, runs: Iterable[range], logs: LogStore | None = None) -> tuple[list[ProviderList], int]:

@@ -10,6 +10,7 @@ peer that floods the index displaces only its own lists. Source: docs/spec/disco
 
 from __future__ import annotations
 
+import sqlite3
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -23,7 +24,8 @@ from dds.wire.providers import BUCKET_BYTES, LIST_LIFETIME_MS, ProviderKey, Prov
 
 INDEX_VERSION: Final = 1
 CACHE_KIB: Final = 2048
-HOLDERS_MAX: Final = 8192  # twice the peer table
+HOLDERS_MAX: Final = 131_072  # every large holder of the network has lists here
+FOUND_MAX: Final = 8192  # holders of one key
 HOLDER_BYTES_MAX: Final = 128 * MIB  # all buckets of a node with 8 million shares and as many manifests
 HOLDER_ROW_BYTES: Final = 2 * KIB  # charged for a holder's row, which has its node record
 LIST_ROW_BYTES: Final = 64  # charged for a list beside its entries
@@ -38,13 +40,30 @@ CREATE INDEX holders_eviction ON holders(proven, size DESC);
 CREATE TABLE lists(id INTEGER PRIMARY KEY, holder INT NOT NULL, expires_ms INT NOT NULL, entries BLOB NOT NULL);
 CREATE INDEX lists_holder ON lists(holder)
 """
+# Triggers keep the totals right even while an older release uses the file.
+_TOTALS = """BEGIN;
+CREATE TABLE IF NOT EXISTS totals AS SELECT total(size) AS size, count(*) AS holders FROM holders;
+CREATE TRIGGER IF NOT EXISTS holder_added AFTER INSERT ON holders
+  BEGIN UPDATE totals SET size = size + new.size, holders = holders + 1; END;
+CREATE TRIGGER IF NOT EXISTS holder_resized AFTER UPDATE OF size ON holders
+  BEGIN UPDATE totals SET size = size + new.size - old.size; END;
+CREATE TRIGGER IF NOT EXISTS holder_deleted AFTER DELETE ON holders
+  BEGIN UPDATE totals SET size = size - old.size, holders = holders - 1; END;
+COMMIT"""
+
+
+def _extend(db: sqlite3.Connection) -> None:
+    db.executescript(_TOTALS)
+    add_hint_tables(db)
+
+
 _LAYOUT: Final = Layout(
     "the provider index",
     "The other nodes send their lists again within a day",
     Durability.LOSABLE,
     INDEX_VERSION,
     _SCHEMA,
-    add_hint_tables,
+    _extend,
     cache_kib=CACHE_KIB,
     is_derived=True,
     is_salvaged=False,
@@ -104,7 +123,7 @@ class ProviderIndex:
         return len(new.entries) + (LIST_ROW_BYTES if old is None else -int(old[0]))
 
     def _totals(self) -> tuple[int, int]:
-        size, count = self._db.execute("SELECT total(size), count(*) FROM holders").fetchone()
+        size, count = self._db.execute("SELECT size, holders FROM totals").fetchone()
         return int(size), int(count)
 
     def _next_victim(self, sender: int) -> int | None:
@@ -138,15 +157,17 @@ class ProviderIndex:
         self._db.write("expiring provider lists", expire)
 
     def find(self, key: ProviderKey, now_ms: int) -> list[Listed]:
-        """The holders whose current lists have the key, those known longest first."""
+        """The holders whose current lists have the key: proven ones first, then those known longest."""
         query = (
             "SELECT node, entries, proven, record FROM lists CROSS JOIN holders ON number = holder "
-            "WHERE id >= ? AND id < ? AND expires_ms > ? AND instr(entries, ?) ORDER BY id"
+            "WHERE id >= ? AND id < ? AND expires_ms > ? AND instr(entries, ?) ORDER BY proven DESC, id LIMIT ?"
         )
         bucket = bucket_of(key)
 
         def find() -> list[Listed]:
-            rows = self._db.execute(query, (bucket << _HOLDER_BITS, bucket + 1 << _HOLDER_BITS, now_ms, key[BUCKET_BYTES:]))
+            rows = self._db.execute(
+                query, (bucket << _HOLDER_BITS, bucket + 1 << _HOLDER_BITS, now_ms, key[BUCKET_BYTES:], FOUND_MAX)
+            )
             return [
                 Listed(NodeID(node), indices, bool(proven), record)
                 for node, entries, proven, record in rows

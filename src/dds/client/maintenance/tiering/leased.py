@@ -11,8 +11,8 @@ import random
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
+from dds.client.discovery.holders import find_addresses
 from dds.client.discovery.network import Network
-from dds.client.discovery.newcomers import find_newcomers
 from dds.client.maintenance.repair.segment import AtHand, open_stored
 from dds.client.maintenance.tiering.holding_proof import prove_holding
 from dds.client.transfer.restripe import restripe
@@ -54,7 +54,7 @@ async def move_leased(
 
     stored = await open_stored(network, ledger, segment_id, at_hand)
     nodes, width = await ledger.node_ids([*lease.chosen, *lease.spares]), len(lease.chosen)
-    await find_newcomers(network, nodes[:width])
+    await find_addresses(network, nodes[:width])
     draw = Draw(tuple(nodes[:width]), tuple(nodes[width:]), ())
     sender = SegmentSender(network, draw, upload, spool_dir / upload.hex(), resume=True, contract=lease.identifier)
     try:
