@@ -58,8 +58,9 @@ WIDE_SHORT: Final = Geometry(10, 10)  # for little data: more parity instead of 
 SMALL_CLASS: Final = "small"  # the default on a network with too few nodes for standard; upgraded as the network grows
 WIDE_CLASS: Final = "wide"  # the default on a network with nodes to spare beyond standard
 CUSTOM_CLASS: Final = "custom"
+HOT_CLASS: Final = "hot"
 ARCHIVE_CLASS: Final = "archive"
-CLASSES: Final = {"standard": STANDARD, "hot": HOT, ARCHIVE_CLASS: ARCHIVE}
+CLASSES: Final = {"standard": STANDARD, HOT_CLASS: HOT, ARCHIVE_CLASS: ARCHIVE}
 SIZED_CLASSES: Final = {SMALL_CLASS: SMALL_GEOMETRIES, WIDE_CLASS: (WIDE_SHORT, *WIDE_LADDER)}  # chosen by network size
 ARCHIVES: Final = {str(each): each for each in (ARCHIVE, ARCHIVE_SMALL)}  # by their names in a network's configuration
 

@@ -59,6 +59,7 @@ from dds.wire.ledger import (
     AllowWidening,
     BeginMove,
     Bond,
+    BoostSegment,
     CancelContract,
     CancelReservations,
     ClaimReads,
@@ -177,6 +178,7 @@ RULES: Final[dict[type, Rule]] = {
     SetMoveBudget: tiering.set_move_budget,
     AllowMoves: tiering.allow_moves,
     AllowWidening: tiering.allow_widening,
+    BoostSegment: tiering.boost_segment,
     ForbidMoves: tiering.forbid_moves,
     VoteMoves: tiering.vote_moves,
     BeginMove: tiering.begin_move,
@@ -198,6 +200,7 @@ BODIES_SINCE: Final[dict[type, int]] = {  # the first rules version that has eac
     ConvertAnchor: Rules.V8,
     SetRenewalBudget: Rules.V8,
     AllowWidening: Rules.V8,
+    BoostSegment: Rules.V8,
 }
 
 EPOCH_STEPS: Final[tuple[EpochStep, ...]] = (

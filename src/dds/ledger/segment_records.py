@@ -154,7 +154,9 @@ class Lease(Message, frozen=True):
 
 
 class Tiering(Message, frozen=True):
-    """Rules 7: a publisher's consent that the holders move a segment to the archive and back. Rules 8: or widen it."""
+    """Rules 7: a publisher's consent that the holders move a segment to the archive and back. Rules 8: or widen it, or
+    boost it. During a boost, `after_epochs`, `returns` and `later` hold the consent that it suspends.
+    """
 
     contract: bytes
     after_epochs: int  # without reads, before it is archived; 0: the consent is to widen
@@ -164,10 +166,16 @@ class Tiering(Message, frozen=True):
     votes: tuple[MoveVote, ...] = ()
     lease: Lease | None = None  # the latest for this encoding; it may have expired
     later: tuple[Encoding, ...] = ()  # rules 8: the wider ones after `other`
+    boost_until: int = 0  # rules 8: the epoch in which a boost ends; 0: the consent is of another kind
 
     @property
     def widens(self) -> bool:
-        return not self.after_epochs
+        return not (self.after_epochs or self.boost_until)
+
+    @property
+    def is_boosted(self) -> bool:
+        """Whether the segment has the wider encoding of a boost, so that the next move is its return."""
+        return self.boost_until > 0 and min(run.m for run in self.present.stripes) > min(run.m for run in self.other.stripes)
 
 
 class Segment(Message, frozen=True):
@@ -231,7 +239,7 @@ def _tiering_fields(tiering: Tiering) -> list[Any]:
     fields = list(astuple(tiering))
     if tiering.lease is not None and not tiering.lease.asks:
         fields[_LEASE] = astuple(tiering.lease)[:-1]
-    return fields if tiering.later else fields[:-1]
+    return fields if tiering.boost_until else fields[: -1 if tiering.later else -2]
 
 
 def _sponsor_fields(entry: SponsorEntry) -> tuple[Any, ...]:

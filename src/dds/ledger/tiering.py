@@ -1,5 +1,5 @@
-"""When a segment may move without its publisher: to the archive and back (rules 7), or to a wider encoding (rules 8).
-Pure, so that nodes and rules agree.
+"""When a segment may move without its publisher: to the archive and back (rules 7), or to a wider encoding, for good
+or as a boost (rules 8). Pure, so that nodes and rules agree.
 
 rules/tiering.py applies these conditions and moves the money. Source: docs/spec/ledger.md, "Tiering".
 """
@@ -57,11 +57,24 @@ def move_pay(params: Params, stripes: Sequence[StripeRun]) -> int:
     return mul_div_ceil(data_bytes(stripes), params.retrieval_price, KIB)
 
 
+def mover_pay(params: Params, tiering: Tiering, budget: MoveBudget | WideningFunds) -> int:
+    """What the next move pays. A boost ends even if the budget is spent, or renewals would go on paying for it."""
+    pay = move_pay(params, tiering.other.stripes)
+    return min(pay, budget.pool) if tiering.is_boosted and isinstance(budget, MoveBudget) else pay
+
+
 def earliest_epoch(segment: Segment, tiering: Tiering) -> int:
     """The first epoch in which it may move. Each return from the archive doubles the stay outside, which bounds flapping."""
-    if segment.role == ASN or tiering.widens:
+    if tiering.is_boosted:
+        return max(tiering.boost_until, segment.registered_epoch + 1)
+    if segment.role == ASN or tiering.widens or tiering.boost_until:
         return segment.registered_epoch + 1
     return segment.registered_epoch + (tiering.after_epochs << min(tiering.returns, DOUBLINGS_MAX))
+
+
+def has_lapsed(tiering: Tiering, epoch: int) -> bool:
+    """Whether a boost has ended before the segment was moved."""
+    return 0 < tiering.boost_until <= epoch and not tiering.is_boosted
 
 
 def open_lease(segment: Segment | None, epoch: int) -> Lease | None:
@@ -76,7 +89,11 @@ def voters(segment: Segment) -> set[int]:
 
 
 def votes_needed(segment: Segment) -> int:
-    """A majority of the data fragments' holders; all holders for copies, since they share the reads."""
+    """A majority of the data fragments' holders; all holders for copies, since they share the reads. A boost needs none:
+    the publisher has decided, and no holder may delay its end.
+    """
+    if segment.tiering is not None and segment.tiering.boost_until:
+        return 0
     k = max(run.k for run in segment.stripes)
     return k // 2 + 1 if k > 1 else len(segment.assignments)
 
@@ -110,7 +127,9 @@ def obstacle(
     """Check everything except the votes and any missing rent. `budget` is `WideningFunds` if the consent is to widen."""
     if contract.cancelled_epoch >= 0:
         return Obstacle("contract-cancelled", "the contract is cancelled")
-    if budget is None or (isinstance(budget, MoveBudget) and not budget.pool):
+    if has_lapsed(tiering, chain.epoch):
+        return Obstacle("no-consent", "the boost has ended")
+    if budget is None or (isinstance(budget, MoveBudget) and not budget.pool and not tiering.is_boosted):
         return Obstacle("no-budget", "the publisher has no tiering budget")
     if (found := sponsorship_obstacle(segment, tiering.contract)) is not None:
         return found
@@ -125,7 +144,7 @@ def obstacle(
     if role == ASN and then * MILLION > now * budget.archive_rent_ppm:
         percent, limit = mul_div_ceil(then, 100, now), budget.archive_rent_ppm * 100 // MILLION
         return Obstacle("archive-too-dear", f"the archive would cost {percent} % of the present rent; the limit is {limit} %")
-    return budget_obstacle(budget, move_pay(params, tiering.other.stripes))
+    return budget_obstacle(budget, mover_pay(params, tiering, budget))
 
 
 def budget_obstacle(budget: MoveBudget, cost: int) -> Obstacle | None:

@@ -1,7 +1,7 @@
-"""A paid node's part in automatic tiering and widening.
+"""A paid node's part in automatic tiering, widening and boosts.
 
 For segments whose publishers consent, the node votes by its own read counts or by the network's size. Once a majority has voted
-and it is this node's turn, it takes the lease and moves the segment.
+and it is this node's turn, it takes the lease and moves the segment. A boost needs no votes.
 
 It keeps nothing on disk: consent, votes and lease are on the ledger. protocol/tiering.py decides on a vote, ledger/tiering.py
 on what may move, and client/maintenance/tiering/leased.py moves.
@@ -118,7 +118,8 @@ class NodeTiering(Part):
             if len(self.due) < WAITING_MAX and await self._is_ours(segment_id, heard[segment_id], chain.epoch, params):
                 self.due[segment_id] = None
                 self._has_due.set()
-        votes: list[bytes] = sorted(wanted & free)
+        lapsed = {each for each, entry in heard.items() if entry.tiering and tiering.has_lapsed(entry.tiering, chain.epoch)}
+        votes: list[bytes] = sorted(wanted & (free | lapsed))
         for at in range(0, len(votes), BATCH_MAX):
             with suppress(LedgerRefused):  # all of them have moved meanwhile
                 await self._ledger.submit(self._node.key, VoteMoves(votes[at : at + BATCH_MAX]))
@@ -226,6 +227,8 @@ def _votes(entry: Segment, number: int, reads: int, nodes: int, chain: Chain, pa
     """Whether node `number` should vote. `nodes` is the number of established nodes."""
     if entry.tiering is None or number not in tiering.voters(entry) - tiering.voted(entry, entry.tiering, chain.epoch):
         return False
+    if entry.tiering.boost_until:
+        return tiering.has_lapsed(entry.tiering, chain.epoch)
     if entry.tiering.widens:
         return nodes >= _nodes_needed(entry)
     held_epochs = chain.epoch - next(each.first_epoch for each in entry.assignments if each.node == number)

@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 from typing import Any, Final
 
-from dds.erasure.geometry import ARCHIVE_CLASS, Geometry, class_geometry
+from dds.erasure.geometry import ARCHIVE_CLASS, HOT_CLASS, Geometry, class_geometry
 from dds.primitives.amounts import parse_duration_ms, parse_epochs, parse_size
 from dds.primitives.edited import parse_toml
 from dds.primitives.errors import ConfigError, InputError
@@ -129,6 +129,11 @@ def decide(facts: Facts, rules: Sequence[Rule]) -> Decision:
             )
         passed.append(PassedOver(rule.number, rule.label, miss))
     return Decision(FALLBACK_CLASS, None, None, "", None, 0, "", "no rule matches", tuple(passed))
+
+
+def is_popular(facts: Facts, rules: Sequence[Rule]) -> bool:
+    """Whether the rules choose class hot because of the read rate."""
+    return decide(facts, rules).class_name == HOT_CLASS != decide(replace(facts, reads_per_day=None), rules).class_name
 
 
 def where_archive_fits(decision: Decision, *, has_archive: bool) -> Decision:

@@ -4,15 +4,17 @@ Orders the known edges for an object and sets the delay before the ordinary read
 ranked lower and waited for less, but still gets requests, because they warm its cache. A failing edge is skipped for a while,
 and one that sent corrupt data permanently.
 
-Edges in the reader's region come first. Ties are broken per object (highest random weight), so all readers in a region ask the
-same edge and share its cache.
+The edge with the lowest measured delay comes first. A region label decides only which edges are measured first, and the order
+of those not yet measured. Among edges that are about equally fast, the object decides (highest random weight), so that
+neighbouring readers ask the same edge and share its cache.
 Source: docs/spec/reading.md, "Reading through an edge"; Thaler, Ravishankar, "Using name-based mappings to increase hit rates"
 (ToN 6(1), 1998).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import math
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -25,9 +27,15 @@ PATIENCE_S_UNKNOWN: Final = 0.5  # for an edge that has never answered
 PATIENCE_S_MIN: Final = 0.15
 PATIENCE_S_MAX: Final = 1.0
 PATIENCE_FACTOR: Final = 4.0  # times its smoothed response time
-HIT_SHARE_MIN: Final = 0.2  # an edge with a lower hit rate is asked last and not waited for
+HIT_SHARE_MIN: Final = 0.2  # an edge with a lower hit rate loses ties and is not waited for
 COOL_DOWN_S_MIN: Final = 5.0
 COOL_DOWN_S_MAX: Final = 120.0
+DELAYS_MAX: Final = 8  # an edge's delay is the lowest of so many recent samples, since queues and handshakes only add to it
+DELAY_VALID_S: Final = 600.0  # then an edge that was not used is measured again
+TIE_FACTOR: Final = 1.25  # edges within this multiple of the lowest delay, plus TIE_S, are equally fast
+TIE_S: Final = 0.005
+PINGED_MAX: Final = 8  # edges per round of measurements
+PING_PAUSE_S: Final = 5.0  # between rounds
 _SMOOTHING: Final = 0.2
 
 
@@ -38,6 +46,8 @@ class _Memory:
     pause_s: float = 0.0
     avoid_until: float = 0.0
     lied: bool = False
+    delays_s: tuple[float, ...] = ()
+    measured_until: float = 0.0
 
 
 class EdgeChoice:
@@ -45,16 +55,40 @@ class EdgeChoice:
 
     def __init__(self) -> None:
         self._edges: dict[NodeID, _Memory] = {}
+        self._next_round = 0.0
 
     def order(self, edges: Iterable[tuple[NodeID, bool]], content: CID, now: float) -> list[NodeID]:
         """The edges worth asking for an object, best first. Each input says whether the edge is in the reader's region."""
-        known = [(node, is_near, self._edges.get(node) or _Memory()) for node, is_near in edges]
-        usable = [
-            (not is_near, memory.hit_share < HIT_SHARE_MIN, tagged_hash(b"dds/edge-order/v1", content, node), node)
-            for node, is_near, memory in known
-            if not memory.lied and memory.avoid_until <= now
+        usable = [(node, is_near, self.delay_s(node)) for node, is_near in edges if self.is_usable(node, now)]
+        tie_s = TIE_FACTOR * min((delay_s for *_, delay_s in usable), default=0.0) + TIE_S
+        ranked = [
+            (
+                max(delay_s, tie_s),
+                delay_s == math.inf and not is_near,
+                node in self._edges and self._edges[node].hit_share < HIT_SHARE_MIN,
+                tagged_hash(b"dds/edge-order/v1", content, node),
+                node,
+            )
+            for node, is_near, delay_s in usable
         ]
-        return [node for *_, node in sorted(usable)]
+        return [node for *_, node in sorted(ranked)]
+
+    def delay_s(self, node: NodeID) -> float:
+        """The edge's round-trip time; infinite if it was never measured."""
+        return min(self._edges[node].delays_s, default=math.inf) if node in self._edges else math.inf
+
+    def begin_round(self, order: Sequence[NodeID], now: float) -> list[NodeID]:
+        """The edges to ping now, out of the result of `order`. A lone edge needs no measurement."""
+        if len(order) < 2 or now < self._next_round:
+            return []
+        self._next_round = now + PING_PAUSE_S
+        return [node for node in order[:EDGES_MAX] if self._edges.get(node, _Memory()).measured_until <= now][:PINGED_MAX]
+
+    def measured(self, node: NodeID, seconds: float, now: float) -> None:
+        """Record the round-trip time of a ping or of a small read."""
+        memory = self._memory(node)
+        recent = memory.delays_s if now < memory.measured_until else ()
+        memory.delays_s, memory.measured_until = (*recent, seconds)[-DELAYS_MAX:], now + DELAY_VALID_S
 
     def patience_s(self, node: NodeID) -> float:
         """Seconds to wait for data from the edge before also starting the ordinary read path."""

@@ -1,7 +1,8 @@
 """Exponentially decaying read counts: a node's own counts, and a publisher's aggregate of many nodes' counts.
 
 A storage node counts thousandths of a read per segment. An edge counts bytes per object, since it cannot tell what a full read
-is. node/reads/popularity.py decides when a read is counted, and protocol/tiering.py acts on the counts.
+is. Both also count how often each object is opened, with a decay so fast that the count is the daily rate.
+node/reads/popularity.py and rates.py decide when a read is counted, and protocol/tiering.py acts on the counts.
 
 A count halves every HALF_LIFE_MS. It is an integer, so that the same reads give the same count everywhere: a half-life has
 TICKS parts, and each decay factor is a product of the ten roots 2^(-1/2), 2^(-1/4), ... in 64-bit fixed point.
@@ -20,9 +21,10 @@ from dds.wire.codec import Message, decode_versioned, encode
 
 DAY_MS: Final = 86_400_000
 HALF_LIFE_MS: Final = 14 * DAY_MS
+RATE_HALF_LIFE_MS: Final = DAY_MS * 693 // 1000  # ln 2 days: a steady r reads a day leave a count of r
 READ: Final = 1000  # one full read, in thousandths
 SEGMENTS_MAX: Final = 1 << 16  # counted per node: 5 MB at most
-CONTENTS_MAX: Final = 1 << 14  # counted per edge
+CONTENTS_MAX: Final = 1 << 14  # counted per node
 VOICE_MAX: Final = 2 * READ  # for all edges of one operator: too little to restore content from the archive
 STATE_BYTES_MAX: Final = 8 << 20
 STATE_VERSION: Final = 1
@@ -75,8 +77,8 @@ class Popularity:
     Times are Unix milliseconds; a clock that goes backwards counts as standing still.
     """
 
-    def __init__(self, keys_max: int = SEGMENTS_MAX) -> None:
-        self._keys_max = keys_max
+    def __init__(self, keys_max: int = SEGMENTS_MAX, half_life_ms: int = HALF_LIFE_MS) -> None:
+        self._keys_max, self._half_life_ms = keys_max, half_life_ms
         self._rows: dict[bytes, tuple[int, int]] = {}  # key -> (count, as of this tick)
 
     def __len__(self) -> int:
@@ -84,7 +86,7 @@ class Popularity:
 
     def add(self, key: bytes, amount: int, now_ms: int) -> None:
         """Add an amount that was served."""
-        tick = _tick(now_ms)
+        tick = self._tick(now_ms)
         count, at = self._rows.get(key, (0, tick))
         at_now = max(at, tick)
         self._rows[key] = min(_COUNT_MAX, faded(count, at_now - at) + max(0, amount) * _SCALE), at_now
@@ -94,7 +96,7 @@ class Popularity:
     def reads(self, key: bytes, now_ms: int) -> int:
         """The decayed count; 0 for an unknown key."""
         count, at = self._rows.get(key, (0, 0))
-        return faded(count, _tick(now_ms) - at) // _SCALE
+        return faded(count, self._tick(now_ms) - at) // _SCALE
 
     def forget(self, key: bytes) -> None:
         self._rows.pop(key, None)
@@ -116,9 +118,8 @@ class Popularity:
             made._rows[row.key] = (min(max(0, row.count), _COUNT_MAX), max(0, row.tick))
         return made
 
-
-def _tick(now_ms: int) -> int:
-    return max(0, now_ms) * TICKS // HALF_LIFE_MS
+    def _tick(self, now_ms: int) -> int:
+        return max(0, now_ms) * TICKS // self._half_life_ms
 
 
 # -- aggregation by a publisher ---------------------------------------------------------------------------------------------

@@ -1,8 +1,8 @@
-"""Recommends a storage class for stored content, with the reason, and decides a holder's vote on a move.
+"""Recommends a storage class for stored content, with the reason, and decides a holder's vote and the terms of a boost.
 
 Uses only age and demand, and does no I/O; client/maintenance/tiering/move.py moves the content. Content is archived only if its
 home or its policy rule says so, and returns to its previous class when it is read again. Source: docs/spec/tiering.md,
-"Recommendations" and "Automatic tiering".
+"Recommendations", "Automatic tiering" and "Boosts".
 """
 
 from __future__ import annotations
@@ -10,12 +10,15 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from dds.erasure.geometry import ARCHIVE, ARCHIVE_CLASS
-from dds.primitives.units import SLOT_BYTES_MIN
+from dds.erasure.geometry import ARCHIVE, ARCHIVE_CLASS, Geometry
+from dds.ledger.params import Params
+from dds.primitives.units import N_MAX, SLOT_BYTES_MIN
 from dds.protocol.popularity import DAY_MS, READ, idle_ms_min
 
 BACK_READS: Final = 3 * READ  # the decayed read count that restores content from the archive
 ARCHIVED_BYTES_MIN: Final = ARCHIVE.k * SLOT_BYTES_MIN  # smaller data would be stored as 17 full copies
+BOOST_MS: Final = 3 * DAY_MS  # how long a boost outlasts the last time that its object was found popular
+RETURN_LEASES: Final = 2  # a boost ends so many leases before the term does, so that one mover may fail
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +72,23 @@ def wants_move(reads: int, held_ms: int, after_ms: int, *, is_archived: bool) ->
     if is_archived:
         return reads >= BACK_READS
     return held_ms >= after_ms and idle_ms_min(reads) >= min(after_ms, idle_ms_min(0))
+
+
+def boosted_geometry(present: Geometry, nodes: int) -> Geometry | None:
+    """Half as much parity again, and at least as much as data, as far as the nodes that hold nothing of the segment allow with
+    one spare. None if they are too few. The fixed 10+10 of class hot would be less than the default of a large network.
+    """
+    k, m = present
+    more = min(max(k, m + -(-m // 2)), min(N_MAX, nodes - present.n - 1) - k)
+    return Geometry(k, more) if more > m else None
+
+
+def boost_end(params: Params, epoch: int, term_end: int, present_end: int = 0) -> int | None:
+    """The epoch until which to boost a popular segment; None if that would add less than a day. The boost ends before the term,
+    so that no renewal pays for it.
+    """
+    end = min(epoch + -(-BOOST_MS // params.epoch_ms), term_end - RETURN_LEASES * params.reservation_epochs)
+    return end if (end - max(epoch, present_end)) * params.epoch_ms >= DAY_MS else None
 
 
 def recommend(

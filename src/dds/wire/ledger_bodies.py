@@ -69,6 +69,7 @@ AnyBody = (
     | SetMoveBudget
     | AllowMoves
     | AllowWidening
+    | BoostSegment
     | ForbidMoves
     | VoteMoves
     | BeginMove

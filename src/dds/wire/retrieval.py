@@ -4,8 +4,9 @@
     GET  /v1/reading/terms   ReadingTerms: the node's price, and the caller's account
     POST /v1/reading/voucher VoucherRequest -> ReadingTerms
     POST /v1/popularity      PopularityRequest -> PopularityReply
+    POST /v1/read-rates      ReadRatesRequest -> ReadRatesReply
 
-All but the last need an authenticated peer, since the node keeps an account for each NodeID. Money is in base units, as in the
+The first three need an authenticated peer, since the node keeps an account for each NodeID. Money is in base units, as in the
 vouchers (wire/vouchers.py). Source: docs/spec/retrieval.md.
 """
 
@@ -24,6 +25,8 @@ EDGE_REPLY_BYTES_MAX: Final = 4 * 1024 * KIB  # in total; blocks that do not fit
 VOUCHER_REQUEST_BYTES_MAX: Final = 4 * KIB
 POPULARITY_SEGMENTS_MAX: Final = 256
 POPULARITY_CONTENTS_MAX: Final = 256
+READ_RATES_PATH: Final = "/v1/read-rates"
+READ_RATES_BYTES_MAX: Final = 16 * KIB  # of a request or a reply
 
 BlockID = Annotated[bytes, Meta(min_length=CID_BYTES, max_length=CID_BYTES)]
 
@@ -63,3 +66,11 @@ class PopularityReply(Message, frozen=True):
 
     reads: Annotated[list[Bytes], Meta(max_length=POPULARITY_SEGMENTS_MAX)]  # of each segment, thousandths of a read
     content_bytes: Annotated[list[Bytes], Meta(max_length=POPULARITY_CONTENTS_MAX)] = []  # noqa: RUF012 - of each content, bytes
+
+
+class ReadRatesRequest(Message, frozen=True):
+    contents: Annotated[list[BlockID], Meta(max_length=POPULARITY_CONTENTS_MAX)]
+
+
+class ReadRatesReply(Message, frozen=True):
+    rates: Annotated[list[Bytes], Meta(max_length=POPULARITY_CONTENTS_MAX)]  # thousandths of a read a day, in the same order

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from dds.client.discovery.network import Network
+from dds.client.maintenance.tiering.read_rates import read_rates
 from dds.client.read.edge_blocks import Edges, _groups
 from dds.client.read.get import Reading
 from dds.client.read.handles import ContentHandles
@@ -27,7 +28,7 @@ from dds.transport.client import PeerClient
 from dds.transport.routes import Request, Response
 from dds.wire.api import encode_frames
 from dds.wire.codec import decode, encode
-from dds.wire.retrieval import EDGE_REPLY_BYTES_MAX, EdgeReadRequest
+from dds.wire.retrieval import EDGE_REPLY_BYTES_MAX, READ_RATES_PATH, EdgeReadRequest, ReadRatesReply
 from tests.support.network.discovery_samples import NETWORK
 from tests.support.network.edge_kit import READER, EdgeSite, edge_site, reader_near, received_from, until
 from tests.support.network.node_sites import Site, put, reader, sites
@@ -408,3 +409,31 @@ async def test_an_edge_serves_no_block_of_what_is_on_its_denylist(source: Path, 
             assert (await read(network, content, tmp_path / "out")).edge_bytes == 0
         edge.denylist.path.unlink()
         assert await served(content) == set(blocks)
+
+
+async def test_the_edge_that_answers_first_serves_and_earns_whatever_its_label(tmp_path: Path) -> None:
+    async def hang(request: Request) -> Response:
+        await asyncio.Event().wait()
+        raise AssertionError
+
+    post, meter = b"a post", Meter(MIB)
+    async with edge_site([], tmp_path / "slow") as slow, edge_site([], tmp_path / "fast", number=1, meter=meter) as fast:
+        slow.lies["GET", "/v1/node"], fast.region = hang, "elsewhere"
+        assert slow.cache.put(cid_of(post), post) and fast.cache.put(cid_of(post), post)
+        async with reader_near([], slow, fast) as network:
+            await read(network, cid_of(post), tmp_path / "out")
+        assert (meter.bytes, slow.cache.counters.hits, fast.edge.warmer.busy) == (len(post), 0, 0)
+
+
+async def test_an_edge_reports_its_hits_as_reads_and_one_that_inflates_all_is_ignored(tmp_path: Path) -> None:
+    async def inflate(request: Request) -> Response:
+        return Response(200, encode(ReadRatesReply([1 << 40] * 3)))
+
+    post, missing = cid_of(b"a post"), cid_of(b"missing")
+    async with edge_site([], tmp_path / "edge") as edge, reader_near([], edge) as network:
+        edge.cache.put(post, b"a post")
+        for content in (post, post, missing):
+            await Edges(network, content, []).ask(edge.node_id, [Ref(content, 0)])
+        assert await read_rates(network, {post: (), missing: ()}) == {post: 2, missing: 0}
+        edge.lies["POST", READ_RATES_PATH] = inflate
+        assert await read_rates(network, {post: (), missing: ()}) == {post: 0, missing: 0}

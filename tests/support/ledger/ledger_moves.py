@@ -73,6 +73,7 @@ from tests.support.ledger.ledger_moves_tiering import (
     allow_moves,
     allow_widening,
     begin_move,
+    boost_segment,
     finish_move,
     forbid_moves,
     report_refusals,
@@ -143,6 +144,7 @@ MOVES: Final[dict[str, tuple[Move, int]]] = {  # with how often
     "SetMoveBudget": (set_move_budget, 1),
     "AllowMoves": (allow_moves, 2),
     "AllowWidening": (allow_widening, 1),
+    "BoostSegment": (boost_segment, 1),
     "ForbidMoves": (forbid_moves, 1),
     "VoteMoves": (vote_moves, 1),
     "BeginMove": (begin_move, 1),
@@ -159,6 +161,7 @@ SINCE: Final = {  # moves that are not tried under older rules
     "ConvertAnchor": Rules.V8,
     "SetRenewalBudget": Rules.V8,
     "AllowWidening": Rules.V8,
+    "BoostSegment": Rules.V8,
     **dict.fromkeys((*TIERING, *PATRONS, "ReportRefusals"), Rules.V7),
 }
 ANCHORS: Final = ("ConvertAnchor",)
@@ -332,7 +335,8 @@ def play_price_swings(seed: int, steps: int) -> World:
     rng, w = Random(seed), World(rules=NEWEST)
     w.has_anchors = False
     settle_in(w, rng)
-    names = [name for name in MOVES if name not in (*RECOVERY, *PATRONS, *TIERING, *ANCHORS, "AllowWidening", "ReportRefusals")]
+    left_out = (*RECOVERY, *PATRONS, *TIERING, *ANCHORS, "AllowWidening", "BoostSegment", "ReportRefusals")
+    names = [name for name in MOVES if name not in left_out]
     for at in range(steps):
         if at % SWING_STEPS == 0:
             level = rng.choice((20_000, 60_000, 120_000))

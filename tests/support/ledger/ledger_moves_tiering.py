@@ -75,6 +75,13 @@ def allow_widening(w: World, rng: Random) -> Attempt | None:
     return None
 
 
+def boost_segment(w: World, rng: Random) -> Attempt | None:
+    if (attempt := allow_widening(w, rng)) is None:
+        return None
+    key, body = attempt
+    return key, wire.BoostSegment(body.contract, body.segment_id, body.present, body.wider[0], w.epoch + rng.choice((1, 3, 6)))
+
+
 def forbid_moves(w: World, rng: Random) -> Attempt | None:
     allowed = [(name, each.tiering) for name, each in w.all(SEGMENTS) if each.tiering is not None]
     if not allowed:

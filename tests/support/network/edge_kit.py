@@ -18,6 +18,7 @@ from dds.node.edge.cache import Edge, EdgeParts
 from dds.node.edge.part import EdgePart
 from dds.node.peers.announce import Announcer
 from dds.node.reads.port import ReadingMeter
+from dds.node.reads.rates import with_read_rates
 from dds.primitives.cid import CID, cid_text, parse_cid
 from dds.primitives.errors import NotFoundError
 from dds.primitives.ids import NodeID
@@ -51,7 +52,7 @@ class EdgeSite:
     def __init__(self, number: int, root: Path, config: NodeConfig, network: Network, pool: ThreadPoolExecutor) -> None:
         self.key = edge_key(number)
         self.node_id = NodeID(self.key.public)
-        self.address = ""
+        self.address, self.region = "", REGION
         self.lies: dict[tuple[str, str], Handler] = {}
         self.asked: list[str] = []
         self.root, self.network = root, network
@@ -71,15 +72,15 @@ class EdgeSite:
     def record(self) -> bytes:
         made = node_record(self.key, seq=time.time_ns() // 1_000_000)
         return sign_record(
-            self.key, NODE, msgspec.structs.replace(made, addresses=[self.address], roles=["ecn"], region=REGION)
+            self.key, NODE, msgspec.structs.replace(made, addresses=[self.address], roles=["ecn"], region=self.region)
         )
 
     def server(self, meter: ReadingMeter | None, more: Sequence[Route]) -> PeerServer:
         block = Route("GET", "/v1/blocks/{cid}", self._block, max_reply_bytes=BLOCK_BYTES_MAX)
         self.meter = meter
         popularity = rpc_route("/v1/popularity", PopularityRequest, self._popularity, max_body_bytes=64 << 10)
-        routes = [block, popularity, *EdgePart(self.edge, meter).routes(), *more]
-        return PeerServer(self.key, network=NETWORK, routes=[self._route(route) for route in routes])
+        routes = [Route("GET", "/v1/node", self._node), block, popularity, *EdgePart(self.edge, meter).routes(), *more]
+        return PeerServer(self.key, network=NETWORK, routes=[self._route(route) for route in with_read_rates(routes)])
 
     def _route(self, route: Route) -> Route:
         async def handle(request: Request) -> Response:
@@ -87,6 +88,9 @@ class EdgeSite:
             return await self.lies.get((route.method, route.path), route.handler)(request)
 
         return replace(route, handler=handle)
+
+    async def _node(self, _request: Request) -> Response:
+        return Response(200, self.record())
 
     async def _block(self, request: Request) -> Response:
         cid = parse_cid(request.params["cid"])

@@ -33,6 +33,7 @@ from dds.node.keep.staging import StagingQuota
 from dds.node.log import LogKeeper
 from dds.node.reads.meter import PaidMeter
 from dds.node.reads.popularity import PopularityCounter
+from dds.node.reads.rates import with_read_rates
 from dds.node.repair.own_client import OwnClient, RepairContext
 from dds.node.rooms import RoomHolder
 from dds.primitives.cid import CID
@@ -150,7 +151,7 @@ class Site:
         routes = [*logs.with_posts(routes), *logs.routes()]
         routes += [*self.rooms.routes(), *self.more_routes]
         routes += [] if self.meter is None else self.meter.routes()
-        self._server = PeerServer(self.key, network=NETWORK, routes=[self._route(route) for route in routes])
+        self._server = PeerServer(self.key, network=NETWORK, routes=[self._route(route) for route in with_read_rates(routes)])
         self.address = format_address("127.0.0.1", await self._server.start())
 
     def _route(self, route: Route) -> Route:

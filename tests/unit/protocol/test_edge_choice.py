@@ -6,11 +6,15 @@ from dds.primitives.cid import CID, cid_of
 from dds.primitives.ids import NodeID
 from dds.protocol.edge_choice import (
     COOL_DOWN_S_MIN,
+    DELAY_VALID_S,
+    DELAYS_MAX,
     EDGES_MAX,
     PATIENCE_FACTOR,
     PATIENCE_S_MAX,
     PATIENCE_S_MIN,
     PATIENCE_S_UNKNOWN,
+    PING_PAUSE_S,
+    PINGED_MAX,
     EdgeChoice,
 )
 
@@ -31,7 +35,7 @@ def first(choice: EdgeChoice, number: int) -> NodeID:
     return choice.order(NEAR, content(number), 0.0)[0]
 
 
-def test_edges_of_the_own_region_come_first() -> None:
+def test_edges_of_the_own_region_come_first_until_they_are_measured() -> None:
     order = EdgeChoice().order([*FAR, *NEAR], content(1), 0.0)
     assert set(order[:4]) == {node for node, _ in NEAR}
     assert len(order) == 8
@@ -94,3 +98,32 @@ def test_a_flood_of_edges_does_not_wash_out_one_that_lied() -> None:
         choice.answered(edge(number), 0.1, asked=1, hits=1)
     assert not choice.is_usable(edge(0), 1e9)
     assert len(choice._edges) == EDGES_MAX
+
+
+def test_the_faster_edge_wins_whatever_its_label_until_it_stays_slow() -> None:
+    choice = EdgeChoice()
+    choice.measured(edge(0), 0.05, 0.0)
+    choice.measured(edge(10), 0.01, 0.0)
+    for _ in range(DELAYS_MAX):
+        assert choice.order([*NEAR, *FAR], content(1), 0.0)[:2] == [edge(10), edge(0)]
+        choice.measured(edge(10), 0.2, 0.0)
+    assert choice.order([*NEAR, *FAR], content(1), 0.0)[:2] == [edge(0), edge(10)]
+
+
+def test_edges_that_are_about_as_fast_share_the_contents() -> None:
+    choice = EdgeChoice()
+    for number, (node, _) in enumerate(NEAR):
+        choice.measured(node, 0.02 + 0.002 * number, 0.0)
+    assert all(first(choice, number) == first(EdgeChoice(), number) for number in range(50))
+
+
+def test_all_edges_are_measured_a_few_at_a_time_and_again_later() -> None:
+    choice, edges = EdgeChoice(), [edge(number) for number in range(PINGED_MAX + 2)]
+    assert choice.begin_round(edges[:1], 0.0) == []
+    for node in choice.begin_round(edges, 0.0):
+        choice.measured(node, 0.01, 0.0)
+    assert choice.begin_round(edges, PING_PAUSE_S / 2) == []
+    assert choice.begin_round(edges, PING_PAUSE_S) == edges[PINGED_MAX:]
+    assert choice.begin_round(edges, DELAY_VALID_S) == edges[:PINGED_MAX]
+    choice.measured(edges[0], 0.3, DELAY_VALID_S)
+    assert choice.delay_s(edges[0]) == 0.3

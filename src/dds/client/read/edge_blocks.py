@@ -1,4 +1,4 @@
-"""Reads an object's blocks from a nearby edge, falling back to the ordinary sources.
+"""Reads an object's blocks from the fastest edge, falling back to the ordinary sources.
 
 The fallback starts at once for blocks that the edge reports missing, and for all blocks when the edge stalls for the time set
 in protocol/edge_choice.py. The first response wins. A read that the edge serves completely contacts no other node, not even for
@@ -14,9 +14,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from typing import Final, Protocol
 
+from dds.client.discovery.connections import PING_REPLY_BYTES_MAX, PING_TIMEOUT_S
 from dds.client.discovery.network import Network
 from dds.client.results import Culprit
 from dds.content.block import Ref
@@ -25,6 +27,8 @@ from dds.primitives.errors import DDSError, NotFoundError, PeerProtocolError, Pe
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.units import BLOCK_BYTES_MAX, KIB
 from dds.runtime.tasks import cancel_all, gather_all
+from dds.transport.dialling import CONNECTING_ROUND_TRIPS
+from dds.transport.limits import ClientLimits
 from dds.transport.link import Transfer
 from dds.wire.api import decode_frames
 from dds.wire.codec import encode
@@ -38,6 +42,8 @@ NODE_BYTES_TYPICAL: Final = 64 * KIB
 EDGE_READ: Final = "/v1/edge/read"
 REPLY_BYTES_MAX: Final = EDGE_REPLY_BYTES_MAX + 4 * (EDGE_BLOCKS_MAX + 1)
 NOT_FOUND: Final = 404
+HEAD_START_S: Final = 0.02  # for the likeliest edge: if it answers this soon, no other is worth a handshake yet
+SAMPLE_BYTES_MAX: Final = 16 * KIB  # a larger reply measures bandwidth, not delay
 
 
 class BlockSource(Protocol):
@@ -64,6 +70,41 @@ class Edges:
         """Return the edge to ask now."""
         order = self._network.edge_choice.order(self._network.edges(), self.content, self._now())
         return order[0] if order else None
+
+    async def fastest(self) -> NodeID | None:
+        """Like `current`, but measure the edges that are due. A reader without any measurement waits for the first reply."""
+        choice = self._network.edge_choice
+        order = choice.order(self._network.edges(), self.content, self._now())
+        due = choice.begin_round(order, self._now())
+        if not due or choice.delay_s(order[0]) < math.inf:
+            self._start_pings(due)
+            return order[0] if order else None
+        pings: list[asyncio.Task[bool]] = []
+        for nodes, timeout_s in ((due[:1], HEAD_START_S), (due[1:], self.patience_s(due[0]))):
+            pings += self._start_pings(nodes)
+            if await _any_true(pings, timeout_s):
+                break
+        return self.current()
+
+    def _start_pings(self, nodes: Sequence[NodeID]) -> list[asyncio.Task[bool]]:
+        pings = [asyncio.create_task(self._ping(node)) for node in nodes]
+        for ping in pings:
+            self._network.connections.detach(ping)
+        return pings
+
+    async def _ping(self, node: NodeID) -> bool:
+        """Measure an edge with a free request. Returns whether it answered."""
+        client, began = self._network.client, self._now()
+        heard_at = client.link.heard_at(node)
+        is_connected = heard_at > 0 and began < heard_at + ClientLimits().idle_timeout_s
+        try:
+            await client.get(node, "/v1/node", max_bytes=PING_REPLY_BYTES_MAX, timeout_s=PING_TIMEOUT_S)
+        except DDSError as error:
+            self._failed(node, error)
+            return False
+        round_trips = 1 if is_connected else 1 + CONNECTING_ROUND_TRIPS
+        self._network.edge_choice.measured(node, (self._now() - began) / round_trips, self._now())
+        return True
 
     def patience_s(self, node: NodeID) -> float:
         local_s = self._network.edge_choice.patience_s(node)
@@ -142,6 +183,8 @@ class Edges:
         right = {cid: block for cid, block in zip(cids, blocks, strict=True) if block is not None and matches(cid, block)}
         wrong = next((c for c, block in zip(cids, blocks, strict=True) if block is not None and c not in right), None)
         self._answered(node, began, len(cids), len(right))
+        if sum(map(len, right.values())) <= SAMPLE_BYTES_MAX:
+            self._network.edge_choice.measured(node, self.heard_at - began, self.heard_at)
         if wrong is not None:
             self._network.edge_choice.lied(node)
             self._network.lied(node)
@@ -198,7 +241,7 @@ class EdgeFirst:
 
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
         """Return the verified blocks, in order. For blocks that no edge has, raises as the ordinary sources do."""
-        node = self._edges.current()
+        node = await self._edges.fastest()
         if node is None:
             return await self._upcoming.fetch(refs)
         timeout_s = self._edges.patience_s(node)
@@ -246,6 +289,17 @@ def open_edges(network: Network, content: CID, culprits: list[Culprit]) -> Edges
     """Return the edges for a read of `content`, or None if there are none. Corrupt edges are added to `culprits`."""
     edges = Edges(network, content, culprits)
     return edges if edges.current() is not None else None
+
+
+async def _any_true(tasks: Sequence[asyncio.Task[bool]], timeout_s: float) -> bool:
+    """Wait until a task returns True, all have ended or the time is up. Cancels none."""
+    loop, pending = asyncio.get_running_loop(), set(tasks)
+    deadline = loop.time() + timeout_s
+    while pending and (left_s := deadline - loop.time()) > 0:
+        done, pending = await asyncio.wait(pending, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
+        if any(task.result() for task in done):
+            return True
+    return False
 
 
 def _groups(refs: Sequence[Ref]) -> list[list[CID]]:

@@ -2,6 +2,7 @@
 
     AllowMoves     the publisher names the segment's other encoding by its hashes, so no mover can substitute anything
     AllowWidening  rules 8: the same for wider encodings, one way and in order, paid by the renewal budget
+    BoostSegment   rules 8: the same for one wider encoding, at once and back at a set epoch, without votes
     VoteMoves      holders vote for the other encoding, based on their read counts or the network's size
     BeginMove      with a majority of votes, the scheduled holder has new nodes selected
     FinishMove     it sends a receipt for every index; the encodings are swapped, and the budget pays
@@ -49,9 +50,10 @@ from dds.ledger.tiering import (
     Obstacle,
     WideningFunds,
     budget_obstacle,
+    has_lapsed,
     lacking_rent,
     loss_tolerance,
-    move_pay,
+    mover_pay,
     obstacle,
     open_lease,
     sponsorship_obstacle,
@@ -71,6 +73,7 @@ from dds.wire.ledger import (
     AllowMoves,
     AllowWidening,
     BeginMove,
+    BoostSegment,
     Encoding,
     FinishMove,
     ForbidMoves,
@@ -106,18 +109,47 @@ def allow_moves(state: State, tx: Tx, body: AllowMoves) -> None:
 def allow_widening(state: State, tx: Tx, body: AllowWidening) -> None:
     """Replaces an earlier consent of either kind."""
     segment = _own_segment(state, tx, body)
-    require(segment.room is None, "bad-geometry", "a room has no fragments to widen")
-    for narrow, wide in pairwise((body.present, *body.wider)):
-        is_wider = storage_role(wide.class_name) == segment.role and _loss_tolerance(wide) > _loss_tolerance(narrow)
-        require(is_wider, "bad-geometry", "each encoding must survive more losses than the one before, in the same lane")
-        _check_size(wide)
+    _check_wider(segment, body.present, *body.wider)
     consent = Tiering(body.contract, 0, body.present, body.wider[0], later=tuple(body.wider[1:]))
     keep(state, body.segment_id, replace(segment, tiering=consent))
     detail = f"until it survives {_loss_tolerance(body.wider[-1])} losses, as the network grows"
     state.emit("moves-allowed", contract=body.contract, segment=body.segment_id, detail=detail)
 
 
-def _own_segment(state: State, tx: Tx, body: AllowMoves | AllowWidening) -> Segment:
+def boost_segment(state: State, tx: Tx, body: BoostSegment) -> None:
+    """Suspends an earlier consent of another kind. For a segment that has a boost, only the end changes."""
+    segment = _own_segment(state, tx, body)
+    before = segment.tiering if segment.tiering is not None and segment.tiering.contract == body.contract else None
+    if before is not None and before.boost_until:
+        require(body.other == before.other, "other-encoding", "the segment's boost names another encoding")
+        boost = replace(before, boost_until=body.until_epoch)
+    else:
+        require(
+            ASN not in (segment.role, storage_role(body.present.class_name)),
+            "bad-geometry",
+            "an archived segment cannot be boosted",
+        )
+        _check_wider(segment, body.present, body.other)
+        boost = Tiering(body.contract, 0, body.present, body.other, boost_until=body.until_epoch)
+        if before is not None:
+            boost = replace(
+                boost, after_epochs=before.after_epochs, returns=before.returns, later=(before.other, *before.later)
+            )
+    keep(state, body.segment_id, replace(segment, tiering=boost))
+    state.emit(
+        "moves-allowed", contract=body.contract, segment=body.segment_id, detail=f"a boost until epoch {body.until_epoch}"
+    )
+
+
+def _check_wider(segment: Segment, *encodings: Encoding) -> None:
+    require(segment.room is None, "bad-geometry", "a room has no fragments to widen")
+    for narrow, wide in pairwise(encodings):
+        is_wider = storage_role(wide.class_name) == segment.role and _loss_tolerance(wide) > _loss_tolerance(narrow)
+        require(is_wider, "bad-geometry", "each encoding must survive more losses than the one before, in the same lane")
+        _check_size(wide)
+
+
+def _own_segment(state: State, tx: Tx, body: AllowMoves | AllowWidening | BoostSegment) -> Segment:
     own_contract(state, body.contract, tx.sender)
     segment = touch_living(state, body.segment_id)
     _refuse(sponsorship_obstacle(segment, body.contract))
@@ -134,7 +166,9 @@ def _check_size(encoding: Encoding) -> None:
 
 
 def forbid_moves(state: State, tx: Tx, body: ForbidMoves) -> None:
-    """The segments keep their encoding, and a move in progress cannot finish. Segments without a consent are skipped."""
+    """The segments keep their encoding, and a move in progress cannot finish; only a boosted one still returns, at once.
+    Segments without a consent are skipped.
+    """
     require_ascending(body.segments, "segments")
     for segment_id in body.segments:
         segment = state.find(SEGMENTS, segment_id)
@@ -142,7 +176,8 @@ def forbid_moves(state: State, tx: Tx, body: ForbidMoves) -> None:
             contract = segment.tiering.contract
             is_own = find_contract(state, contract).publisher == tx.sender
             require(is_own, "not-the-publisher", f"another publisher has allowed moves of segment {segment_id.hex()[:16]}")
-            state.put(SEGMENTS, segment_id, replace(segment, tiering=None))
+            back = replace(segment.tiering, after_epochs=0, later=(), boost_until=state.epoch)
+            state.put(SEGMENTS, segment_id, replace(segment, tiering=back if segment.tiering.is_boosted else None))
             state.emit("moves-forbidden", contract=contract, segment=segment_id)
 
 
@@ -150,14 +185,15 @@ def forbid_moves(state: State, tx: Tx, body: ForbidMoves) -> None:
 
 
 def vote_moves(state: State, tx: Tx, body: VoteMoves) -> None:
-    """Segments that have moved or ended since the node read the ledger are skipped."""
+    """Segments that have moved or ended since the node read the ledger are skipped. A vote clears a lapsed boost."""
     require_ascending(body.segments, "segments")
     number, counted = _node_number(state, tx), 0
     for segment_id in body.segments:
         segment = state.find(SEGMENTS, segment_id)
         if segment is not None and segment.tiering is not None and number in (present := voters(segment)):
             others = (vote for vote in segment.tiering.votes if vote.node != number and vote.node in present)
-            tiering = replace(segment.tiering, votes=(*others, MoveVote(number, state.epoch)))
+            voted_on = replace(segment.tiering, votes=(*others, MoveVote(number, state.epoch)))
+            tiering = _resumed(voted_on, voted_on.present) if has_lapsed(voted_on, state.epoch) else voted_on
             state.put(SEGMENTS, segment_id, replace(segment, tiering=tiering))
             counted += 1
     require(counted > 0, "not-a-voter", f"node {number} holds a data fragment of none of these segments that may move")
@@ -181,9 +217,13 @@ def move_begun(state: State, tx: Tx, body: BeginMove, *, explained: bool = False
     role = storage_role(other.class_name)
     price = state.chain.lane(role).price
     lacking = cost_of(state, lacking_rent(segment, other.stripes, price))
-    _check_cost(state, segment, tiering, budget, move_pay(state.params, other.stripes) + lacking.total)
+    _check_cost(state, segment, tiering, budget, mover_pay(state.params, tiering, budget) + lacking.total)
     identifier = tagged_hash(b"dds/move/v1", body.segment_id, segment.reservation, now.to_bytes(8, "big"))
-    ask_max = 0 if tiering.after_epochs else wide_ask_max(state.chain.lane(role), state.params, state.rules)
+    ask_max = (
+        0
+        if tiering.after_epochs and not tiering.boost_until
+        else wide_ask_max(state.chain.lane(role), state.params, state.rules)
+    )
     wanted = Wanted(role, rent.stripes_bytes(other.stripes, 0), price, 1)
     draws = Draws(state, wanted, barred=members(segment), ask_max=ask_max, explained=explained)
     drawing = draws.draw(rent.width(other.stripes), _loss_tolerance(other), identifier)
@@ -206,7 +246,7 @@ def finish_move(state: State, tx: Tx, body: FinishMove) -> None:
     require(there == wanted, "not-all-receipts", f"{there} of {wanted} receipts: every index must be stored before a release")
     emptied = release_holders(state, body.segment_id, old, "the segment moved to another class")
     lacking = cost_of(state, lacking_rent(emptied, other.stripes, lease.price))
-    pay = move_pay(state.params, other.stripes)
+    pay = mover_pay(state.params, tiering, budget)
     cost = pay + lacking.total
     _check_cost(state, old, tiering, budget, cost)
     _spend(state, body.segment_id, old, tiering, budget, cost)
@@ -297,11 +337,20 @@ def _sponsorship(state: State, emptied: Segment, other: Encoding, price: int, mo
 
 
 def _turned(old: Segment, tiering: Tiering) -> Tiering | None:
-    """The consent after a move: the way back, or the next wider encoding."""
-    if tiering.widens:
-        later = tiering.later
-        return Tiering(tiering.contract, 0, tiering.other, later[0], later=later[1:]) if later else None
+    """The consent after a move: the way back, the next wider encoding, or the one that a boost had suspended."""
+    if tiering.widens or tiering.is_boosted:
+        return _resumed(tiering, tiering.other)
+    if tiering.boost_until:
+        return replace(tiering, present=tiering.other, other=tiering.present, votes=(), lease=None)
     return Tiering(tiering.contract, tiering.after_epochs, tiering.other, tiering.present, tiering.returns + (old.role == ASN))
+
+
+def _resumed(tiering: Tiering, present: Encoding) -> Tiering | None:
+    """The consent for the encodings in `later`, if any."""
+    later = tiering.later
+    return (
+        Tiering(tiering.contract, tiering.after_epochs, present, later[0], tiering.returns, later=later[1:]) if later else None
+    )
 
 
 def _loss_tolerance(encoding: Encoding) -> int:

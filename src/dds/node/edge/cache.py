@@ -110,7 +110,7 @@ class Edge:
         if content in self._parts.denylist.look().contents:  # a miss: after an error, readers would avoid this edge
             return [None] * len(cids)
         blocks, missed = await self._run(self._collect, cids)
-        is_walk, reader = cids == [content], account_of(address)
+        is_walk, reader = cids == [content] and codec_of(content) != RAW, account_of(address)
         self.warmer.served(reader, sum(len(block) for block in blocks if block is not None))
         if missed or is_walk:
             self.warmer.want(content, missed, walk=is_walk, reader=reader)

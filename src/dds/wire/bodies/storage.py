@@ -298,6 +298,16 @@ class AllowWidening(Body, frozen=True, tag=106):
     wider: Annotated[list[Encoding], Meta(min_length=1, max_length=WIDENING_STEPS_MAX)]
 
 
+class BoostSegment(Body, frozen=True, tag=107):
+    """The publisher has the holders keep a segment in a wider encoding for a while, paid from its move budget."""
+
+    contract: ID
+    segment_id: ID
+    present: Encoding
+    other: Encoding  # the wider one; once the segment has that, the one that it returns to
+    until_epoch: Annotated[int, Meta(ge=1, le=EPOCH_MAX)]
+
+
 class ForbidMoves(Body, frozen=True, tag=102):
     segments: SegmentList
 

@@ -55,6 +55,7 @@ def _row(row: TierStatus) -> str:
     advice = "stay" if row.recommendation.to == row.class_name else f"-> {row.recommendation.to}"
     return (
         f"{cid_text(row.content)}  {row.class_name:<9} {human_bytes(row.size_bytes):>10}  {reads:>7} reads  "
+        f"{row.reads_per_day:>6} a day  "
         f"{row.idle_days:>4} d idle  {advice:<12} {row.recommendation.reason}  {printable(row.name)}"
     )
 

@@ -19,6 +19,7 @@ from dds.primitives.units import ARCHIVE_AFTER_DAYS_MAX, human_bytes
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from dds.client.maintenance.tiering.boost import Boosts
     from dds.client.maintenance.tiering.consent import AutoTiering, Consents
     from dds.client.results import Progress
     from dds.client.session import ClientSession
@@ -57,18 +58,23 @@ def auto(
         ),
     ] = None,
     off: Annotated[
-        bool, typer.Option("--off", help="Withdraw the consent. Without CONTENTID, also take the budget back.")
+        bool, typer.Option("--off", help="Withdraw the consent and end boosts. Without CONTENTID, also take the budget back.")
     ] = False,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Set the budget without asking.")] = False,
 ) -> None:
-    """Let the nodes move content to the archive and back.
+    """Let the nodes move content to the archive and back, and boost popular content.
 
     They archive unread objects and restore those that are read, also while this machine is off. Objects keep their ContentIDs,
     contracts and end dates. The command reads each object once, and exits with status 1 if it cannot; run it again to continue.
+
+    Popular objects get more parity for a few days. This command looks for them once, and the home's daemon every hour.
     """
     from dds.apps.cli.common.links import resolved, split_content
+    from dds.client.maintenance.tiering.boost import Booster
+    from dds.client.objects.home_terms import all_contents
+    from dds.storage.homes.policy_file import load_policy
 
-    ledger_session.ledger_home(session)
+    home = ledger_session.ledger_home(session)
     named = [split_content(resolved(session, text)) for text in contents or ()]
     if any(path for _, path in named):
         raise InputError("only whole objects can be moved, not a path inside one", hint="remove the path")
@@ -78,9 +84,9 @@ def auto(
             raise InputError("--off cannot be combined with other settings", hint="remove --budget, --after and --rent-limit")
         _withdraw(session, chosen)
         return
-    amount = parse_tokens(budget) if budget else None
+    amount, rules = parse_tokens(budget) if budget else None, load_policy(home).rules
 
-    async def work(client: ClientSession) -> tuple[Consents, MoveBudget | None]:
+    async def work(client: ClientSession) -> tuple[Consents, Boosts, MoveBudget | None]:
         before, after_epochs = await _tiering(session, client).budget(), await _epochs(session, client, after)
         pool = 0 if before is None else before.pool
         if amount is None and not pool:
@@ -94,21 +100,29 @@ def auto(
             done = await tiering.allow(chosen, after_epochs)
         if amount is not None or rent_limit is not None:
             await tiering.set_budget(amount, None if rent_limit is None else rent_limit * MILLION // 100)
-        return done, await tiering.budget()
+        notes = [note for note in all_contents(client.catalog) if not chosen or note.cid in chosen]
+        boosts = await Booster(client.network, client.catalog, tiering.ledger, rules, client.pack).run(notes)
+        return done, boosts, await tiering.budget()
 
-    done, now = with_client(session, work)
+    done, boosts, now = with_client(session, work)
     data = {
         "allowed": [cid_text(content) for content in done.allowed],
         "left": [{"content": cid_text(content), "reason": reason} for content, reason in done.left.items()],
         "failed": [{"content": cid_text(content), "error": error.to_dict()} for content, error in done.failed.items()],
+        "boosted": [cid_text(content) for content in boosts.boosted],
+        "not_boosted": [{"content": cid_text(content), "reason": reason} for content, reason in boosts.left.items()],
         "read_bytes": done.read_bytes,
         "budget": None if now is None else fields(now),
     }
     session.result(data, f"automatic tiering is on for {counted(len(done.allowed), 'object')}")
+    for content in boosts.boosted:
+        session.say(f"{cid_text(content)} is popular: its holders keep it with more parity")
+    for content, reason in boosts.left.items():
+        session.say(f"{cid_text(content)} is popular, but is not boosted: {reason}")
     for line in [*_problems(done), *([f"read {human_bytes(done.read_bytes)}"] if done.read_bytes else []), _budget_text(now)]:
         session.say(line)
     if now is not None and now.pool:
-        idle = "" if done.allowed else "no object was added, and "
+        idle = "" if done.allowed or boosts.boosted else "no object was added, and "
         back = command_hint("tier auto --off", session)
         session.say(f"{idle}the budget is spent only when nodes move your objects; to take it back, run: {back}")
     if done.failed:

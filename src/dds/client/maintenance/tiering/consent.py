@@ -22,7 +22,7 @@ from dds.client.transfer.restripe import restripe
 from dds.client.write.widening import named_encoding
 from dds.erasure.geometry import ARCHIVE_CLASS, STANDARD, Geometry, stripe_shapes
 from dds.ledger import tiering
-from dds.ledger.records import MOVE_BUDGETS, UPGRADE, MoveBudget, Segment
+from dds.ledger.records import MOVE_BUDGETS, UPGRADE, MoveBudget, Segment, Tiering
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import ASN
@@ -98,7 +98,7 @@ class AutoTiering:
         done, outcomes = Consents(), dict[SegmentID, str | DDSError]()
         for segment_id in segments:
             entry = books.segments[segment_id]
-            has_consent = _has_consent(entry, books)
+            has_consent = (consent := own_consent(entry, books)) is not None and consent.after_epochs > 0
             wanted = [waits[user] for user in users[segment_id]]
             try:
                 if has_consent and (after_epochs is None or not all(wanted)):
@@ -120,7 +120,7 @@ class AutoTiering:
             raise UnavailableError(f"the manifest of {cid_text(unknown[0])} is unavailable", hint="try again later")
         segments = {segment for content in chosen for segment in needs.get(content, ())}
         books = await read_books(self.ledger, self.network.key.public, segments)
-        allowed: list[bytes] = sorted(segment_id for segment_id, entry in books.segments.items() if _has_consent(entry, books))
+        allowed: list[bytes] = sorted(segment_id for segment_id, entry in books.segments.items() if own_consent(entry, books))
         for at in range(0, len(allowed), BATCH_MAX):
             await self.ledger.submit(self.network.key, ForbidMoves(allowed[at : at + BATCH_MAX]))
         return len(allowed)
@@ -153,6 +153,8 @@ class AutoTiering:
             return "this identity does not pay for it"
         if (obstacle := tiering.sponsorship_obstacle(entry, own[0])) is not None:
             return obstacle.message
+        if entry.tiering is not None and entry.tiering.boost_until:
+            return "" if entry.tiering.after_epochs == after_epochs else "it is boosted; run this again when that has ended"
         if entry.tiering is not None and not entry.tiering.widens and entry.tiering.contract == own[0]:
             if entry.tiering.after_epochs == after_epochs:
                 return ""
@@ -170,10 +172,10 @@ class AutoTiering:
         return ""
 
 
-def _has_consent(entry: Segment | None, books: LedgerSnapshot) -> bool:
-    """Whether this identity has consented to archiving the segment."""
+def own_consent(entry: Segment | None, books: LedgerSnapshot) -> Tiering | None:
+    """Return this identity's consent to archiving or boosting the segment."""
     consent = None if entry is None else entry.tiering
-    return consent is not None and not consent.widens and consent.contract in books.contracts
+    return consent if consent is not None and not consent.widens and consent.contract in books.contracts else None
 
 
 def _stays(note: ContentNote) -> bool:
@@ -195,9 +197,13 @@ def _unfit(record: EncodingRecord, other: Geometry) -> str:
         return "too small: the archive class would store full copies of it"
     if record.data_bytes > other.segment_bytes:
         return f"a segment is too large for {other}"
-    if list(record.stripes) != stripe_shapes(Geometry(record.stripes[0].k, record.stripes[0].m), record.data_bytes):
-        return "its stripes could not be restored after a move"
-    return ""
+    return irreversible(record)
+
+
+def irreversible(record: EncodingRecord) -> str:
+    """Explain why a mover could not produce this encoding again; empty if it could."""
+    shapes = stripe_shapes(Geometry(record.stripes[0].k, record.stripes[0].m), record.data_bytes)
+    return "" if list(record.stripes) == shapes else "its stripes could not be restored after a move"
 
 
 def _note(done: Consents, content: CID, outcomes: list[str | DDSError] | None, waits: Mapping[CID, int]) -> None:

@@ -10,19 +10,21 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Collection, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from dds.client.discovery.holders import search_holders
 from dds.client.discovery.network import Network
 from dds.client.discovery.resolver import Resolver, own_manifest
 from dds.client.discovery.segments import Segment, open_segment
+from dds.client.maintenance.tiering.consent import own_consent
+from dds.client.maintenance.tiering.read_rates import EDGES_ASKED_MAX, NODES_ASKED_AT_ONCE, POPULARITY_TIMEOUT_S, read_rates
 from dds.client.objects.home_terms import needs_of_home
 from dds.client.objects.moved_segments import follow_move
 from dds.client.payment.books import read_books
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.fetcher import Fetcher
-from dds.erasure.geometry import ARCHIVE_CLASS, CUSTOM_CLASS
+from dds.erasure.geometry import ARCHIVE_CLASS, CUSTOM_CLASS, HOT_CLASS
 from dds.ledger.records import MOVE_BUDGETS, MoveBudget
 from dds.ledger.tiering import obstacle
 from dds.placement.roles import ASN
@@ -38,11 +40,8 @@ from dds.wire.manifest import SegmentRow
 from dds.wire.retrieval import PopularityReply, PopularityRequest
 
 SEGMENTS_ASKED_MAX: Final = 16  # per object, sampled evenly, since readers seldom read only one end of a file
-POPULARITY_TIMEOUT_S: Final = 3.0
 POPULARITY_REPLY_BYTES_MAX: Final = 16 << 10
 CONTENTS_PER_PAGE: Final = 200  # also the size of one request to an edge
-EDGES_ASKED_MAX: Final = 256
-NODES_ASKED_AT_ONCE: Final = 32
 
 log = logging.getLogger(__name__)
 
@@ -56,6 +55,8 @@ class Automatic:
     archived: int  # those now in the archive
     after_epochs: int  # the longest idle time before archiving
     waits_for: str  # why a segment cannot move now, regardless of its reads; empty if nothing blocks it
+    boosted: int = 0  # segments that have more parity now, because the object or one beside it is popular
+    boost_until: int = 0  # the epoch in which the last boost ends; 0 if there is none
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +73,7 @@ class TierStatus:
     archive_after_days: int  # for this object; 0: never
     recommendation: Recommendation
     automatic: Automatic | None = None  # None if no segment has a consent
+    reads_per_day: int = 0  # according to edges and holders
 
 
 class TierReporter:
@@ -87,12 +89,19 @@ class TierReporter:
         while page := await asyncio.to_thread(self._page, last):
             at_edges = await self._ask_edges(page)
             automatic = await self._automatic(page)
+            rates = await read_rates(self._network, await self._holders(page))
             for note in page:
-                yield await self._status(note, at_edges[note.cid], automatic.get(note.cid))
+                status = await self._status(note, at_edges[note.cid], automatic.get(note.cid))
+                yield replace(status, reads_per_day=rates[note.cid])
             last = page[-1]
 
     def _page(self, after: ContentNote | None) -> list[ContentNote]:
         return self._catalog.contents(after=after, limit=CONTENTS_PER_PAGE)
+
+    async def _holders(self, notes: Sequence[ContentNote]) -> dict[CID, set[NodeID]]:
+        needs = await asyncio.to_thread(self._catalog.terms.needs)
+        held = await asyncio.to_thread(self._catalog.holders, [each for note in notes for each in needs.get(note.cid, ())])
+        return {note.cid: set(note.holders).union(*(held.get(each, ()) for each in needs.get(note.cid, ()))) for note in notes}
 
     async def _automatic(self, notes: Sequence[ContentNote]) -> dict[CID, Automatic]:
         """Return the state of objects with a consent. Empty if the identity never had a budget or the ledger is unreachable."""
@@ -122,6 +131,8 @@ class TierReporter:
         if automatic is not None:
             if automatic.archived == automatic.segments:
                 class_name = ARCHIVE_CLASS
+            elif automatic.boosted == automatic.segments:
+                class_name = HOT_CLASS
             elif class_name == ARCHIVE_CLASS:
                 class_name = STANDARD.class_name
             advice = Recommendation(class_name, _automatic_text(automatic))
@@ -206,20 +217,18 @@ class TierReporter:
 
 def _automatic_of(books: LedgerSnapshot, budget: MoveBudget, segments: Collection[SegmentID]) -> Automatic | None:
     entries = [entry for each in segments if (entry := books.segments[each]) is not None]
-    allowed = [
-        (each, each.tiering)
-        for each in entries
-        if each.tiering is not None and not each.tiering.widens and each.tiering.contract in books.contracts
-    ]
+    allowed = [(each, its) for each in entries if (its := own_consent(each, books)) is not None]
     if not allowed:
         return None
     found = (obstacle(each, its, books.contracts[its.contract], budget, books.chain, books.params) for each, its in allowed)
     archived, after_epochs = sum(each.role == ASN for each in entries), max(its.after_epochs for _, its in allowed)
-    return Automatic(len(segments), len(allowed), archived, after_epochs, next((each.message for each in found if each), ""))
+    boosted, boost_until = sum(its.is_boosted for _, its in allowed), max(its.boost_until for _, its in allowed)
+    waits_for = next((each.message for each in found if each), "")
+    return Automatic(len(segments), len(allowed), archived, after_epochs, waits_for, boosted, boost_until)
 
 
 def _automatic_text(found: Automatic) -> str:
-    parts = ["moved automatically"]
+    parts = ["boosted" if found.boosted else "to be boosted" if found.boost_until else "moved automatically"]
     if found.allowed < found.segments:
         parts[0] += f" ({found.allowed} of {found.segments} segments)"
     if 0 < found.archived < found.segments:

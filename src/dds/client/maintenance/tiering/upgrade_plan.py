@@ -165,6 +165,8 @@ def obstacle(books: LedgerSnapshot, entry: Segment) -> str:
     (sponsor,) = entry.sponsors
     if entry.released or sponsor.stripes.bit_count() < rent.stripe_count(entry.stripes):
         return f"it shares a segment with removed content: {PUT_AGAIN}"
+    if entry.tiering is not None and entry.tiering.boost_until:
+        return "an upgrade waits until its boost has ended"
     if entry.tiering is not None and not entry.tiering.widens:
         return "an upgrade would end its automatic tiering"
     if sponsor.contract in books.endowments:
