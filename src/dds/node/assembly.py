@@ -25,6 +25,7 @@ from dds.node.peers.lan_peers import LanDiscovery
 from dds.node.peers.provider_lists import ListSender
 from dds.node.peers.reach import NodeReach
 from dds.node.reads.popularity import PopularityCounter
+from dds.node.reads.rates import with_read_rates
 from dds.node.roles import (
     make_asking,
     make_audits,
@@ -89,7 +90,7 @@ class Assembly:
     def all_routes(self) -> list[Route]:
         own = self._context.repairs.routes(self.routes.routes(stores=self._context.stores))
         own = own if self._logs is None else self._logs.with_posts(own)
-        return [*self._committee.routes(own), *(route for part in self.parts for route in part.routes())]
+        return with_read_rates([*self._committee.routes(own), *(route for part in self.parts for route in part.routes())])
 
     def _make_parts(self, context: NodeContext, purse: Purse | None, reach: NodeReach) -> list[Part]:
         """Build all parts, in start order."""

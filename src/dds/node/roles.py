@@ -98,6 +98,7 @@ def make_home(node: NodeContext) -> tuple[OriginPart | None, list[Part]]:
     gateway = _make_gateway(node, session)
     if session is None or "origin" not in node.config.roles:
         return None, gateway if session is None else [session, *gateway]
+    from dds.node.home.boosting import BoostJob
     from dds.node.home.compacting import CompactionJob
     from dds.node.home.lending import ConnectionLender
     from dds.node.home.packing import PackingJob
@@ -119,6 +120,7 @@ def make_home(node: NodeContext) -> tuple[OriginPart | None, list[Part]]:
         watching,
         RenewalJob(session, watching),
         UpgradeJob(session),
+        BoostJob(session),
         CompactionJob(session),
         PackingJob(session),
         CatalogSyncJob(session),
