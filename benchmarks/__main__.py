@@ -44,6 +44,12 @@ def _gateway() -> Iterable[Row]:
     return gateway.run()
 
 
+def _viral() -> Iterable[Row]:
+    from benchmarks import viral
+
+    return viral.run()
+
+
 def _ledger_abci() -> Iterable[Row]:
     from benchmarks import ledger_abci
 
@@ -164,6 +170,7 @@ SUITES: dict[str, Callable[[], Iterable[Row]]] = {
     "network": _network,
     "repair": _repair,
     "edge": _edge,
+    "viral": _viral,
     "gateway": _gateway,
     "ledger-abci": _ledger_abci,
     "ledger": _ledger,

@@ -19,6 +19,7 @@ from dds.apps.cli.common import exits
 from dds.erasure.geometry import STANDARD
 from dds.harness.sim.tester.buckets import Buckets
 from dds.harness.sim.tester.changes import Changes
+from dds.harness.sim.tester.crowds import Crowds
 from dds.harness.sim.tester.expiry import Expiry
 from dds.harness.sim.tester.faults import Faults
 from dds.harness.sim.tester.history import History
@@ -43,7 +44,7 @@ Step = Callable[[], Coroutine[Any, Any, None]]
 FEATURES: Final = ("objects", "posts", "sites", "bucket", "daemon")
 FAULTS: Final = (
     "outages", "links", "bad-nodes", "node-disks", "departures", "homes", "reverts", "growth", "money", "time",
-    "ledger-restore", "expiry",
+    "ledger-restore", "expiry", "crowds",
 )  # fmt: skip
 NODES: Final = {3: 30, 4: 30, 5: 12, 6: 8, 8: 12, 11: 4, 17: 3, 34: 1, 26: 1, 38: 1}  # initial network size -> its weight
 DISTANCES_S: Final = (0.001, 0.02, 0.1, 0.25)  # between regions, one way
@@ -204,6 +205,7 @@ class Run:
         features = self._options.features or random.sample(FEATURES, random.choice((1, 2, 2, 3)))
         has_bucket = "bucket" in features
         growth = partial(self._growth, objects, buckets if has_bucket else None)
+        crowd = Crowds(self._users, objects, faults, changes).gather
         by_kind: dict[str, Sequence[Step]] = {
             "outages": (faults.outage, self._outage_and_reading),
             "links": (faults.ledger_outage, faults.resets, faults.home_offline, faults.delays),
@@ -217,6 +219,7 @@ class Run:
             "time": (changes.minutes, changes.minutes, changes.epochs, changes.absence, changes.absence),
             "ledger-restore": (faults.ledger_restored,),
             "expiry": (),
+            "crowds": (crowd,),
         }
         kinds = self._options.faults or random.sample(FAULTS, random.choice((1, 2, 2, 3)))
         self._is_mixed, self._expires = len(kinds) > 1, "expiry" in kinds
@@ -237,7 +240,8 @@ class Run:
             changes.prices,
             faults.ledger_restored,
         )
-        self._alone, self._once = (*self._alone, changes.grow_unattended), (*self._once, changes.grow_unattended)
+        stories = changes.grow_unattended, crowd
+        self._alone, self._once = (*self._alone, *stories), (*self._once, *stories)
         weights = [each for table in (upkeep, *(by_feature[name] for name in features)) for each in table.items()]
         self._world.history.note(f"features: {', '.join(features)}; faults: {', '.join(kinds)}")
         return [step for step, weight in weights for _ in range(weight)], [step for kind in kinds for step in by_kind[kind]]
