@@ -144,7 +144,7 @@ MOVES: Final[dict[str, tuple[Move, int]]] = {  # with how often
     "SetMoveBudget": (set_move_budget, 1),
     "AllowMoves": (allow_moves, 2),
     "AllowWidening": (allow_widening, 1),
-    "BoostSegment": (boost_segment, 1),
+    "BoostSegment": (boost_segment, 2),
     "ForbidMoves": (forbid_moves, 1),
     "VoteMoves": (vote_moves, 1),
     "BeginMove": (begin_move, 1),

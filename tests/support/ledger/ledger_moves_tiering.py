@@ -76,10 +76,18 @@ def allow_widening(w: World, rng: Random) -> Attempt | None:
 
 
 def boost_segment(w: World, rng: Random) -> Attempt | None:
-    if (attempt := allow_widening(w, rng)) is None:
+    """Suspends a consent to widen or extends a boost, if there is one."""
+    until = w.epoch + rng.choice((1, 3, 6))
+    for segment_id, segment in _living_segments(w, rng):
+        if (now := segment.tiering) is None or now.after_epochs or segment.role == ASN:
+            continue
+        contract = w.get(CONTRACTS, now.contract)
+        if contract is not None and contract.cancelled_epoch < 0 and not tiering.sponsorship_obstacle(segment, now.contract):
+            return w.keys[contract.publisher], wire.BoostSegment(now.contract, segment_id, now.present, now.other, until)
+    if (attempt := allow_widening(w, rng)) is None or attempt[1].present.class_name == "archive":
         return None
     key, body = attempt
-    return key, wire.BoostSegment(body.contract, body.segment_id, body.present, body.wider[0], w.epoch + rng.choice((1, 3, 6)))
+    return key, wire.BoostSegment(body.contract, body.segment_id, body.present, body.wider[0], until)
 
 
 def forbid_moves(w: World, rng: Random) -> Attempt | None:
