@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 from contextlib import AsyncExitStack
 from pathlib import Path
+from random import Random
 
 from dds.client.maintenance.tiering.boost import Booster, Boosts
 from dds.client.read.get import Reading
@@ -41,10 +42,10 @@ def test_a_boost_fits_the_network_and_ends_before_the_term() -> None:
     assert [boost_end(Params(), epoch, 999, 172) for epoch in (123, 124)] == [None, 196]
 
 
-async def test_a_popular_post_gains_copies_within_the_budget_and_loses_them(tmp_path: Path) -> None:
-    async with paid_network(tmp_path, 8) as paid, AsyncExitStack() as stack:
+async def test_a_popular_post_gains_parity_within_the_budget_and_loses_it(tmp_path: Path) -> None:
+    async with paid_network(tmp_path, 10) as paid, AsyncExitStack() as stack:
         connect(paid)
-        await resize(paid, 3)
+        await resize(paid, 5)
         async with open_client(paid.desk.home) as client:
 
             async def boost(budget: int) -> Boosts:
@@ -52,22 +53,25 @@ async def test_a_popular_post_gains_copies_within_the_budget_and_loses_them(tmp_
                 booster = Booster(client.network, client.catalog, paid.ledger, load_policy(paid.desk.home).rules, client.pack)
                 return await booster.run(client.catalog.contents())
 
-            post, _ = [(await client.put(io.BytesIO(each), PutOptions(log=True))).content for each in (b"viral", b"quiet")]
+            post, _ = [
+                (await client.put(io.BytesIO(each), PutOptions(log=True))).content
+                for each in (b"viral", Random(1).randbytes(50_000))
+            ]
             await client.pack()
             segment = (await client.stat(post)).segments[0].segment
             assert await boost(TOKEN) == Boosts()
-            async with reader(paid.nodes[:3]) as network:
+            async with reader(paid.nodes[:5]) as network:
                 for _ in range(105):
                     await Reading(network, post).to_stream(io.BytesIO(), "", None)
-            assert "needs 8 established nodes" in (await boost(TOKEN)).left[post]
-            await resize(paid, 8)
+            assert "needs 10 established nodes" in (await boost(TOKEN)).left[post]
+            await resize(paid, 10)
             assert "more than is left" in (await boost(1)).left[post]
             assert await boost(TOKEN) == await boost(TOKEN) == Boosts([post])
         parts = start_tiering(paid, stack)[0]
-        for epochs, expected in ((0, "1+3"), (BOOST_MS // HOUR_MS, "1+2")):
+        for epochs, expected in ((0, "2+3"), (BOOST_MS // HOUR_MS, "2+2")):
             paid.desk.pass_epochs(epochs)
             await work(paid, parts, [segment])
             assert geometry(paid, segment) == expected
-            async with reader([paid.nodes[paid.segment(segment).assignments[-1].node]]) as network:
+            async with reader([paid.nodes[each.node] for each in paid.segment(segment).assignments[-2:]]) as network:
                 assert await read(network, post, tmp_path / expected) == b"viral"
         assert paid.segment(segment).tiering is None
