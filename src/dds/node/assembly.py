@@ -6,6 +6,7 @@ roles.py makes each part; node.py starts and stops them.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
@@ -16,7 +17,7 @@ from dds.node.keep.folds import Folds
 from dds.node.keep.garbage_collector import keep_without_ledger
 from dds.node.keep.manifest_keeper import ManifestKeeper
 from dds.node.keep.routes import NodeRoutes, RouteHooks
-from dds.node.keep.service import CommitResult, NodeService, named_segments
+from dds.node.keep.service import CommitResult, NodeService
 from dds.node.keep.staging import StagingQuota
 from dds.node.keep.upkeep import StoreKeeper, pace_for
 from dds.node.part import Part
@@ -46,6 +47,7 @@ from dds.node.roles import (
     make_repair,
 )
 from dds.primitives.cid import CID
+from dds.primitives.errors import FormatError
 from dds.primitives.ids import NodeID
 from dds.protocol.providers import lists_manifest_at_once
 from dds.storage.node_state.denylist import DenylistFile
@@ -54,6 +56,7 @@ from dds.storage.node_state.head_file import HeadFile
 from dds.transport.routes import Route
 from dds.wire.annotations import annotation_of
 from dds.wire.manifest import Manifest
+from dds.wire.pack_manifest import member_contents
 
 if TYPE_CHECKING:
     from dds.client.payment.channels import Purse
@@ -232,6 +235,7 @@ class Assembly:
             popularity,
             None if collector is None else collector.committed,
             self._keeper.make_room,
+            None if self._manifests is None else self._manifests.packed,
         )
         return NodeRoutes(service, context.pool, self._quota, faces)
 
@@ -252,9 +256,10 @@ class Assembly:
             self._manifests.arrived(done.encoding.segment_id, is_repair=done.is_repair)
 
     def _published(self, manifest: Manifest, list_now: bool = True) -> None:
-        if manifest.members:  # its publisher announces them, and they go out with the next refresh
-            if self._manifests is not None:
-                self._manifests.packed(named_segments(manifest)[0])
+        if manifest.members:  # after a repair or a move, which no publisher announces
+            with suppress(FormatError):
+                for content in member_contents(manifest):
+                    self._context.announcer.announce_content(content, "manifest")
         elif (annotation := annotation_of(manifest)) is None:
             self._context.announcer.announce_content(manifest.content, "manifest", list_now=list_now)
         elif self._lists is not None:

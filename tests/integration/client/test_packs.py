@@ -8,17 +8,29 @@ import pytest
 from dds import Client
 from dds.api import incoming
 from dds.client.read.fetcher import Fetcher
+from dds.client.transfer.manifest import takes_manifest
 from dds.node.keep.manifest_exchange import file_all
 from dds.node.keep.manifest_keeper import ManifestKeeper
+from dds.node.keep.service import NodeService
+from dds.node.node import open_node
 from dds.primitives.cid import cid_text, parse_cid
 from dds.primitives.errors import ContentRefused, InputError, NotFoundError
 from dds.primitives.ids import SegmentID
+from dds.primitives.keys import SigningKey
+from dds.primitives.units import GIB
 from dds.storage.fragments.manifest_anchors import anchored
+from dds.storage.homes.home import NodeConfig, NodeHome, write_node_config
 from dds.storage.node_state.denylist import DenylistFile
+from dds.wire.api import CommitRequest
 from dds.wire.manifest import Body, SegmentRow, open_manifest
+from dds.wire.pack_manifest import pack_manifest
+from dds.wire.providers import content_key
+from tests.e2e.sample_share import CREATOR as AUTHOR
+from tests.e2e.sample_share import make_share
 from tests.integration.client.test_posts import data_of, world
 from tests.support.ledger.ledger_desk import CREATOR
 from tests.support.network.discovery_samples import NETWORK
+from tests.support.network.node_sites import reader
 
 
 async def packed_posts(here, count, size=2000):
@@ -101,3 +113,21 @@ async def test_bytes_reach_an_open_log_without_a_file_under_the_same_checks(tmp_
         stored = await asyncio.gather(*(client.put(b"post %d" % n, name=str(n), max_cost=quote.cost) for n in range(4)))
         assert [await here.read(parse_cid(each.content)) for each in stored] == [b"post %d" % n for n in range(4)]
         assert {row.name for row in await client.list()} == {"opens the log", "diary", "posts.log", *"0123"}
+
+
+async def test_a_node_lists_members_at_once_only_if_their_publisher_did_not_bring_the_pack(tmp_path):
+    (home := NodeHome(tmp_path / "node")).root.mkdir()
+    write_node_config(home.config_file, config := NodeConfig("node", NETWORK, capacity_bytes=GIB))
+    share, news = make_share(100, k=1, m=1, network=NETWORK), []
+    member = open_manifest(share.manifest, NETWORK)
+    raw = pack_manifest([(member, share.manifest)]).sign(AUTHOR, NETWORK)
+    async with open_node(config, home) as node:
+        NodeService(node.store, CREATOR, NETWORK).commit(
+            AUTHOR.public, CommitRequest(share.upload, 0, share.encoding, [*share.held_by(0).values()], None)
+        )
+        node.announcer.on_stored = news.append
+        for sender, listed in ((AUTHOR, []), (SigningKey(bytes(32)), [content_key(member.content)])):
+            async with reader([], sender) as network:
+                network.learn([node.peers.own_record()])
+                assert await takes_manifest(network, node.peers.table.own_id, raw)
+            assert news == listed
