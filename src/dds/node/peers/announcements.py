@@ -11,7 +11,6 @@ import asyncio
 import logging
 import random
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -35,6 +34,7 @@ QUEUE_FILE: Final = "announce.sqlite"
 OLD_STATE_FILE: Final = "announce.state"
 OFFERED_MAX: Final = ANNOUNCEMENTS_MAX * KEPT_PERCENT // 100
 REBUILD_POLL_S: Final = 60.0
+RULES_RETRY_S: Final = 10.0  # until the ledger answers, holdings are announced
 SLICE_PAUSE_S: Final = 0.02  # so that the node serves while it starts
 
 _log: Final = logging.getLogger("dds.announce")
@@ -90,15 +90,19 @@ class HoldingsAnnouncer(Part):
     def jobs(self) -> Mapping[str, Worker]:
         offered_at = None
 
-        async def offer() -> None:
+        async def offer() -> Wait | None:
             """At the start, and whenever the announcer's queue has been rebuilt."""
             nonlocal offered_at
+            retry = None
             if self._ledger is not None and not self._announcer.omits_holdings():
-                with suppress(DDSError):
+                try:
                     await self._ledger.signed_networks()  # reads the rules, at most once an epoch
+                except DDSError:
+                    retry = Wait(RULES_RETRY_S)
             if (rebuilds := self._announcer.rebuilds) != offered_at and not self._announcer.omits_holdings():
                 await announce_all_held(self._store, self._announcer)
                 offered_at = rebuilds
+            return retry
 
         return {"announce": Worker(offer, Wait(REBUILD_POLL_S), first=NOW)}
 
