@@ -60,7 +60,7 @@ class HedgedSource:
                 self._second_leads = not second_leads
             return winner.result()
         finally:
-            await cancel_all([task for task in tasks if not task.done()])
+            await cancel_all([task for task in tasks if not task.done() or task.cancelled() or task.exception()])
 
     async def _wait_while_progressing(self, leader: asyncio.Task[list[bytes]]) -> None:
         """Wait until the leader finishes or stalls."""
