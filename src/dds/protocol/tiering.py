@@ -8,12 +8,14 @@ home or its policy rule says so, and returns to its previous class when it is re
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from dds.erasure.geometry import ARCHIVE, ARCHIVE_CLASS, Geometry
-from dds.ledger.params import Params
 from dds.primitives.units import N_MAX, SLOT_BYTES_MIN
 from dds.protocol.popularity import DAY_MS, READ, idle_ms_min
+
+if TYPE_CHECKING:
+    from dds.ledger.params import Params
 
 BACK_READS: Final = 3 * READ  # the decayed read count that restores content from the archive
 ARCHIVED_BYTES_MIN: Final = ARCHIVE.k * SLOT_BYTES_MIN  # smaller data would be stored as 17 full copies

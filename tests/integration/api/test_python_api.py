@@ -199,6 +199,9 @@ async def test_a_price_is_accepted_by_the_limit_or_by_the_home(tmp_path: Path) -
     asked: list[tuple[str, bool]] = []
 
     class Core:
+        async def post(self, *_: object) -> None:
+            """No log is open."""
+
         async def put(self, path: Path, options: PutOptions, progress: object, *, confirm: Callable[[Any], bool]) -> None:
             asked.append((options.ack, confirm(SimpleNamespace(total=TOKEN // 2))))
             raise NotFoundError("enough seen")
