@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from dds.client.replicated.heads.heads import Heads
     from dds.client.replicated.log.logs import Logs
     from dds.client.stores.catalog.sync import CatalogSync
+    from dds.client.stores.posts.group_puts import GroupPuts
     from dds.client.stores.posts.posting import Posting
     from dds.client.stores.posts.posts import Posts
     from dds.client.stores.posts.routing import PostRouting
@@ -98,6 +99,12 @@ class ContentWriter(Reader):
         from dds.client.stores.posts.posting import Posting
 
         return Posting(self.network, self._catalog, self.posts, self.storing, self.batching)
+
+    @cached_property
+    def _groups(self) -> GroupPuts:
+        from dds.client.stores.posts.group_puts import GroupPuts
+
+        return GroupPuts(self._catalog, self.storing)
 
     async def pack(self, contents: Sequence[CID] | None = None) -> None:
         """Move the log's objects into a segment; with `contents`, only if the log has one of those.
@@ -189,6 +196,7 @@ class ContentWriter(Reader):
             ConfigError: the home's class policy file is invalid.
             NotEnoughNodes: too few nodes accepted their fragments. Running it again resumes.
         """
+        from dds.client.stores.posts.choice import groupable_bytes
         from dds.client.write.slow_paths import warn_if_chunking_is_slow
         from dds.content.chunking import FASTCDC
         from dds.wire.log import LOGGED_CLASS
@@ -197,9 +205,12 @@ class ContentWriter(Reader):
         if options.chunker == FASTCDC:
             warn_if_chunking_is_slow()
         salt = b"" if options.key_of is None else await self._own_salt(options.key_of)
-        may_post, may_pay = await self._log.may_post(options)
+        size = groupable_bytes(source, options) if self.network.configured_ledger() else 0
+        may_post, may_pay = (False, False) if size else await self._log.may_post(options)
         with readable(source) as opened:
-            if may_post:
+            if size and isinstance(opened, Path):
+                result = await self._groups.put(opened, size, options, progress, confirm, salt)
+            elif may_post:
                 result = await self.posting.put(opened, options, progress, total_bytes, confirm, salt, may_pay=may_pay)
             else:
                 result = await self.storing.put(opened, options, progress, total_bytes, confirm, salt)

@@ -117,6 +117,24 @@ def separately() -> AbstractContextManager[None]:
     return _only(())
 
 
+@contextmanager
+def paid_jointly(amount_max: int) -> Iterator[Counter[str]]:
+    """Charge the caller's limits for its share of a payment that another task makes. The block fills in the share, as in
+    `Limit.reported`. Until then, or if it fails, `amount_max` counts.
+
+    Raises:
+        OverLimit
+    """
+    limits, share = open_limits(), Counter[str]()
+    _require(limits, Charge(spent=amount_max))
+    for limit in limits:
+        limit.spent += amount_max
+    yield share
+    for limit in limits:
+        limit.spent -= amount_max
+        limit.reported.update(share)
+
+
 def paying_for_reads() -> AbstractContextManager[None]:
     """Wrap a deposit for reads. Suspends the limits of operations that must read; other limits are charged as usual."""
     return _only(limit for limit in open_limits() if not limit.may_pay_for_reads)

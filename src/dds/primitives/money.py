@@ -8,7 +8,8 @@ refunded to it.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from itertools import accumulate, pairwise
 from typing import Final
 
 from dds.primitives.errors import InputError
@@ -102,3 +103,10 @@ def without_commas(text: str) -> str:
                 hint = "write 1.5 with a point; a thousand is 1000, 1,000 or 1_000"
                 raise InputError(f"{name} in a number: {text[:40]!r}", hint=hint)
     return text.replace(",", "").replace("_", "")
+
+
+def apportion(amount: int, weights: Sequence[int]) -> list[int]:
+    """Split `amount` in proportion to `weights`. The parts add up to it, and each is less than 1 from its exact value."""
+    weights = weights if any(weights) else [1] * len(weights)
+    whole = sum(weights)
+    return [high - low for low, high in pairwise(amount * upto // whole for upto in accumulate(weights, initial=0))]

@@ -7,7 +7,7 @@ import pytest
 from dds.placement.policy import parse_policy
 from dds.primitives.amounts import parse_duration_ms, parse_epochs, parse_size
 from dds.primitives.errors import ConfigError, InputError
-from dds.primitives.money import TOKEN, parse_tokens
+from dds.primitives.money import TOKEN, apportion, parse_tokens
 from dds.protocol.quote import parse_term
 
 HOUR_MS = 3_600_000
@@ -91,3 +91,10 @@ def test_one_and_a_half_tokens_with_a_comma_are_never_fifteen() -> None:
         with pytest.raises(InputError, match="a comma in a number") as caught:
             parse_tokens(text)
         assert "1.5 with a point" in str(caught.value.hint)
+
+
+@pytest.mark.parametrize(
+    ("amount", "weights", "parts"), [(10, [1, 1, 1], [3, 3, 4]), (12, [5, 1, 7], [4, 1, 7]), (3, [0, 0], [1, 2]), (0, [2], [0])]
+)
+def test_an_amount_is_apportioned_without_loss(amount, weights, parts):
+    assert apportion(amount, weights) == parts

@@ -242,7 +242,8 @@ class Put:
             return Packed(frozenset(sent | self._rows.keys()), frozenset(sent))
         terms = self.desk.terms
         free = Payment(terms.contract, terms.price_now, terms.epochs, 0, 0, 0, 0, 0, terms.until_ms)
-        return Packed(frozenset(sent | self._rows.keys()), frozenset(sent), terms.until_ms, free)
+        moved = self._segments.encoded_bytes, self._segments.sent_bytes
+        return Packed(frozenset(sent | self._rows.keys()), frozenset(sent), terms.until_ms, free, *moved, tuple(self._notes))
 
     async def _announce_hooks(self) -> None:
         if self.options.dedup == NETWORK and self._segments.hooks:

@@ -60,6 +60,9 @@ class Packed:
     paid: frozenset[SegmentID] = frozenset()  # those that were just stored and paid for
     until_ms: int | None = None  # Unix time until which those are paid; None on an unpaid network
     payment: Payment | None = None  # of each of its objects: the terms, and no charges
+    encoded_bytes: int = 0
+    sent_bytes: int = 0
+    notes: tuple[str, ...] = ()
 
 
 Source = Path | BinaryIO | KeptSource

@@ -31,10 +31,10 @@ from dds.primitives.text import counted
 from dds.primitives.units import K_MAX, N_MAX, human_bytes
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from dds.client.payment.offers import Offer
-    from dds.client.results import PutOptions, PutResult
+    from dds.client.results import Progress, PutOptions, PutResult
     from dds.client.session import ClientSession
     from dds.wire.origin import Payment
 
@@ -165,31 +165,63 @@ def put(
 
     is_first = is_first_put(session)
 
+    async def store(client: ClientSession, path: str, report: Callable[[Progress], None]) -> PutResult:
+        source = sys.stdin.buffer if path == STDIN else Path(path)
+        chosen = asked if path == STDIN and ack is None else replace(asked, ack=usual)  # a stream cannot be handed over
+        return await client.put(source, chosen, report, confirm=confirm)
+
+    async def finish(client: ClientSession, path: str, result: PutResult) -> int:
+        if asked.log and result.class_name != "log":
+            result = replace(result, notes=[*result.notes, NOT_LOGGED_NOTE])
+        if index:
+            await client.index(result.content)
+        session.result({"path": path, **fields(result)}, result.link)
+        first, *others = summary(result, verbose=session.verbose)
+        for line in [f"{path}: {first}" if len(paths) > 1 else first, *others, *older_versions(session, result.content)]:
+            session.say(line)
+        if options.private:
+            session.say(PRIVATE_NOTE)
+        if result.on_network:
+            await allow_after_put(session, client, result.content)
+        return 0 if result.payment is None else result.payment.total
+
     async def work(client: ClientSession) -> int:
-        spent = 0
-        for path in paths:
-            source = sys.stdin.buffer if path == STDIN else Path(path)
-            chosen = asked if path == STDIN and ack is None else replace(asked, ack=usual)  # a stream cannot be handed over
+        import asyncio
+
+        spent, config = 0, client.home.client_config()
+        for batch in _batches(
+            paths, replace(asked, ack=usual), may_group=bool(config.ledger) and (yes or config.accept_quotes)
+        ):
             with progress_on(session) as report:
-                result = await client.put(source, chosen, report, confirm=confirm)
-            if asked.log and result.class_name != "log":
-                result = replace(result, notes=[*result.notes, NOT_LOGGED_NOTE])
-            if index:
-                await client.index(result.content)
-            session.result({"path": path, **fields(result)}, result.link)
-            first, *others = summary(result, verbose=session.verbose)
-            for line in [f"{path}: {first}" if len(paths) > 1 else first, *others, *older_versions(session, result.content)]:
-                session.say(line)
-            if options.private:
-                session.say(PRIVATE_NOTE)
-            if result.on_network:
-                await allow_after_put(session, client, result.content)
-            spent += 0 if result.payment is None else result.payment.total
+                puts = [store(client, path, report) for path in batch]
+                results = await asyncio.gather(*puts, return_exceptions=True) if len(puts) > 1 else [await puts[0]]
+            for path, result in zip(batch, results, strict=True):
+                if not isinstance(result, BaseException):
+                    spent += await finish(client, path, result)
+                elif len(batch) > 1:
+                    session.say(f"{path}: not stored")
+            if failure := next((each for each in results if isinstance(each, BaseException)), None):
+                raise failure
         return spent
 
     spent = with_client(session, work)
     if is_first:
         offer_auto_renewal(session, spent, yes=yes)
+
+
+def _batches(paths: list[str], options: PutOptions, *, may_group: bool) -> Iterator[list[str]]:
+    """Yield the paths in order. Neighbours that can share a pack come together, to be put concurrently."""
+    from dds.client.stores.posts.choice import GROUP_BYTES, groupable_bytes
+
+    batch, total = list[str](), 0
+    for path in paths:
+        size = groupable_bytes(Path(path), options) if may_group and path != STDIN else 0
+        if batch and not (size and 0 < total < GROUP_BYTES):
+            yield batch
+            batch, total = [], 0
+        batch.append(path)
+        total += size
+    yield batch
 
 
 def _with_log(options: PutOptions, paths: list[str], segment: bool | None) -> PutOptions:

@@ -4,6 +4,9 @@ package, so it imports little. Source: docs/spec/log.md, "Posts".
 
 from __future__ import annotations
 
+from contextlib import suppress
+from pathlib import Path
+from stat import S_ISREG
 from typing import Final
 
 from dds.client.results import PutOptions
@@ -17,6 +20,8 @@ from dds.wire.log import POST_BYTES_MAX
 LABEL: Final = "posts"
 ANCHOR_NAME: Final = "posts.log"
 ROOM_BYTES: Final = MIB  # about 300 posts of 2 KB, which then share one segment
+GROUPED_BYTES_MAX: Final = MIB
+GROUP_BYTES: Final = 8 * MIB  # a group closes with the file that reaches this, so it fits one stripe of 10+6
 OTHER_PUTS: Final = 2  # this many small puts within BUSY_MS make the anchor worth its price
 OTHER_PUTS_DISTANT: Final = 7  # before rules 8: on a slow link, uploading the filler takes as long as many puts
 BUSY_MS: Final = 3_600_000
@@ -33,6 +38,15 @@ def may_share(options: PutOptions) -> bool:
     has_own_terms = options.term or options.sealed or options.until_ms_min or options.dedup == "off"
     has_own_terms = has_own_terms or options.price_max is not None  # it would hold up the packing of all
     return options.log is not False and options.class_name == "auto" and not has_own_terms
+
+
+def groupable_bytes(source: object, options: PutOptions) -> int:
+    """The size of a file that is too large for the log, but may share a pack with concurrent puts; otherwise 0."""
+    is_plain = options.ack == "all" and not (options.avoid or options.previous or options.version_name)
+    with suppress(OSError, ValueError):  # reading it will report the error
+        if isinstance(source, Path) and is_plain and may_share(options) and S_ISREG((found := source.stat()).st_mode):
+            return found.st_size if POST_BYTES_MAX < found.st_size <= GROUPED_BYTES_MAX else 0
+    return 0
 
 
 def wants_anchor(catalog: Catalog, home: Home, options: PutOptions, now_ms: int, *, is_distant: bool) -> bool:

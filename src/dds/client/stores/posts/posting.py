@@ -10,7 +10,7 @@ import logging
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -23,6 +23,7 @@ from dds.client.objects.home_terms import HomeTerms
 from dds.client.payment.offers import Confirm, Offer, accept
 from dds.client.payment.put_payment import PutPayment
 from dds.client.payment.put_terms import PutTerms
+from dds.client.payment.quoter import Prices, Quoter
 from dds.client.replicated.log.holders import has_log_nodes
 from dds.client.replicated.log.writer import Log
 from dds.client.results import Payment, Progress, PutOptions, PutResult
@@ -46,7 +47,7 @@ from dds.primitives.money import format_tokens
 from dds.primitives.text import valid_name
 from dds.protocol.log_anchor import anchor_bytes
 from dds.protocol.nines import stated_nines
-from dds.protocol.quote import packed_bytes_max, segments_of
+from dds.protocol.quote import packed_bytes_max
 from dds.runtime.coalescing import Coalescer, in_one_thread
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog
@@ -64,33 +65,13 @@ ANCHOR_BLOCKS_MAX: Final = 64
 PAYMENTS_MAX: Final = 3  # adopt the anchor, extend it, and confirm that it suffices
 
 
-@dataclass(frozen=True, slots=True)
-class _Prices:
-    terms: PutTerms
-    offer: Offer
-    geometry: Geometry
-    asked: tuple[object, ...]
-    asked_ms: int
-
-    def quote(self, *sizes: int, more_epochs: int = 0) -> Offer:
-        """Quote one segment for each size, paid for `more_epochs` beyond the term.
-
-        Raises:
-            InputError: the price is above the limit, or the account has too little.
-        """
-        segments = [segment for size in sizes for segment in segments_of(self.geometry, size)]
-        longer = replace(self.terms, epochs=self.terms.epochs + more_epochs)
-        offer = longer.offer(segments, sum(sizes), self.offer.escrow, self.offer.balance)
-        return replace(offer, quote=replace(offer.quote, term_epochs=self.terms.epochs))
-
-
 class Posting:
     """The puts of one session that may use the log."""
 
     def __init__(self, network: Network, catalog: Catalog, posts: Posts, storing: Storing, batching: SyncScheduler) -> None:
         self._network, self._catalog, self._posts, self._storing, self._batching = network, catalog, posts, storing, batching
         self._log, self._term = posts.log, posts.term
-        self._prices: _Prices | None = None
+        self._quoter = Quoter(network.now_ms, TERMS_MS, self._recheck_anchor)
         self._failed_ms = self._packs = 0
         self._paying, self._packing = asyncio.Lock(), asyncio.Lock()
         own = network.connections.detach  # concurrent puts stay in step through these, and so share their batch in the log
@@ -163,7 +144,7 @@ class Posting:
         if not self._log.is_open:
             self._network.connections.detach(asyncio.create_task(self._log.open()))  # its round trips overlap the ledger's
         with surviving_outages():
-            prices = await self._current_prices(desk)
+            prices = await self._quoter.prices(desk)
             is_paid = await self._term.is_paid(prices.terms.until_ms)
         ends_ms, size = prices.terms.until_ms, packed_bytes_max(prices.geometry, new.tree.dag_bytes, len(new.tree.positions))
         if is_paid and not confirm(prices.quote(size)):
@@ -244,13 +225,8 @@ class Posting:
 
     # -- money ------------------------------------------------------------------------------------------------------------
 
-    async def _current_prices(self, desk: PutPayment) -> _Prices:
-        prices, asked, now_ms = self._prices, (desk.class_name, desk.price_max), self._network.now_ms()
-        if prices is None or prices.asked != asked or abs(now_ms - prices.asked_ms) >= TERMS_MS:
-            offer = await desk.offer(0)
-            prices = self._prices = _Prices(desk.terms, offer, desk.geometry, asked, now_ms)
-            self._term.paid_until_ms = 0  # another process may have removed the anchor
-        return prices
+    def _recheck_anchor(self) -> None:
+        self._term.paid_until_ms = 0  # another process may have removed it
 
     async def explain(self, source: Path | BinaryIO, options: PutOptions, *, may_pay: bool) -> Explanation:
         """As `Storing.explain`, with what `put` would do about the log."""
@@ -268,7 +244,7 @@ class Posting:
     ) -> Explanation:
         if await asyncio.to_thread(self._make, source, options, self._network.now_ms()) is None:
             return found
-        prices, offers = await self._current_prices(desk), list[Offer]()
+        prices, offers = await self._quoter.prices(desk), list[Offer]()
 
         def take(offer: Offer) -> bool:
             offers.append(offer)
@@ -299,7 +275,7 @@ class Posting:
         await adoption.begin()
         self._batching.changed()
 
-    async def _is_worth_paying(self, prices: _Prices, size: int, confirm: Confirm) -> bool:
+    async def _is_worth_paying(self, prices: Prices, size: int, confirm: Confirm) -> bool:
         """Whether to store or extend the anchor. A user who declines its price may still accept a segment's."""
         if not await has_log_nodes(self._network):
             return False

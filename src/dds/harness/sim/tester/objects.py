@@ -38,6 +38,16 @@ class Objects:
             await self._put(user, home, {"": self._users.data(SMALL_BYTES)}, "--append-log")
         await self._users.dds(home, "compact", "--yes")
 
+    async def put_photos(self) -> None:
+        """One command with several files, which share a pack."""
+        users, (user, home) = self._users, self._users.pick()
+        photos = [{"": users.data(LARGE_BYTES[:3])} for _ in range(self._random.choice((2, 3)))]
+        paths = [users.write(files, "photo") for files in photos]
+        begun = {str(path): self._begin(user, path.name, files) for path, files in zip(paths, photos, strict=True)}
+        answer = await users.dds(home, "put", *paths, *self._random.choice(((), (), ("--private",))), "--yes")
+        for at, result in enumerate(answer.results if answer.ok else ()):
+            self._stored(*begun[result["path"]], home, answer, at)
+
     async def put_again(self) -> None:
         """Put any user's object or site version again, even a removed one."""
         if known := self._users.known_files():
@@ -65,8 +75,8 @@ class Objects:
                 stored.is_stored.share_pending(other.is_stored, False)
         return stored, stored.is_stored.begin(True)
 
-    def _stored(self, stored: Object, write: Write[bool], home: Host, answer: Answer) -> None:
-        result = answer.results[0]
+    def _stored(self, stored: Object, write: Write[bool], home: Host, answer: Answer, at: int = 0) -> None:
+        result = answer.results[at]
         stored.content, stored.link = result["content"], result["link"]
         if result["payment"] is not None:
             stored.until_ms = result["payment"]["until_ms"] or 0

@@ -189,7 +189,7 @@ class Run:
                 objects.compact: 1,
             }
             | dict.fromkeys((objects.endow, objects.sponsor, objects.index, objects.tier, objects.export_and_import), 1),
-            "posts": {objects.post: 8, objects.pack_posts: 3, objects.put_again: 2, objects.remove: 4}
+            "posts": {objects.post: 8, objects.pack_posts: 3, objects.put_photos: 4, objects.put_again: 2, objects.remove: 4}
             | dict.fromkeys((objects.compact, objects.endow, objects.move), 1),
             "sites": {
                 sites.publish: 12,

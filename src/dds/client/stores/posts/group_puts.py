@@ -1,0 +1,221 @@
+"""Stores a session's concurrent puts of photos, and other files too large for the log of posts, in one pack.
+
+Each put has its own class, quote and spending limits, and pays its share of the segment. A put that cannot share for any
+reason stores a segment of its own. Source: docs/spec/transfers.md, "Concurrent small puts".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import BinaryIO, Final, NamedTuple
+
+from msgspec.structs import replace as replace_fields
+
+from dds.client.links import link_text
+from dds.client.objects.segment_lock import using_segments
+from dds.client.payment.offers import Confirm
+from dds.client.payment.put_payment import PutPayment
+from dds.client.payment.quoter import Quoter
+from dds.client.results import Payment, Progress, PutOptions, PutResult
+from dds.client.stores.posts.choice import GROUP_BYTES
+from dds.client.write.anchor_source import has_rooms
+from dds.client.write.class_choice import Choice
+from dds.client.write.dedup import HOME
+from dds.client.write.pack_publishing import PackObject, PackPublishing
+from dds.client.write.put_source import KeptPack, KeptSource, listed_name
+from dds.client.write.storing import PreparedPut, Storing, dag_bytes
+from dds.content.block import Block
+from dds.content.builder import Sink
+from dds.erasure.geometry import SMALL_CLASS, Geometry
+from dds.ledger_client.outage import surviving_outages
+from dds.ledger_client.spending import paid_jointly, separately, spending_limit
+from dds.primitives.cid import CID
+from dds.primitives.errors import DDSError, InputError, LimitError
+from dds.primitives.hashing import tagged_hash
+from dds.primitives.money import apportion
+from dds.primitives.units import MIB
+from dds.protocol.nines import stated_nines
+from dds.runtime.grouping import Grouping, Seat
+from dds.runtime.tasks import gather_all
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.trees.source import BuiltTree, SourceOptions, build_dag
+from dds.wire.manifest import Manifest
+
+log = logging.getLogger(__name__)
+
+HELD_BYTES_MAX: Final = 2 * MIB  # of one put's blocks in memory; its file may have grown
+PRICES_MS: Final = 1000  # the puts of a group share one reading of the ledger
+
+
+@dataclass(frozen=True, slots=True)
+class _HeldBlocks:
+    blocks: list[tuple[Block, int]]
+    tree: BuiltTree
+
+    def replay(self, sink: Sink) -> BuiltTree:
+        for block, position in self.blocks:
+            sink(block, position)
+        return self.tree
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class _Member:
+    put: PreparedPut
+    content: CID
+    source: KeptSource
+    quote: int  # base units
+
+
+class _Outcome(NamedTuple):
+    result: PutResult | None = None  # None: it must still be put by itself
+    paid: Payment | None = None  # its share of the pack
+
+
+class GroupPuts:
+    def __init__(self, catalog: Catalog, storing: Storing) -> None:
+        self._network, self._catalog, self._storing = storing.network, catalog, storing
+        self._grouping = Grouping(self._store_group, GROUP_BYTES)
+        self._quoter = Quoter(storing.network.now_ms, PRICES_MS)
+
+    async def put(
+        self, path: Path, size: int, options: PutOptions, progress: Callable[[Progress], None], confirm: Confirm, salt: bytes
+    ) -> PutResult:
+        """As `Storing.put`, for a file of `size` bytes."""
+        storing, started = self._storing, time.monotonic()
+
+        async def attempt(source: Path | BinaryIO, choice: Choice) -> PutResult:
+            async with storing.prepared(source, choice, salt, progress) as put:
+                asking = choice.warning(confirm)
+                result, paid = await self._share(seat, put, asking) if choice.is_default and seat.can_share else _Outcome()
+                seat.decline()
+                if result is not None:
+                    progress(Progress("committing", size, size))
+                    return replace(result, seconds=time.monotonic() - started)
+                result = await storing.store(put.source, put.options, progress, size, asking)
+            return await storing.finish(put, _with_cost(result, paid))
+
+        async with self._grouping.seat(size) as seat:
+            return await storing.with_class(path, options, attempt)
+
+    async def _share(self, seat: Seat[_Member, _Outcome | DDSError], put: PreparedPut, confirm: Confirm) -> _Outcome:
+        payment = self._storing.payment(put.options, confirm)
+        with surviving_outages():
+            if payment is None or not await has_rooms(payment.ledger):
+                return _Outcome()
+            prices = await self._quoter.prices(payment)
+        size, held = await dag_bytes(put.source, put.options), await asyncio.to_thread(self._read_if_new, put)
+        if size is None or held is None:
+            return _Outcome()
+        if not confirm(offer := prices.quote(size)):
+            raise InputError("the quote was not accepted: nothing was stored", hint="accept it with --yes")
+        content, name = held.tree.root.cid, listed_name(put.source)
+        member = _Member(put, content, KeptSource(held, name, content + name.encode(), size), offer.total)
+        with paid_jointly(offer.total) as share:
+            if isinstance(outcome := await seat.join(member), DDSError):
+                raise outcome
+            if (paid := outcome.paid) is not None:
+                share.update(rent=paid.rent, fee=paid.fee, reserve=paid.reserve)
+        return outcome
+
+    def _read_if_new(self, put: PreparedPut) -> _HeldBlocks | None:
+        """Returns None if the home has any of the blocks, so that a put of its own renews or reuses them."""
+        source, blocks = put.source, list[tuple[Block, int]]()
+        assert isinstance(source, Path | KeptSource)
+
+        def hold(block: Block, position: int) -> None:
+            if position + len(block.data) > HELD_BYTES_MAX:
+                raise LimitError("the source has grown")
+            blocks.append((Block(block.cid, block.data), position))
+
+        try:
+            how = SourceOptions.of(put.options)
+            tree = build_dag(source, how, hold) if isinstance(source, Path) else source.blocks.replay(hold)
+        except LimitError:
+            return None
+        is_known = self._catalog.content(tree.root.cid) or self._catalog.lookup([block.cid for block, _ in blocks])
+        return None if is_known else _HeldBlocks(blocks, tree)
+
+    async def _store_group(self, members: list[_Member]) -> list[_Outcome | DDSError]:
+        packs = defaultdict[PutOptions, list[_Member]](list)
+        for each in sorted(members, key=lambda each: each.content):  # so that a repeated group finds its segment
+            own = each.put.options
+            packs[PutOptions(own.class_name, own.k, own.m, dedup=HOME, by_default=own.by_default)].append(each)
+        outcomes: dict[_Member, _Outcome | DDSError] = dict.fromkeys(members, _Outcome())
+
+        async def store(options: PutOptions, pack: list[_Member]) -> None:
+            with separately(), spending_limit(sum(each.quote for each in pack)) as limit:
+                try:
+                    async with using_segments(self._catalog):
+                        outcomes.update(zip(pack, await self._store_pack(options, pack), strict=True))
+                except DDSError as error:
+                    log.info("a pack of %d puts failed: %s", len(pack), error.message)
+                    if limit.spent or limit.reported.total():  # it may be paid, so single puts could exceed their quotes
+                        outcomes.update(dict.fromkeys(pack, error))
+
+        await gather_all([store(options, pack) for options, pack in packs.items() if len(pack) > 1])
+        return [outcomes[each] for each in members]
+
+    async def _store_pack(self, options: PutOptions, members: Sequence[_Member]) -> list[_Outcome]:
+        put = self._storing.new_put(options)
+        assert put.desk is not None
+        contents, sizes = [each.content for each in members], [each.source.packed_bytes or 0 for each in members]
+        key = tagged_hash(b"dds/put-group/v1", self._network.key.public, bytes(put.desk.geometry), *contents)
+        packed = await put.run_pack(KeptPack([each.source.blocks for each in members], key), sum(sizes))
+        objects = [PackObject(each.source, each.put.options) for each in members]
+        published = await PackPublishing(self._network, self._catalog, packed).publish(objects)
+        notes, outcomes = [*packed.notes, *await self._storing.fund_renewals()], []
+        payments = _shares(put.desk.payment(), [each.quote for each in members])
+        moved = zip(apportion(packed.encoded_bytes, sizes), apportion(packed.sent_bytes, sizes), strict=True)
+        for member, paid, (encoded, sent) in zip(members, payments, moved, strict=True):
+            result = None
+            if (manifest := published.get(member.source.key)) is not None:
+                result = replace(self._result(manifest, put.desk), encoded_bytes=encoded, sent_bytes=sent)
+                result = await self._storing.finish(member.put, replace(result, payment=paid, notes=notes))
+            outcomes.append(_Outcome(result, paid))
+        return outcomes
+
+    def _result(self, manifest: Manifest, payment: PutPayment) -> PutResult:
+        holders, m = manifest.body.segments[0].holders, payment.geometry.m
+        regions, operators = zip(*map(self._network.labels, holders), strict=True)
+        shape = Geometry(len(holders) - m, m)
+        return PutResult(
+            content=manifest.content,
+            kind=manifest.kind,
+            files=1,
+            content_bytes=manifest.content_bytes,
+            dag_bytes=manifest.dag_bytes,
+            unique_bytes=manifest.unique_bytes,
+            stored_bytes=manifest.stored_bytes,
+            encoded_bytes=0,
+            sent_bytes=0,
+            reused_bytes=0,
+            segments=1,
+            nodes=len(holders),
+            regions=len(set(regions)),
+            operators=len(set(operators)),
+            seconds=0.0,
+            losses_survived=m if manifest.class_name == SMALL_CLASS else None,
+            class_name=manifest.class_name,
+            link=link_text(manifest.content),
+            parity=m,
+            nines=stated_nines([(shape, shape.n)], payment.terms.params, len(self._network.storing_nodes())),
+        )
+
+
+def _shares(whole: Payment, quotes: Sequence[int]) -> list[Payment]:
+    """Split a payment in proportion to the quotes. If it is within their sum, no share exceeds its quote."""
+    parts = zip(*(apportion(amount, quotes) for amount in (whole.total, whole.fee, whole.reserve)), strict=True)
+    return [replace_fields(whole, rent=total - fee - reserve, fee=fee, reserve=reserve) for total, fee, reserve in parts]
+
+
+def _with_cost(result: PutResult, more: Payment | None) -> PutResult:
+    if more is None or (own := result.payment) is None:
+        return result
+    both = replace_fields(own, rent=own.rent + more.rent, fee=own.fee + more.fee, reserve=own.reserve + more.reserve)
+    return replace(result, payment=both)
