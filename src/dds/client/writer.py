@@ -244,7 +244,7 @@ class ContentWriter(Reader):
         return await asyncio.to_thread(self._catalog.care.is_guarded, name)
 
     async def _own_salt(self, content: CID) -> bytes:
-        found: Private | Envelope | None = (await asyncio.to_thread(self._catalog.care.privates)).get(content)
+        found: Private | Envelope | None = await asyncio.to_thread(self._catalog.care.private, content)
         if found is None:
             async with self.reading(content) as (held, root):
                 found = await find_envelope(root, held.fetch)

@@ -49,7 +49,7 @@ from dds.node.roles import (
 from dds.primitives.cid import CID
 from dds.primitives.errors import FormatError
 from dds.primitives.ids import NodeID
-from dds.protocol.providers import lists_manifest_at_once
+from dds.protocol.providers import prompt_lists
 from dds.storage.node_state.denylist import DenylistFile
 from dds.storage.node_state.exit_state import ExitFiles
 from dds.storage.node_state.head_file import HeadFile
@@ -245,13 +245,17 @@ class Assembly:
         segment_id, manifest = done.encoding.segment_id, done.manifest
         rows = () if manifest is None else manifest.body.segments + manifest.meta.segments
         hinted = any(row.segment_id == segment_id and self._node_id in row.holders for row in rows)
-        is_prompt = done.is_repair or lists_manifest_at_once(done.index, done.encoding.stripes[0].m)
-        self._context.announcer.announce_segment(segment_id, done.index, hinted=hinted, list_now=is_prompt or not self._is_paid)
+        announcer, is_unnamed = self._context.announcer, done.is_repair or (manifest is not None and not hinted)
+        has_hints = announcer.omits_holdings() and not done.is_room  # heads and logs are found by their segment
+        share_now, manifest_now = prompt_lists(
+            done.index, done.encoding.stripes[0].m, is_paid=self._is_paid, has_hints=has_hints
+        )
+        announcer.announce_segment(segment_id, done.index, hinted=hinted, list_now=share_now or is_unnamed)
         for keeper in (self._heads, self._logs):
             if keeper is not None:
                 keeper.committed(done)
         if done.manifest is not None:
-            self._published(done.manifest, is_prompt or not hinted)
+            self._published(done.manifest, manifest_now or is_unnamed)
         elif self._manifests is not None:
             self._manifests.arrived(done.encoding.segment_id, is_repair=done.is_repair)
 

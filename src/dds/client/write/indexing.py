@@ -34,7 +34,7 @@ async def index_content(network: Network, catalog: Catalog, content: CID, *, aga
     note = await asyncio.to_thread(catalog.content, content)
     if note is None:
         raise InputError(f"{cid_text(content)} was not put from this home", hint="list this home's content with: dds list")
-    if content in await asyncio.to_thread(catalog.care.privates):
+    if await asyncio.to_thread(catalog.care.private, content):
         raise InputError("private content cannot be indexed: its files are not stored under their own CIDs")
     async with using_segments(catalog):
         with closing(Resolver(network)) as resolver:

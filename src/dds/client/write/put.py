@@ -13,7 +13,6 @@ A running put serves its own content (put_origin.py), unless another process doe
 from __future__ import annotations
 
 import asyncio
-import glob
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
@@ -194,7 +193,7 @@ class Put:
         if self.options.dedup != NETWORK:
             return None
         if cid is None:
-            note = next(iter(catalog.named(glob.escape(valid_name(source.name)))), None)
+            note = catalog.newest_named(valid_name(source.name))
         else:
             note = catalog.content(cid) or ContentNote(cid, "", 0, "", "", 0)
         if note is None:

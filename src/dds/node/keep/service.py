@@ -80,6 +80,7 @@ class CommitResult:
     left: Staged  # still staged under the upload
     manifest_kept: bool | None = None  # whether that manifest is now held; None if none was sent
     is_repair: bool = False  # or a move: the segment was already on the ledger. Only a paid node knows
+    is_room: bool = False
 
 
 class NodeService:
@@ -169,7 +170,8 @@ class NodeService:
         upload = UploadID(request.upload)
         held = self._store.commit(upload, owner, encoding, request.encoding, request.index, request.inline, note, room)
         receipt = self._receipt(encoding, request.index, held, request.contract)
-        return CommitResult(receipt, encoding, request.index, manifest, self.left(owner, upload), held.manifest_kept)
+        left = self.left(owner, upload)
+        return CommitResult(receipt, encoding, request.index, manifest, left, held.manifest_kept, is_room=room is not None)
 
     def keep_manifest(self, raw: bytes, sender: bytes | None = None) -> tuple[Manifest, bool]:
         """Store a manifest that names a segment held here, or that replaces its publisher's manifest after a compaction.

@@ -12,7 +12,7 @@ Acknowledgements are not synced, so after a power loss a fragment may be sent tw
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -50,7 +50,10 @@ CREATE TABLE contents(cid BLOB PRIMARY KEY, name TEXT, size INT, class TEXT, kin
 WITHOUT ROWID;
 """
 _INDEXES = (
-    "CREATE INDEX IF NOT EXISTS contents_name ON contents(name)",
+    "CREATE INDEX IF NOT EXISTS contents_versions ON contents(name, put_ms DESC)",
+    "DROP INDEX IF EXISTS contents_name",
+    "CREATE INDEX IF NOT EXISTS tiers_now ON tiers(k, m) WHERE k IS NOT NULL",
+    "CREATE INDEX IF NOT EXISTS tiers_before ON tiers(before_k, before_m) WHERE before_k IS NOT NULL",
     "CREATE INDEX IF NOT EXISTS contents_newest ON contents(put_ms DESC, cid)",
     "CREATE INDEX IF NOT EXISTS posts_position ON posts(position)",
     "CREATE INDEX IF NOT EXISTS ends_ms ON ends(ends_ms)",
@@ -408,6 +411,9 @@ class Catalog:
         """List the objects whose name matches a GLOB pattern, newest first."""
         return self._contents("WHERE name GLOB ? ORDER BY put_ms DESC, cid", (pattern,))
 
+    def newest_named(self, name: str) -> ContentNote | None:
+        return next(iter(self._contents("WHERE name = ? ORDER BY put_ms DESC, cid LIMIT 1", (name,))), None)
+
     def rename(self, cid: CID, name: str) -> None:
         self._db.run("renaming an object", lambda: self._db.execute("UPDATE contents SET name = ? WHERE cid = ?", (name, cid)))
 
@@ -451,11 +457,17 @@ class Catalog:
 
     def geometries(self) -> set[tuple[int, int]]:
         """Return k and m for objects whose current or previous class does not fix them."""
-        queries = (
-            "SELECT k, m FROM tiers WHERE k IS NOT NULL",
-            "SELECT before_k, before_m FROM tiers WHERE before_k IS NOT NULL",
-        )
-        return self._db.run("looking up classes", lambda: {(k, m) for query in queries for k, m in self._db.execute(query)})
+
+        def distinct(k: str, m: str) -> Iterator[tuple[int, int]]:
+            """Seeks from each value to the next in the index; DISTINCT would read a row for every object."""
+            query, row = f"SELECT {k}, {m} FROM tiers WHERE %s ORDER BY 1, 2 LIMIT 1", (0, 0)  # noqa: S608 - our own names
+            while row := (
+                self._db.execute(query % f"{k} = ? AND {m} > ?", row).fetchone()
+                or self._db.execute(query % f"{k} > ?", row[:1]).fetchone()
+            ):
+                yield row
+
+        return self._db.run("looking up classes", lambda: {*distinct("k", "m"), *distinct("before_k", "before_m")})
 
     def tier(self, cid: CID) -> TierNote:
         """The result is empty if an older release put the object."""

@@ -186,6 +186,11 @@ class DaemonRecords:
         row = cid, note.salt, note.kind, note.size_bytes
         self._run("recording private content", lambda: self._db.execute("REPLACE INTO privates VALUES (?, ?, ?, ?)", row))
 
+    def private(self, cid: CID) -> Private | None:
+        query = "SELECT salt, kind, size FROM privates WHERE cid = ?"
+        row = self._run("looking up private content", lambda: self._db.execute(query, (cid,)).fetchone())
+        return None if row is None else Private(*row)
+
     def privates(self) -> dict[CID, Private]:
         rows = self._run("looking up private content", lambda: self._db.execute("SELECT * FROM privates").fetchall())
         return {CID(cid): Private(*row) for cid, *row in rows}

@@ -141,9 +141,8 @@ class Posts:
                 note = ContentNote(row.cid, row.name, row.size_bytes, row.class_name, row.kind, row.put_ms)
                 catalog.posts.note_packed_elsewhere(row.cid)
                 catalog.add_content(note, TierNote(row.k, row.m))
-        privates = catalog.care.privates() if any(each.entry.private for each in posts) else {}
         for each in posts:
-            if each.entry.private is not None and (content := each.content) not in privates:
+            if each.entry.private is not None and catalog.care.private(content := each.content) is None:
                 catalog.care.note_private(content, Private(*each.entry.private))
                 for name in (each.entry.name, cid_text(content)):
                     catalog.care.guard(name)
