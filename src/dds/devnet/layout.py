@@ -37,6 +37,7 @@ from dds.storage.homes.home import (
 from dds.storage.homes.keyfile import load_or_create_key
 from dds.wire.codec import UPGRADE_HINT, newer
 
+BOOTSTRAP_NODES_MAX: Final = 24  # a starting node exchanges its peers with each of them
 PLAN_VERSION: Final = 1
 
 
@@ -115,8 +116,8 @@ class DevnetLayout:
                 ledger_hosts=further,
                 capacity_bytes=capacity_bytes,
                 simulated_rtt_ms=shape.latency_ms,
-                bootstrap=tuple(peer for peer in peers if not peer.startswith(member.id)),
-                dht_bootstrap=tuple(host for host in hosts if host != member.address),
+                bootstrap=tuple(peer for peer in peers[:BOOTSTRAP_NODES_MAX] if not peer.startswith(member.id)),
+                dht_bootstrap=tuple(host for host in hosts[:BOOTSTRAP_NODES_MAX] if host != member.address),
             )
             write_node_config(self.node_home(member.name).config_file, node_config(shape, config))
         own = ClientConfig(

@@ -47,6 +47,7 @@ from dds.storage.client_state.term_records import Kept, Need, RenewalState
 from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.manifest import Manifest, SegmentRow
 
+SINGLE_LOOKUPS_MAX: Final = 10_000  # objects
 MANIFESTS_AT_ONCE: Final = 32
 MANIFESTS_PATIENCE_S: Final = 20.0  # for all unread manifests together; the next command continues with the rest
 LIST_PATIENCE_S: Final = 5.0  # shorter, for commands that only display
@@ -78,17 +79,21 @@ async def needs_of_home(
 
     An expired object is looked up only if it is in `wanted`: nodes have deleted it, so every lookup would run into the timeout.
     """
-    known = await asyncio.to_thread(catalog.terms.needs)
-    ends, now = await asyncio.to_thread(catalog.terms.ends), network.now_ms()
-    kept = await asyncio.to_thread(catalog.terms.kept)
+    terms, only, now = catalog.terms, _if_few(notes), network.now_ms()
+    known, ends, kept = await asyncio.to_thread(lambda: (terms.needs(only), terms.ends(only), terms.kept(only)))
     renewing = {cid for cid, each in kept.items() if each.state != RenewalState.ENDED}
     over = {cid for cid, end in ends.items() if end.ends_ms <= now}.difference(wanted, renewing)
     missing = [note for note in notes if note.cid not in known and note.cid not in over]
     if missing:
         await _read_needs(network, catalog, missing, patience_s)
-        known = await asyncio.to_thread(catalog.terms.needs)
+        known = await asyncio.to_thread(terms.needs, only)
     asked = {note.cid for note in notes}
     return {cid: needs for cid, needs in known.items() if cid in asked}
+
+
+def _if_few(notes: Sequence[ContentNote]) -> list[CID] | None:
+    """The objects to look up singly; None if reading whole tables is faster."""
+    return sorted(note.cid for note in notes) if len(notes) <= SINGLE_LOOKUPS_MAX else None
 
 
 async def _read_needs(network: Network, catalog: Catalog, notes: Sequence[ContentNote], timeout_s: float) -> None:
@@ -319,9 +324,10 @@ def noted_terms(catalog: Catalog) -> HomeTerms:
 
 
 def _with_terms(catalog: Catalog, found: HomeTerms, now_ms: int) -> HomeTerms:
-    found.looks, found.keeps, found.privates = catalog.care.looks(), catalog.care.kept(), catalog.care.privates()
+    only = _if_few(found.notes)
+    found.looks, found.keeps, found.privates = catalog.care.looks(only), catalog.care.kept(only), catalog.care.privates(only)
     found.partials, found.unfindable = catalog.care.partials(), catalog.care.unfindable()
-    noted, kept, unregistered = catalog.terms.ends(), catalog.terms.kept(), catalog.terms.unregistered()
+    noted, kept, unregistered = catalog.terms.ends(only), catalog.terms.kept(only), catalog.terms.unregistered()
     ahead = None if found.books is None else after_renewals(found.books)
     fresh: dict[CID, int] = {}
     for note in found.notes:

@@ -87,8 +87,8 @@ class DaemonRecords:
         statement = "INSERT OR REPLACE INTO looks VALUES (?, ?, ?, ?, ?)"
         self._run("recording content health", lambda: self._db.executemany(statement, rows))
 
-    def looks(self) -> dict[CID, HealthRecord]:
-        rows = self._run("looking up content health", lambda: self._db.execute("SELECT * FROM looks").fetchall())
+    def looks(self, only: Iterable[CID] | None = None) -> dict[CID, HealthRecord]:
+        rows = self._run("looking up content health", lambda: self._db.rows_of("SELECT * FROM looks", "cid", only))
         return {CID(cid): HealthRecord(*row) for cid, *row in rows}
 
     # Automatic renewal
@@ -106,8 +106,8 @@ class DaemonRecords:
         rows = [(cid,) for cid in cids]
         self._run("recording renewal settings", lambda: self._db.executemany("DELETE FROM keeps WHERE cid = ?", rows))
 
-    def kept(self) -> dict[CID, RenewalSetting]:
-        rows = self._run("looking up renewal settings", lambda: self._db.execute("SELECT * FROM keeps").fetchall())
+    def kept(self, only: Iterable[CID] | None = None) -> dict[CID, RenewalSetting]:
+        rows = self._run("looking up renewal settings", lambda: self._db.rows_of("SELECT * FROM keeps", "cid", only))
         return {CID(cid): RenewalSetting(*row) for cid, *row in rows}
 
     def note_paying(self, cids: Iterable[CID], now_ms: int) -> None:
@@ -163,7 +163,7 @@ class DaemonRecords:
         self._run("recording partial content", lambda: self._db.execute("REPLACE INTO partials VALUES (?, ?)", (cid, put_ms)))
 
     def partials(self) -> set[CID]:
-        query = "SELECT cid FROM partials JOIN contents USING(cid, put_ms)"
+        query = "SELECT cid FROM partials CROSS JOIN contents USING(cid, put_ms)"
         return {CID(cid) for (cid,) in self._run("looking up partial content", lambda: self._db.execute(query).fetchall())}
 
     def note_unfindable(self, cids: Iterable[CID]) -> None:
@@ -177,7 +177,7 @@ class DaemonRecords:
         self._run("recording missing manifests", note)
 
     def unfindable(self) -> set[CID]:
-        query = "SELECT cid FROM unfindable JOIN contents USING(cid, put_ms)"
+        query = "SELECT cid FROM unfindable CROSS JOIN contents USING(cid, put_ms)"
         return {CID(cid) for (cid,) in self._run("looking up missing manifests", lambda: self._db.execute(query).fetchall())}
 
     # Private objects
@@ -187,12 +187,10 @@ class DaemonRecords:
         self._run("recording private content", lambda: self._db.execute("REPLACE INTO privates VALUES (?, ?, ?, ?)", row))
 
     def private(self, cid: CID) -> Private | None:
-        query = "SELECT salt, kind, size FROM privates WHERE cid = ?"
-        row = self._run("looking up private content", lambda: self._db.execute(query, (cid,)).fetchone())
-        return None if row is None else Private(*row)
+        return self.privates([cid]).get(cid)
 
-    def privates(self) -> dict[CID, Private]:
-        rows = self._run("looking up private content", lambda: self._db.execute("SELECT * FROM privates").fetchall())
+    def privates(self, only: Iterable[CID] | None = None) -> dict[CID, Private]:
+        rows = self._run("looking up private content", lambda: self._db.rows_of("SELECT * FROM privates", "cid", only))
         return {CID(cid): Private(*row) for cid, *row in rows}
 
     def guard(self, name: str) -> None:

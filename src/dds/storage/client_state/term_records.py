@@ -130,15 +130,8 @@ class TermRecords:
     def ends(self, only: Iterable[CID] | None = None) -> dict[CID, End]:
         """Return the ends of all objects, or only of the given ones."""
         query = "SELECT cid, ends_ms, since_ms FROM ends"
-
-        def look() -> dict[CID, End]:
-            if only is None:
-                rows = self._db.execute(query).fetchall()
-            else:
-                rows = [row for cid in only for row in self._db.execute(query + " WHERE cid = ?", (cid,))]
-            return {CID(cid): End(ends_ms, since_ms) for cid, ends_ms, since_ms in rows}
-
-        return self._run("looking up terms", look)
+        rows = self._run("looking up terms", lambda: self._db.rows_of(query, "cid", only))
+        return {CID(cid): End(ends_ms, since_ms) for cid, ends_ms, since_ms in rows}
 
     def note_kept(self, kept: Mapping[CID, Kept]) -> None:
         """Record forecasts for objects with a recorded end. Each is valid until that end changes."""
@@ -146,10 +139,10 @@ class TermRecords:
         rows = [(each.kept_ms, int(each.state), cid) for cid, each in kept.items()]
         self._run("recording renewal forecasts", lambda: self._db.executemany(statement, rows))
 
-    def kept(self) -> dict[CID, Kept]:
+    def kept(self, only: Iterable[CID] | None = None) -> dict[CID, Kept]:
         """Return the forecasts of the objects that the ledger renews from escrow."""
-        query = "SELECT cid, kept_ms, state FROM aheads JOIN ends USING(cid) WHERE aheads.ends_ms = ends.ends_ms"
-        rows = self._run("looking up renewal forecasts", lambda: self._db.execute(query).fetchall())
+        query = "SELECT cid, kept_ms, state FROM aheads JOIN ends USING(cid, ends_ms)"
+        rows = self._run("looking up renewal forecasts", lambda: self._db.rows_of(query, "cid", only))
         return {CID(cid): Kept(kept_ms, RenewalState(state)) for cid, kept_ms, state in rows}
 
     def unregistered(self) -> set[CID]:
@@ -190,13 +183,13 @@ class TermRecords:
         statement = f"INSERT OR REPLACE INTO needs SELECT cid, put_ms, {_MOVED}, ? FROM contents WHERE cid = ?"  # noqa: S608 - our own text
         self._run("recording an object's segments", lambda: self._db.execute(statement, (pack_needs(needs), cid)))
 
-    def needs(self) -> dict[CID, dict[SegmentID, Need]]:
-        """Return the needs of every object that has them recorded."""
+    def needs(self, only: Iterable[CID] | None = None) -> dict[CID, dict[SegmentID, Need]]:
+        """Return the recorded needs of all objects, or only of the given ones."""
         query = (
             "SELECT contents.cid, segments FROM contents JOIN needs ON needs.cid = contents.cid "  # noqa: S608 - no foreign text
             f"AND needs.put_ms = contents.put_ms AND needs.moved_ms = {_MOVED}"
         )
-        rows = self._run("looking up the segments of objects", lambda: self._db.execute(query).fetchall())
+        rows = self._run("looking up the segments of objects", lambda: self._db.rows_of(query, "contents.cid", only))
         return {CID(cid): unpack_needs(packed) for cid, packed in rows}
 
     def segments_beside(self, segment: SegmentID) -> list[SegmentID]:

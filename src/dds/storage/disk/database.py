@@ -192,6 +192,12 @@ class Database:
     def execute(self, statement: str, values: Any = ()) -> sqlite3.Cursor:
         return self._connection.execute(statement, values)
 
+    def rows_of(self, query: str, column: str, only: Iterable[object] | None) -> list[Any]:
+        """Run a query that has no WHERE clause: for these values of an indexed column, or with None for all rows."""
+        if only is None:
+            return self.execute(query).fetchall()
+        return [row for value in only for row in self.execute(f"{query} WHERE {column} = ?", (value,))]
+
     def executemany(self, statement: str, rows: Iterable[Any]) -> sqlite3.Cursor:
         return self._connection.executemany(statement, rows)
 
