@@ -1,1 +1,1 @@
-"""Small objects: acknowledged from an append log, and packed into a segment later."""
+"""Small objects. Posts are acknowledged from an append log and packed later; concurrent puts of photos share a pack at once."""
