@@ -38,7 +38,8 @@ $(RUNTIME): requirements/runtime.txt requirements/build.txt pyproject.toml $(wil
 	@$(PYTHON) -c 'import sys, sysconfig; sys.exit(sysconfig.get_config_var("Py_GIL_DISABLED"))' || { echo "DDS does not run on a free-threaded Python; name an ordinary one: make PYTHON=python3.13 $(MAKECMDGOALS)" >&2; exit 2; }
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || { echo "Python's venv module is missing; on Debian: apt-get install python3-venv" >&2; exit 2; }
 	$(PYTHON) -m venv --clear $(VENV)
-	$(PIP) --require-hashes -r requirements/runtime.txt -r requirements/build.txt
+	$(PIP) --require-hashes -r requirements/build.txt
+	$(PIP) --require-hashes -r requirements/runtime.txt
 	$(PIP) --no-build-isolation -e .
 	@touch $@
 
@@ -83,7 +84,7 @@ compile-tests:
 # Five at a time on two cores: tests spend much of their time waiting for epochs and timeouts.
 test: $(STAMP) ## lint, then every test
 	@$(MAKE) --no-print-directory -j 4 lint-style lint-types lint-layers compile-tests
-	$(BIN)/pytest -n 5 --dist loadgroup --durations 10
+	$(BIN)/pytest -n 5 --dist loadgroup --no-loadscope-reorder --durations 10
 
 test-fast: $(STAMP) ## unit, property and vector tests only
 	$(BIN)/pytest -n 2 tests/unit tests/property tests/vectors

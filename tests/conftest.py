@@ -3,8 +3,8 @@
 A shell without job control starts background commands with SIGINT ignored, and children inherit that: tests of Ctrl-C would
 then test the shell.
 
-Tests that share a devnet stay on one worker: pytest-xdist groups by names that pytest must let it change, and a pytest that
-does not would run them side by side without a word.
+A file's tests stay on one worker, so that its fixtures are built once. pytest-xdist groups by names that pytest must let it
+change, and a pytest that does not would run them side by side without a word.
 
 And no test depends on how fast the machine is: examples have no deadline (all other waiting: tests/support/patience.py). The
 hundreds of processes that tests start find the program compiled, also where the environment says that it is not to be kept so.
@@ -43,6 +43,11 @@ def pytest_make_parametrize_id(val: object, argname: str) -> str | None:
     return f"long-{argname}" if isinstance(val, str | bytes) and len(val) > ID_CHARS_MAX else None
 
 
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if item.get_closest_marker("xdist_group") is None:
+        item.add_marker(pytest.mark.xdist_group(f"{item.path.parent.name}-{item.path.stem}"))
+
+
 def pytest_collectstart() -> None:
     gc.disable()
 
@@ -56,6 +61,5 @@ def pytest_collection_finish(session: pytest.Session) -> None:
     gc.freeze()  # or every full collection walks all modules and thousands of collected tests
     gc.set_threshold(20_000)
     gc.enable()
-    grouped = [item for item in session.items if item.get_closest_marker("xdist_group") is not None]
-    if getattr(session.config.option, "loadgroup", False) and any("@" not in item.nodeid for item in grouped):
+    if getattr(session.config.option, "loadgroup", False) and any("@" not in item.nodeid for item in session.items):
         raise pytest.UsageError("this pytest and this pytest-xdist do not group tests: see requirements/dev.in")

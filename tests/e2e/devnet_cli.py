@@ -113,7 +113,7 @@ def wait_until(condition: Callable[[], T], *, timeout_s: float = HANG_S) -> T:
     while not (found := condition()):
         if time.monotonic() > deadline:
             pytest.fail(f"waited {timeout_s:.0f} s in vain")
-        time.sleep(min(max(3 * (time.monotonic() - looked), 0.01), 1.0))
+        time.sleep(min(max(6 * (time.monotonic() - looked), 0.02), 2.5))
         looked = time.monotonic()
     return found
 

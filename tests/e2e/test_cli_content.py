@@ -23,7 +23,7 @@ from dds.storage.homes.home import Home
 from tests.e2e.devnet_cli import COMMAND, Program, running_devnet, wait_until, write_random
 from tests.support.patience import HANG_S
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.xdist_group("cli-content")]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 NODES = 6
 UNKNOWN = cid_text(cid_of(b"nobody has this"))

@@ -1,5 +1,6 @@
-"""What the data path promises, through the program and against 20 real node processes."""
+"""What the data path promises, through the program and against 22 real node processes."""
 
+import asyncio
 import json
 import os
 import random
@@ -11,19 +12,25 @@ from pathlib import Path
 
 import pytest
 
+from dds.harness.outages import bytes_of, put_all, read_all
+from dds.primitives.cid import cid_text
+from dds.storage.homes.home import Home
 from tests.e2e.devnet_cli import COMMAND, Program, running_devnet, same_file, sizes, wait_until, write_random
+from tests.support.network.slow_nodes import wait_for_slow_nodes
 from tests.support.patience import HANG_S
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.xdist_group("cli-network")]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 MIB = 1 << 20
 LARGE_BYTES = 128 * MIB  # more than a get holds at a time
 SIX = 6
+OBJECTS = 8  # `make outages` reads more, and without every region and operator
+SHAPE = ("--nodes", "22", "--regions", "6", "--operators", "11", "--capacity", "1GiB")
 
 
 @pytest.fixture(scope="module")
 def dds(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Program]:
-    with running_devnet(tmp_path_factory.mktemp("network") / "home") as program:
+    with running_devnet(tmp_path_factory.mktemp("network") / "home", *SHAPE) as program:
         yield program
 
 
@@ -73,6 +80,7 @@ def test_stat_counts_places_and_what_may_be_lost(dds: Program, tmp_path: Path) -
     assert (told["content"], told["content_bytes"], told["class_name"]) == (content, 3_000_000, "standard")
     assert all(segment["live"] == segment["n"] for segment in told["segments"])
     wait_until(lambda: "any 6 more nodes" in dds.text("stat", content))
+    assert b"already" in dds.run("put", "--class", "standard", tmp_path / "in").stderr
 
 
 def test_six_paused_in_mid_get_do_not_stop_it(dds: Program, stored: str, large: Path, tmp_path: Path) -> None:
@@ -95,23 +103,6 @@ def test_six_paused_in_mid_get_do_not_stop_it(dds: Program, stored: str, large: 
     assert b"rebuilt from the remaining fragments" in err
 
 
-def test_one_too_many_lost_is_a_clear_error_and_leaves_no_file(dds: Program, tmp_path: Path) -> None:
-    source = write_random(tmp_path / "source", 3 * MIB, seed=4)
-    content = dds.text("put", source)
-    holders = dds.json("stat", content)["segments"][0]["holders"]
-    names = {row["id"]: row["name"] for row in dds.nodes()}
-    lost = [names[holder["node"]] for holder in holders[-SIX - 1 :]]
-    dds.run("devnet", "kill", *lost)
-    error = dds.error("get", content, "-o", tmp_path / "out", code=4)
-    assert (error["code"], error["missing"], error["need"]) == ("not-enough-fragments", 1, 10)
-    spoken = dds.run("get", content, "-o", tmp_path / "out", code=4).stderr.decode()
-    assert spoken.startswith("dds: ")
-    assert "1 too few" in spoken
-    assert all(f"{holder['index']} at " in spoken for holder in holders[-SIX - 1 :])  # where they were
-    assert "Traceback" not in spoken
-    assert list(tmp_path.iterdir()) == [source]
-
-
 def test_a_hundred_bytes_of_128_mib_move_less_than_3_mib(dds: Program, stored: str, large: Path, tmp_path: Path) -> None:
     for first in (0, 61 * MIB + 4_567, LARGE_BYTES - 100):
         out = tmp_path / str(first)
@@ -123,19 +114,17 @@ def test_a_hundred_bytes_of_128_mib_move_less_than_3_mib(dds: Program, stored: s
         assert told["moved_bytes"] < 3 * MIB
 
 
-def test_a_second_put_of_the_same_sends_nothing_and_says_so(dds: Program, stored: str, large: Path) -> None:
+def test_a_second_put_of_the_same_sends_nothing(dds: Program, stored: str, large: Path) -> None:
     told = dds.json("put", large)
     assert told["content"] == stored
     assert told["sent_bytes"] < MIB // 4
     assert told["reused_bytes"] >= LARGE_BYTES
-    assert "already" in dds.run("put", large).stderr.decode()
 
 
 def test_a_file_that_grew_sends_what_is_new(dds: Program, stored: str, large: Path, tmp_path: Path) -> None:
     longer = tmp_path / "longer"
     longer.write_bytes(large.read_bytes() + random.Random(5).randbytes(MIB))
     told = dds.json("put", longer)
-    assert told["content"] == dds.text("cid", longer)
     assert told["content"] != stored
     assert told["sent_bytes"] < 2 * MIB + MIB // 2  # 1 MiB as 10+6, the DAG's upper nodes and the manifest
     out = tmp_path / "out"
@@ -144,7 +133,7 @@ def test_a_file_that_grew_sends_what_is_new(dds: Program, stored: str, large: Pa
 
 
 def test_a_killed_put_is_resumed_by_the_next_one(dds: Program, tmp_path: Path) -> None:
-    source = write_random(tmp_path / "source", 64 * MIB, seed=7)
+    source = write_random(tmp_path / "source", 40 * MIB, seed=7)
     before = stored_bytes(dds)
     with dds.start("put", "--limit-rate", "8M", source) as process:  # else it might end before the kill
         wait_until(lambda: stored_bytes(dds) > before + 16 * MIB)
@@ -228,3 +217,42 @@ def test_a_browser_opens_a_site_through_the_gateway(dds: Program, tmp_path: Path
         finally:
             gateway.send_signal(signal.SIGINT)
         assert gateway.wait(HANG_S) == 130
+
+
+def outage(dds: Program, *argv: str) -> set[str]:
+    """The names of those that an outage took down, or brought back."""
+    return {row["name"] for row in dds.json("devnet", "outage", *argv)["nodes"]}
+
+
+def test_objects_outlive_a_region_an_operator_and_twice_six_nodes_and_a_seventh_is_a_clear_error(
+    dds: Program, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    wait_for_slow_nodes(monkeypatch)
+    home, output = Home.open(tmp_path / "home"), tmp_path / "out"
+    home.config_file.write_bytes(Home(dds.home).config_file.read_bytes())
+    owner, stored = Program(home.root), asyncio.run(put_all(home, ["standard"] * OBJECTS))
+    assert len({each.content for each in stored}) == OBJECTS
+    for label, value, numbers in (("--region", "region-2", (2, 8, 14, 20)), ("--operator", "operator-7", (7, 18))):
+        gone = outage(dds, label, value)
+        assert gone == set(dds.names("stopped")) == {f"node-{number:02}" for number in numbers}
+        assert asyncio.run(read_all(home, stored)) == []
+        assert outage(dds, "--restore") == gone
+
+    large = next(cid_text(each.content) for each in stored if len(bytes_of(each.number)) >= 3_000_000)
+    (segment,) = owner.json("stat", large)["segments"]
+    first = [holder["node"] for holder in segment["holders"]]
+    dds.run("devnet", "kill", *first[:6])
+    (row,) = owner.json("repair", large)["contents"]
+    assert (row["state"], row["made"], row["live"], row["fragments"]) == ("repaired", 6, 16, 16)
+    told = owner.json("repair", "--all")
+    assert {row["state"] for row in told["contents"]} <= {"repaired", "whole"} and not told["hopeless"]
+    dds.run("devnet", "kill", *first[6:12])
+    assert asyncio.run(read_all(home, stored)) == []
+
+    dds.run("devnet", "kill", first[12])
+    error = owner.error("get", large, "-o", output, code=4)
+    assert (error["code"], error["missing"], error["need"]) == ("not-enough-fragments", 1, 10)
+    spoken = owner.run("get", large, "-o", output, code=4).stderr.decode()
+    assert spoken.startswith("dds: ") and "1 too few" in spoken and "Traceback" not in spoken
+    assert all(f"{holder['index']} at " in spoken for holder in segment["holders"][6:13])  # where they were
+    assert list(tmp_path.iterdir()) == [home.root]

@@ -29,7 +29,7 @@ from dds.storage.homes.home import Home, write_client_config
 from dds.wire.segment import CODEC_PLAIN
 from tests.e2e.devnet_cli import Program, running_devnet, same_file, write_random
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.xdist_group("deduplication")]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 LARGE_BYTES = 40 * MIB  # more than an opening, and than a put looks ahead
 ATTEMPTS_MAX = 10

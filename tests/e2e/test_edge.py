@@ -32,7 +32,7 @@ from tests.e2e.devnet_cli import Program, remind_until, running_devnet, same_fil
 from tests.e2e.node_process import NETWORK, SMALL_NODE
 from tests.support.patience import HANG_S
 
-pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("edge")]
+pytestmark = [pytest.mark.e2e]
 
 MIB = 1 << 20
 HERE = "here"

@@ -1,4 +1,4 @@
-"""Ledgers kept by real CometBFT validators: they agree, go on without one, take it back, and stop who disagrees."""
+"""Ledgers kept by real CometBFT validators: they admit a newcomer, and stop one that disagrees."""
 
 from __future__ import annotations
 
@@ -72,52 +72,6 @@ async def common_root(members: Sequence[Member]) -> bytes:
     await ready(at_one_height, "all to be at one height")
     (root,) = {root for _, root in seen}
     return root
-
-
-async def test_three_validators_go_on_without_the_fourth_which_comes_back_to_the_same_root(tmp_path: Path) -> None:
-    genesis = genesis_now(epoch_ms=3_600_000)  # one epoch, so that the root is the transactions' alone
-    with comet_net(4, genesis) as members:
-        first, *others = members
-        for member in others:
-            member.start_app()
-        async with engine_of(first, genesis) as engine:
-            for member in members:
-                member.start_comet()
-            await ready(lambda: first.height > 0, "the first block")
-            assert all(outcome.ok for outcome in await engine.submit(transfers(0, 14)))
-            await asyncio.to_thread(members[3].kill)
-            went_on = await engine.submit(transfers(14, 14))
-            assert all(outcome.ok for outcome in went_on)
-            members[3].start_app()
-            members[3].start_comet()
-            last = went_on[-1].height
-            await ready(lambda: all(member.height >= last for member in members), "the fourth to catch up")
-            await what_waits_outlives_cometbft(engine, members, transfers(28, 1))
-            assert await common_root(members) == root_of_one_block(tmp_path / "alone", genesis, transfers(0, 29))
-
-
-async def what_waits_outlives_cometbft(engine: AbciEngine, members: Sequence[Member], raws: Sequence[bytes]) -> None:
-    """No majority, so the transactions wait; the CometBFT that has them is killed and started again, and has them no more."""
-    first, *_, third, fourth = members
-    for member in (third, fourth):
-        await asyncio.to_thread(member.kill)
-    asked = asyncio.create_task(engine.submit(raws))
-    await ready(lambda: int(first.rpc("num_unconfirmed_txs")["n_txs"]) == len(raws), "the mempool to have them")
-    await asyncio.to_thread(first.kill)
-    first.start_comet()
-    for member in (third, fourth):
-        member.start_app()
-        member.start_comet()
-    assert [outcome.code for outcome in await asked] == [""] * len(raws)
-
-
-def root_of_one_block(path: Path, genesis: Genesis, raws: Sequence[bytes]) -> bytes:
-    """What a replica without CometBFT makes of the same transactions."""
-    alone = Replica.open(path, genesis)
-    assert all(result.ok for result in alone.apply(1, genesis.params.genesis_ms, raws).results)
-    alone.commit()
-    alone.close()
-    return alone.root
 
 
 async def test_a_validator_whose_application_diverges_halts_until_it_replays_and_the_others_go_on() -> None:

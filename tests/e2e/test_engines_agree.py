@@ -25,6 +25,7 @@ from dds.ledger.rules.upgrade import NEWEST
 from dds.primitives.keys import SigningKey
 from dds.wire.ledger import AcceptRules, sign_tx
 from dds.wire.seal import seal
+from tests.e2e.test_engine_abci import engine_of, ready
 from tests.support.engines.comet_net import Member, comet_net, needs_cometbft, wait_until
 from tests.support.engines.nats_cluster import Cluster, nats_cluster
 from tests.support.ledger.ledger_workload import (
@@ -76,7 +77,7 @@ async def embedded_root(path: Path, genesis: Genesis, sent: Sequence[Sequence[by
 
 async def all_succeed(engine: Engine, txs: Sequence[bytes]) -> None:
     outcomes = await engine.submit(txs)
-    assert Counter((outcome.code, outcome.message) for outcome in outcomes) == {("", ""): ROUND_TXS}
+    assert Counter((outcome.code, outcome.message) for outcome in outcomes) == {("", ""): len(txs)}
 
 
 @asynccontextmanager
@@ -131,31 +132,34 @@ async def test_cometbft_makes_the_embedded_root_though_a_validator_is_killed_hal
         first, *others = members
         for member in others:
             member.start_app()
-        async with abci_engine(first, expected.genesis) as engine:
+        async with engine_of(first, expected.genesis) as engine:
             for member in members:
                 member.start_comet()
             await asyncio.to_thread(wait_until, lambda: first.height > 0, "the first block")
-            for number, txs in enumerate(expected.rounds):
+            *earlier, last = expected.rounds
+            for number, txs in enumerate([*earlier, last[:-1]]):
                 final = asyncio.create_task(all_succeed(engine, txs))
                 if number == len(expected.rounds) // 2:
                     await asyncio.to_thread(members[3].kill)
                 await final
-            members[3].start_app()
-            members[3].start_comet()
+            await what_waits_outlives_cometbft(engine, members, last[-1:])
             have_all = partial(at_least, members, engine.head().height)
             await asyncio.to_thread(wait_until, have_all, "all four to have every block")
             assert await asyncio.to_thread(roots, members) == {expected.root}
 
 
-@asynccontextmanager
-async def abci_engine(member: Member, genesis: Genesis) -> AsyncIterator[AbciEngine]:
-    replica = await asyncio.to_thread(Replica.open, member.store, genesis, engine="abci")
-    engine = AbciEngine(replica, listen=member.node.proxy_app, rpc=member.node.rpc, submit_timeout_s=HANG_S)
-    await engine.start()
-    try:
-        yield engine
-    finally:
-        await engine.stop()
+async def what_waits_outlives_cometbft(engine: AbciEngine, members: Sequence[Member], raws: Sequence[bytes]) -> None:
+    """No majority, so the transactions wait; the CometBFT that has them is killed and started again, and has them no more."""
+    first, *_, third, fourth = members
+    await asyncio.to_thread(third.kill)  # the fourth is down already
+    asked = asyncio.create_task(engine.submit(raws))
+    await ready(lambda: int(first.rpc("num_unconfirmed_txs")["n_txs"]) == len(raws), "the mempool to have them")
+    await asyncio.to_thread(first.kill)
+    first.start_comet()
+    for member in (third, fourth):
+        member.start_app()
+        member.start_comet()
+    assert [outcome.code for outcome in await asked] == [""] * len(raws)
 
 
 def at_least(members: Sequence[Member], height: int) -> bool:
@@ -196,7 +200,7 @@ async def changed_in_the_middle(genesis: Genesis, cluster: Cluster, home: Path) 
     ]
     async with AsyncExitStack() as stack:
         (member,) = stack.enter_context(comet_net(1, genesis))
-        comet = await stack.enter_async_context(abci_engine(member, genesis))
+        comet = await stack.enter_async_context(engine_of(member, genesis))
         member.start_comet()
         embedded = EmbeddedEngine(Replica.open(home / "embedded.db", genesis))
         await embedded.start()

@@ -14,6 +14,8 @@ from pathlib import Path
 import pytest
 
 from dds.client.discovery.network import open_network
+from dds.devnet.devnet import CAPACITY_BYTES, Shape
+from dds.devnet.layout import DevnetLayout
 from dds.primitives.cid import parse_cid
 from dds.primitives.errors import DDSError, PeerRefused
 from dds.primitives.ids import NodeID, parse_id
@@ -25,7 +27,7 @@ from dds.wire.origin import OriginPut
 from tests.e2e.devnet_cli import Program, running_devnet, running_origin, same_file, sizes, wait_until, write_random
 from tests.support.patience import HANG_S
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.xdist_group("origin")]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 MIB = 1 << 20
 NODES = 9
@@ -54,11 +56,10 @@ def reader(dds: Program, tmp_path_factory: pytest.TempPathFactory) -> Program:
 
 def test_a_reader_is_served_by_the_put_itself_while_the_nodes_take_their_time(tmp_path: Path) -> None:
     """Six nodes that receive 64 KiB a second: the put takes a minute, a get at the same time two or three seconds."""
-    with running_devnet(tmp_path / "home", "--nodes", "6", "--operators", "6") as dds:
-        dds.run("devnet", "down")
-        for file in (dds.home / "devnet" / "nodes").glob("*/node.toml"):
-            write_node_config(file, replace(load_node_config(file), download_bytes_per_s=MIB // 16))
-        dds.run("devnet", "up")
+    DevnetLayout(home := Home.open(tmp_path / "home")).create(Shape(nodes=6, operators=6, ledger="none"), CAPACITY_BYTES, None)
+    for file in home.devnet_dir.glob("nodes/*/node.toml"):
+        write_node_config(file, replace(load_node_config(file), download_bytes_per_s=MIB // 16))
+    with running_devnet(home.root, laid_out=True) as dds:
         reader = a_reader(dds, tmp_path / "reader")
         source, out = write_random(tmp_path / "source", 5 * MIB, seed=1), tmp_path / "out"
         content = dds.text("cid", source)
@@ -109,18 +110,20 @@ def test_after_a_fast_put_any_two_of_its_nodes_may_die_and_a_killed_daemon_still
         dds.json_when(lambda told: told["losses_survived"] == 3, "stat", content)
 
 
-@pytest.mark.parametrize(("when", "size"), [("copied", 4 * MIB), ("sending", 20 * MIB)])
-def test_a_daemon_killed_in_the_middle_finishes_when_it_runs_again(
-    dds: Program, reader: Program, tmp_path: Path, when: str, size: int
+def test_a_daemon_killed_after_copying_and_again_while_sending_finishes_when_it_runs_again(
+    dds: Program, reader: Program, tmp_path: Path
 ) -> None:
-    source = write_random(tmp_path / "source", size, seed=len(when))
+    source = write_random(tmp_path / "source", 20 * MIB, seed=7)
     content = dds.text("cid", source)
     before, stored = copies(dds), fragments(dds)
     with running_origin(dds) as daemon, dds.start("put", *FAST, source) as put:
-        wait_until(lambda: copies(dds) - before and (when == "copied" or len(fragments(dds) - stored) > 8))
+        wait_until(lambda: copies(dds) - before)
         daemon.kill()
         put.communicate(timeout=HANG_S)
     source.unlink()
+    with running_origin(dds) as daemon:
+        wait_until(lambda: len(fragments(dds) - stored) > 8)
+        daemon.kill()
     with running_origin(dds) as daemon:
         wait_until(lambda: daemon.state_of(content) == "done")
     reader.run("get", content, "-o", tmp_path / "out")
@@ -137,22 +140,15 @@ def fragments(dds: Program) -> set[Path]:
     return {path for path, size in sizes(dds.home, "devnet/nodes/*/store/frags/*/*.frag").items() if size >= MIB}
 
 
-def test_what_is_wrong_with_a_source_is_told_as_if_it_were_put_here(dds: Program, tmp_path: Path) -> None:
-    with running_origin(dds) as daemon:
-        tree = tmp_path / "tree"
-        tree.mkdir()
-        os.mkfifo(tree / "fifo")
-        error = dds.error("put", "--ack", "fast", tree, code=2)
-        assert (error["code"], "named pipe" in error["message"]) == ("input", True)
-        assert [job for job in daemon.jobs() if job["state"] == "failed"] == []  # it was seen before the daemon was asked
-
-
-def test_nobody_but_the_home_itself_hands_jobs_over_or_sees_them(dds: Program, tmp_path: Path) -> None:
+def test_no_bad_source_becomes_a_job_and_only_the_home_hands_jobs_over_or_sees_them(dds: Program, tmp_path: Path) -> None:
     secret = tmp_path / "secret"
     secret.write_text("of this user")
     put = encode(OriginPut(os.fsencode(secret), "standard", None, None, "fixed", False, False))
     with running_origin(dds) as daemon:
         before = len(daemon.jobs())
+        os.mkfifo(tmp_path / "fifo")
+        error = dds.error("put", "--ack", "fast", tmp_path, code=2)
+        assert (error["code"], "named pipe" in error["message"]) == ("input", True)
         state = Home(dds.home).node.read_state()
         assert state is not None
         node, address = NodeID(parse_id(state.id)), parse_host_port(state.address)

@@ -15,6 +15,7 @@ import pytest
 
 from dds.runtime.ports import free_ports
 from tests.e2e.devnet_cli import Program, wait_until, write_random
+from tests.e2e.warm_dds import shell_function
 from tests.support.pages import REPOSITORY, shell_blocks
 from tests.support.patience import HANG_S
 
@@ -23,7 +24,8 @@ pytestmark = pytest.mark.e2e
 PAGE = REPOSITORY / "docs" / "manual" / "devnet.md"
 PORT = "4001"  # on the page; others may have it here
 UNPAID = "not yet: the node holds no paid shares"
-OWN_SESSIONS = 'dds() { setsid dds "$@"; }\n'  # Linux shares the cores by session, and other tests' nodes have one each
+# Linux shares the cores by session, and other tests' nodes have one each.
+OWN_SESSIONS = 'dds() { if [ "$4" = run ]; then setsid dds "$@"; else warm "$@"; fi; }\n'
 
 
 @contextmanager
@@ -31,7 +33,8 @@ def network_of_the_manual(directory: Path) -> Iterator[list[Program]]:
     """The page's script, as it stands there; all that it started is gone afterwards."""
     (script,) = (block.script for block in shell_blocks(PAGE))
     assert script.count(PORT) == 2
-    script = OWN_SESSIONS + script.replace(PORT, str(free_ports(1)[0]))
+    warm, descriptors = shell_function()
+    script = OWN_SESSIONS + warm.replace("dds()", "warm()") + "\n" + script.replace(PORT, str(free_ports(1)[0]))
     environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
     output = directory / "output"
     with output.open("wb") as file:
@@ -43,6 +46,7 @@ def network_of_the_manual(directory: Path) -> Iterator[list[Program]]:
             stdout=file,
             stderr=file,
             start_new_session=True,
+            pass_fds=descriptors,
         )
     try:
         assert shell.wait(HANG_S) == 0, output.read_text()

@@ -34,7 +34,7 @@ from dds.storage.homes.home import Home, load_client_config, write_client_config
 from tests.e2e.devnet_cli import Program, running_devnet, running_origin, same_file, sizes, wait_until, write_random
 from tests.support.patience import HANG_S
 
-pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("paid-put")]
+pytestmark = [pytest.mark.e2e]
 
 CLASS = ("--class", "custom", "-k", "4", "-m", "2")
 NODES = 8

@@ -26,7 +26,7 @@ from dds.storage.homes.home import Home, NodeHome, load_client_config, load_node
 from dds.storage.node_state.reader_accounts import Earnings, ReaderAccountStore
 from tests.e2e.devnet_cli import Program, remind_until, running_devnet, same_file, wait_until, write_random
 
-pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("paid-reads")]
+pytestmark = [pytest.mark.e2e]
 
 CLASS = ("--class", "custom", "-k", "2", "-m", "1")
 SIZE_BYTES, BLOCKS = 5 * MIB, 6  # the root and five chunks

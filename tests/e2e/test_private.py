@@ -22,7 +22,7 @@ from tests.e2e.devnet_cli import Program, running_devnet, same_file, wait_until,
 from tests.support.content.private_format import write_format_1
 from tests.support.patience import HANG_S
 
-pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("private")]
+pytestmark = [pytest.mark.e2e]
 
 WORDS = "we meet at the old lighthouse"
 MARKUP = "<img src=x onerror=alert(1)> 100% ü#.txt"

@@ -126,7 +126,9 @@ def test_backups_come_back_from_the_key_alone(tmp_path: Path) -> None:
         write_random(files / name, size, seed=seed)
     sync = ("rclone", "sync", "--s3-upload-cutoff", "5M", "--s3-chunk-size", "5M", "--retries", "1", files, "dds:mirror")
 
-    with running_devnet(tmp_path / "network", "--ledger", "embedded", "--epoch", "3600") as dds:
+    with running_devnet(
+        tmp_path / "network", "--nodes", "16", "--regions", "4", "--operators", "8", "--ledger", "embedded", "--epoch", "3600"
+    ) as dds:
         host = with_key_of(dds, tmp_path / "host" / "home")
         with serving(host) as server:
             server.tool(*sync)

@@ -22,7 +22,7 @@ from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
 from dds.storage.homes.home import Home
 from tests.e2e.devnet_cli import Program, running_devnet, write_random
 
-pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("posts")]
+pytestmark = [pytest.mark.e2e]
 
 CLASS = ("--class", "custom", "-k", "4", "-m", "2")
 POSTS = 6
@@ -152,3 +152,11 @@ def test_killing_the_writer_and_all_nodes_loses_no_acknowledged_post(dds: Progra
     assert writer.json("put", "--yes", "--segment", write_random(tmp_path / "alone", 100, seed=99))["segments"] == 1
     writer.run("renew", files[0].name, "--yes")  # packs them
     assert segments(writer, told[0]["content"]) == segments(writer, told[-1]["content"])
+
+
+def test_photos_of_one_command_share_a_segment_and_come_back_in_their_order(dds: Program, tmp_path: Path) -> None:
+    files = [write_random(tmp_path / f"photo-{number}", 100 * KIB, seed=700 + number) for number in range(3)]
+    photos = dict(zip(dds.text("put", "--yes", *files).splitlines(), files, strict=True))
+    photos = {line.split()[0]: file for line, file in photos.items()}
+    assert len(set().union(*(segments(dds, each) for each in photos))) == 1
+    read_all(other_home(dds, tmp_path / "reader"), photos, tmp_path / "copies")

@@ -15,7 +15,7 @@ from tests.e2e.devnet_cli import Program
 from tests.homes.make import CLASS, PRIVATE, contents, write
 from tests.support.archives import extract
 
-pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("homes")]
+pytestmark = [pytest.mark.e2e]
 
 SERVED = Path(__file__).parents[1] / "homes" / "fd212e7.tar.xz"  # needs an earlier clock: test_rules_change.py
 ARCHIVES = sorted(set(SERVED.parent.glob("*.tar.xz")) - {SERVED})

@@ -26,7 +26,7 @@ from dds.transport.client import PeerClient
 from tests.e2e.devnet_cli import Program, running_devnet, write_random
 from tests.support.patience import HANG_S
 
-pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("tiering")]
+pytestmark = [pytest.mark.e2e]
 
 CUSTOM = ("--class", "custom", "-k", "2", "-m", "2", "--term", "500")
 POLL_S = 0.5

@@ -17,7 +17,7 @@ from dds.runtime import processes
 from tests.e2e.devnet_cli import wait_until
 from tests.support.patience import HANG_S
 
-pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("warm")]
+pytestmark = [pytest.mark.e2e]
 HELLO = b"bafkreibm6jg3ux5qumhcn2b3flc3tyu6dmlb4xa7u5bf44yegnrjhc4yeq\n"
 # As the program, but it does not take a slow warm process for a hung one.
 PATIENT = ("-c", f"from dds.apps.cli import start; start.READY_WITHIN_S = {HANG_S}; start.main()")

@@ -1,4 +1,4 @@
-"""The walls between the rooms of src/dds hold, and the linter that guards them bites."""
+"""The import contracts that `make lint` checks do catch violations."""
 
 import shutil
 import subprocess
@@ -31,11 +31,6 @@ def tree(tmp_path: Path) -> Path:
     shutil.copytree(REPOSITORY / "src" / "dds", tmp_path / "src" / "dds", ignore=shutil.ignore_patterns("__pycache__"))
     shutil.copy(REPOSITORY / "pyproject.toml", tmp_path)
     return tmp_path
-
-
-def test_imports_go_downward_only_and_pure_rooms_do_no_io(tree: Path) -> None:
-    done = lint_imports(tree)
-    assert done.returncode == 0, done.stdout
 
 
 PLANTED = {

@@ -35,8 +35,6 @@ from tests.support.ledger.ledger_moves import (
 )
 from tests.support.ledger.ledger_world import EPOCH_MS, World, root_of
 
-pytestmark = pytest.mark.xdist_group("ledger-lives")  # so that the fixed histories are played once
-
 SEEDS = (0, 1, 2, 3, 5, 15, 17)  # 5 and 15 recover from a rollback, and 17 has anchors
 STEPS = 1_200
 seeds = st.integers(0, 2**32 - 1)

@@ -1,4 +1,4 @@
-"""The fault tester: fixed seeds pass, a seed replays, and no command that changes data or money is overlooked."""
+"""The fault tester: a seed passes and replays, and no command that changes data or money is overlooked."""
 
 import ast
 import re
@@ -12,7 +12,6 @@ from dds.apps.cli.common import exits
 from dds.harness import simulate
 from dds.harness.sim import tester
 from dds.harness.sim.tester.oracle import Register, instant
-from tests.support.effort import repeats
 
 ROOT = Path(__file__).parents[2]
 READ_ONLY = """
@@ -66,22 +65,19 @@ def test_every_command_is_in_the_tester_or_changes_nothing_or_has_a_reason():
     assert not left_out & driven()
 
 
-def test_fixed_seeds_keep_every_promise():
-    runs = str(repeats(9))
-    done = sim("--seed", "1", "--runs", runs, "--jobs", "1")
-    assert done.returncode == exits.OK and f"{runs} of {runs} seeds kept every" in done.stdout, done.stdout + done.stderr
+def test_a_seed_keeps_every_promise_and_replays_exactly():
+    """`make sim RUNS=10` plays more."""
+    features = [f"--feature={each}" for each in ("objects", "bucket", "posts", "sites")]
+    done, again = (sim("--seed", "1", "--nodes", "5", "--log", "info", *features) for _ in range(2))
+    assert done.returncode == exits.OK and "1 of 1 seeds kept every" in done.stdout, done.stdout + done.stderr
     assert all(f"{what} read back" in done.stdout for what in ("objects", "sites", "buckets"))
+    first, second = (re.sub(r"dds-sim-\w+", "", each.stdout.partition("seed 1: ")[0]) for each in (done, again))
+    assert first.count("\n") > 50 and first == second
 
 
 def test_what_has_expired_is_revived_when_its_owner_returns():
     done = sim("--seed", "1", "--nodes", "5", "--fault", "expiry", "--feature", "objects")
     assert done.returncode == exits.OK and "revivals" in done.stdout, done.stdout + done.stderr
-
-
-def test_a_seed_replays_exactly():
-    first, second = (sim("--seed", "11", "--nodes", "5", "--log", "info").stdout.partition("seed 11: ")[0] for _ in range(2))
-    assert first.count("\n") > 50
-    assert re.sub(r"dds-sim-\w+", "", first) == re.sub(r"dds-sim-\w+", "", second)
 
 
 @pytest.mark.parametrize("wrong", [["--runs", "0"], ["--seed", "-1"], ["--seed", "x"], ["--feature", "mail"]])

@@ -32,6 +32,8 @@ from tests.support.effort import IS_THOROUGH
 VECTORS: dict[str, Any] = json.loads(Path(__file__).with_name("unixfs_v1_2025.json").read_text())
 # The published vectors have a file of 1,025 chunks too.
 CASES = [case for case in VECTORS["cases"] if IS_THOROUGH or case["name"] != "file of 1025 chunks"]
+PUBLISHED = {case["name"]: case for case in VECTORS["published"]}
+FULL_NODE = PUBLISHED.pop("1024 chunks")  # the first subtree of the next case, so its GiB is hashed once
 ON_DISK_ENTRIES_MAX = 100
 
 
@@ -74,14 +76,6 @@ def test_content_ids_and_sizes_are_those_of_boxo(case: dict[str, Any]) -> None:
     assert (cid_text(built.cid), built.tsize) == (case["cid"], case["tsize"])
 
 
-@pytest.mark.parametrize("case", VECTORS["published"], ids=lambda case: case["name"])
-def test_content_ids_are_the_published_ones(case: dict[str, Any]) -> None:
-    built = build(discard(), case["tree"])
-    assert cid_text(built.cid) == case["cid"]
-    if "stream" in case["tree"]:
-        assert built.tsize == fixed_file_tsize(case["tree"]["size"])
-
-
 SMALL = [
     case
     for case in VECTORS["cases"]
@@ -121,3 +115,22 @@ def test_a_directory_builder_told_the_wrong_kind_refuses_at_the_end() -> None:
         builder.add(name, child)
     with pytest.raises(SourceChangedError):
         builder.finish()
+
+
+@pytest.mark.parametrize("name", PUBLISHED)
+def test_content_ids_are_the_published_ones(name: str) -> None:
+    case, blocks = PUBLISHED[name], set[str]()
+    built = build(PostOrder(lambda block, _: blocks.add(cid_text(block.cid))), case["tree"])
+    assert cid_text(built.cid) == case["cid"]
+    assert (FULL_NODE["cid"] in blocks) == (name == "1024 chunks and a byte")
+    if "stream" in case["tree"]:
+        assert built.tsize == fixed_file_tsize(case["tree"]["size"])
+
+
+def test_a_file_of_1024_chunks_has_one_level() -> None:
+    blocks = []
+    builder = FileBuilder(PostOrder(lambda block, _: blocks.append(block)))
+    for number in range(1024):
+        builder.add(b"%d" % number)
+    builder.finish()
+    assert len(blocks) == 1025

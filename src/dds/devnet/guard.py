@@ -22,6 +22,7 @@ from dds.storage.homes.home import Home
 
 PATIENCE_S: Final = 90.0  # lets a command that is starting nodes finish
 RETRY_S: Final = 0.2
+AFTER_INPUT: Final = ("/bin/sh", "-c", 'read -r _; exec "$@"', "sh")  # Python starts only if it is needed
 
 
 @contextmanager
@@ -30,10 +31,12 @@ def guard(home: Path, scratch: Path | None = None) -> Iterator[None]:
     both are done before this returns.
     """
     command = python_command("dds.devnet.guard", str(home), *([str(scratch)] if scratch else []))
-    with subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True) as process:
+    with subprocess.Popen([*AFTER_INPUT, *command], stdin=subprocess.PIPE, start_new_session=True) as process:
         assert process.stdin is not None
         try:
             yield
+            _clean_up(home, scratch)
+            process.kill()
         finally:
             process.stdin.close()
             process.wait()
@@ -41,12 +44,15 @@ def guard(home: Path, scratch: Path | None = None) -> Iterator[None]:
 
 def main(argv: Sequence[str]) -> int:
     sys.stdin.buffer.read()  # blocks until the other end is closed
-    home = Path(argv[0])
+    _clean_up(*map(Path, argv[:2]))
+    return 0
+
+
+def _clean_up(home: Path, scratch: Path | None = None) -> None:
     if home.is_dir():
         take_down(home)
-    if len(argv) > 1:
-        shutil.rmtree(argv[1], ignore_errors=True)
-    return 0
+    if scratch is not None:
+        shutil.rmtree(scratch, ignore_errors=True)
 
 
 def take_down(home: Path) -> None:

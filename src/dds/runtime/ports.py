@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import random
+import secrets
 import socket
 from contextlib import suppress
 from pathlib import Path
@@ -28,12 +28,11 @@ def free_ports(count: int) -> list[int]:
     with suppress(OSError, ValueError, IndexError):
         top = int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
     chosen: list[int] = []
-    candidates = list(range(PORT_MIN, top)) if top > PORT_MIN + count else list(range(PORT_MIN, 65_536))
-    random.SystemRandom().shuffle(candidates)
-    for port in candidates[:PORT_TRIES_MAX]:
+    candidates = range(PORT_MIN, top if top > PORT_MIN + count else 65_536)
+    for _ in range(PORT_TRIES_MAX):
         if len(chosen) == count:
             break
-        if _reserve(port):
+        if (port := secrets.choice(candidates)) not in chosen and _reserve(port):
             chosen.append(port)
     if len(chosen) < count:
         raise UnavailableError(f"only {len(chosen)} of {count} free ports found on 127.0.0.1")

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import io
-import json
 import random
-import sys
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -26,6 +24,7 @@ from dds.storage.homes.home import ClientConfig, Home, write_client_config
 from dds.transport.routes import Request, Response, message_response
 from dds.wire.codec import decode, encode
 from dds.wire.retrieval import PopularityReply, PopularityRequest
+from tests.e2e.devnet_cli import Program
 from tests.support.network.discovery_samples import NETWORK
 from tests.support.network.edge_kit import EdgeSite, edge_site, reader_near, until
 from tests.support.network.node_sites import PUBLISHER, Site, put, reader, sites
@@ -72,13 +71,7 @@ def put_days_ago(home: Path, content: CID, days: int) -> None:
 
 async def dds(home: Path, *argv: str) -> Any:
     """The program itself, while the nodes run here."""
-    command = (sys.executable, "-m", "dds.apps.cli.main", "--home", str(home), "--json", *argv)
-    process = await asyncio.create_subprocess_exec(
-        *command, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE, env={"DDS_HOME": str(home)}
-    )
-    out, said = await process.communicate()
-    assert process.returncode == 0, said.decode()
-    return json.loads(out)
+    return await asyncio.to_thread(Program(home).json, *argv)
 
 
 async def test_run_moves_what_is_due_leaves_the_rest_and_brings_back_what_it_was(tmp_path: Path) -> None:

@@ -28,8 +28,6 @@ from tests.support.network.paid_network import paid_network
 from tests.support.network.s3_kit import OPTIONS, Site, code, connect, machine, read
 from tests.support.patience import HANG_S
 
-pytestmark = pytest.mark.xdist_group("s3-service")
-
 GUIDE = Path(__file__).parents[3] / "docs" / "guides" / "s3.md"
 FILM = random.Random(1).randbytes(2 * MIB + 5)
 CARELESS = """proxy_cache_path /var/cache/nginx-dds-s3 keys_zone=any:1m;

@@ -44,8 +44,6 @@ from tests.support.network.paid_network import WITNESS, paid_network
 from tests.support.network.s3_kit import OPTIONS, Site, code, connect, machine, read
 from tests.support.patience import HANG_S
 
-pytestmark = pytest.mark.xdist_group("s3")
-
 ODD_KEYS = sorted(
     ["a", "a/", "a//b", "a/../b", "/a", ".", " ", "a b+c%2F", "q?x=1&y#z", "<é>\"'", "\U0001f600", "\uffee", "\x01\r\n"]
 )
