@@ -23,7 +23,7 @@ from dds.primitives.errors import PeerRefused
 from dds.primitives.ids import id_text
 from dds.primitives.units import GIB, MIB
 from dds.protocol.peers import FROM_DHT, PeerTable
-from dds.protocol.providers import ABSENT_AFTER_MS, REPLICAS, is_member, lists_manifest_at_once
+from dds.protocol.providers import ABSENT_AFTER_MS, REPLICAS, is_member, lists_manifest_at_once, prompt_lists
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.fragments.commit import ManifestNote
 from dds.storage.fragments.fragment_store import FragmentStore, StoreConfig
@@ -150,6 +150,8 @@ async def test_nodes_name_the_holders_without_the_dht_and_after_a_restart(tmp_pa
 @pytest.mark.parametrize(("k", "m", "prompt"), [(1, 2, 3), (10, 6, 16), (12, 8, 16), (30, 20, 21)])
 def test_more_holders_list_a_manifest_at_once_than_may_be_lost(k, m, prompt):
     assert sum(lists_manifest_at_once(index, m) for index in range(k + m)) == prompt > m
+    hinted = [prompt_lists(index, m, is_paid=True, has_hints=True) for index in range(k + m)]
+    assert [sum(each) for each in zip(*hinted, strict=True)] == [0, m + 1]  # one manifest's holder outlives m losses
 
 
 async def test_the_later_holders_of_a_put_list_its_manifest_only_with_their_next_refresh(tmp_path, monkeypatch):
