@@ -21,12 +21,14 @@ from dds.client.payment.put_payment import PutPayment
 from dds.client.write.ended_segments import EndedSegment
 from dds.client.write.segment_sender import SegmentOutcome, SegmentSender
 from dds.erasure.segment_builder import ClosedSegment
+from dds.ledger.versions import Rules
 from dds.placement.roles import too_few
 from dds.placement.selection import Draw, SpreadLimits, draw
 from dds.primitives.errors import UnavailableError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID, UploadID
 from dds.storage.client_state.catalog import Catalog, UploadNote
+from dds.wire.api import COMMIT_INLINE_BYTES_MAX
 from dds.wire.segment import ENCODING_TAG, EncodingRecord
 from dds.wire.signed import sign
 
@@ -89,6 +91,8 @@ class Placing:
         there = {} if ended is None else ended.there()
         order = order if ended is None else ended.in_place(order)
         sender = SegmentSender(self.network, order, upload_id, path, is_resumed, self.count, contract, ticket, fast_m, there)
+        if self.desk is not None and self.desk.ledger.upgrade.version >= Rules.V8:  # no node of an older release takes part
+            sender.inline_bytes_max = COMMIT_INLINE_BYTES_MAX
         return sender, reserved
 
     def _draw(self, wanted: Wanted, note: UploadNote | None, taken: Collection[NodeID]) -> tuple[Draw, UploadNote | None]:

@@ -101,6 +101,7 @@ class SegmentSender:
     operation: Operation = field(default_factory=Operation)
     renew_ticket: Callable[[], Awaitable[bytes]] | None = None  # a slow upload outlasts its ticket
     room: Room | None = field(default=None, kw_only=True)  # if set, the nodes reserve this room and get no stripes
+    inline_bytes_max: int = field(default=INLINE_BYTES_MAX // 2, kw_only=True)  # a last fragment that goes with the commit
     enough: asyncio.Event = field(default_factory=asyncio.Event)  # set when `fast_m` has enough receipts
     _regenerating: asyncio.Lock = field(default_factory=asyncio.Lock)  # one fragment is regenerated at a time
     _machine: SegmentUpload = field(init=False)
@@ -144,7 +145,7 @@ class SegmentSender:
             NotEnoughNodes: the segment has already failed. UnavailableError: the put was stopped.
         """
         await self._raise_if_ended()
-        if last and self._fits_commit(stripe):
+        if last and stripe.shape.slot_bytes <= self.inline_bytes_max:
             self._held_back[stripe.number] = stripe
             self._send_batch()
             await self._wait_behind_last()
@@ -264,10 +265,6 @@ class SegmentSender:
         self._stripes.clear()
         if not keep_spool:
             self._spool.close()
-
-    @staticmethod
-    def _fits_commit(stripe: EncodedStripe) -> bool:
-        return stripe.shape.slot_bytes <= INLINE_BYTES_MAX // 2
 
     # -- effects ----------------------------------------------------------------------------------------------------------
 

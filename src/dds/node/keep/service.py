@@ -40,6 +40,7 @@ from dds.storage.fragments.upkeep import Upkeep
 from dds.storage.node_state.denylist import DenylistFile
 from dds.transport.routes import Span
 from dds.wire.api import (
+    COMMIT_INLINE_BYTES_MAX,
     FRAME_BODY_BYTES_MAX,
     FRAMES_MAX,
     INLINE_BYTES_MAX,
@@ -410,9 +411,9 @@ def _check_room(room: Room, encoding: EncodingRecord, *, is_paid: bool) -> None:
 def _check_commit_shape(request: CommitRequest) -> None:
     if len(request.upload) != UPLOAD_ID_BYTES or not is_contract(request.contract) or request.index < 0:
         raise FormatError("the commit has malformed fields")
-    if len(request.inline) > STRIPES_PER_SEGMENT_MAX or sum(map(len, request.inline)) > INLINE_BYTES_MAX:
+    if len(request.inline) > STRIPES_PER_SEGMENT_MAX or sum(map(len, request.inline)) > COMMIT_INLINE_BYTES_MAX:
         raise LimitError(
-            f"a commit may carry at most {INLINE_BYTES_MAX} bytes of inline fragments", hint="stage larger ones first"
+            f"a commit may carry at most {COMMIT_INLINE_BYTES_MAX} bytes of inline fragments", hint="stage larger ones first"
         )
 
 
