@@ -39,6 +39,10 @@ from dds.storage.homes.home import (
 
 READY_TIMEOUT_S: Final = 60.0
 READY_TIMEOUT_A_NODE_S: Final = 2.0  # added per starting node: they share the machine
+FIRST_WAVE_NODES: Final = 64
+WAVE_NODES: Final = 12
+WAVE_PAUSE_S_MAX: Final = 30  # other programs may keep the machine busy
+BUSY_CPU_PERCENT: Final = 80.0
 STOP_GRACE_S: Final = 10.0
 CAPACITY_BYTES: Final = 20 * GIB
 DAEMON: Final = "dds.node.daemon"
@@ -291,6 +295,13 @@ class Devnet:
             )
 
     def _start(self, names: Sequence[str], on_ready: Callable[[str], None], *, module: str = DAEMON) -> None:
+        """Start many nodes in waves: if their handshakes time out, the retries keep the machine overloaded for good."""
+        self._start_wave(names[:FIRST_WAVE_NODES], on_ready, module)
+        for at in range(FIRST_WAVE_NODES, len(names), WAVE_NODES):
+            _wait_for_spare_cpu()
+            self._start_wave(names[at : at + WAVE_NODES], on_ready, module)
+
+    def _start_wave(self, names: Sequence[str], on_ready: Callable[[str], None], module: str) -> None:
         consoles = {self.node_home(name).root: self._console(name) for name in names}
         for name in names:
             self.node_home(name).state_file.unlink(missing_ok=True)
@@ -336,6 +347,12 @@ class Devnet:
             ) from None
         finally:
             os.close(descriptor)
+
+
+def _wait_for_spare_cpu() -> None:
+    for _ in range(WAVE_PAUSE_S_MAX):
+        if psutil.cpu_percent(interval=1.0) < BUSY_CPU_PERCENT:
+            return
 
 
 def _labels(member: Member) -> dict[Label, str]:

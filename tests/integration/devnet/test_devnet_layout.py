@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from dds.apps.cli.main import run
-from dds.devnet.devnet import Devnet, Member
+from dds.devnet.devnet import WAVE_PAUSE_S_MAX, Devnet, Member
 from dds.devnet.engines import LedgerProcesses
 from dds.devnet.ledger import make_genesis
 from dds.devnet.shape import Shape, parse_roles
@@ -67,6 +67,15 @@ def test_every_node_and_the_client_know_all_nodes(devnet: Devnet) -> None:
         assert set(config.bootstrap) == known - {f"{row.id}@{row.address}"}
         assert config.network == devnet.home.client_config().network
         assert f"127.0.0.1:{config.port}" == row.address
+
+
+def test_a_large_devnet_starts_in_waves_while_the_machine_has_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    events, loads = [], iter([100.0, 95.0, 40.0, *[100.0] * WAVE_PAUSE_S_MAX])
+    monkeypatch.setattr(Devnet, "_start_wave", lambda _, names, *__: events.append(list(names)))
+    monkeypatch.setattr("psutil.cpu_percent", lambda interval: events.append("wait") or next(loads))
+    names = [f"node-{number}" for number in range(80)]
+    Devnet(Home.open(tmp_path))._start(names, print)
+    assert events == [names[:64], *["wait"] * 3, names[64:76], *["wait"] * WAVE_PAUSE_S_MAX, names[76:]]
 
 
 def test_addresses_and_keys_stay_when_it_starts_again(devnet: Devnet) -> None:
