@@ -43,9 +43,10 @@ from dds.storage.homes.home import Home, write_client_config
 T = TypeVar("T")
 WARM_UP_POSTS: Final = 16
 COLD_GETS: Final = 300
-IDLE_S: Final = 10.0
-SETTLED_CORES: Final = 0.6  # new nodes use more while they join
-SETTLING_ROUNDS_MAX: Final = 30
+IDLE_S: Final = 30.0  # the period of a node's pings
+SETTLING_S: Final = 10.0
+SETTLED_CORES_A_NODE: Final = 0.005  # new nodes use more while they join
+SETTLING_ROUNDS_MAX: Final = 12
 
 
 class Usage(NamedTuple):
@@ -122,7 +123,7 @@ def add_others(catalog: Catalog, count: int) -> None:
 async def dds_usage(bench: Bench, posts: Sequence[bytes], others: int) -> dict[str, Usage]:
     pids, stored = [*ledger_pids(bench), *(each.pid for each in bench.devnet.status() if each.pid)], dict[str, bytes]()
     for _ in range(SETTLING_ROUNDS_MAX):
-        if (await measured(pids, asyncio.sleep(IDLE_S))).cpu_s < IDLE_S * SETTLED_CORES:
+        if (await measured(pids, asyncio.sleep(SETTLING_S))).cpu_s < SETTLING_S * SETTLED_CORES_A_NODE * len(pids):
             break
     set_catalog_mode(bench.home, CatalogMode.ON)
     async with Client(bench.home.root) as author:

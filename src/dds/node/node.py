@@ -41,6 +41,7 @@ from dds.node.reads.repairs import Repairs
 from dds.node.roles import (
     make_purse,
 )
+from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.errors import ConfigError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID, id_text
@@ -180,7 +181,7 @@ class Node:
         self.quota = StagingQuota(
             total_bytes_max=config.capacity_bytes // STAGED_SHARE_OF_CAPACITY, ttl_s=store.config.staged_ttl_ms / 1000
         )
-        self.dht = DHTNode(config.network)
+        self.dht = DHTNode(config.network, is_reachable=not (config.iroh or STORAGE_ROLES.isdisjoint(config.roles)))
         distance = self._distance_s if config.simulated_rtt_ms else None
         purse = make_purse(config, files, key)
         self._client = PeerClient(key, network=config.network, bandwidth=bandwidth, distance=distance, payer=purse)

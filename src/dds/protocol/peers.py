@@ -72,7 +72,7 @@ class PeerPolicy:
     lost_after_ms: int = 6 * 3_600_000
     forget_after_ms: int = 7 * 86_400_000  # a proven peer that fails for this long is dropped
     probe_every_ms: int = 5 * 60_000  # the minimum; see probe_spacing_ms
-    probe_spacing_ms: int = 3_000  # the least average time between a node's probes, however many peers it has
+    probe_spacing_ms: int = 10_000  # the least average time between a node's probes, however many peers it has
     retry_ms_min: int = 2_000
     retry_ms_max: int = 10 * 60_000
 
@@ -379,7 +379,7 @@ class PeerTable:
         elif peer.proven:
             pause = policy.retry_ms_min
         else:
-            pause = min(policy.probe_spacing_ms * len(self._unproven.get(peer.source, ())), policy.retry_ms_max)
+            pause = policy.probe_spacing_ms * len(self._unproven.get(peer.source, ()))
         drawn = tagged_hash(b"dds/probe-jitter/v1", self._seed, now_ms.to_bytes(8, "big"), peer.node_id)
         self._set_probe(peer, now_ms + pause * 3 // 4 + int.from_bytes(drawn[:8], "big") % (pause // 2 + 1))
 

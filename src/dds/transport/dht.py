@@ -14,7 +14,8 @@ module therefore guarantees:
 - `cancelListen` frees the callback that was registered *last*, whichever is cancelled (a crash later on), and where only
   IPv4 is bound OpenDHT forgets its listeners' tokens, so that nothing can be cancelled: listeners are only ever muted.
 - A node that has left stays in others' routing tables, and each lookup that meets it takes a second longer. `client_mode`
-  keeps it out of them, but the binding cannot set that: `_as_client` goes around it.
+  keeps it out of them. Listeners are renewed every 20 s, for the sake of NAT mappings, unless `public_stable` is set. The
+  binding can set neither: `_set_flag` goes around it.
 - Values larger than 64 KiB never call back, and operations under way at the end may not: sizes are checked first, every
   wait has a timeout, and `stop` answers whoever still waits.
 """
@@ -186,10 +187,11 @@ class DHTNode:
     Args:
         network: the network's name; nodes of different names never talk to each other.
         is_guest: the node is short-lived, so others should keep it out of their routing tables.
+        is_reachable: others can send to its port at any time, so it renews its listeners only every five minutes.
     """
 
-    def __init__(self, network: str, *, is_guest: bool = False) -> None:
-        self.network, self._is_guest = network, is_guest
+    def __init__(self, network: str, *, is_guest: bool = False, is_reachable: bool = False) -> None:
+        self.network, self._is_guest, self._is_reachable = network, is_guest, is_reachable
         self._runner: Any = None
         self._listeners: list[Listener] = []
         self._pending: set[_Pending] = set()
@@ -226,7 +228,9 @@ class DHTNode:
         config.setNetwork(network_number(self.network))
         config.setPeerDiscovery(False, False)  # it would multicast
         if self._is_guest:
-            _as_client(dht, config)
+            _set_flag(dht, config, _CLIENT_MODE_AT)
+        if self._is_reachable:
+            _set_flag(dht, config, _PUBLIC_STABLE_AT)
         runner = dht.DhtRunner()
         ipv4 = "0.0.0.0" if host == "::" else "" if is_v6 else host  # noqa: S104 - all interfaces were asked for
         runner.run(port=port, ipv4=ipv4, ipv6=host if is_v6 else "", config=config)
@@ -398,18 +402,18 @@ def _call_soon(loop: asyncio.AbstractEventLoop, callback: Callable[..., object],
 
 
 _KNOWN_RELEASE, _CONFIG_BYTES = "4.4.", 464  # the build whose DhtConfig is laid out as below
-_RATE_LIMITS_AT, _CLIENT_MODE_AT = 80, 129  # bytes from the object's start (include/opendht/callbacks.h, dht::Config)
+_RATE_LIMITS_AT, _PUBLIC_STABLE_AT, _CLIENT_MODE_AT = 80, 128, 129  # bytes from the object's start (dht::Config, callbacks.h)
 
 
-def _as_client(dht: ModuleType, config: Any) -> None:
-    """Set `client_mode`. In a build with a different layout it stays unset, which only costs time."""
+def _set_flag(dht: ModuleType, config: Any, offset: int) -> None:
+    """In a build with a different layout the flag stays unset, which only costs time or traffic."""
     if not dht.version().startswith(_KNOWN_RELEASE) or type(config).__basicsize__ != _CONFIG_BYTES:
         return
     config.setRateLimit(1, 2)
     is_known = list((ctypes.c_int64 * 7).from_address(id(config) + _RATE_LIMITS_AT)) == [1, 2, 0, 0, 0, 0, 0]
     config.setRateLimit(0, 0)  # the defaults
     if is_known:
-        ctypes.c_bool.from_address(id(config) + _CLIENT_MODE_AT).value = True
+        ctypes.c_bool.from_address(id(config) + offset).value = True
 
 
 _CPP_JOIN = "_ZN3dht9DhtRunner4joinEv"  # dht::DhtRunner::join(), Itanium C++ ABI

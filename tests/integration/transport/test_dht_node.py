@@ -238,7 +238,7 @@ async def test_junk_flood_on_a_key_does_not_hide_the_sealed_record() -> None:
 
 @pytest.mark.parametrize("is_guest", [False, True])
 async def test_a_guest_asks_to_be_kept_out_of_routing_tables(is_guest: bool) -> None:
-    node = DHTNode("guests", is_guest=is_guest)
+    node = DHTNode("guests", is_guest=is_guest, is_reachable=not is_guest)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as way_in:
         way_in.bind(("127.0.0.1", 0))
         way_in.settimeout(HANG_S)

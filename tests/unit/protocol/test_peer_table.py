@@ -206,10 +206,17 @@ def test_idle_node_probes_each_of_twenty_peers_once_in_five_minutes() -> None:
     assert 12 * 20 * 0.75 <= probes <= 12 * 20 * 1.4
 
 
-def test_node_with_many_peers_keeps_its_pace_of_one_probe_in_three_seconds() -> None:
+def test_node_with_many_peers_keeps_its_pace_of_one_probe_in_ten_seconds() -> None:
     peers = proven(400)
-    probes = simulate(peers, {node_id(number) for number in range(1, 401)}, 3_600_000)
-    assert probes <= 1200 * 1.4
+    probes = simulate(peers, {node_id(number) for number in range(1, 401)}, 3 * 3_600_000)
+    assert 3 * 360 * 0.7 <= probes <= 3 * 360 * 1.4
+
+
+def test_a_new_node_probes_the_peers_that_it_hears_of_at_that_pace_too() -> None:
+    peers, numbers = table(), range(1, 201)
+    for number in numbers:
+        peers.offer(signed_node(signing_key(number)), FROM_DHT, NOW_MS)
+    assert 72 * 0.7 <= simulate(peers, set(map(node_id, numbers)), 720_000) <= 72 * 1.4
 
 
 def test_dead_peer_is_probed_ever_less() -> None:

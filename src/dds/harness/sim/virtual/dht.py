@@ -29,7 +29,7 @@ class Table:
 class Node:
     """Mirrors DHTNode in transport/dht.py."""
 
-    def __init__(self, table: Table, network: str, *, is_guest: bool = False) -> None:
+    def __init__(self, table: Table, network: str, *, is_guest: bool = False, is_reachable: bool = False) -> None:
         self.network, self.host, self.port = network, "", 0
         self.running = self.is_isolated = False
         self._table, self._process = table, table.network.scheduler.current
