@@ -48,6 +48,22 @@ async def test_photos_share_a_segment_and_its_cost_and_outlive_each_other(tmp_pa
             assert await here.read(result.content, parse_link(result.link).key) == data_of(name, SIZE)
 
 
+@pytest.mark.parametrize("epochs", [10, 70])
+async def test_repeated_puts_extend_their_pack_once(tmp_path, epochs):
+    async with world(tmp_path) as here:
+        first, ledger = await photos(here, "abcdefghijklmnop"), here.client.network.configured_ledger()
+        (pack,) = segments(here, first)
+        (before,) = (await ledger.find(SEGMENTS, pack)).sponsors
+        await here.paid.pass_epochs(epochs)
+        with counting() as charged:
+            again = await photos(here, "abcdefghijklmnop")
+        (after,) = (await ledger.find(SEGMENTS, pack)).sponsors
+        assert segments(here, again) == {pack} and not any(each.sent_bytes for each in again)
+        assert 0 < after.end_epoch - before.end_epoch <= epochs + 1
+        assert 0 < charged.total() == sum(each.payment.total for each in again) < sum(each.payment.total for each in first) / 2
+        assert await here.read(again[0].content) == data_of("a", SIZE)
+
+
 async def test_each_put_of_a_group_keeps_its_limit(tmp_path):
     async with world(tmp_path) as here, Client(here.client.home.root) as client:
         cost = (await client.quote(data_of("0", SIZE))).cost

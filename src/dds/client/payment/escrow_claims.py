@@ -7,6 +7,7 @@ one. Only the ledger knows the actual balance. Puts from other programs are not 
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import dataclass
 
 
@@ -28,6 +29,7 @@ class EscrowClaims:
     def __init__(self) -> None:
         self._claims: dict[bytes, list[Claim]] = {}
         self.swept: dict[bytes, int] = {}  # last epoch found free of expired reservations; none expires within it
+        self.sponsoring = asyncio.Lock()  # an extension is relative, so two puts that both find it due would pay it twice
 
     def enter(self, contract: bytes, claim: Claim) -> None:
         self._claims.setdefault(contract, []).append(claim)

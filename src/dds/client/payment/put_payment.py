@@ -389,7 +389,8 @@ class PutPayment:
 
     async def reuse_all(self, reused: Sequence[Reused]) -> None:
         """Like `reuse`, for several segments. Takes one ledger request if nothing is owed."""
-        self.spent.sponsored += await self._pay_shares(reused)
+        async with self.claims.sponsoring:
+            self.spent.sponsored += await self._pay_shares(reused)
         for record, stripes in reused:
             await self._seal(record.segment_id, stripes)
 

@@ -1,7 +1,8 @@
 """Stores a session's concurrent puts of photos, and other files too large for the log of posts, in one pack.
 
-Each put has its own class, quote and spending limits, and pays its share of the segment. A put that cannot share for any
-reason stores a segment of its own. Source: docs/spec/transfers.md, "Concurrent small puts".
+Each put has its own class, quote and spending limits, and pays its share of the segment. Repeated puts take part too, so that
+they extend their pack together instead of each leaving it for a cheaper copy. A put that cannot share stores a segment of its
+own. Source: docs/spec/transfers.md, "Concurrent small puts".
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import BinaryIO, Final, NamedTuple
+from typing import BinaryIO, Final
 
 from msgspec.structs import replace as replace_fields
 
@@ -50,6 +51,7 @@ from dds.wire.manifest import Manifest
 log = logging.getLogger(__name__)
 
 HELD_BYTES_MAX: Final = 2 * MIB  # of one put's blocks in memory; its file may have grown
+MANIFESTS_AT_ONCE: Final = 8
 PRICES_MS: Final = 1000  # the puts of a group share one reading of the ledger
 
 
@@ -57,6 +59,7 @@ PRICES_MS: Final = 1000  # the puts of a group share one reading of the ledger
 class _HeldBlocks:
     blocks: list[tuple[Block, int]]
     tree: BuiltTree
+    is_repeated: bool  # the home has stored all of them before
 
     def replay(self, sink: Sink) -> BuiltTree:
         for block, position in self.blocks:
@@ -70,11 +73,10 @@ class _Member:
     content: CID
     source: KeptSource
     quote: int  # base units
+    is_repeated: bool
 
 
-class _Outcome(NamedTuple):
-    result: PutResult | None = None  # None: it must still be put by itself
-    paid: Payment | None = None  # its share of the pack
+_Outcome = PutResult | DDSError | None  # None: it must still be put by itself
 
 
 class GroupPuts:
@@ -92,39 +94,39 @@ class GroupPuts:
         async def attempt(source: Path | BinaryIO, choice: Choice) -> PutResult:
             async with storing.prepared(source, choice, salt, progress) as put:
                 asking = choice.warning(confirm)
-                result, paid = await self._share(seat, put, asking) if choice.is_default and seat.can_share else _Outcome()
+                result = await self._share(seat, put, asking) if choice.is_default and seat.can_share else None
                 seat.decline()
                 if result is not None:
                     progress(Progress("committing", size, size))
                     return replace(result, seconds=time.monotonic() - started)
                 result = await storing.store(put.source, put.options, progress, size, asking)
-            return await storing.finish(put, _with_cost(result, paid))
+            return await storing.finish(put, result)
 
         async with self._grouping.seat(size) as seat:
             return await storing.with_class(path, options, attempt)
 
-    async def _share(self, seat: Seat[_Member, _Outcome | DDSError], put: PreparedPut, confirm: Confirm) -> _Outcome:
+    async def _share(self, seat: Seat[_Member, _Outcome], put: PreparedPut, confirm: Confirm) -> PutResult | None:
         payment = self._storing.payment(put.options, confirm)
         with surviving_outages():
             if payment is None or not await has_rooms(payment.ledger):
-                return _Outcome()
+                return None
             prices = await self._quoter.prices(payment)
-        size, held = await dag_bytes(put.source, put.options), await asyncio.to_thread(self._read_if_new, put)
+        size, held = await dag_bytes(put.source, put.options), await asyncio.to_thread(self._read_if_groupable, put)
         if size is None or held is None:
-            return _Outcome()
+            return None
         if not confirm(offer := prices.quote(size)):
             raise InputError("the quote was not accepted: nothing was stored", hint="accept it with --yes")
         content, name = held.tree.root.cid, listed_name(put.source)
-        member = _Member(put, content, KeptSource(held, name, content + name.encode(), size), offer.total)
+        member = _Member(put, content, KeptSource(held, name, content + name.encode(), size), offer.total, held.is_repeated)
         with paid_jointly(offer.total) as share:
             if isinstance(outcome := await seat.join(member), DDSError):
                 raise outcome
-            if (paid := outcome.paid) is not None:
+            if outcome is not None and (paid := outcome.payment) is not None:
                 share.update(rent=paid.rent, fee=paid.fee, reserve=paid.reserve)
         return outcome
 
-    def _read_if_new(self, put: PreparedPut) -> _HeldBlocks | None:
-        """Returns None if the home has any of the blocks, so that a put of its own renews or reuses them."""
+    def _read_if_groupable(self, put: PreparedPut) -> _HeldBlocks | None:
+        """Returns None if the home knows the object or some blocks, but not where all are. A put of its own finds that out."""
         source, blocks = put.source, list[tuple[Block, int]]()
         assert isinstance(source, Path | KeptSource)
 
@@ -138,15 +140,17 @@ class GroupPuts:
             tree = build_dag(source, how, hold) if isinstance(source, Path) else source.blocks.replay(hold)
         except LimitError:
             return None
-        is_known = self._catalog.content(tree.root.cid) or self._catalog.lookup([block.cid for block, _ in blocks])
-        return None if is_known else _HeldBlocks(blocks, tree)
+        placed = self._catalog.lookup(cids := [block.cid for block, _ in blocks])
+        is_new = not placed and self._catalog.content(tree.root.cid) is None
+        return _HeldBlocks(blocks, tree, not is_new) if is_new or placed.keys() == set(cids) else None
 
-    async def _store_group(self, members: list[_Member]) -> list[_Outcome | DDSError]:
-        packs = defaultdict[PutOptions, list[_Member]](list)
+    async def _store_group(self, members: list[_Member]) -> list[_Outcome]:
+        packs = defaultdict[tuple[PutOptions, bool], list[_Member]](list)
         for each in sorted(members, key=lambda each: each.content):  # so that a repeated group finds its segment
             own = each.put.options
-            packs[PutOptions(own.class_name, own.k, own.m, dedup=HOME, by_default=own.by_default)].append(each)
-        outcomes: dict[_Member, _Outcome | DDSError] = dict.fromkeys(members, _Outcome())
+            shared = PutOptions(own.class_name, own.k, own.m, dedup=HOME, by_default=own.by_default)
+            packs[shared, each.is_repeated].append(each)
+        outcomes: dict[_Member, _Outcome] = dict.fromkeys(members)
 
         async def store(options: PutOptions, pack: list[_Member]) -> None:
             with separately(), spending_limit(sum(each.quote for each in pack)) as limit:
@@ -158,7 +162,7 @@ class GroupPuts:
                     if limit.spent or limit.reported.total():  # it may be paid, so single puts could exceed their quotes
                         outcomes.update(dict.fromkeys(pack, error))
 
-        await gather_all([store(options, pack) for options, pack in packs.items() if len(pack) > 1])
+        await gather_all([store(options, pack) for (options, _), pack in packs.items() if len(pack) > 1])
         return [outcomes[each] for each in members]
 
     async def _store_pack(self, options: PutOptions, members: Sequence[_Member]) -> list[_Outcome]:
@@ -169,15 +173,30 @@ class GroupPuts:
         packed = await put.run_pack(KeptPack([each.source.blocks for each in members], key), sum(sizes))
         objects = [PackObject(each.source, each.put.options) for each in members]
         published = await PackPublishing(self._network, self._catalog, packed).publish(objects)
-        notes, outcomes = [*packed.notes, *await self._storing.fund_renewals()], []
-        payments = _shares(put.desk.payment(), [each.quote for each in members])
-        moved = zip(apportion(packed.encoded_bytes, sizes), apportion(packed.sent_bytes, sizes), strict=True)
-        for member, paid, (encoded, sent) in zip(members, payments, moved, strict=True):
-            result = None
+        desk, room = put.desk, asyncio.Semaphore(MANIFESTS_AT_ONCE)
+
+        async def publish(member: _Member) -> PutResult | DDSError:
+            """An object that is listed already, or lies in other segments, gets a manifest of its own."""
             if (manifest := published.get(member.source.key)) is not None:
-                result = replace(self._result(manifest, put.desk), encoded_bytes=encoded, sent_bytes=sent)
-                result = await self._storing.finish(member.put, replace(result, payment=paid, notes=notes))
-            outcomes.append(_Outcome(result, paid))
+                return self._result(manifest, desk)
+            try:
+                async with room:
+                    single = self._storing.new_put(replace(member.put.options, dedup=HOME))
+                    return await single.run_packed(member.source, packed)
+            except DDSError as error:
+                return error
+
+        results = await gather_all([publish(each) for each in members])
+        payments = [desk.payment(), *(each.payment for each in results if isinstance(each, PutResult) and each.payment)]
+        notes, outcomes = [*packed.notes, *await self._storing.fund_renewals()], list[_Outcome]()
+        moved = zip(apportion(packed.encoded_bytes, sizes), apportion(packed.sent_bytes, sizes), strict=True)
+        shares = _shares(payments, [each.quote for each in members])
+        for member, result, share, (encoded, sent) in zip(members, results, shares, moved, strict=True):
+            if isinstance(result, PutResult):
+                paid = replace_fields(result.payment or payments[0], **share)
+                result = replace(result, encoded_bytes=encoded, sent_bytes=sent, link=link_text(result.content))
+                result = await self._storing.finish(member.put, replace(result, payment=paid, notes=[*notes, *result.notes]))
+            outcomes.append(result)
         return outcomes
 
     def _result(self, manifest: Manifest, payment: PutPayment) -> PutResult:
@@ -202,20 +221,13 @@ class GroupPuts:
             seconds=0.0,
             losses_survived=m if manifest.class_name == SMALL_CLASS else None,
             class_name=manifest.class_name,
-            link=link_text(manifest.content),
             parity=m,
             nines=stated_nines([(shape, shape.n)], payment.terms.params, len(self._network.storing_nodes())),
         )
 
 
-def _shares(whole: Payment, quotes: Sequence[int]) -> list[Payment]:
-    """Split a payment in proportion to the quotes. If it is within their sum, no share exceeds its quote."""
-    parts = zip(*(apportion(amount, quotes) for amount in (whole.total, whole.fee, whole.reserve)), strict=True)
-    return [replace_fields(whole, rent=total - fee - reserve, fee=fee, reserve=reserve) for total, fee, reserve in parts]
-
-
-def _with_cost(result: PutResult, more: Payment | None) -> PutResult:
-    if more is None or (own := result.payment) is None:
-        return result
-    both = replace_fields(own, rent=own.rent + more.rent, fee=own.fee + more.fee, reserve=own.reserve + more.reserve)
-    return replace(result, payment=both)
+def _shares(payments: Sequence[Payment], quotes: Sequence[int]) -> list[dict[str, int]]:
+    """Split these payments in proportion to the quotes. If they are within their sum, no share exceeds its quote."""
+    amounts = map(sum, zip(*((each.total, each.fee, each.reserve) for each in payments), strict=True))
+    parts = zip(*(apportion(amount, quotes) for amount in amounts), strict=True)
+    return [{"rent": total - fee - reserve, "fee": fee, "reserve": reserve} for total, fee, reserve in parts]

@@ -17,6 +17,7 @@ class Objects:
     def __init__(self, users: Users) -> None:
         self._users, self._world, self._random = users, users.world, users.random
         self._moved_ms = 0
+        self._photos: list[Files] = []  # of the last `put_photos`
 
     # -- storing ------------------------------------------------------------------------------------------------------------
 
@@ -39,9 +40,11 @@ class Objects:
         await self._users.dds(home, "compact", "--yes")
 
     async def put_photos(self) -> None:
-        """One command with several files, which share a pack."""
+        """One command with several files, which share a pack. Some may have been in the previous such command."""
         users, (user, home) = self._users, self._users.pick()
-        photos = [{"": users.data(LARGE_BYTES[:3])} for _ in range(self._random.choice((2, 3)))]
+        repeated = self._photos[: self._random.choice((0, 1, 3))]
+        new = [{"": users.data(LARGE_BYTES[:3])} for _ in range(self._random.choice((2, 3)) - len(repeated))]
+        photos = self._photos = [*repeated, *new]
         paths = [users.write(files, "photo") for files in photos]
         begun = {str(path): self._begin(user, path.name, files) for path, files in zip(paths, photos, strict=True)}
         answer = await users.dds(home, "put", *paths, *self._random.choice(((), (), ("--private",))), "--yes")
