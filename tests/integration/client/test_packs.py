@@ -8,6 +8,7 @@ import pytest
 from dds import Client
 from dds.api import incoming
 from dds.client.read.fetcher import Fetcher
+from dds.client.read.handles import ContentHandles
 from dds.client.transfer.manifest import takes_manifest
 from dds.node.keep.manifest_exchange import file_all
 from dds.node.keep.manifest_keeper import ManifestKeeper
@@ -30,6 +31,7 @@ from tests.e2e.sample_share import make_share
 from tests.integration.client.test_posts import data_of, world
 from tests.support.ledger.ledger_desk import CREATOR
 from tests.support.network.discovery_samples import NETWORK
+from tests.support.network.edge_kit import edge_site, reader_near
 from tests.support.network.node_sites import reader
 
 
@@ -67,6 +69,18 @@ async def test_a_pack_has_one_manifest_and_its_other_posts_cost_a_reader_one_req
         known = here.stranger._contents.kept.packs._packs[segment]
         known.shunned.update(node.node_id for node in here.paid.nodes)  # as when its former holders have deleted it
         assert await requests_to_read(last) > 1
+
+
+async def test_a_moved_pack_gives_way_to_the_manifest_behind_an_edge_too(tmp_path):
+    async with world(tmp_path) as here, edge_site(here.paid.nodes, tmp_path / "edge") as edge:
+        posts, segment, _ = await packed_posts(here, 6)
+        first, *_, last = posts
+        async with reader_near(here.paid.nodes, edge) as network:
+            handles = ContentHandles(network, lambda content: ())
+            assert await handles.of(first).block(first) == posts[first]
+            handles.kept.packs._packs[segment].shunned.update(node.node_id for node in here.paid.nodes)
+            assert await handles.of(last).block(last) == posts[last]
+            await handles.close()
 
 
 async def test_members_follow_their_pack_and_yield_to_a_later_manifest(tmp_path):

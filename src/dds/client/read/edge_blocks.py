@@ -20,6 +20,7 @@ from typing import Final, Protocol
 
 from dds.client.discovery.connections import PING_REPLY_BYTES_MAX, PING_TIMEOUT_S
 from dds.client.discovery.network import Network
+from dds.client.read.known_packs import PackedBlocks
 from dds.client.results import Culprit
 from dds.content.block import Ref
 from dds.primitives.cid import CID, RAW, cid_text, codec_of, matches
@@ -215,14 +216,20 @@ class Upcoming:
 
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
         """Raises NotFoundError or UnavailableError if there is no source, and whatever the source raises."""
-        if self._found is None:
-            self._found = asyncio.create_task(_next(self._sources))
-        source = await asyncio.shield(self._found)
+        finding = self._found = self._found or asyncio.create_task(_next(self._sources))
+        source = await asyncio.shield(finding)
         if source is None:
             raise NotFoundError("blocks that the edge lacks have no other source")
         root = source.root
         known = [root._replace(bytes_max=r.bytes_max) if r.cid == root.cid and r.tsize is None else r for r in refs]
-        return await source.fetch(known)
+        try:
+            return await source.fetch(known)
+        except NotFoundError:
+            if not isinstance(source, PackedBlocks):  # only a guess: the object's manifest decides
+                raise
+        if self._found is finding:
+            self._found = None
+        return await self.fetch(refs)
 
     async def close(self) -> None:
         if self._found is not None:
