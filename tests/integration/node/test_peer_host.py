@@ -293,6 +293,9 @@ async def test_own_record_is_renewed_before_it_gets_old() -> None:
     assert (second.seq, second.expires_ms) == (now[0], now[0] + NODE_LIFETIME_MS)
     assert host.shared(5) == [host.own_record()]
     assert host.offer(host.own_record(), FROM_DHT) is Verdict.STALE
+    for step_ms in (86_400_000, -86_400_000):  # a wrong clock, and its correction
+        now[0] += step_ms
+        assert open_record(host.own_record(), NODE, NETWORK).seq == now[0]
 
 
 async def test_twenty_idle_nodes_cost_next_to_nothing() -> None:

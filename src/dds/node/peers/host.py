@@ -46,6 +46,7 @@ from dds.transport.dht_contact import PINGED_MAX, DhtContact
 from dds.transport.routes import Request, Response, Route
 from dds.wire.api import PEERS_MAX as SHARED_PEERS_MAX
 from dds.wire.discovery import (
+    CLOCK_SKEW_MS_MAX,
     NODE,
     NODE_BUCKETS,
     NODE_LIFETIME_MS,
@@ -260,7 +261,7 @@ class PeerHost(Part):
         if self._describe is None:
             raise InputError("a client has no node record")
         now_ms = self._clock_ms()
-        if self._own is None or now_ms - self._own[0].seq >= NODE_LIFETIME_MS // 3:
+        if now_ms - self._last_seq() >= NODE_LIFETIME_MS // 3:
             self._renew(now_ms)
         assert self._own is not None
         return self._own[1]
@@ -289,7 +290,7 @@ class PeerHost(Part):
     def moved(self) -> None:
         """Tell peers directly that our addresses have changed, since they cannot reach us to ask."""
         now_ms = self._clock_ms()
-        self._renew(now_ms if self._own is None else max(now_ms, self._own[0].seq + REFRESH_MS_MIN))
+        self._renew(max(now_ms, self._last_seq() + REFRESH_MS_MIN))
         self._dialled_ms = None
         self.table.probe_now(now_ms, INTRODUCTIONS_MAX)
         for event in (self._changed, self._planned, self.has_moved):
@@ -328,9 +329,15 @@ class PeerHost(Part):
             self.offer(raw, FROM_DHT)
         return Wait(self._config.inbox_pause_s)
 
+    def _last_seq(self) -> int:
+        """A record that was signed while the clock was far ahead does not count: every peer has refused it."""
+        if self._own is None or self._own[0].seq > self._clock_ms() + CLOCK_SKEW_MS_MAX:
+            return -NODE_LIFETIME_MS
+        return self._own[0].seq
+
     def _renew(self, now_ms: int) -> None:
         assert self._describe is not None
-        seq = now_ms if self._own is None else max(now_ms, self._own[0].seq + 1)
+        seq = max(now_ms, self._last_seq() + 1)
         record = msgspec.structs.replace(self._describe(), seq=seq, expires_ms=seq + NODE_LIFETIME_MS)
         self._own = record, sign_record(self._key, NODE, record)
 
