@@ -7,6 +7,7 @@ from concurrent.futures import Executor
 from dataclasses import dataclass
 
 from dds.client.discovery.network import Purse
+from dds.node.peers.address_lookup import AddressLookup
 from dds.node.peers.announce import Announcer
 from dds.node.peers.host import PeerHost
 from dds.node.peers.questions import PeerRequests
@@ -46,6 +47,9 @@ class NodeContext:
     addresses: Callable[[], list[str]]  # the node's current public addresses
     distance: Distance | None  # on a simulated network
     repairs: Repairs  # serves other nodes' repair reads
+
+    def address_lookup(self) -> AddressLookup:
+        return AddressLookup(self.key, self.client, self.peers.table, self.questions, self.bandwidth)
 
     @property
     def stores(self) -> bool:

@@ -5,7 +5,7 @@ A part is imported only if the configuration enables it, so unused roles cost no
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -176,12 +176,14 @@ def make_audits(node: NodeContext) -> NodeAudits | None:
     from dds.ledger_client.client import ledger_at
     from dds.node.audit.audits import AuditParts, NodeAudits
 
-    def learn(other: NodeID) -> None:
+    lookup = node.address_lookup()
+
+    def learn(other: NodeID) -> Awaitable[None] | None:
         """A witness that stores data also audits itself."""
-        if other == node.key.public:
-            node.client.learn(other, [parse_host_port(address) for address in node.addresses()])
-        else:
-            node.questions.learn(other)
+        if other != node.key.public:
+            return lookup.learn(other)
+        node.client.learn(other, [parse_host_port(address) for address in node.addresses()])
+        return None
 
     ledger = ledger_at(config.ledger_access, node.client, config.network)
     parts = AuditParts(node.key, config.network, ledger, node.client, learn, node.pool, node.metrics, config.rules_max)
@@ -328,7 +330,7 @@ def make_manifest_sync(
 
     holders = partial(any_of, storing) if audits is None else partial(ledger_holders, audits.ledger)
     exchange = ManifestExchange(node.store, service, node.pool, is_paid=audits is not None)
-    return ManifestSync(SyncParts(node.store, service, exchange, node.client, node.questions.learn, holders, published))
+    return ManifestSync(SyncParts(node.store, service, exchange, node.client, node.address_lookup().learn, holders, published))
 
 
 def make_heads(node: NodeContext, audits: NodeAudits | None, service: NodeService) -> HeadKeeper | None:

@@ -12,9 +12,11 @@ from collections.abc import Sequence
 from typing import Final
 
 from dds.primitives.ids import ID_BYTES, NodeID
+from dds.wire.api import PEERS_MAX
 from dds.wire.providers import BUCKET_BYTES, BUCKETS, NEAREST_PER_REPLY_MAX, bucket_of
 
 NEIGHBOURS: Final = NEAREST_PER_REPLY_MAX  # on each side
+LOOK_UP_FROM_PEERS: Final = PEERS_MAX - 1  # with fewer, one peer exchange names all nodes
 PARTIAL_ABOVE_NODES: Final = 2048  # half the peer table, because the size is an estimate
 COMPLETE_BELOW_NODES: Final = 1024  # far lower, since each change makes a holder send all its lists
 _STEPS: Final = (0, *(1 << level for level in range(8 * BUCKET_BYTES)))

@@ -7,7 +7,9 @@ from msgspec.structs import replace
 
 from benchmarks.findable_simulated import World, measure
 from dds.client.discovery import directory
-from dds.node.peers import provider_lists
+from dds.node.peers import address_lookup, provider_lists
+from dds.node.peers.address_lookup import AddressLookup, dialable, locate
+from dds.node.peers.questions import PeerRequests
 from dds.node.peers.ring_walk import RingWalk
 from dds.primitives.cid import cid_of
 from dds.primitives.errors import UnavailableError
@@ -17,7 +19,8 @@ from dds.protocol.peers import FROM_CALLER, PeerTable
 from dds.protocol.providers import REPLICAS, Ring
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.fragments.commit import ManifestNote
-from dds.wire.discovery import NODE, NODE_LIFETIME_MS, sign_record
+from dds.transport.bandwidth import Bandwidth
+from dds.wire.discovery import NODE, NODE_LIFETIME_MS, parse_address, sign_record
 from dds.wire.providers import INDEX_FEATURE, content_key
 from tests.integration.node.test_provider_hints import indexed, keepers, patient  # noqa: F401
 from tests.integration.node.test_provider_index import one_list
@@ -100,6 +103,26 @@ async def test_a_node_that_knows_one_peer_routes_its_lists_and_meets_its_landmar
             await site.stop()
         with pytest.raises(UnavailableError):
             await walk.send_lists(one_list())
+
+
+async def test_a_node_outside_the_peer_table_is_looked_up_and_again_after_it_has_moved(tmp_path, monkeypatch):
+    async with indexed(tmp_path, 4) as (known, *others), reader([]) as network:
+        table, now_ms, ids = PeerTable(NETWORK, node_id(9999), bytes(32)), wall_clock_ms(), [site.node_id for site in others]
+        table.offer(known.peers.own_record(), FROM_CALLER, now_ms)
+        requests = PeerRequests(network.client, table, lambda: None)
+        learn = AddressLookup(network.key, network.client, table, requests, Bandwidth(), lambda: now_ms).learn
+        assert await dialable(learn, [known.node_id, *ids]) == [known.node_id]  # a small table has all nodes
+        monkeypatch.setattr(address_lookup, "LOOK_UP_FROM_PEERS", 1)
+        assert await dialable(learn, [node_id(7777), *ids]) == ids
+        assert [network.client.known(node) for node in ids] == [(parse_address(site.address),) for site in others]
+
+        moved = replace(node_record(others[0].key, seq=now_ms + 60_000), software=INDEX_FEATURE, addresses=["127.0.0.1:1"])
+        known.peers.offer(sign_record(others[0].key, NODE, moved), FROM_CALLER)
+        for later_ms, address in ((0, parse_address(others[0].address)), (address_lookup.FOUND_KEPT_MS, ("127.0.0.1", 1))):
+            now_ms += later_ms
+            table.outcome(known.node_id, True, now_ms)
+            await locate(learn, ids[0])
+            assert network.client.known(ids[0]) == (address,)
 
 
 def test_posts_are_found_after_churn_on_a_network_25_times_as_large_as_the_tables():

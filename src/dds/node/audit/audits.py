@@ -26,6 +26,7 @@ from dds.node.audit.witness import Witness
 from dds.node.keep.admission import Admission
 from dds.node.keep.garbage_collector import Announcements, GarbageCollector
 from dds.node.part import Part
+from dds.node.peers.address_lookup import Learn, locate
 from dds.primitives.errors import FormatError, PeerProtocolError
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
@@ -53,7 +54,7 @@ class AuditParts:
     network: str
     ledger: LedgerClient
     client: PeerClient
-    learn: Callable[[NodeID], None]  # gives the client a node's address; raises PeerUnreachable if unknown
+    learn: Learn  # gives the client a node's address; raises PeerUnreachable if unknown
     pool: Executor
     metrics: Registry
     rules_max: int = 0  # the newest rules that the operator accepts; 0: all that dds knows
@@ -120,7 +121,7 @@ class NodeAudits(Part):
         return workers | {"heartbeat": self.heartbeat.run}
 
     async def _send(self, witness: NodeID, message: bytes) -> AuditReply:
-        self._parts.learn(witness)
+        await locate(self._parts.learn, witness)
         raw = await self._parts.client.post(
             witness, "/v1/audits", message, max_bytes=AUDIT_REPLY_BYTES_MAX, timeout_s=SEND_TIMEOUT_S
         )
@@ -130,7 +131,7 @@ class NodeAudits(Part):
             raise PeerProtocolError(error.message, peer=id_text(witness)) from None
 
     async def _send_scan(self, witness: NodeID, message: ScanMessage) -> ScanReply:
-        self._parts.learn(witness)
+        await locate(self._parts.learn, witness)
         return await self._parts.client.call(
             witness, "/v1/scans", message, ScanReply, max_bytes=AUDIT_REPLY_BYTES_MAX, timeout_s=SEND_TIMEOUT_S
         )

@@ -21,6 +21,7 @@ from dds.ledger.records import EPOCHS, NODES, PARAMS, SEGMENTS, UPGRADE, number_
 from dds.ledger.versions import Rules
 from dds.ledger_client.watch import EpochClock, LedgerPort
 from dds.node.audit.recheck import Rechecker
+from dds.node.peers.address_lookup import Learn, dialable
 from dds.primitives.errors import DDSError, PeerUnreachable
 from dds.primitives.ids import ID_BYTES, NodeID, id_text
 from dds.proofs.challenge import Target
@@ -58,7 +59,7 @@ class _Asking:
 class Possession:
     """A witness's possession checks. `learn` gives the client a node's address, or raises PeerUnreachable."""
 
-    def __init__(self, client: PeerClient, learn: Callable[[NodeID], None], ledger: LedgerPort, metrics: Registry) -> None:
+    def __init__(self, client: PeerClient, learn: Learn, ledger: LedgerPort, metrics: Registry) -> None:
         self._client, self._learn, self._ledger = client, learn, ledger
         self._rechecker = Rechecker(client, learn)
         self._shares = metrics.counter(
@@ -96,7 +97,8 @@ class Possession:
             known = {
                 index: NodeID(node.node_id) for index, node in zip(folding.holders, nodes, strict=True) if node is not None
             }
-            holders = {index: node for index, node in known.items() if self._can_dial(node)}
+            found = await dialable(self._learn, known.values())
+            holders = {index: node for index, node in known.items() if node in found}
             asking = _Asking(folding, holders, timeout_s, secrets.token_bytes(ID_BYTES), upgrade.version >= Rules.V7)
             await gather_all([self._fold(asking, index) for index in holders])
             doubts = doubted(record.beacon, folding, asking.folds)
@@ -105,14 +107,6 @@ class Possession:
             await gather_all([self._settle(asking, index, tell, wait) for index in (*doubts, *unreached)])
 
         await gather_all([check_one(each) for each in foldings if each is not None and each.holders])
-
-    def _can_dial(self, node: NodeID) -> bool:
-        """An address that this witness does not know is not the holder's fault."""
-        try:
-            self._learn(node)
-        except PeerUnreachable:
-            return False
-        return True
 
     async def _fold(self, asking: _Asking, index: int) -> None:
         folding, node = asking.folding, asking.holders[index]

@@ -8,10 +8,11 @@ Source: docs/spec/proofs.md, "Witnesses".
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from dds.client.discovery.queries import are_proven, leaves_of
+from dds.node.peers.address_lookup import Learn, locate
 from dds.primitives.errors import DDSError, FormatError, PeerRefused, PeerTimeout, PeerUnreachable
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.units import RECORD_BYTES_MAX
@@ -31,7 +32,7 @@ LOST_CODES: Final = frozenset({"not-found", "corrupt"})
 class Rechecker:
     """Queries nodes by NodeID. `learn` gives the client a node's address, or raises PeerUnreachable."""
 
-    def __init__(self, client: PeerClient, learn: Callable[[NodeID], None]) -> None:
+    def __init__(self, client: PeerClient, learn: Learn) -> None:
         self._client, self._learn = client, learn
 
     async def look_at(self, asked: Asked, targets: tuple[Target, ...]) -> tuple[tuple[Target, LeafOutcome], ...]:
@@ -88,7 +89,7 @@ class Rechecker:
     async def look(self, node: NodeID, target: Target, facts: SegmentFacts) -> LeafOutcome:
         """Never raises."""
         try:
-            self._learn(node)
+            await locate(self._learn, node)
             encoding = await self._encoding(node, target, facts)
             if encoding is None or not _agree(encoding, target, facts):
                 return LeafOutcome.UNKNOWN

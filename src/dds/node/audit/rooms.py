@@ -23,7 +23,8 @@ from typing import Final
 from dds.client.maintenance.audit.room import RoomQuestions
 from dds.ledger.records import NODES, SEGMENTS, Holding, Segment, number_key, room_of
 from dds.ledger_client.watch import LedgerPort
-from dds.primitives.errors import DDSError, FormatError, PeerRefused, PeerUnreachable
+from dds.node.peers.address_lookup import Learn, dialable
+from dds.primitives.errors import DDSError, FormatError, PeerRefused
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID, id_text
 from dds.proofs.audit import Asked
@@ -65,9 +66,7 @@ class _Audit:
 class RoomAudits:
     """A witness's room audits. `learn` gives the client a node's address, or raises PeerUnreachable."""
 
-    def __init__(
-        self, client: PeerClient, learn: Callable[[NodeID], None], network: str, ledger: LedgerPort, metrics: Registry
-    ) -> None:
+    def __init__(self, client: PeerClient, learn: Learn, network: str, ledger: LedgerPort, metrics: Registry) -> None:
         self._client, self._learn, self._network, self._ledger = client, learn, network, ledger
         self._surveys: OrderedDict[tuple[int, bytes], Shown] = OrderedDict()
         self._shown: OrderedDict[Tenure, list[Duty]] = OrderedDict()
@@ -96,7 +95,7 @@ class RoomAudits:
         """Returns None if the holder no longer owes anything, or its address is unknown."""
         node, (entry,) = NodeID(asked.node_id), await self._ledger.find_many([(SEGMENTS, segment_id)])
         tenure, room = _tenure(segment_id, entry, index, asked.number), room_of(entry)
-        if tenure is None or room is None or not self._can_dial(node):
+        if tenure is None or room is None or not await dialable(self._learn, [node]):
             return None
         audit = _Audit(
             RoomQuestions(self._client, self._network, segment_id, room), node, tenure, entry.assignments[index].bytes
@@ -151,7 +150,7 @@ class RoomAudits:
             drawn = secrets.SystemRandom().sample(numbers, min(len(numbers), SURVEYED_MAX))
             entries = await self._ledger.find_many([(NODES, number_key(at)) for at in drawn])
             nodes = [NodeID(each.node_id) for each in entries if each is not None]
-            found = self._surveys[key] = await questions.survey([node for node in nodes if self._can_dial(node)])
+            found = self._surveys[key] = await questions.survey(await dialable(self._learn, nodes))
             while len(self._surveys) > SURVEYS_KEPT_MAX or next(iter(self._surveys), key)[0] < epoch:
                 self._surveys.popitem(last=False)
         return found
@@ -168,13 +167,6 @@ class RoomAudits:
         self._shown[tenure] = [Duty(sequence, marks, header) for header in kept] or [Duty(sequence, marks)]
         while len(self._shown) > ASSIGNMENTS_KEPT_MAX:
             self._shown.popitem(last=False)
-
-    def _can_dial(self, node: NodeID) -> bool:
-        try:
-            self._learn(node)
-        except PeerUnreachable:
-            return False
-        return True
 
 
 def _tenure(segment_id: bytes, entry: Segment | None, index: int, number: int) -> Tenure | None:

@@ -24,6 +24,7 @@ from dds.ledger_client.watch import LedgerPort
 from dds.node.keep.manifest_exchange import ManifestExchange, file_all
 from dds.node.keep.service import NodeService
 from dds.node.part import Part
+from dds.node.peers.address_lookup import Learn, locate
 from dds.primitives.errors import (
     ContentRefused,
     DDSError,
@@ -92,7 +93,7 @@ class SyncParts:
     service: NodeService
     exchange: ManifestExchange
     client: PeerClient
-    learn: Callable[[NodeID], None]  # gives the client a node's address; raises PeerUnreachable
+    learn: Learn  # gives the client a node's address; raises PeerUnreachable
     holders: Holders
     published: Callable[[Manifest], None]
 
@@ -209,7 +210,7 @@ class ManifestSync(Part):
         )
         try:
             for _ in range(PAGES_MAX):
-                parts.learn(node)
+                await locate(parts.learn, node)
                 asked = CompareRequest(digests, after)
                 reply = await parts.client.call(
                     node, COMPARE_PATH, asked, CompareReply, max_bytes=COMPARE_REPLY_BYTES_MAX, timeout_s=TIMEOUT_S

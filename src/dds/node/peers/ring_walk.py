@@ -18,17 +18,15 @@ from dds.node.peers.index_node import IndexNode
 from dds.node.peers.questions import LISTS_TIMEOUT_S, TIMEOUT_S
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import NodeID
-from dds.protocol.landmarks import landmark_buckets
+from dds.protocol.landmarks import LOOK_UP_FROM_PEERS, landmark_buckets
 from dds.protocol.peers import FROM_RING
 from dds.protocol.providers import REPLICAS
 from dds.runtime.tasks import gather_all
 from dds.runtime.workers import Wait, Worker
-from dds.wire.api import PEERS_MAX
 from dds.wire.codec import encode
 from dds.wire.discovery import NODE_PATH, SIGNED_RECORD_BYTES_MAX
 from dds.wire.providers import PROVIDERS_PATH, ProviderList, ProviderLists
 
-WALK_FROM_PEERS: Final = PEERS_MAX - 1  # with fewer, one peer exchange names all nodes
 PAUSE_S_MIN: Final = 15.0  # after the start; doubled after each walk
 PAUSE_S_MAX: Final = 3600.0
 REQUESTS_AT_ONCE: Final = 16
@@ -46,7 +44,7 @@ class RingWalk(Part):
         return {"landmarks": Worker(self._step, first=Wait(PAUSE_S_MIN))}
 
     async def _step(self) -> Wait:
-        if len(self._peers.table) >= WALK_FROM_PEERS:
+        if len(self._peers.table) >= LOOK_UP_FROM_PEERS:
             await self.meet_landmarks()
         self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
         return Wait(self._pause_s)
