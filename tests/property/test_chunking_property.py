@@ -109,6 +109,7 @@ def test_fastcdc_without_its_compiled_part_cuts_the_same_and_prints_nothing(
 
     compiled = cut()
     monkeypatch.delitem(sys.modules, "fastcdc")
+    monkeypatch.delitem(sys.modules, "dds.content.fastcdc_library")
     monkeypatch.setitem(sys.modules, "fastcdc.fastcdc_cy", None)
     assert cut() == compiled and len(compiled) > 1
     assert sys.modules["fastcdc"].fastcdc.__name__ == "fastcdc_py" and capsys.readouterr().out == ""

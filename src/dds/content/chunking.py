@@ -9,8 +9,6 @@ the rolling hash and its table are those of PyPI `fastcdc` 1.7, frozen by tests/
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import redirect_stdout
-from io import StringIO
 from typing import Any, Final, Protocol
 
 from dds.primitives.errors import InputError
@@ -79,8 +77,8 @@ class FixedChunker:
 
 
 def _fastcdc() -> Any:
-    with redirect_stdout(StringIO()):  # without its compiled extension, the import prints a notice to stdout
-        from fastcdc import fastcdc  # imported late: it loads a command-line library that nodes do not need
+    from dds.content.fastcdc_library import fastcdc  # late: it loads a command-line library that nodes do not need
+
     return fastcdc
 
 
