@@ -21,7 +21,7 @@ from dds.ledger.rules.rates import is_rated
 from dds.ledger.rules.settlement import carried
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
-from dds.primitives.money import MILLION, mul_div_ceil
+from dds.primitives.money import MILLION, apportion, mul_div_ceil
 
 DAY_MS: Final = 86_400_000
 MONTH_MS: Final = 30 * DAY_MS  # the period for which costs are shown
@@ -249,12 +249,14 @@ def wishes(contents: Iterable[tuple[Needs, int, bytes]]) -> dict[SegmentID, Wish
 # -- costs and refunds ------------------------------------------------------------------------------------------------------
 
 
-def month_rents(books: LedgerSnapshot, contents: Sequence[Needs]) -> list[int]:
+def month_rents(books: LedgerSnapshot, contents: Sequence[Needs], sizes: Sequence[int] = ()) -> list[int]:
     """Each object's cost for 30 days, in base units and including the fee.
 
-    A shared stripe is split among its objects. A paid stripe that none needs (a sponsorship never shrinks) is split among all
-    objects in its segment, so the costs add up to what is paid.
+    A shared stripe is split among its objects, by their mean bytes in a stripe if `sizes` are given. A paid stripe that none
+    needs (a sponsorship never shrinks) is split among all objects in its segment, so the costs add up to what is paid.
     """
+    spans = [max(1, sum(stripes.bit_count() for stripes in needs.values())) for needs in contents]
+    weights = [size // span for size, span in zip(sizes or [0] * len(spans), spans, strict=True)]
     users: dict[SegmentID, list[int]] = {}
     for at, needs in enumerate(contents):
         for segment_id in needs:
@@ -271,8 +273,8 @@ def month_rents(books: LedgerSnapshot, contents: Sequence[Needs]) -> list[int]:
             if any(entry.stripes >> stripe & 1 for entry in own):
                 cost = rent.rent(run.slot_bytes * (run.k + run.m), price, epochs)
                 sharing = [at for at in all_users if contents[at][segment_id] >> stripe & 1] or all_users
-                for at in sharing:
-                    costs[at] += cost // len(sharing)
+                for at, share in zip(sharing, apportion(cost, [weights[at] for at in sharing]), strict=True):
+                    costs[at] += share
     return [mul_div_ceil(cost, MILLION + books.params.fee_ppm, MILLION) for cost in costs]
 
 

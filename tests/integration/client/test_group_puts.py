@@ -1,10 +1,13 @@
 """Concurrent puts of photos share a segment, and each keeps its own quote, errors and life."""
 
 import asyncio
+import json
+import sys
 
 import pytest
 
 from dds import Client
+from dds.apps.cli.main import run
 from dds.client.links import parse_link
 from dds.client.results import PutOptions
 from dds.client.write.pack_publishing import PackPublishing
@@ -13,7 +16,7 @@ from dds.ledger.records import SEGMENTS
 from dds.ledger_client.spending import counting, spending_limit
 from dds.primitives.cid import parse_cid
 from dds.primitives.errors import InputError, OverLimit, UnavailableError
-from tests.integration.client.test_posts import USUAL, classes, data_of, world
+from tests.integration.client.test_posts import USUAL, classes, data_of, in_thread, world
 
 SIZE = 70_000
 
@@ -62,6 +65,21 @@ async def test_repeated_puts_extend_their_pack_once(tmp_path, epochs):
         assert 0 < after.end_epoch - before.end_epoch <= epochs + 1
         assert 0 < charged.total() == sum(each.payment.total for each in again) < sum(each.payment.total for each in first) / 2
         assert await here.read(again[0].content) == data_of("a", SIZE)
+
+
+def test_one_command_prints_a_link_for_each_private_photo_and_list_splits_the_rent_by_size(tmp_path, capsys, monkeypatch):
+    for module in ("fastcdc", "dds.content.fastcdc_library"):  # the puts' threads import them together
+        monkeypatch.delitem(sys.modules, module, raising=False)
+    sizes = {"a": SIZE, "b": 3 * SIZE, "c": 9 * SIZE}
+    for name, size in sizes.items():
+        (tmp_path / name).write_bytes(data_of(name, size))
+    with in_thread(world(tmp_path)) as (here, _):
+        home, stdout = ["--home", str(here.client.home.root)], sys.stdout
+        assert run([*home, "put", "--private", "--yes", *(str(tmp_path / name) for name in sizes)]) == 0
+        assert sys.stdout is stdout and [bool(parse_link(line).key) for line in capsys.readouterr().out.split()] == [True] * 3
+        assert run([*home, "list", "--json", "--no-health"]) == 0
+    rents = {row["name"]: row["rent_month"] for row in json.loads(capsys.readouterr().out)["contents"]}
+    assert 2 * rents["a"] < rents["b"] < rents["c"] / 2
 
 
 async def test_each_put_of_a_group_keeps_its_limit(tmp_path):

@@ -98,11 +98,11 @@ def list_rows(found: HomeTerms, live: Mapping[SegmentID, int] | None, now_ms: in
     """Build the listing. `live`: reachable fragments per segment, or None to use the last recorded health check."""
     until = stored_until(found.notes, found.terms, now_ms) if is_paid else {}
     found = replace(found, notes=[note for note in found.notes if not note.holds_catalog])
-    known = [note.cid for note in found.notes if note.cid in found.needs]
+    known = {note.cid: note.size_bytes for note in found.notes if note.cid in found.needs}
     rents: dict[CID, int] = {}
     if found.books is not None:
         stripes = [{segment: need.stripes for segment, need in found.needs[cid].items()} for cid in known]
-        rents = dict(zip(known, month_rents(found.books, stripes), strict=True))
+        rents = dict(zip(known, month_rents(found.books, stripes, list(known.values())), strict=True))
     rows = [_row(note, found, live, rents.get(note.cid), now_ms, is_paid=is_paid) for note in found.notes]
     rows = [
         replace(row, stored_until=iso_text(end), stored_until_ms=end) if (end := until.get(row.content)) else row
