@@ -18,6 +18,7 @@ from benchmarks.rows import Row
 from dds.erasure.compression import compress
 from dds.erasure.fragment_tree import record_of
 from dds.erasure.geometry import STANDARD, full_stripe
+from dds.erasure.portable import compute
 from dds.erasure.reed_solomon import decode, encode
 from dds.erasure.segment_builder import SegmentBuilder
 from dds.erasure.stripes import encode_stripe
@@ -76,10 +77,17 @@ def _part_rows(noise: bytes) -> list[Row]:
     slots = [stripe[at : at + MIB] for at in range(0, len(stripe), MIB)]
     fragments = encode_stripe(full_stripe(STANDARD), slots).fragments
     lost6 = {index: fragments[index] for index in range(STANDARD.m, STANDARD.n)}
+    data_rows, parity_rows = tuple(range(STANDARD.k)), tuple(range(STANDARD.k, STANDARD.n))
     parts: list[tuple[str, bytes, Callable[[], object]]] = [
         ("encode 10+6", stripe, lambda: encode(*STANDARD, slots)),
         ("decode 10+6, six data lost", stripe, lambda: decode(*STANDARD, lost6, range(STANDARD.k))),
         ("rebuild one fragment from ten", stripe, lambda: decode(*STANDARD, lost6, [0])),
+        ("encode 10+6, portable", stripe, lambda: compute(STANDARD.k, data_rows, slots, parity_rows)),
+        (
+            "decode 10+6, portable",
+            stripe,
+            lambda: compute(STANDARD.k, tuple(lost6), [*lost6.values()], data_rows[: STANDARD.m]),
+        ),
         ("fragment tree", slots[0], lambda: record_of(0, slots[0])),
         *((f"leaves by {each.name}", slots[0], partial(each.run, (slots[0],), LEAF_BYTES, b"\x00")) for each in kernels()),
         ("compress probe, incompressible", slots[0], lambda: compress(slots[0])),

@@ -1,4 +1,4 @@
-"""Coefficients of the Reed-Solomon code in GF(2^8) under polynomial 0x11d, as the tables that the compiled coder takes.
+"""Coefficients of the Reed-Solomon code in GF(2^8) under polynomial 0x11d, and the tables that the compiled coder takes.
 
 Source: docs/spec/segments.md, "Reed-Solomon".
 """
@@ -23,9 +23,13 @@ def tables(k: int, sources: tuple[int, ...], wanted: tuple[int, ...]) -> bytes:
 
     For each coefficient, row by row: its products with the 16 low nibbles and the 16 high ones.
     """
+    return b"".join(_NIBBLES.translate(products(factor)) for row in coefficients(k, sources, wanted) for factor in row)
+
+
+def coefficients(k: int, sources: tuple[int, ...], wanted: tuple[int, ...]) -> list[bytes]:
+    """Each wanted fragment in terms of the k source fragments."""
     slots = _inverse([_row(k, index) for index in sources])
-    rows = [_combined(_row(k, index), slots) for index in wanted]
-    return b"".join(_NIBBLES.translate(_products(factor)) for row in rows for factor in row)
+    return [_combined(_row(k, index), slots) for index in wanted]
 
 
 def _row(k: int, index: int) -> bytes:
@@ -39,7 +43,7 @@ def _inverse(matrix: Sequence[bytes]) -> list[bytes]:
     rows = [row + _row(k, at) for at, row in enumerate(matrix)]
     for at in range(k):
         pivot = rows.pop(next(below for below in range(at, k) if rows[below][at]))
-        pivot = pivot.translate(_products(_reciprocal(pivot[at])))
+        pivot = pivot.translate(products(_reciprocal(pivot[at])))
         rows = [_combined(bytes([1, row[at]]), [row, pivot]) if row[at] else row for row in rows]
         rows.insert(at, pivot)
     return [row[k:] for row in rows]
@@ -48,7 +52,7 @@ def _inverse(matrix: Sequence[bytes]) -> list[bytes]:
 def _combined(factors: bytes, rows: Sequence[bytes]) -> bytes:
     total = 0
     for factor, row in zip(factors, rows, strict=True):
-        total ^= int.from_bytes(row.translate(_products(factor)))
+        total ^= int.from_bytes(row.translate(products(factor)))
     return total.to_bytes(len(rows[0]))
 
 
@@ -57,6 +61,6 @@ def _reciprocal(x: int) -> int:
 
 
 @cache
-def _products(factor: int) -> bytes:
+def products(factor: int) -> bytes:
     """The products of `factor` with every byte value."""
     return bytes(_POWERS[(_LOGS[factor] + _LOGS[x]) % 255] if factor and x else 0 for x in range(256))

@@ -1,4 +1,4 @@
-"""Reed-Solomon over GF(2^8) with ISA-L's Cauchy matrix, by pyeclib.
+"""Reed-Solomon over GF(2^8) with ISA-L's Cauchy matrix: by pyeclib where it is installed, otherwise by portable.py.
 
 The code is systematic: fragments 0..k-1 are the data slots themselves, and fragment i >= k is the sum over slots j of inv(i xor
 j) * slot j in GF(2^8) under polynomial 0x11d, byte by byte. So every column of bytes is its own codeword: any range of columns
@@ -8,7 +8,7 @@ Our own kernel (primitives/_lanes.c), if built, encodes and hashes large stripes
 results. k = 1 bypasses the codec: every fragment is a verbatim copy (ISA-L's matrix would scale the copies).
 
 The code does not detect bad input: a corrupt or mislabelled fragment silently gives wrong bytes. Callers check the fragments'
-roots before and after. Thread-safe; pyeclib is loaded on first use.
+roots before and after. Thread-safe; the library is loaded on first use.
 Source: docs/spec/segments.md, "Reed-Solomon"; the ISA-L documentation of gf_gen_cauchy1_matrix; docs/why/segments.md.
 """
 
@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from hashlib import shake_128
+from importlib.util import find_spec
 from typing import Any, Final
 
 from dds.erasure.galois import tables
@@ -26,12 +27,19 @@ from dds.primitives.lanes import KERNEL, Coder, hash_rows
 from dds.primitives.merkle import LEAF_PREFIX, leaf_level, padded_rest
 from dds.primitives.units import K_MAX, KIB, LEAF_BYTES, MIB, N_MAX
 
+PYECLIB: Final = "pyeclib"
 STRIP_BYTES: Final = 16 * KIB  # of each fragment in one codec call: measured fastest for all classes
 _STRIP_BYTES_MIN: Final = 64
 _ONE_PASS_BYTES_MIN: Final = 64 * KIB  # per slot; less does not repay the tables and the coder's self-test
 _HEADER_BYTES: Final = 80  # pyeclib's fragment header of sizes and library versions; never stored
 _GEOMETRIES_CACHED: Final = 32
 _HEAP_SLACK_BYTES: Final = 24 * MIB  # glibc then keeps twice as much: one stripe of 10+6 and the codec's own buffers
+
+
+@lru_cache(1)
+def library() -> str:
+    """The library that codes what the compiled kernel does not. An installed pyeclib that fails to load is an error."""
+    return PYECLIB if find_spec(PYECLIB) else "numpy"
 
 
 def encode(k: int, m: int, slots: Sequence[Buffer]) -> list[bytes]:
@@ -48,6 +56,8 @@ def encode(k: int, m: int, slots: Sequence[Buffer]) -> list[bytes]:
         return []
     if k == 1:
         return [bytes(slots[0])] * m
+    if library() != PYECLIB:
+        return _portably(k, range(k), slots, range(k, k + m))
     if length >= STRIP_BYTES:
         _keep_heap()
     codec = _codec(k, m)
@@ -86,7 +96,7 @@ def in_one_pass(coder: Coder, m: int, slots: Sequence[bytes]) -> tuple[Sequence[
 
 @lru_cache(1)
 def _sound_coder() -> Coder | None:
-    """The compiled coder, if it agrees with ISA-L on this machine."""
+    """The compiled coder, if it agrees with the library on this machine."""
     slots = [shake_128(bytes([slot])).digest(5 * LEAF_BYTES + 45) for slot in range(3)]
     if KERNEL.code is None:
         return None
@@ -135,6 +145,8 @@ def _rebuild(k: int, m: int, have: Mapping[int, Buffer], missing: list[int], len
         sources = tuple(have[index] for index in chosen)
         made, _ = coder(sources, tables(k, tuple(chosen), tuple(missing)), length + 1, b"")  # wider than the data: no hashing
         return dict(zip(missing, made, strict=True))
+    if library() != PYECLIB:
+        return dict(zip(missing, _portably(k, chosen, [have[index] for index in chosen], missing), strict=True))
     codec = _codec(k, m)
     views = [memoryview(have[index]) for index in chosen]
     parts: dict[int, list[memoryview]] = {index: [] for index in missing}
@@ -144,6 +156,12 @@ def _rebuild(k: int, m: int, have: Mapping[int, Buffer], missing: list[int], len
         for index, strip in strips.items():
             parts[index].append(strip[:width])
     return {index: b"".join(part) for index, part in parts.items()}
+
+
+def _portably(k: int, sources: Sequence[int], buffers: Sequence[Buffer], wanted: Sequence[int]) -> list[bytes]:
+    from dds.erasure.portable import compute
+
+    return compute(k, tuple(sources), buffers, tuple(wanted))
 
 
 class _Codec:
