@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import atexit
 import concurrent.futures.thread  # noqa: F401 - registers its exit handler on import; ours must run before it
-import os
 import threading
 from collections.abc import Callable
 from typing import Any, Final
+
+from dds import platforms
 
 _inherited: Final[list[object]] = []
 
@@ -28,5 +29,5 @@ def at_end(close: Callable[[], None], still_open: set[Any]) -> None:
         abandon(*still_open)
         still_open.clear()
 
-    os.register_at_fork(after_in_child=forget)
+    platforms.at_fork(after_in_child=forget)
     getattr(threading, "_register_atexit", atexit.register)(close)

@@ -19,8 +19,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, Unpack
 
-import uvloop
-
+from dds import platforms
 from dds.api.client import Client, Options
 from dds.api.results import (
     Audited,
@@ -93,7 +92,7 @@ class LoopThread:
 
     def __init__(self) -> None:
         self._process = os.getpid()
-        self._loop = uvloop.new_event_loop()
+        self._loop = platforms.new_event_loop(for_other_thread=True)
         self._thread = threading.Thread(target=self._run, name="dds", daemon=True)
         self._thread.start()
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import secrets
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+from dds import platforms
 from dds.client.discovery.network import Network, open_network
 from dds.client.payment.channels import Purse, PurseTerms
 from dds.primitives.keys import SEED_BYTES, SigningKey
@@ -21,7 +21,7 @@ from dds.transport.open_files import CLIENT_OPEN_FILES_MIN, CLIENT_OPEN_FILES_WA
 from dds.wire.codec import building_lock
 
 # A child that inherited the lock while another thread held it could decode nothing new.
-os.register_at_fork(before=building_lock.acquire, after_in_parent=building_lock.release, after_in_child=building_lock.release)
+platforms.at_fork(before=building_lock.acquire, after_in_parent=building_lock.release, after_in_child=building_lock.release)
 
 
 @asynccontextmanager

@@ -7,13 +7,20 @@ Source: UnixFS specification, "Restricted Names".
 
 from __future__ import annotations
 
+import re
 import unicodedata
 
 from dds.content.dagpb import LINK_NAME_BYTES_MAX
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import FormatError
+from dds.primitives.errors import FormatError, InputError
 
 NAME_BYTES_MAX = LINK_NAME_BYTES_MAX - 4  # room for the bucket prefix of a sharded directory
+_WINDOWS_RULES = (  # Microsoft, "Naming Files, Paths, and Namespaces"
+    (r'[\\:<>"|?*\x00-\x1f]', 'it contains a control character or one of \\ : < > " | ? *'),  # also drives and streams
+    (r"[. ]\Z", "it ends with a dot or a space"),
+    (r"(?i)\A(con|prn|aux|nul|conin\$|conout\$|(com|lpt)[0-9¹²³]) *(\.|\Z)", "it is reserved for a device"),
+    (r"[\udc80-\udcff]", "it is not UTF-8"),
+)
 
 
 def check_name(name: bytes) -> None:
@@ -28,6 +35,21 @@ def check_name(name: bytes) -> None:
         raise FormatError(f"the name {name_text(name)!r} of a directory entry has a slash or a NUL in it")
     if len(name) > NAME_BYTES_MAX:
         raise FormatError(f"the name of a directory entry has {len(name)} bytes; the limit is {NAME_BYTES_MAX}")
+
+
+def check_windows_name(name: bytes) -> None:
+    """Refuse a name that Windows would change, or read as a path, a drive, a stream or a device.
+
+    Raises:
+        InputError
+    """
+    text = name.decode("utf-8", "surrogateescape")
+    for pattern, problem in _WINDOWS_RULES:
+        if re.search(pattern, text):
+            raise InputError(
+                f"Windows cannot use the name {name_text(name)!r}: {problem}",
+                hint="choose another name, as in: dds get CONTENTID --path NAME -o OTHER",
+            )
 
 
 def default_name(content: CID, path: str) -> str:

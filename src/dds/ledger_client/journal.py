@@ -10,7 +10,6 @@ Source: docs/manual/money.md, "Interrupted payments".
 
 from __future__ import annotations
 
-import fcntl
 import os
 import secrets
 from collections.abc import Callable, Iterator, Sequence
@@ -18,10 +17,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from dds import platforms
 from dds.primitives.errors import ConfigError, FormatError
 from dds.primitives.ids import id_text
 from dds.storage.disk.clock import wall_clock_ms
-from dds.storage.disk.fileops import FileOps, close_locked, sync_file
+from dds.storage.disk.fileops import FileOps, close_locked
 from dds.storage.homes.home import private_directory
 from dds.wire.codec import Message, decode, encode
 from dds.wire.ledger_api import SUBMIT_BYTES_MAX
@@ -52,8 +52,8 @@ class Journal:
             if self._path is None:
                 self._create()
             os.ftruncate(self._descriptor, 0)
-            os.pwrite(self._descriptor, encode(Record(wall_clock_ms(), list(txs))), 0)
-            sync_file(self._descriptor)
+            platforms.pwritev(self._descriptor, [encode(Record(wall_clock_ms(), list(txs)))], 0)
+            platforms.sync_file(self._descriptor)
 
     def settle(self) -> None:
         """Mark the outcomes as known. The file stays until `close`, because the caller has not been told yet."""
@@ -78,7 +78,7 @@ class Journal:
         """Take over a transaction that another program left with an unknown outcome."""
         for path in sorted(self._left()) if self._path is None else ():
             with suppress(OSError):  # deleted meanwhile, or its program is still running
-                descriptor = os.open(path, os.O_RDWR)
+                descriptor = platforms.open(path, os.O_RDWR)
                 if self._take_over(path, descriptor, is_wanted):
                     self._path, self._descriptor, self.is_open = path, descriptor, True
                     return _parsed(descriptor).txs[0]
@@ -87,7 +87,7 @@ class Journal:
 
     def _take_over(self, path: Path, descriptor: int, is_wanted: Callable[[bytes], bool]) -> bool:
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            platforms.lock(descriptor)
         except OSError:
             return False
         record = _parsed(descriptor)
@@ -101,8 +101,8 @@ class Journal:
         private_directory(self._directory)
         path = self._directory / f"{self._name}-{secrets.token_hex(8)}.txs"
         new = path.with_suffix(".new")
-        self._descriptor = os.open(new, os.O_RDWR | os.O_CREAT | os.O_EXCL, _FILE_MODE)
-        fcntl.flock(self._descriptor, fcntl.LOCK_EX)
+        self._descriptor = platforms.open(new, os.O_RDWR | os.O_CREAT | os.O_EXCL, _FILE_MODE)
+        platforms.lock(self._descriptor, wait=True)
         new.rename(path)
         FileOps().sync_directory(self._directory)  # or a power cut could lose the file
         self._path = path
@@ -110,6 +110,6 @@ class Journal:
 
 def _parsed(descriptor: int) -> Record:
     try:
-        return decode(os.pread(descriptor, SUBMIT_BYTES_MAX, 0), Record, max_bytes=SUBMIT_BYTES_MAX)
+        return decode(platforms.pread(descriptor, SUBMIT_BYTES_MAX, 0), Record, max_bytes=SUBMIT_BYTES_MAX)
     except FormatError:
         return Record(0, [])

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import logging
-import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
@@ -16,6 +15,7 @@ from io import TextIOWrapper
 from pathlib import Path
 from typing import Any, Final
 
+from dds import platforms
 from dds.primitives.errors import ConfigError, DDSError
 from dds.primitives.text import printable, printable_lines
 
@@ -70,7 +70,7 @@ def _private_file(path: Path) -> logging.Handler:
 
 
 def _open_private(path: str, flags: int) -> int:
-    return os.open(path, flags, 0o600)
+    return platforms.open(path, flags, 0o600)
 
 
 def log_to_file(path: Path, level: str, logger: str = _ROOT) -> logging.Handler:

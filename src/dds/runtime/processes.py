@@ -24,6 +24,7 @@ from typing import Final
 
 import psutil
 
+from dds import platforms
 from dds.engines.nats_net import CONFIG_NAME as NATS_CONFIG_NAME
 from dds.runtime.ready import READY_BYTE, READY_FD
 
@@ -38,6 +39,8 @@ RUNNING, STOPPED, PAUSED, STARTING = "running", "stopped", "paused", "starting" 
 
 def find(roots: Iterable[Path]) -> dict[Path, psutil.Process]:
     """The live processes whose homes are `roots` (absolute paths)."""
+    if not platforms.IS_LINUX:  # nodes and ledger hosts run nowhere else
+        return {}
     wanted = {str(root): root for root in roots}
     found: dict[Path, psutil.Process] = {}
     spelled = [os.fsencode(root) for root in wanted]

@@ -8,7 +8,6 @@ A revoked key stays, without its secret, and wins over any other copy. An empty 
 from __future__ import annotations
 
 import base64
-import fcntl
 import os
 import re
 import secrets
@@ -19,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from dds import platforms
 from dds.primitives.errors import CorruptError, InputError, LimitError
 from dds.s3.core.request import is_bucket_name
 from dds.s3.core.rights import AccessKey, Rights
@@ -105,20 +105,20 @@ class Keys:
     @contextmanager
     def served(self) -> Iterator[None]:
         """Marks the home as having a running server."""
-        with self._locked(fcntl.LOCK_SH):
+        with self._locked(shared=True):
             yield
 
     def is_served(self) -> bool:
-        with self._locked(fcntl.LOCK_EX | fcntl.LOCK_NB) as is_free:
+        with self._locked(shared=False) as is_free:
             return not is_free
 
     @contextmanager
-    def _locked(self, how: int) -> Iterator[bool]:
+    def _locked(self, *, shared: bool) -> Iterator[bool]:
         with disk_errors(f"opening {self._directory}"):
-            fd = os.open(private_directory(self._directory), os.O_RDONLY | os.O_CLOEXEC)
+            fd = platforms.open(private_directory(self._directory), os.O_RDONLY)
         try:
             try:
-                fcntl.flock(fd, how)
+                platforms.lock(fd, shared=shared, wait=shared)
             except OSError:
                 is_locked = False
             else:

@@ -65,7 +65,7 @@ class PooledConnection:
                 self.close(at_once=is_cut)
 
     def tcp_info(self) -> TcpInfo:
-        return tcp_info(self._tls.socket if self.is_open else None)
+        return tcp_info(self._tls if self.is_open else None)
 
     async def _send(self, head: bytes, body: Payload, answer: Answer, gate: Gate, traffic: Traffic) -> bool:
         """Return whether the full request was sent before the response arrived."""

@@ -26,7 +26,6 @@ import asyncio
 import atexit
 import ctypes
 import ipaddress
-import os
 import socket
 import sys
 import threading
@@ -36,9 +35,12 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from enum import IntEnum
+from functools import cache
+from importlib.util import find_spec
 from types import ModuleType
 from typing import Any
 
+from dds import platforms
 from dds.primitives.errors import ConfigError, LimitError, UnavailableError
 from dds.primitives.hashing import tagged_hash
 
@@ -219,9 +221,11 @@ class DHTNode:
         Joining goes on in the background: a get or put waits for it, within its own timeout.
 
         Raises:
-            ConfigError: the address cannot be bound.
+            ConfigError: the address cannot be bound, or OpenDHT is not installed.
         """
         assert not self.running
+        if not is_installed():
+            raise ConfigError("OpenDHT is not installed", hint="reinstall dds with its dependencies")
         is_v6 = _try_bind(host, port)
         dht = _opendht()
         config = dht.DhtConfig()
@@ -369,6 +373,12 @@ class DHTNode:
         return self._runner
 
 
+@cache
+def is_installed() -> bool:
+    """OpenDHT is installed only on Linux. A client works without it, as it does without UDP."""
+    return find_spec("opendht") is not None
+
+
 def _opendht() -> ModuleType:
     """Import OpenDHT on first use, so that a process without a DHT node does not pay for it."""
     import opendht
@@ -459,4 +469,4 @@ def _leave_to_parent() -> None:
     _live.clear()
 
 
-os.register_at_fork(after_in_child=_leave_to_parent)
+platforms.at_fork(after_in_child=_leave_to_parent)

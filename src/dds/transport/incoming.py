@@ -139,7 +139,7 @@ class Incoming:
 
     def connection_made(self, connection: TlsSocket) -> None:
         self._tls = connection
-        self.connection.wire_bytes = lambda: tcp_info(connection.socket).moved_bytes
+        self.connection.wire_bytes = lambda: tcp_info(connection).moved_bytes
         self.connection.abort = connection.abort
         self.connection.peer = peer_of(connection.ssl_object)
         self.connection.enter(Phase.FRESH, asyncio.get_running_loop().time())

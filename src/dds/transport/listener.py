@@ -14,6 +14,7 @@ import ssl
 from collections.abc import Callable
 from typing import Final
 
+from dds import platforms
 from dds.primitives.errors import ConfigError
 from dds.transport.connections import Connection, ConnectionTable, Phase
 from dds.transport.limits import ServerCounters, ServerLimits
@@ -123,7 +124,8 @@ def _canceller(task: asyncio.Task[None]) -> Callable[[], None]:
 def _listen(family: int, kind: int, protocol: int, address: object) -> socket.socket:
     listening = socket.socket(family, kind, protocol)
     try:
-        listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if not platforms.IS_WINDOWS:  # there it would share a port that is in use
+            listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6:  # "::" is dual stack, whatever the system's default
             listening.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         listening.setblocking(False)

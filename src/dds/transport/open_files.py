@@ -9,11 +9,9 @@ Source: getrlimit(2), RLIMIT_NOFILE: a process may raise its soft limit up to th
 from __future__ import annotations
 
 import errno
-import os
-import resource
-from contextlib import suppress
 from typing import Final
 
+from dds import platforms
 from dds.primitives.errors import LimitError
 
 CLIENT_OPEN_FILES_MIN: Final = 18  # enough for a small get; each further concurrent node takes about one more
@@ -32,23 +30,11 @@ def need_open_files(at_least: int, wanted: int) -> None:
     Raises:
         LimitError: fewer than `at_least` are available.
     """
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    used = _open_files()
-    if soft == resource.RLIM_INFINITY or soft >= used + wanted:
+    if (short := platforms.raise_open_files(wanted)) is None:
         return
-    raised = used + wanted if hard == resource.RLIM_INFINITY else min(hard, used + wanted)
-    with suppress(OSError, ValueError):
-        resource.setrlimit(resource.RLIMIT_NOFILE, (raised, hard))
-        soft = raised
+    soft, used = short
     if soft < used + at_least:
         raise LimitError(
             f"this process is limited to {soft} open files, uses {used}, and needs {at_least} more",
             hint=OPEN_FILES_HINT,
         )
-
-
-def _open_files() -> int:
-    try:
-        return len(os.listdir("/dev/fd")) - 1  # one is for the listing
-    except OSError:
-        return 3

@@ -1,15 +1,18 @@
 """The kernel's counters of a TCP connection. Send buffers hold megabytes, so only acknowledgements show an upload's progress.
 
-Source: tcp(7), `struct tcp_info` of Linux 4.6 and later. Elsewhere all counters are zero.
+Source: tcp(7), `struct tcp_info` of Linux 4.6 and later. Elsewhere the connection's own counts stand in: they
+run ahead by what is in the send buffer, and the handshake's duration counts as the round trip.
 """
 
 from __future__ import annotations
 
 import socket
 import struct
-import sys
 from contextlib import suppress
 from typing import Final, NamedTuple
+
+from dds import platforms
+from dds.transport.tls_socket import TlsSocket
 
 _LAYOUT: Final = struct.Struct("=68xI48xQQ12xI")  # tcpi_rtt, tcpi_bytes_acked, tcpi_bytes_received, tcpi_min_rtt
 _NO_LINGER: Final = struct.pack("ii", 1, 0)
@@ -26,11 +29,14 @@ class TcpInfo(NamedTuple):
         return self.acked_bytes + self.received_bytes
 
 
-def tcp_info(connection: socket.socket | None) -> TcpInfo:
-    """Zeros once the connection is closed."""
-    if sys.platform == "linux" and connection is not None:
+def tcp_info(connection: TlsSocket | None) -> TcpInfo:
+    """Zeros if the kernel no longer has the connection."""
+    if connection is not None and not platforms.IS_LINUX:
+        round_trip_us = int(connection.handshake_s * 1e6)
+        return TcpInfo(round_trip_us, connection.written_bytes, connection.read_bytes, round_trip_us)
+    if connection is not None:
         with suppress(OSError, ValueError, struct.error):
-            return TcpInfo(*_LAYOUT.unpack(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAYOUT.size)))
+            return TcpInfo(*_LAYOUT.unpack(connection.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAYOUT.size)))
     return TcpInfo()
 
 

@@ -25,6 +25,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from dds import platforms
 from dds.primitives.errors import InputError
 from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
@@ -110,7 +111,7 @@ def _key_file(key: SigningKey) -> Iterator[str]:
     """
     text = pem("PRIVATE KEY", private_key_der(key.seed)) + pem("CERTIFICATE", leaf_certificate(NodeID(key.public)))
     if hasattr(os, "memfd_create"):
-        with open(os.memfd_create("dds-tls", os.MFD_CLOEXEC), "wb") as memory:
+        with open(os.memfd_create("dds-tls"), "wb") as memory:
             memory.write(text.encode())
             memory.flush()
             yield f"/proc/self/fd/{memory.fileno()}"
@@ -119,6 +120,6 @@ def _key_file(key: SigningKey) -> Iterator[str]:
 
     with tempfile.TemporaryDirectory(prefix="dds-") as directory:
         path = os.path.join(directory, "key.pem")
-        with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+        with open(platforms.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
             file.write(text.encode())
         yield path

@@ -9,14 +9,14 @@ Source: docs/why/identity.md, "The TLS transport"; RFC 8446, section 6.1.
 from __future__ import annotations
 
 import asyncio
-import errno
-import os
 import socket
 import ssl
+import time
 from collections import deque
 from contextlib import suppress
 from typing import Any, Final, Protocol
 
+from dds import platforms
 from dds.primitives.hashing import Buffer
 from dds.primitives.units import KIB
 from dds.transport.limits import TLS_CLOSE_TIMEOUT_S
@@ -55,11 +55,11 @@ async def connect(family: int, address: Any) -> socket.socket:
     plain = socket.socket(family, socket.SOCK_STREAM)
     try:
         plain.setblocking(False)
-        if (code := plain.connect_ex(address)) == errno.EINPROGRESS:
+        if (code := plain.connect_ex(address)) == platforms.CONNECTING:
             await _ready(plain, to_write=True)
             code = plain.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         if code:
-            raise OSError(code, os.strerror(code))
+            raise platforms.socket_error(code)
     except BaseException:
         plain.close()
         raise
@@ -76,9 +76,10 @@ async def start_tls(plain: socket.socket, context: ssl.SSLContext, receiver: Rec
     try:
         plain.setblocking(False)
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        records = OneByOne(plain, context, server_name)
+        records, started_s = OneByOne(plain, context, server_name), time.perf_counter()
         await _shake_hands(plain, records)
         connection = TlsSocket(plain, records.ssl_object, records.fastest(), receiver)
+        connection.handshake_s = time.perf_counter() - started_s
     except BaseException:
         plain.close()
         raise
@@ -110,12 +111,12 @@ async def _shake_hands(plain: socket.socket, records: OneByOne) -> None:
 
 
 async def _ready(connection: socket.socket, *, to_write: bool) -> None:
-    loop, descriptor, is_ready = asyncio.get_running_loop(), connection.fileno(), asyncio.Event()
-    (loop.add_writer if to_write else loop.add_reader)(descriptor, is_ready.set)
+    watcher, descriptor, is_ready = platforms.readiness(asyncio.get_running_loop()), connection.fileno(), asyncio.Event()
+    (watcher.add_writer if to_write else watcher.add_reader)(descriptor, is_ready.set)
     try:
         await is_ready.wait()
     finally:
-        (loop.remove_writer if to_write else loop.remove_reader)(descriptor)
+        (watcher.remove_writer if to_write else watcher.remove_reader)(descriptor)
 
 
 class TlsSocket:
@@ -124,8 +125,10 @@ class TlsSocket:
     def __init__(self, plain: socket.socket, ssl_object: ssl.SSLObject, records: Records, receiver: Receiver) -> None:
         self.socket, self.ssl_object, self.is_open = plain, ssl_object, True
         self._loop, self._descriptor = asyncio.get_running_loop(), plain.fileno()
+        self._watcher = platforms.readiness(self._loop)
         self._receiver: Receiver | None = receiver  # until the socket is closed
         self._records = records
+        self.handshake_s, self.written_bytes, self.read_bytes = 0.0, 0, 0  # for tcp_info.py
         self._unsent: deque[memoryview] = deque()
         self._is_reading = self._awaits_room = False
         self._next_turn: asyncio.Handle | None = None
@@ -147,12 +150,12 @@ class TlsSocket:
     def pause_reading(self) -> None:
         if self._is_reading:
             self._is_reading = False
-            self._loop.remove_reader(self._descriptor)
+            self._watcher.remove_reader(self._descriptor)
 
     def resume_reading(self) -> None:
         if not self._is_reading and self.is_open:
             self._is_reading = True
-            self._loop.add_reader(self._descriptor, self._receive)
+            self._watcher.add_reader(self._descriptor, self._receive)
             self._receive_soon()  # TLS may have buffered bytes that the socket will not signal
 
     def close(self) -> None:
@@ -174,19 +177,20 @@ class TlsSocket:
         if self._deadline is not None:
             self._deadline.cancel()
         if not self._loop.is_closed():
-            self._loop.remove_reader(self._descriptor)
-            self._loop.remove_writer(self._descriptor)
+            self._watcher.remove_reader(self._descriptor)
+            self._watcher.remove_writer(self._descriptor)
             self._loop.call_soon(receiver.connection_lost)
         self.socket.close()
 
     def _send(self) -> None:
         while self._unsent:
             count, outcome = self._records.write(self._unsent[0])
+            self.written_bytes += count
             if outcome == BLOCKED:
                 self._unsent[0] = self._unsent[0][count:]
                 if not self._awaits_room:
                     self._awaits_room = True
-                    self._loop.add_writer(self._descriptor, self._on_room)
+                    self._watcher.add_writer(self._descriptor, self._on_room)
                 return
             if outcome != MORE:
                 self.abort()
@@ -197,7 +201,7 @@ class TlsSocket:
         self._send()
         if not self._unsent and self._receiver is not None:
             self._awaits_room = False
-            self._loop.remove_writer(self._descriptor)
+            self._watcher.remove_writer(self._descriptor)
             if self.is_open:
                 self._receiver.writing_resumed()
             else:
@@ -218,6 +222,7 @@ class TlsSocket:
                 reads += 1
                 count, outcome = self._records.read_into(receiver.get_buffer()) if reads <= TURN_READS_MAX else (0, YIELDED)
                 if count:
+                    self.read_bytes += count
                     receiver.buffer_updated(count)
         except BaseException:  # a bug in the receiver, which the loop logs; it would recur while the socket is readable
             self.abort()
@@ -238,13 +243,13 @@ class TlsSocket:
         self._send_alert()
         with suppress(OSError):  # the peer is gone, which `_discard` finds
             self.socket.shutdown(socket.SHUT_WR)
-        self._loop.add_reader(self._descriptor, self._discard)
+        self._watcher.add_reader(self._descriptor, self._discard)
 
     def _discard(self) -> None:
         """If uvloop reports a reset after much data, the deadline ends the connection."""
         try:
             for _ in range(TURN_READS_MAX):
-                if not os.read(self._descriptor, DISCARD_BYTES):
+                if not self.socket.recv(DISCARD_BYTES):
                     self.abort()
                     return
         except BlockingIOError:

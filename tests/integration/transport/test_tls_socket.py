@@ -16,10 +16,11 @@ from importlib.util import find_spec
 import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 
+from dds import platforms
 from dds.primitives.units import KIB, MIB
 from dds.transport import tls_records, tls_socket
 from dds.transport.certificate import host_name
-from dds.transport.tcp_info import discard_unsent
+from dds.transport.tcp_info import discard_unsent, tcp_info
 from dds.transport.tls import client_context, server_context
 from dds.transport.tls_socket import connect, start_tls
 from tests.integration.transport.kit import CLIENT_KEY, SERVER, SERVER_KEY
@@ -122,6 +123,17 @@ async def test_everything_before_the_closure_alert_arrives_in_buffers_of_any_siz
         await asyncio.to_thread(lambda: (peer.sendall(DATA), peer.unwrap()))  # which waits for our alert
         await ours.until(lambda: ours.losses)
     assert (ours.data == DATA, ours.losses) == (True, 1)
+
+
+async def test_without_the_kernels_counters_an_upload_shows_progress_before_it_ends(monkeypatch):
+    monkeypatch.setattr(platforms, "IS_LINUX", False)
+    async with connected(ours := Collector()) as peer:
+        ours.tls.write(DATA)
+        blocked = tcp_info(ours.tls)
+        assert 0 < blocked.acked_bytes < len(DATA) and blocked.round_trip_us > 0
+        await asyncio.to_thread(lambda: (peer.makefile("rb").read(len(DATA)), peer.sendall(b"done")))
+        await ours.until(lambda: ours.data == b"done")
+        assert tcp_info(ours.tls)[1:3] == (len(DATA), 4)
 
 
 async def test_bytes_that_tls_holds_during_a_pause_arrive_without_more_traffic():

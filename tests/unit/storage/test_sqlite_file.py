@@ -31,6 +31,7 @@ def test_a_new_file_is_private_has_its_tables_and_keeps_its_promise(
         with db.transaction("testing"):
             assert db.execute("PRAGMA journal_mode").fetchone() == ("wal",)
             assert db.execute("PRAGMA synchronous").fetchone() == (synchronous,)
+            assert db.execute("PRAGMA fullfsync").fetchone() == (1,)
             db.execute("INSERT INTO two VALUES (7)")
         assert again.run("testing", lambda: again.execute("SELECT b FROM two").fetchone()) == (7,)
         with closing(connect_read_only(path)) as reading, pytest.raises(sqlite3.OperationalError, match="readonly"):

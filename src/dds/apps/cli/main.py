@@ -15,6 +15,7 @@ from importlib import import_module
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final
 
+from dds import platforms
 from dds.apps.cli.common import exits, shortcut
 from dds.apps.cli.common.session import common_options
 
@@ -202,7 +203,7 @@ def _usage_error(error: typer.TyperException, as_json: bool) -> int:
 def _drop_output() -> None:
     """Discard standard output after its reader has gone, so that the flush at exit does not fail."""
     with suppress(OSError):
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        os.dup2(platforms.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 def _repeat_lost_interrupt(lost: sys.UnraisableHookArgs) -> None:
@@ -210,19 +211,20 @@ def _repeat_lost_interrupt(lost: sys.UnraisableHookArgs) -> None:
     if not issubclass(lost.exc_type, KeyboardInterrupt):
         sys.__unraisablehook__(lost)
         return
-    import signal
     import threading
 
-    threading.Timer(INTERRUPT_AGAIN_S, os.kill, (os.getpid(), signal.SIGINT)).start()
+    threading.Timer(INTERRUPT_AGAIN_S, platforms.interrupt).start()
 
 
 def main() -> None:
     """Run this process's command line, and exit."""
     for name in ("stdin", "stdout", "stderr"):
         if getattr(sys, name) is None:  # closed: keep a file of the home from getting its descriptor
-            setattr(sys, name, open(os.open(os.devnull, os.O_WRONLY), "r+"))  # noqa: SIM115 - reading it fails
+            setattr(sys, name, open(platforms.open(os.devnull, os.O_WRONLY), "r+"))  # noqa: SIM115 - reading it fails
     for stream in (sys.stdout, sys.stderr):
         if hasattr(stream, "reconfigure"):
+            if platforms.IS_WINDOWS and not os.environ.get("PYTHONIOENCODING"):
+                stream.reconfigure(encoding="utf-8")  # as on the console; a pipe would get the legacy code page
             stream.reconfigure(errors="backslashreplace")  # foreign names may hold what the terminal's encoding lacks
     sys.unraisablehook = _repeat_lost_interrupt
     gc.freeze()

@@ -29,7 +29,7 @@ WARM_COMMANDS = ("put", "get", "ls", "stat", "list", "cid", "version")  # they s
 READY, GO, ENDED = b"ready", b"go", b"ended"
 READY_WITHIN_S = 1.0
 MESSAGE_BYTES_MAX = 128 << 10
-PASSED_ON = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
+PASSED_ON = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT) if sys.platform == "linux" else ()
 _RIGHTS = (b"Uid", b"Gid", b"Groups", b"Umask", b"Cap", b"NoNewPrivs", b"Seccomp", b"Cpus_allowed:")
 _READ_AT_START = ("PYTHON", "LC_", "LANG", "LD_", "OPENSSL")
 

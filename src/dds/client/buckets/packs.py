@@ -8,7 +8,6 @@ Source: docs/spec/buckets.md, "Pieces and packs".
 from __future__ import annotations
 
 import asyncio
-import os
 import tempfile
 from collections.abc import AsyncGenerator, Collection, Iterator, Mapping
 from contextlib import aclosing, contextmanager
@@ -18,6 +17,7 @@ from functools import partial
 from typing import Final, Self
 from weakref import WeakSet
 
+from dds import platforms
 from dds.client.buckets.outage import Outage
 from dds.client.objects.dependencies import INDEX_MARK
 from dds.client.results import PutOptions
@@ -98,7 +98,7 @@ class Draft:
             self._file.flush()
             for end in [*self._ends, self.size]:
                 while at < end:
-                    chunk = os.pread(self._file.fileno(), min(CHUNK_BYTES, end - at), at)
+                    chunk = platforms.pread(self._file.fileno(), min(CHUNK_BYTES, end - at), at)
                     builder.add(chunk)
                     at += len(chunk)
         root = builder.finish()

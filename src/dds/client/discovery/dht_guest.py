@@ -11,7 +11,7 @@ from typing import Final
 
 from dds.primitives.errors import ConfigError
 from dds.protocol.addresses import Address, all_loopback, parse_ip
-from dds.transport.dht import DHTNode
+from dds.transport.dht import DHTNode, is_installed
 from dds.transport.dht_contact import DhtContact
 from dds.transport.interfaces import is_local
 
@@ -32,11 +32,11 @@ class DhtGuest:
         self._wait_until_s = -math.inf
 
     async def node(self, request_s: float, wait_s_min: float = 0.0) -> DHTNode | None:
-        """Return the DHT node, or None while no other node answers.
+        """Return the DHT node, or None while no other node answers, and without OpenDHT.
 
         `request_s`: how long a TCP request took on this link. `wait_s_min`: the minimum wait, for callers that need the DHT.
         """
-        if not self.contact.connected.is_set() and self._addresses():
+        if not self.contact.connected.is_set() and self._addresses() and is_installed():
             self._task = self._task or asyncio.create_task(self._run())
             await asyncio.sleep(0)  # loading OpenDHT is not part of the wait
             now_s = asyncio.get_running_loop().time()

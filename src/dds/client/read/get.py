@@ -15,6 +15,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final, TypeVar
 
+from dds import platforms
 from dds.client.discovery.network import Network
 from dds.client.discovery.resolver import Found, Resolver
 from dds.client.discovery.retry import RETRY_DEADLINE_S, Retry
@@ -261,7 +262,7 @@ class Reading:
                 self._kind = self._kind or _kind_of(event)
                 guard.see(event)
                 if isinstance(event, Unreadable):
-                    path = os.fsdecode(b"/".join([*where[1:], event.name]))
+                    path = platforms.fsdecode(b"/".join([*where[1:], event.name]))
                     self._left_out.append(LeftOut(path, event.what))
                     continue
                 await out.write(event)

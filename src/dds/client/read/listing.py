@@ -7,11 +7,11 @@ unsupported entry is listed as such and does not hide the others. get.py supplie
 from __future__ import annotations
 
 import contextlib
-import os
 from collections.abc import AsyncGenerator, Sequence
 from dataclasses import replace
 from typing import Final
 
+from dds import platforms
 from dds.client.read.dag_host import READ_WINDOW, Fetch, drive
 from dds.client.results import Entry
 from dds.content.block import Ref
@@ -46,7 +46,7 @@ async def stream_entries(root: Ref, path: str, fetch: Fetch, window: Window = RE
         async for event in events:
             match event:
                 case TreeEntry(entry_name, ref):
-                    waiting.append((os.fsdecode(entry_name), ref))  # lossless, so it can be passed back as a path
+                    waiting.append((platforms.fsdecode(entry_name), ref))  # lossless, so it can be passed back as a path
                 case OpenFile() | Symlink() | Unreadable():
                     yield replace(_entry(here.rpartition("/")[2], root, event), path=here)
                 case _:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Sequence
 
+from dds import platforms
 from dds.client.read.dag_host import Fetch
 from dds.content.block import Ref
 from dds.content.reader import resolve
@@ -56,4 +56,4 @@ def split_path(path: str) -> list[bytes]:
     parts = path.strip("/").split("/")
     if any(part in ("", ".", "..") for part in parts):
         raise InputError(f"invalid path inside content: {path!r}")
-    return [os.fsencode(part) for part in parts]
+    return [platforms.fsencode(part) for part in parts]

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Sequence
 from typing import Final
 
+from dds import platforms
 from dds.client.read.opened import OpenedContent, ReadableContent, open_content, open_ref
 from dds.client.read.paths import find_path, split_path
 from dds.content.block import Ref
@@ -55,4 +55,4 @@ async def _resolve(held: ReadableContent, names: Sequence[bytes]) -> OpenedConte
                 return None
             else:
                 trail.append((name, ref))
-    return await open_ref(held, trail[-1][1], os.fsdecode(b"/".join(name for name, _ in trail[1:])))
+    return await open_ref(held, trail[-1][1], platforms.fsdecode(b"/".join(name for name, _ in trail[1:])))

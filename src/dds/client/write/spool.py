@@ -15,6 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from dds import platforms
 from dds.erasure.stripes import EncodedStripe, Rereadable
 from dds.primitives.errors import DiskFullError, StorageError
 from dds.wire.segment import StripeShape
@@ -80,7 +81,7 @@ class Spool:
     def _write(self, parts: list[memoryview], offset: int) -> None:
         try:
             self._fd = self._open() if self._fd is None else self._fd
-            written = os.pwritev(self._fd, parts, offset)
+            written = platforms.pwritev(self._fd, parts, offset)
         except OSError as error:
             kind = DiskFullError if error.errno in (errno.ENOSPC, errno.EDQUOT) else StorageError
             raise kind(
@@ -94,7 +95,7 @@ class Spool:
         self._path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         _sweep(self._path.parent)
         path = f"{self._path}.{os.urandom(8).hex()}"
-        fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+        fd = platforms.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
         os.unlink(path)  # it lives as long as this process has it open
         return fd
 
@@ -128,7 +129,7 @@ class Spool:
         with self._lock:
             if self._fd is None:
                 raise StorageError(f"the spool {self._path} is closed")
-            data = os.pread(self._fd, size, offset)
+            data = platforms.pread(self._fd, size, offset)
         if len(data) != size:
             raise StorageError(f"the spool {self._path} lost bytes")
         return data

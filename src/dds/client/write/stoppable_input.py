@@ -10,11 +10,12 @@ from __future__ import annotations
 
 import asyncio
 import io
-import select
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from typing import BinaryIO, Final, cast
 
+from dds import platforms
 from dds.primitives.errors import InputError, UnavailableError
 
 STEP_MS: Final = 200
@@ -28,13 +29,9 @@ class StoppableInput:
     def __init__(self, stream: BinaryIO, is_stopped: Callable[[], bool], copy_bytes_max: int = 0) -> None:
         self._stream, self._is_stopped, self._copy_bytes_max = stream, is_stopped, copy_bytes_max
         self.copy: bytearray | None = bytearray()
-        self._poll: select.poll | None = None
-        try:
-            descriptor = stream.fileno()
-        except (OSError, io.UnsupportedOperation, AttributeError):
-            return  # an in-memory stream never blocks
-        self._poll = select.poll()
-        self._poll.register(descriptor, select.POLLIN | select.POLLHUP)
+        self._descriptor: int | None = None
+        with suppress(OSError, AttributeError):  # an in-memory stream never blocks
+            self._descriptor = stream.fileno()
 
     def read(self, size: int) -> bytes:
         """Read up to `size` bytes; empty only at the end. Raises UnavailableError if stopped."""
@@ -46,9 +43,9 @@ class StoppableInput:
         return data
 
     def _read(self, size: int) -> bytes:
-        if self._poll is None:
+        if self._descriptor is None:
             return self._stream.read(size)
-        while not self._poll.poll(STEP_MS):
+        while not platforms.wait_readable(self._descriptor, STEP_MS):
             if self._is_stopped():
                 raise UnavailableError("stopped while waiting for input")
         read1 = getattr(self._stream, "read1", self._stream.read)  # `read` of a buffered stream would wait for all of `size`

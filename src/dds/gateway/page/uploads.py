@@ -35,6 +35,7 @@ from dds.primitives.units import MIB
 from dds.runtime.tasks import cancel_all
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.disk.scratch import make_scratch
+from dds.storage.trees.named_path import check_local_name
 
 UPLOADS_MAX: Final = 64
 IDLE_S: Final = 3600.0
@@ -62,11 +63,13 @@ class Upload:
         """Receive a file or, without `pieces`, a directory. All must share one top-level name.
 
         Raises:
-            Refusal: the name is invalid here, or the disk is full. StorageError
+            Refusal: the name is invalid here, or the disk is full. InputError: Windows cannot use the name. StorageError
         """
         self._expect("receiving")
         if not names or b"\0" in b"".join(names) or self._top not in (b"", names[0]) or names in self._coming:
             raise Refusal(400, "all files of an upload must share one top-level name and be sent once")
+        for name in names:
+            check_local_name(name)
         if size + FREE_BYTES_MIN > shutil.disk_usage(self._directory).free:
             raise Refusal(507, "not enough disk space on the gateway", "use 'dds put', which needs no temporary copy")
         self._top, path = names[0], self._directory.joinpath(*map(os.fsdecode, names))

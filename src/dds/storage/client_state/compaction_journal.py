@@ -11,7 +11,6 @@ it decides which segments are released. Source: docs/spec/compaction.md.
 
 from __future__ import annotations
 
-import fcntl
 import os
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -20,6 +19,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, TypeVar
 
+from dds import platforms
 from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
 from dds.storage.client_state.term_records import Need, Run, pack_needs
@@ -150,15 +150,15 @@ def try_lock(path: Path, *, shared: bool) -> Iterator[bool]:
         StorageError
     """
     with disk_errors(f"opening {path}"):
-        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, FILE_MODE)
+        descriptor = platforms.open(path, os.O_RDWR | os.O_CREAT, FILE_MODE)
     try:
         with disk_errors(f"locking {path}"):
             try:
-                fcntl.flock(descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
+                platforms.lock(descriptor, shared=shared)
                 is_held = True
             except BlockingIOError:
                 is_held = False
         yield is_held
     finally:
-        fcntl.flock(descriptor, fcntl.LOCK_UN)  # a forked child may have a copy of the descriptor
+        platforms.unlock(descriptor)  # a forked child may have a copy of the descriptor
         os.close(descriptor)

@@ -8,7 +8,6 @@ verified like those from the network; private content is encrypted in it as it i
 
 from __future__ import annotations
 
-import fcntl
 import os
 import struct
 import threading
@@ -18,8 +17,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from dds import platforms
 from dds.primitives.units import GIB, SLOT_BYTES_MAX
-from dds.storage.disk.fileops import close_locked
+from dds.storage.disk.fileops import FileOps, close_locked
 
 KEPT_S: Final = 7 * 86_400  # after its last write
 FREE_BYTES_MIN: Final = GIB  # left on the disk, beyond what the output needs
@@ -61,7 +61,7 @@ class DownloadJournal:
             for offset, length, position in sorted(self._ranges.get(source, ())):
                 at = lo + len(found)
                 if self._fd is not None and offset <= at < min(offset + length, hi):
-                    record = os.pread(self._fd, _CRC.size + _HEADER.size + length, position)
+                    record = platforms.pread(self._fd, _CRC.size + _HEADER.size + length, position)
                     if record[: _CRC.size] == _CRC.pack(zlib.crc32(record[_CRC.size :])):
                         found += record[_CRC.size + _HEADER.size :][at - offset : hi - offset]
         return found
@@ -73,10 +73,9 @@ class DownloadJournal:
             if self._is_closed or self._records >= RECORDS_MAX:
                 return
             self._path.parent.mkdir(mode=0o700, exist_ok=True)
-            disk = os.statvfs(self._path.parent)
-            if disk.f_bavail * disk.f_frsize >= FREE_BYTES_MIN + self.output_bytes:
+            if FileOps().free_bytes(self._path.parent) >= FREE_BYTES_MIN + self.output_bytes:
                 fd = self._open(os.O_CREAT)
-                if os.pwritev(fd, parts, self._end) == sum(map(len, parts)):
+                if platforms.pwritev(fd, parts, self._end) == sum(map(len, parts)):
                     self._end, self._records = self._end + sum(map(len, parts)), self._records + 1
 
     def close(self, *, keep: bool) -> None:
@@ -92,9 +91,9 @@ class DownloadJournal:
 
     def _open(self, flags: int) -> int:
         if self._fd is None:
-            fd = os.open(self._path, os.O_RDWR | os.O_CLOEXEC | flags, 0o600)
+            fd = platforms.open(self._path, os.O_RDWR | flags, 0o600)
             try:
-                fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                platforms.lock(fd)
                 self._scan(fd)
             except OSError:
                 os.close(fd)
@@ -104,7 +103,9 @@ class DownloadJournal:
 
     def _scan(self, fd: int) -> None:
         size = os.fstat(fd).st_size
-        while self._records < RECORDS_MAX and len(raw := os.pread(fd, _HEADER.size, self._end + _CRC.size)) == _HEADER.size:
+        while (
+            self._records < RECORDS_MAX and len(raw := platforms.pread(fd, _HEADER.size, self._end + _CRC.size)) == _HEADER.size
+        ):
             source, offset, length = _HEADER.unpack(raw)
             end = self._end + _CRC.size + _HEADER.size + length
             if not 0 < length <= SLOT_BYTES_MAX or end > size:

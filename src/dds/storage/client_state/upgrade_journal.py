@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -11,6 +10,7 @@ from pathlib import Path
 
 import msgspec
 
+from dds import platforms
 from dds.primitives.errors import CorruptError, UnavailableError
 from dds.storage.disk.fileops import FileOps, close_locked, disk_errors, write_atomic
 
@@ -41,10 +41,10 @@ class UpgradeJournal:
             UnavailableError: another process is upgrading.
         """
         with disk_errors("locking the upgrade journal"):
-            descriptor = os.open(self.path.with_suffix(".lock"), os.O_RDWR | os.O_CREAT, 0o600)
+            descriptor = platforms.open(self.path.with_suffix(".lock"), os.O_RDWR | os.O_CREAT, 0o600)
         try:
             try:
-                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                platforms.lock(descriptor)
             except BlockingIOError:
                 raise UnavailableError("the daemon or another command is upgrading now", hint="follow it: dds list") from None
             yield

@@ -13,7 +13,6 @@ Source: https://www.sqlite.org/howtocorrupt.html, sections 2.5 and 2.7; docs/man
 
 from __future__ import annotations
 
-import fcntl
 import logging
 import os
 import sqlite3
@@ -27,6 +26,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
+from dds import platforms
 from dds.primitives.errors import ConfigError, CorruptError, StorageError
 from dds.storage.disk.fileops import FILE_MODE, FileOps, disk_errors, is_damage
 from dds.storage.disk.read_only import refusal, touch
@@ -234,7 +234,7 @@ class Database:
     def _connected(self) -> Iterator[None]:
         if self._is_closed:
             raise StorageError(f"{self._layout.what} {self.path} is closed")
-        with self._guarded(fcntl.LOCK_SH):
+        with self._guarded(shared=True):
             if self._layout.is_shared and self._is_replaced():
                 self._disconnect()
             if self._db is None:
@@ -242,15 +242,15 @@ class Database:
             yield
 
     @contextmanager
-    def _guarded(self, how: int) -> Iterator[None]:
+    def _guarded(self, *, shared: bool) -> Iterator[None]:
         """Hold the lock file, if it can be created. Without it, no rebuild is possible either."""
         if self._layout.is_shared and self._guard is None:
             with suppress(OSError):
-                self._guard = os.open(f"{self.path}.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, FILE_MODE)
+                self._guard = platforms.open(f"{self.path}.lock", os.O_RDWR | os.O_CREAT, FILE_MODE)
         guard, deadline = self._guard, time.monotonic() + BUSY_TIMEOUT_S
         while guard is not None:
             try:
-                fcntl.flock(guard, how | fcntl.LOCK_NB)
+                platforms.lock(guard, shared=shared)
                 break
             except BlockingIOError:
                 if time.monotonic() > deadline:
@@ -264,7 +264,7 @@ class Database:
         finally:
             self._is_in_use = False
             if guard is not None:
-                fcntl.flock(guard, fcntl.LOCK_UN)
+                platforms.unlock(guard)
 
     def _is_replaced(self) -> bool:
         with suppress(OSError):
@@ -304,7 +304,7 @@ class Database:
     def _suspend(self) -> None:
         """Close all descriptors. Closing may checkpoint and delete the log, so it waits for a rebuild to end."""
         if self._db is not None:
-            with suppress(StorageError), self._guarded(fcntl.LOCK_SH):
+            with suppress(StorageError), self._guarded(shared=True):
                 self._disconnect()
             self._disconnect()
         guard, self._guard = self._guard, None
@@ -316,7 +316,7 @@ class Database:
     def _recover(self, error: sqlite3.Error) -> None:
         damaged = f"{self._layout.what} {self.path} is damaged ({error})"
         try:
-            with self._guarded(fcntl.LOCK_EX):
+            with self._guarded(shared=False):
                 self._disconnect()
                 if self.refusal:
                     raise OSError(None, self.refusal)
@@ -399,8 +399,8 @@ def _link(source: Path, target: Path) -> None:
         import shutil  # rarely needed, and it loads two compression libraries
 
         shutil.copy(source, target)
-        with target.open("rb") as copy:
-            os.fsync(copy.fileno())
+        with target.open("r+b") as copy:
+            platforms.sync_file(copy.fileno())
 
 
 def _remove(*paths: Path) -> None:
@@ -430,4 +430,4 @@ def _after_fork() -> None:
     _registry_lock.release()
 
 
-os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_after_fork)
+platforms.at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_after_fork)

@@ -13,6 +13,7 @@ import mmap
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from dds import platforms
 from dds.primitives.hashing import Buffer
 from dds.primitives.units import KIB, SLOT_BYTES_MAX
 from dds.storage.disk.fileops import FileOps
@@ -40,7 +41,7 @@ def borrow() -> memoryview:
     try:
         pages = _idle.pop()
     except IndexError:
-        pages = mmap.mmap(-1, DIRECT_BYTES_MAX, flags=mmap.MAP_PRIVATE)
+        pages = platforms.allocate_pages(DIRECT_BYTES_MAX)
     loan = _Loan.from_buffer(pages)
     loan.pages = pages
     return memoryview(loan).cast("B")

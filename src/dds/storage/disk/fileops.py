@@ -11,13 +11,13 @@ its directory.
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from dds import platforms
 from dds.primitives.errors import ConfigError, DDSError, DiskFullError, StorageError
 from dds.primitives.hashing import Buffer
 
@@ -28,19 +28,10 @@ _DAMAGE_WITHOUT_CODE = ("unsupported file format", "Could not decode to UTF-8")
 _FULL = (errno.ENOSPC, errno.EDQUOT)
 
 
-def sync_file(fd: int) -> None:
-    """fsync(2), down to the medium: on macOS plain fsync stops at the drive's cache."""
-    if (full_sync := getattr(fcntl, "F_FULLFSYNC", None)) is not None:
-        with suppress(OSError):  # not every file system has it
-            fcntl.fcntl(fd, full_sync)
-            return
-    os.fsync(fd)
-
-
 def close_locked(fd: int) -> None:
     """Close a file that may be locked by flock(2). Closing alone leaves it locked while a forked child has a copy."""
     with suppress(OSError):
-        fcntl.flock(fd, fcntl.LOCK_UN)
+        platforms.unlock(fd)
     os.close(fd)
 
 
@@ -49,10 +40,10 @@ class FileOps:
 
     def create(self, path: Path) -> int:
         """Create a file for reading and writing; it must not exist."""
-        return os.open(path, os.O_CREAT | os.O_EXCL | os.O_RDWR | os.O_CLOEXEC, FILE_MODE)
+        return platforms.open(path, os.O_CREAT | os.O_EXCL | os.O_RDWR, FILE_MODE)
 
     def open(self, path: Path, *, write: bool = False) -> int:
-        return os.open(path, (os.O_RDWR if write else os.O_RDONLY) | os.O_CLOEXEC)
+        return platforms.open(path, (os.O_RDWR if write else os.O_RDONLY))
 
     def close(self, fd: int) -> None:
         os.close(fd)
@@ -61,7 +52,7 @@ class FileOps:
         """Write all parts end to end at an absolute offset."""
         views = [memoryview(part).cast("B") for part in parts if len(part)]
         while views:
-            done = os.pwritev(fd, views[:1024], at)
+            done = platforms.pwritev(fd, views[:1024], at)
             at += done
             while views and done >= len(views[0]):
                 done -= len(views.pop(0))
@@ -72,12 +63,12 @@ class FileOps:
         if hasattr(os, "fdatasync"):
             os.fdatasync(fd)
         else:
-            sync_file(fd)
+            platforms.sync_file(fd)
 
     def sync_directory(self, path: Path) -> None:
-        fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        fd = platforms.open(path, os.O_RDONLY | platforms.O_DIRECTORY)
         try:
-            sync_file(fd)
+            platforms.sync_file(fd)
         finally:
             os.close(fd)
 
@@ -85,7 +76,7 @@ class FileOps:
         os.ftruncate(fd, size)
 
     def rename(self, source: Path, target: Path) -> None:
-        os.rename(source, target)
+        platforms.replace(source, target)
 
     def unlink(self, path: Path) -> None:
         """Remove a file, if it exists."""
@@ -96,39 +87,32 @@ class FileOps:
 
     def read(self, fd: int, length: int, at: int) -> bytes:
         """Read `length` bytes, or fewer at the end of the file."""
-        first = os.pread(fd, length, at)
+        first = platforms.pread(fd, length, at)
         if len(first) == length or not first:
             return first
         parts, got = [first], len(first)
-        while got < length and (more := os.pread(fd, length - got, at + got)):
+        while got < length and (more := platforms.pread(fd, length - got, at + got)):
             parts.append(more)
             got += len(more)
         return b"".join(parts)
 
     def read_into(self, fd: int, buffer: memoryview, at: int) -> int:
         """Read once, and return the number of bytes."""
-        return os.preadv(fd, [buffer], at)
+        return platforms.pread_into(fd, buffer, at)
 
     def set_direct(self, fd: int, is_direct: bool) -> bool:
         """Turn direct I/O on or off. Returns False if the file does not support it."""
-        flag = getattr(os, "O_DIRECT", 0)
-        try:
-            fcntl.fcntl(fd, fcntl.F_SETFL, flag if is_direct else 0)
-        except OSError:
-            return False
-        return bool(flag)
+        return platforms.set_direct(fd, is_direct)
 
     def free_bytes(self, path: Path) -> int:
         """Return the space that this user may still use on the device."""
-        status = os.statvfs(path)
-        return status.f_bavail * status.f_frsize
+        return platforms.free_space(path)[0] or 0
 
     def forget_cached(self, fd: int, length: int, at: int) -> None:
         """Drop a range from the page cache, so that the next read comes from the disk itself."""
         start = at // _PAGE_BYTES * _PAGE_BYTES
         stop = -(-(at + length) // _PAGE_BYTES) * _PAGE_BYTES
-        if hasattr(os, "posix_fadvise"):
-            os.posix_fadvise(fd, start, stop - start, os.POSIX_FADV_DONTNEED)
+        platforms.forget_cached(fd, start, stop - start)
 
 
 @contextmanager
@@ -181,12 +165,12 @@ def write_atomic(path: Path, content: bytes) -> None:
     target = Path(os.path.realpath(path))
     temporary = target.with_name(f".{target.name}.{os.getpid()}.tmp")
     try:
-        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, FILE_MODE)
+        descriptor = platforms.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, FILE_MODE)
         with os.fdopen(descriptor, "wb") as file:
             file.write(content)
             file.flush()
-            sync_file(file.fileno())
-        temporary.replace(target)
+            platforms.sync_file(file.fileno())
+        platforms.replace(temporary, target)
         FileOps().sync_directory(target.parent)
     except OSError as error:
         temporary.unlink(missing_ok=True)

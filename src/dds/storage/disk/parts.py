@@ -12,7 +12,6 @@ Source: flock(2): a lock ends with the last descriptor of its file, however the 
 
 from __future__ import annotations
 
-import fcntl
 import os
 import re
 import stat
@@ -21,6 +20,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from dds import platforms
 from dds.storage.disk.removal import remove
 
 STRAY_S: Final = 60  # a younger part may be about to be locked
@@ -41,7 +41,7 @@ def hold(descriptor: int) -> int:
     """Lock a part to show that its writer is alive, until the returned descriptor is closed."""
     held = os.dup(descriptor)
     with suppress(OSError):  # no locks on this file system, so nothing is swept either
-        fcntl.flock(held, fcntl.LOCK_EX)
+        platforms.lock(held, wait=True)
     return held
 
 
@@ -62,9 +62,9 @@ def _sweep_part(path: Path) -> None:
         status = path.lstat()
         if not _is_stray(status) or not (stat.S_ISREG(status.st_mode) or stat.S_ISDIR(status.st_mode)):
             return
-        descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
+        descriptor = platforms.open(path, os.O_RDONLY | platforms.O_NOFOLLOW | platforms.O_NOWAIT)
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            platforms.lock(descriptor)
             remove(path)
         finally:
             os.close(descriptor)

@@ -7,16 +7,19 @@ Another process may remove the same tree at the same time.
 from __future__ import annotations
 
 import os
+import stat
 from contextlib import suppress
 from pathlib import Path
 
-_DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+from dds import platforms
+
+_DIRECTORY = os.O_RDONLY | platforms.O_DIRECTORY | platforms.O_NOFOLLOW
 
 
 def remove(path: Path) -> bool:
     """Remove `path` if it exists, and return whether it is gone. Disk errors are not raised, because this is cleanup."""
     try:
-        if path.is_dir() and not path.is_symlink():
+        if stat.S_ISDIR(platforms.lstat(path).st_mode):
             _empty(path)
             path.rmdir()
         else:
@@ -29,7 +32,7 @@ def remove(path: Path) -> bool:
 
 
 def _empty(path: Path) -> None:
-    cwd = os.open(path, _DIRECTORY)
+    cwd = platforms.open(path, _DIRECTORY)
     try:
         levels = [_unlink_files(cwd)]
         names: list[str] = []
@@ -45,24 +48,27 @@ def _empty(path: Path) -> None:
             if levels:
                 cwd = _move(cwd, "..")
                 with suppress(FileNotFoundError):
-                    os.rmdir(names.pop(), dir_fd=cwd)
+                    platforms.rmdir(names.pop(), dir_fd=cwd)
     finally:
         os.close(cwd)
 
 
 def _unlink_files(cwd: int) -> list[str]:
     """Unlink everything but directories, and return the directories."""
-    with os.scandir(cwd) as listing:
-        entries = [(entry.name, entry.is_dir(follow_symlinks=False)) for entry in listing]
+    entries: list[tuple[str, bool]] = []
+    with platforms.scandir(cwd) as listing:
+        for entry in listing:
+            with suppress(FileNotFoundError):
+                entries.append((entry.name, stat.S_ISDIR(platforms.entry_mode(entry))))
     for name, is_directory in entries:
         if not is_directory:
             with suppress(FileNotFoundError):
-                os.unlink(name, dir_fd=cwd)
+                platforms.unlink(name, dir_fd=cwd)
     return [name for name, is_directory in entries if is_directory]
 
 
 def _move(cwd: int, name: str) -> int:
     """Open `name` relative to `cwd` and close the latter."""
-    fd = os.open(name, _DIRECTORY, dir_fd=cwd)
+    fd = platforms.open(name, _DIRECTORY, dir_fd=cwd)
     os.close(cwd)
     return fd

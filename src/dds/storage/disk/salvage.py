@@ -9,7 +9,6 @@ Source: https://www.sqlite.org/fileformat2.html, sections 1.6 (b-tree pages), 2.
 
 from __future__ import annotations
 
-import os
 import sqlite3
 import struct
 from collections.abc import Iterator
@@ -17,6 +16,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Final
 
+from dds import platforms
 from dds.storage.disk.sqlite_file import PAGE_BYTES
 
 _MAGIC: Final = b"SQLite format 3\0"
@@ -83,7 +83,7 @@ class _Pages:
         self._size = assumed_bytes
         self._logged: dict[int, int] = {}  # page number: offset in the log
         with suppress(*_UNREADABLE):
-            header = os.pread(self._file, _HEADER_BYTES, 0)
+            header = platforms.pread(self._file, _HEADER_BYTES, 0)
             size = int.from_bytes(header[16:18])
             if header.startswith(_MAGIC) and size >= 512 and size.bit_count() == 1:
                 self._size = size
@@ -92,11 +92,11 @@ class _Pages:
             self._read_log()
 
     def _read_log(self) -> None:
-        header = os.pread(self._log, _WAL_HEADER_BYTES, 0)
+        header = platforms.pread(self._log, _WAL_HEADER_BYTES, 0)
         order = ">II" if header[3] & 1 else "<II"
         sums, at, pending = _checksum(order, header[:24], (0, 0)), _WAL_HEADER_BYTES, {}
         while True:
-            frame = os.pread(self._log, _FRAME_HEADER_BYTES + self._size, at)
+            frame = platforms.pread(self._log, _FRAME_HEADER_BYTES + self._size, at)
             if len(frame) < _FRAME_HEADER_BYTES + self._size or frame[8:16] != header[16:24]:
                 return
             number, is_commit = struct.unpack_from(">II", frame)
@@ -115,7 +115,7 @@ class _Pages:
             raise ValueError(number)
         seen.add(number)
         file, at = (self._log, self._logged[number]) if number in self._logged else (self._file, (number - 1) * self._size)
-        page = os.pread(file, self._size, at)
+        page = platforms.pread(file, self._size, at)
         if len(page) < self._size or not any(page):
             raise ValueError(number)
         return page

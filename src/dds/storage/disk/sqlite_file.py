@@ -49,6 +49,7 @@ def connect(
             hint="upgrade the system's SQLite, or use a Python that brings its own, such as conda-forge's",
         )
     db = sqlite3.connect(path, isolation_level=None, check_same_thread=False, timeout=BUSY_TIMEOUT_S, factory=factory)
+    db.execute("PRAGMA fullfsync = ON")  # on macOS a plain fsync stops at the drive's cache; no effect elsewhere
     if cache_kib is not None:
         db.execute(f"PRAGMA cache_size = -{cache_kib}")
     return db

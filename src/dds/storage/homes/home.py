@@ -27,7 +27,6 @@ from __future__ import annotations
 
 import dataclasses
 import os
-import stat
 from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import dataclass
@@ -37,6 +36,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import msgspec
 
+from dds import platforms
 from dds.primitives.errors import ConfigError, InputError
 from dds.primitives.units import GIB, MIB
 from dds.storage.disk.config_file import (
@@ -395,6 +395,8 @@ def private_directory(path: Path) -> Path:
     try:
         new = [each for each in (path, *path.parents) if not each.exists()]
         path.mkdir(mode=PRIVATE_DIRECTORY_MODE, parents=True, exist_ok=True)
+        if new:
+            platforms.make_private(path)
         for made in new:
             with suppress(PermissionError):  # a directory that may be entered and not read
                 FileOps().sync_directory(made.parent)
@@ -403,10 +405,9 @@ def private_directory(path: Path) -> Path:
         raise ConfigError(f"{path} is not a directory") from None
     except OSError as error:
         raise ConfigError(f"cannot use the directory {path}: {error.strerror}") from None
-    if info.st_uid != os.geteuid():
-        raise ConfigError(f"{path} belongs to another user", hint="choose another directory with --home or DDS_HOME")
-    if stat.S_IMODE(info.st_mode) & 0o022:
-        raise ConfigError(f"{path} is writable by other users", hint=f"chmod go-w {path}")
+    if (exposed := platforms.exposure(path, info)) is not None:
+        problem, remedy = exposed
+        raise ConfigError(f"{path} {problem}", hint=remedy or "choose another directory with --home or DDS_HOME")
     return path
 
 

@@ -12,10 +12,11 @@ import stat
 from pathlib import Path
 from typing import Final
 
+from dds import platforms
 from dds.primitives.edited import decode_text
 from dds.primitives.errors import ConfigError
 from dds.primitives.keys import SEED_BYTES, SigningKey
-from dds.storage.disk.fileops import FILE_MODE, FileOps, disk_errors
+from dds.storage.disk.fileops import FileOps, disk_errors
 
 KEY_SUFFIX: Final = ".key"
 _FILE_BYTES_MAX: Final = 8 * SEED_BYTES  # an editor may have saved it as UTF-16, with a BOM and CRLF
@@ -56,14 +57,14 @@ def load_key(path: Path) -> SigningKey:
     """
     with disk_errors(f"reading the key file {path}"):
         try:
-            fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
+            fd = platforms.open(path, os.O_RDONLY | platforms.O_NOFOLLOW)
         except FileNotFoundError:
             raise ConfigError(f"there is no key file {path}") from None
         except PermissionError:
             raise ConfigError(f"the key file {path} cannot be read by this user") from None
         try:
             _check_private(path, os.fstat(fd))
-            raw = os.pread(fd, _FILE_BYTES_MAX, 0)
+            raw = platforms.pread(fd, _FILE_BYTES_MAX, 0)
         finally:
             os.close(fd)
     return SigningKey(parse_seed(path, raw))
@@ -97,7 +98,7 @@ def is_key(name: str, size: int, fd: int) -> bool:
     if KEY_SUFFIX not in name.lower() or not 2 * SEED_BYTES <= size <= _FILE_BYTES_MAX:
         return False
     try:
-        parse_seed(Path(name), os.pread(fd, _FILE_BYTES_MAX, 0))
+        parse_seed(Path(name), platforms.pread(fd, _FILE_BYTES_MAX, 0))
     except ConfigError:
         return False
     return True
@@ -106,14 +107,10 @@ def is_key(name: str, size: int, fd: int) -> bool:
 def _check_private(path: Path, status: os.stat_result) -> None:
     if not stat.S_ISREG(status.st_mode):
         raise ConfigError(f"the key file {path} is not a regular file")
-    if status.st_mode & 0o077:
-        mode = stat.S_IMODE(status.st_mode)
-        raise ConfigError(
-            f"the key file {path} is accessible to other users (mode {mode:04o})",
-            hint=f"if nobody can have copied it, run: chmod {FILE_MODE:o} {path}; otherwise create a new key",
-        )
-    if status.st_uid != os.geteuid():
-        raise ConfigError(f"the key file {path} belongs to user {status.st_uid}, but this process runs as user {os.geteuid()}")
+    if (exposed := platforms.exposure(path, status)) is not None:
+        problem, remedy = exposed
+        hint = f"if nobody can have copied it, run: {remedy}; otherwise create a new key" if remedy else None
+        raise ConfigError(f"the key file {path} {problem}", hint=hint)
 
 
 def parse_seed(path: Path, raw: bytes) -> bytes:

@@ -18,6 +18,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from dds import platforms
 from dds.ledger.genesis import GENESIS_BYTES_MAX
 from dds.primitives.errors import ConfigError, FormatError, IntegrityError
 from dds.storage.disk.fileops import FILE_MODE, FileOps, disk_errors
@@ -68,7 +69,7 @@ class CheckpointFile:
     def _piece(self, number: int) -> bytes:
         at, length = self._places[number] if number < len(self._places) else (0, -1)
         with disk_errors(f"reading {self.path}"):
-            raw = os.pread(self._file.fileno(), max(0, length), at)
+            raw = platforms.pread(self._file.fileno(), max(0, length), at)
         if len(raw) != length:
             raise IntegrityError(f"{self.path} is truncated", hint="download or copy it again")
         return raw
@@ -90,12 +91,12 @@ def scan(file: BinaryIO) -> tuple[list[tuple[int, int]], int]:
         FormatError: not a checkpoint.
     """
     size = os.fstat(file.fileno()).st_size
-    if os.pread(file.fileno(), len(MAGIC), 0) != MAGIC:
+    if platforms.pread(file.fileno(), len(MAGIC), 0) != MAGIC:
         raise FormatError(f"{file.name} is not a ledger checkpoint")
     places: list[tuple[int, int]] = []
     at = len(MAGIC)
     while at + _LENGTH.size <= size and len(places) < PARTS_MAX + 3:
-        (length,) = _LENGTH.unpack(os.pread(file.fileno(), _LENGTH.size, at))
+        (length,) = _LENGTH.unpack(platforms.pread(file.fileno(), _LENGTH.size, at))
         if length > (PART_BYTES_MAX if places else GENESIS_BYTES_MAX) or at + _LENGTH.size + length > size:
             break
         places.append((at + _LENGTH.size, length))
@@ -110,8 +111,8 @@ class CheckpointWriter:
         """`resume` continues an interrupted write."""
         self.path, self._unfinished = path, path.with_name(path.name + UNFINISHED)
         with disk_errors(f"writing {path}"):
-            flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | (0 if resume else os.O_TRUNC)
-            self._file = os.fdopen(os.open(self._unfinished, flags, FILE_MODE), "r+b")
+            flags = os.O_RDWR | os.O_CREAT | (0 if resume else os.O_TRUNC)
+            self._file = os.fdopen(platforms.open(self._unfinished, flags, FILE_MODE), "r+b")
         self._places: list[tuple[int, int]] = []
         end = 0
         if resume:
@@ -126,7 +127,7 @@ class CheckpointWriter:
 
     def piece(self, number: int) -> bytes:
         at, length = self._places[number]
-        return os.pread(self._file.fileno(), length, at)
+        return platforms.pread(self._file.fileno(), length, at)
 
     def forget(self, first: int = 0) -> None:
         """Drop the pieces from `first` on."""

@@ -16,9 +16,7 @@ Source: docs/spec/ledger.md, "State"; https://www.sqlite.org/wal.html.
 
 from __future__ import annotations
 
-import fcntl
 import logging
-import os
 import sqlite3
 import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -27,6 +25,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
+from dds import platforms
 from dds.ledger.records import ACCOUNTS
 from dds.ledger.tree import bucket_of
 from dds.primitives.errors import ConfigError
@@ -388,7 +387,7 @@ def lock_file(path: Path) -> BinaryIO:
     """Take a lock that lasts until it is closed or the process ends."""
     file = open(path, "ab", opener=_open_private)  # noqa: SIM115 - the store closes it
     try:
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        platforms.lock(file.fileno())
     except BlockingIOError:
         file.close()
         raise ConfigError(
@@ -401,4 +400,4 @@ def lock_file(path: Path) -> BinaryIO:
 
 
 def _open_private(path: str, flags: int) -> int:
-    return os.open(path, flags | os.O_CLOEXEC, FILE_MODE)
+    return platforms.open(path, flags, FILE_MODE)

@@ -21,6 +21,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from dds import platforms
 from dds.primitives.cid import CID, cid_text, digest_of, matches, parse_cid
 from dds.primitives.errors import InputError, StorageError
 from dds.primitives.units import BLOCK_BYTES_MAX
@@ -221,7 +222,7 @@ class BlockCache:
         path = self._path(cid)
         temporary = path.with_name(path.name + _TEMPORARY)
         try:
-            fd = os.open(temporary, os.O_CREAT | os.O_TRUNC | os.O_RDWR | os.O_CLOEXEC, 0o600)
+            fd = platforms.open(temporary, os.O_CREAT | os.O_TRUNC | os.O_RDWR, 0o600)
             try:
                 self._ops.write(fd, [block], 0)
             finally:

@@ -19,6 +19,7 @@ import threading
 from pathlib import Path
 from typing import Final
 
+from dds import platforms
 from dds.content.block import Block, Built
 from dds.content.builder import Sink
 from dds.primitives.cid import CID, cid_text, matches
@@ -55,7 +56,7 @@ class BlockFileWriter:
         with disk_errors(f"opening {directory}"):
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
             (directory / INDEX_NAME).unlink(missing_ok=True)
-            descriptor = os.open(directory / BLOCKS_NAME, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+            descriptor = platforms.open(directory / BLOCKS_NAME, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
         self._file = os.fdopen(descriptor, "wb", _BUFFER_BYTES)
 
     @property
@@ -95,7 +96,7 @@ class BlockFileWriter:
         rows = b"".join(_ROW.pack(cid, *self._rows[cid]) for cid in sorted(self._rows))
         with disk_errors(f"writing {self._directory}"):
             self._file.flush()
-            os.fsync(self._file.fileno())
+            platforms.sync_file(self._file.fileno())
             self._file.close()
         try:
             write_atomic(self._directory / INDEX_NAME, totals + sha256(totals) + rows)
@@ -126,15 +127,15 @@ class BlockFile:
             if not (directory / INDEX_NAME).exists():
                 raise CorruptError(f"{directory} is incomplete")
             index, blocks = self._descriptors = self._open()
-            header = os.pread(index, _HEADER_BYTES, 0)
+            header = platforms.pread(index, _HEADER_BYTES, 0)
             rows_bytes = os.fstat(index).st_size - _HEADER_BYTES
             self.size_bytes = os.fstat(blocks).st_size + rows_bytes + _HEADER_BYTES
         self._take_totals(header, rows_bytes)
 
     def _open(self) -> tuple[int, int]:
-        index = os.open(self._directory / INDEX_NAME, os.O_RDONLY | os.O_CLOEXEC)
+        index = platforms.open(self._directory / INDEX_NAME, os.O_RDONLY)
         try:
-            return index, os.open(self._directory / BLOCKS_NAME, os.O_RDONLY | os.O_CLOEXEC)
+            return index, platforms.open(self._directory / BLOCKS_NAME, os.O_RDONLY)
         except BaseException:
             os.close(index)
             raise
@@ -172,7 +173,7 @@ class BlockFile:
             index, blocks = self._descriptors or self._open()
             try:
                 found = self._search(index, cid)
-                return None if found is None else os.pread(blocks, found[1], found[0])
+                return None if found is None else platforms.pread(blocks, found[1], found[0])
             finally:
                 if self._is_resting:
                     os.close(index)
@@ -193,7 +194,7 @@ class BlockFile:
         low, high = 0, self.count
         while low < high:
             middle = (low + high) // 2
-            row = os.pread(index, _ROW.size, _HEADER_BYTES + middle * _ROW.size)
+            row = platforms.pread(index, _ROW.size, _HEADER_BYTES + middle * _ROW.size)
             if len(row) != _ROW.size:
                 return None
             at, offset, length = _ROW.unpack(row)

@@ -13,6 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from dds import platforms
 from dds.storage.disk.checksum import crc32
 from dds.storage.disk.fileops import FILE_MODE
 
@@ -59,7 +60,7 @@ class HolderFiles:
     def _write(self, path: Path, raw: bytes) -> None:
         self._directory.mkdir(mode=0o700, exist_ok=True)
         temporary = self._directory / "new"
-        with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, FILE_MODE), "wb") as file:
+        with os.fdopen(platforms.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, FILE_MODE), "wb") as file:
             file.write(raw)
         temporary.replace(path)
 

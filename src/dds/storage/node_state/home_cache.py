@@ -12,7 +12,6 @@ Source: docs/spec/reading.md, "The disk cache".
 
 from __future__ import annotations
 
-import fcntl
 import logging
 import os
 import secrets
@@ -24,6 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from dds import platforms
 from dds.primitives.cid import CID
 from dds.primitives.errors import StorageError
 from dds.primitives.hashing import sha256
@@ -113,9 +113,9 @@ class HomeCache:
     def _take_over(self, generation: _Generation) -> None:
         for directory in (self._root, generation.directory):
             self._ops.make_directory(directory)
-        self._lock_fd = os.open(generation.directory / LOCK_NAME, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600)
+        self._lock_fd = platforms.open(generation.directory / LOCK_NAME, os.O_CREAT | os.O_RDWR, 0o600)
         try:
-            fcntl.flock(self._lock_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            platforms.lock(self._lock_fd)
         except BlockingIOError:
             self.close()
             return

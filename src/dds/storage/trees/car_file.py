@@ -7,13 +7,13 @@ copied to a temporary file. Memory: about 400 bytes for each block. Storing is c
 
 from __future__ import annotations
 
-import os
 import tempfile
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import IO, BinaryIO, Final
 
+from dds import platforms
 from dds.content.block import Built
 from dds.content.builder import Sink
 from dds.content.car import CarReader
@@ -65,7 +65,7 @@ class CarFile:
         self._origins: dict[bytes, int] = {}  # by root: the first source that names it
         self._reached: set[CID] = set()
         self._files: dict[Path, BinaryIO] = {}  # most recently used last
-        self._copy: BinaryIO | None = None
+        self._copy: IO[bytes] | None = None
         self._spool_dir, self._progress, self._read_bytes = spool_dir, progress, 0
         self._names = [each.name if isinstance(each, Path) else "-" for each in sources]
         self.name = self._names[0] if len(sources) == 1 else f"this set of {len(sources):,} CAR files"
@@ -157,7 +157,7 @@ class CarFile:
         file, name = (self._copy, self.name) if path is None else (self._file(path), path.name)
         assert file is not None
         with disk_errors(f"reading {name}"):
-            block = os.pread(file.fileno(), length, offset)
+            block = platforms.pread(file.fileno(), length, offset)
         if not matches(cid, block):
             raise SourceChangedError(f"{name} changed while it was read")
         return block

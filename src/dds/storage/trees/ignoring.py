@@ -12,12 +12,12 @@ Source: gitignore(5); Git's wildmatch.c.
 
 from __future__ import annotations
 
-import os
 import re
 import unicodedata
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
+from dds import platforms
 from dds.primitives.edited import unmarked
 from dds.primitives.errors import InputError
 from dds.primitives.units import MIB
@@ -103,7 +103,7 @@ def patterns_text(raw: bytes, where: str) -> str:
     """
     if len(raw) > IGNORE_FILE_BYTES_MAX:
         raise InputError(f"{where} has more than {IGNORE_FILE_BYTES_MAX} bytes")
-    text = os.fsdecode(unmarked(raw))
+    text = platforms.fsdecode(unmarked(raw))
     if "\0" in text:
         raise InputError(f"{where} has zero bytes in it, as UTF-16 has", hint="save all of it as UTF-8")
     lines = text.split("\n" if "\n" in text else "\r")  # else it may be part of a name: a Mac's "Icon\r"
@@ -112,7 +112,7 @@ def patterns_text(raw: bytes, where: str) -> str:
 
 def _readings(line: str) -> list[str]:
     """Interpret bytes that are not UTF-8 both literally and in the Western Windows code page."""
-    return [line, os.fsencode(line).decode("cp1252", "replace")] if re.search("[\udc80-\udcff]", line) else [line]
+    return [line, platforms.fsencode(line).decode("cp1252", "replace")] if re.search("[\udc80-\udcff]", line) else [line]
 
 
 def parse_rules(lines: Iterable[str]) -> tuple[Rule, ...]:

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import os
 import weakref
+from collections.abc import Callable
 from functools import partial
 from itertools import islice
 from typing import Final
 
+from dds import platforms
 from dds.content.block import Block, Built
 from dds.content.builder import FileBuilder, PostOrder
 from dds.content.chunking import Chunker, read_chunks
@@ -27,20 +29,33 @@ _open_files: weakref.WeakSet[_OpenFile] = weakref.WeakSet()
 
 
 def build_large_file(fd: int, where: str, chunker: Chunker, out: PostOrder) -> Built:
-    """`fd` is open at the file's start, and is the caller's to close. `where` names the file in errors.
+    """`fd` is the caller's to close. `where` names the file in errors.
 
     Raises:
         OSError
     """
     file = _OpenFile(fd, where) if len(_open_files) < OPEN_FILES_MAX else None
     builder, offset = FileBuilder(out), 0
-    chunks = read_chunks(partial(os.read, fd), chunker)
+    chunks = read_chunks(_reader(fd), chunker)
     while batch := list(islice(chunks, KERNEL.lanes)):
         for chunk, cid in zip(batch, cids_of(batch), strict=True):
             out.take(Block(cid, chunk, None if file is None else partial(file.reread, offset, len(chunk), cid)))
             builder.add_emitted(cid, len(chunk))
             offset += len(chunk)
     return builder.finish()
+
+
+def _reader(fd: int) -> Callable[[int], bytes]:
+    """Read from the start without the file's position, which a concurrent `reread` moves on Windows."""
+    at = 0
+
+    def read(size_bytes: int) -> bytes:
+        nonlocal at
+        data = platforms.pread(fd, size_bytes, at)
+        at += len(data)
+        return data
+
+    return read
 
 
 class _OpenFile:
@@ -52,7 +67,7 @@ class _OpenFile:
     def reread(self, offset: int, size_bytes: int, cid: CID) -> bytes:
         chunk = b""
         try:
-            while len(chunk) < size_bytes and (more := os.pread(self._fd, size_bytes - len(chunk), offset + len(chunk))):
+            while len(chunk) < size_bytes and (more := platforms.pread(self._fd, size_bytes - len(chunk), offset + len(chunk))):
                 chunk += more
         except OSError as error:
             raise self._changed(f"cannot be read again: {error.strerror}") from error

@@ -9,19 +9,37 @@ from __future__ import annotations
 
 import errno
 import os
-import select
 import stat
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from dds.content.names import spellings
+from dds import platforms
+from dds.content.names import check_name, check_windows_name, spellings
 from dds.primitives.errors import InputError
 
 STANDARD_OUTPUT: Final = 1
 LINKS_MAX: Final = 40  # as in the kernel's own limit
-_READ: Final = os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | os.O_NOCTTY  # not blocking: a pipe may have no writer yet
+_READ: Final = os.O_RDONLY | platforms.O_NOWAIT  # not blocking: a pipe may have no writer yet
+
+
+def check_local_name(name: bytes) -> None:
+    """Check a name that content or a link supplies, before it becomes part of a local path.
+
+    Raises:
+        FormatError: no system allows it.
+        InputError: this system would take it for something other than an entry of one directory.
+    """
+    check_name(name)
+    if platforms.IS_WINDOWS:
+        check_windows_name(name)
+
+
+def suggested_path(name: str) -> Path:
+    """The output in the current directory for a name that the user did not choose. Raises as `check_local_name`."""
+    check_local_name(platforms.fsencode(name))
+    return Path(name)
 
 
 def own_descriptor(path: Path) -> int | None:
@@ -36,7 +54,7 @@ def own_descriptor(path: Path) -> int | None:
             return int(name)
         try:
             here = os.path.normpath(os.path.join(directory, os.readlink(here)))
-        except OSError:  # not a link: the end of the chain
+        except (OSError, ValueError):  # not a link: the end of the chain
             return None
     return None
 
@@ -142,12 +160,12 @@ def open_output(path: Path) -> BinaryIO:
     try:
         if descriptor is not None:
             return os.fdopen(os.dup(descriptor), "wb", buffering=0)
-        opened = os.open(path, os.O_WRONLY | os.O_CLOEXEC | os.O_NONBLOCK | os.O_NOCTTY)
+        opened = platforms.open(path, os.O_WRONLY | platforms.O_NOWAIT)
     except OSError as error:
         if error.errno == errno.ENXIO:
             raise BlockingIOError(errno.EAGAIN, "the pipe has no reader", str(path)) from None
         raise InputError(f"cannot write to {path}: {error.strerror}", path=str(path)) from None
-    os.set_blocking(opened, True)
+    platforms.set_blocking(opened, True)
     return os.fdopen(opened, "wb", buffering=0)
 
 
@@ -163,20 +181,18 @@ def readable(source: Path | BinaryIO) -> Iterator[Path | BinaryIO]:
         return
     descriptor = own_descriptor(source)
     try:
-        opened = os.dup(descriptor) if descriptor is not None else os.open(source, _READ)
+        opened = os.dup(descriptor) if descriptor is not None else platforms.open(source, _READ)
     except OSError as error:
         raise InputError(f"cannot read {source}: {error.strerror}", path=str(source)) from None
     if descriptor is None:
-        os.set_blocking(opened, True)  # from here on, reads wait for data
+        platforms.set_blocking(opened, True)  # from here on, reads wait for data
     with os.fdopen(opened, "rb") as stream:
         yield stream
 
 
 def wait_for_bytes(stream: BinaryIO) -> None:
     """Wait for data or the end of the stream. A named pipe without a writer would otherwise look finished."""
-    poll = select.poll()
-    poll.register(stream.fileno(), select.POLLIN | select.POLLHUP)
-    poll.poll()
+    platforms.wait_readable(stream.fileno(), None)
 
 
 def kind_text(mode: int) -> str:
@@ -192,9 +208,9 @@ def _has_bytes(path: Path) -> bool:
         InputError: it cannot be read.
     """
     try:
-        descriptor = os.open(path, _READ)
+        descriptor = platforms.open(path, _READ)
         try:
-            return bool(os.pread(descriptor, 1, 0))
+            return bool(platforms.pread(descriptor, 1, 0))
         finally:
             os.close(descriptor)
     except OSError as error:

@@ -5,10 +5,10 @@ Source: docs/why/transfers.md, "Large transfers".
 
 from __future__ import annotations
 
-import mmap
 from contextlib import suppress
 from typing import Final
 
+from dds import platforms
 from dds.primitives.units import KIB, MIB
 from dds.storage.disk.direct import ALIGNMENT_BYTES, write_aligned
 from dds.storage.disk.fileops import FileOps
@@ -84,8 +84,4 @@ class OutputFile:
 
 def _large_buffer() -> memoryview:
     """Allocate in huge pages if available, so that the device gets a few large pieces instead of a thousand small ones."""
-    pages = mmap.mmap(-1, BUFFER_BYTES, flags=mmap.MAP_PRIVATE)
-    if hasattr(mmap, "MADV_HUGEPAGE"):
-        with suppress(OSError):  # only advice
-            pages.madvise(mmap.MADV_HUGEPAGE)
-    return memoryview(pages)
+    return memoryview(platforms.allocate_pages(BUFFER_BYTES, huge=True))

@@ -14,11 +14,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
+from dds import platforms
 from dds.primitives.errors import InputError
 from dds.storage.trees.named_path import kind_text
 
 FORCE_HINT: Final = "choose another path, or replace files of the same names with --force (in Python: overwrite=True)"
-OPEN_DIRECTORY: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+OPEN_DIRECTORY: Final = os.O_RDONLY | platforms.O_DIRECTORY | platforms.O_NOFOLLOW
 _NO_LINKS: Final = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK)  # errors of file systems without hard links
 
 
@@ -45,7 +46,7 @@ def check_place(where: str, there: int | None, new: int, *, overwrite: bool) -> 
 def mode_at(name: bytes, directory_fd: int) -> int | None:
     """Return an entry's mode without following links, or None if it is missing."""
     try:
-        return os.stat(name, dir_fd=directory_fd, follow_symlinks=False).st_mode
+        return platforms.lstat(name, dir_fd=directory_fd).st_mode
     except FileNotFoundError:
         return None
 
@@ -53,16 +54,16 @@ def mode_at(name: bytes, directory_fd: int) -> int | None:
 def appear(source: bytes, source_fd: int, name: bytes, directory_fd: int) -> None:
     """Move an entry to a new name without ever replacing anything: a hard link refuses an existing name, where a rename would
     not. A directory's rename refuses everything but an empty directory."""
-    if not stat.S_ISDIR(os.stat(source, dir_fd=source_fd, follow_symlinks=False).st_mode):
+    if not stat.S_ISDIR(platforms.lstat(source, dir_fd=source_fd).st_mode):
         try:
-            os.link(source, name, src_dir_fd=source_fd, dst_dir_fd=directory_fd, follow_symlinks=False)
+            platforms.link(source, name, src_dir_fd=source_fd, dst_dir_fd=directory_fd)
         except OSError as error:
             if error.errno not in _NO_LINKS:
                 raise
         else:
-            os.unlink(source, dir_fd=source_fd)
+            platforms.unlink(source, dir_fd=source_fd)
             return
-    os.rename(source, name, src_dir_fd=source_fd, dst_dir_fd=directory_fd)
+    platforms.replace(source, name, src_dir_fd=source_fd, dst_dir_fd=directory_fd)
 
 
 class DirectoryCursor:
@@ -74,7 +75,7 @@ class DirectoryCursor:
         self._above: list[os.stat_result] = []
 
     def down(self, name: bytes) -> None:
-        here, below = os.fstat(self.fd), os.open(name, OPEN_DIRECTORY, dir_fd=self.fd)
+        here, below = os.fstat(self.fd), platforms.open(name, OPEN_DIRECTORY, dir_fd=self.fd)
         self._move(below)
         self._above.append(here)
         self.names = (*self.names, name)
@@ -84,7 +85,7 @@ class DirectoryCursor:
         Raises:
             OSError: the directory was moved elsewhere meanwhile.
         """
-        self._move(os.open("..", OPEN_DIRECTORY, dir_fd=self.fd))
+        self._move(platforms.open("..", OPEN_DIRECTORY, dir_fd=self.fd))
         self.names = self.names[:-1]
         if not os.path.samestat(os.fstat(self.fd), self._above.pop()):
             raise OSError(errno.ESTALE, "a directory was moved during the operation")
@@ -122,7 +123,7 @@ class ConflictChecker:
         device = os.fstat(self._steps.fd).st_dev
         self._steps.down(name)
         where = path_text(self._where, *self._steps.names)
-        if not os.access(".", os.W_OK | os.X_OK, dir_fd=self._steps.fd):
+        if not platforms.access(".", os.W_OK | os.X_OK, dir_fd=self._steps.fd):
             raise InputError(f"cannot write to {where}: Permission denied", path=where)
         if os.fstat(self._steps.fd).st_dev != device:
             raise InputError(f"{where} is on a different file system", hint="get that part separately with --path", path=where)
@@ -182,7 +183,7 @@ class Overlay:
                 waiting.append(_entries(self._tree.fd))
             elif entry is None:
                 if self._fsync:
-                    os.fsync(self._target.fd)
+                    platforms.sync_file(self._target.fd)
                 waiting.pop()
                 if waiting:
                     self._tree.up()
@@ -201,13 +202,13 @@ class Overlay:
         old = b"%d" % len(self._done)
         step = _Done(self._target.names, name, old)
         try:
-            os.link(name, old, src_dir_fd=self._target.fd, dst_dir_fd=self._old_fd, follow_symlinks=False)
+            platforms.link(name, old, src_dir_fd=self._target.fd, dst_dir_fd=self._old_fd)
         except OSError as error:
             if error.errno not in _NO_LINKS:
                 raise
-            os.rename(name, old, src_dir_fd=self._target.fd, dst_dir_fd=self._old_fd)
+            platforms.replace(name, old, src_dir_fd=self._target.fd, dst_dir_fd=self._old_fd)
         self._done.append(step)
-        os.rename(name, name, src_dir_fd=self._tree.fd, dst_dir_fd=self._target.fd)
+        platforms.replace(name, name, src_dir_fd=self._tree.fd, dst_dir_fd=self._target.fd)
         return False
 
     def _undo(self) -> None:
@@ -219,9 +220,9 @@ class Overlay:
                 for name in step.directory:
                     steps.down(name)
                 if step.old is None:
-                    os.rename(step.name, b"%d.new" % at, src_dir_fd=steps.fd, dst_dir_fd=self._old_fd)
+                    platforms.replace(step.name, b"%d.new" % at, src_dir_fd=steps.fd, dst_dir_fd=self._old_fd)
                 else:
-                    os.rename(step.old, step.name, src_dir_fd=self._old_fd, dst_dir_fd=steps.fd)
+                    platforms.replace(step.old, step.name, src_dir_fd=self._old_fd, dst_dir_fd=steps.fd)
             except OSError:
                 failed += 1
             finally:
@@ -236,8 +237,9 @@ def path_text(where: str, *names: bytes) -> str:
 
 def _entries(directory_fd: int) -> Iterator[tuple[bytes, int]]:
     """Read all names and modes up front, because the entries are moved during the walk."""
-    names = list(map(os.fsencode, os.listdir(directory_fd)))
-    return iter([(name, os.stat(name, dir_fd=directory_fd, follow_symlinks=False).st_mode) for name in names])
+    with platforms.scandir(directory_fd) as listing:
+        names = [os.fsencode(entry.name) for entry in listing]
+    return iter([(name, platforms.lstat(name, dir_fd=directory_fd).st_mode) for name in names])
 
 
 Ground = ConflictChecker  # released name

@@ -18,15 +18,16 @@ from pathlib import Path
 from types import TracebackType
 from typing import BinaryIO, Final
 
+from dds import platforms
 from dds.content.block import Ref
 from dds.content.events import CLOSE, Close, Data, Event, OpenDirectory, OpenFile, Symlink, TreeEntry
-from dds.content.names import check_name, name_text
+from dds.content.names import name_text
 from dds.primitives.cid import CID
 from dds.primitives.errors import DiskFullError, FormatError, InputError, StorageError
 from dds.storage.disk.fileops import FileOps
 from dds.storage.disk.parts import hold, new_part, old_of, sweep
 from dds.storage.disk.removal import remove
-from dds.storage.trees.named_path import followed, takes_stream
+from dds.storage.trees.named_path import check_local_name, followed, takes_stream
 from dds.storage.trees.output_file import OutputFile
 from dds.storage.trees.overlay import (
     FORCE_HINT,
@@ -39,7 +40,7 @@ from dds.storage.trees.overlay import (
     path_text,
 )
 
-_CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
+_CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | platforms.O_NOFOLLOW
 _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 _WRAPPING: Final = OpenDirectory(b"", Ref(CID(b"")))
 
@@ -59,7 +60,8 @@ class TreeWriter:
     `target` must be a directory, and is created if missing.
 
     Raises (from any method):
-        InputError: something is in the way and `overwrite` is not set or does not extend to it, or the parent is missing.
+        InputError: something is in the way and `overwrite` is not set or does not extend to it, the parent is missing, or
+            Windows cannot use a name.
         FormatError: two entries that this file system cannot tell apart, or a name that escapes the target.
         DiskFullError: no space.
         StorageError: any other disk error.
@@ -71,7 +73,7 @@ class TreeWriter:
         self._target = followed(target)
         self._was_link = target.is_symlink()
         self._is_into = self._target.is_dir()
-        self._own_name = os.fsencode(name)
+        self._own_name = platforms.fsencode(name)
         self._name = self._own_name if self._is_into else os.fsencode(self._target.name)
         self._is_new_directory = into and not self._is_into
         self._is_wrapped = False  # a file or link, in a directory that is made for it
@@ -95,7 +97,7 @@ class TreeWriter:
 
     def __enter__(self) -> TreeWriter:
         try:
-            self._base_fd = os.open(self._base, OPEN_DIRECTORY & ~os.O_NOFOLLOW)
+            self._base_fd = platforms.open(self._base, OPEN_DIRECTORY & ~platforms.O_NOFOLLOW)
         except FileNotFoundError:
             raise InputError(f"no such directory: {self._base}") from None
         except OSError as error:
@@ -118,8 +120,7 @@ class TreeWriter:
 
     def room(self) -> Room:
         """Return the free space at the target."""
-        status = os.fstatvfs(self._base_fd)
-        return Room(status.f_bavail * status.f_frsize if status.f_blocks else None, status.f_favail if status.f_files else None)
+        return Room(*platforms.free_space(self._base_fd))
 
     def write(self, event: Event) -> None:
         """Take the next event."""
@@ -135,7 +136,7 @@ class TreeWriter:
                     self._file.write(event.data)
                 case OpenFile():
                     self._check_entry(event.name, stat.S_IFREG)
-                    self._file = OutputFile(FileOps(), os.open(name, _CREATE, 0o666, dir_fd=self._cwd), event.size)
+                    self._file = OutputFile(FileOps(), platforms.open(name, _CREATE, 0o666, dir_fd=self._cwd), event.size)
                     self._file_name = name
                     self._hold(self._file.fd)
                 case OpenDirectory():
@@ -164,7 +165,7 @@ class TreeWriter:
             else:
                 self._merge_into_target()
             if self._fsync:
-                os.fsync(self._base_fd)
+                platforms.sync_file(self._base_fd)
         except OSError as error:
             raise self._failed(b"", error) from error
 
@@ -176,13 +177,13 @@ class TreeWriter:
             return b""
         if not self._links:
             return os.fsencode(self._temporary.name)
-        check_name(event.name)
+        check_local_name(event.name)
         return event.name
 
     def _finish_file(self, file: OutputFile) -> None:
         file.finish()
         if self._fsync:
-            os.fsync(file.fd)
+            platforms.sync_file(file.fd)
         self._close_file()
 
     def _hold(self, descriptor: int) -> None:
@@ -195,8 +196,8 @@ class TreeWriter:
             os.close(file.fd)
 
     def _enter(self, name: bytes) -> None:
-        os.mkdir(name, dir_fd=self._cwd)
-        self._move(os.open(name, OPEN_DIRECTORY, dir_fd=self._cwd))
+        platforms.mkdir(name, dir_fd=self._cwd)
+        self._move(platforms.open(name, OPEN_DIRECTORY, dir_fd=self._cwd))
         self._hold(self._cwd)
         self._links.append([])
         self._directories.append(name)
@@ -204,14 +205,14 @@ class TreeWriter:
     def _leave(self) -> None:
         for name, target in self._links[-1]:
             try:
-                os.symlink(target, name, dir_fd=self._cwd)
+                platforms.symlink(target, name, dir_fd=self._cwd)
             except OSError as error:
                 raise self._failed(name, error) from error
         self._links.pop()
         self._directories.pop()
         if self._fsync:
-            os.fsync(self._cwd)
-        self._move(os.open("..", OPEN_DIRECTORY, dir_fd=self._cwd))
+            platforms.sync_file(self._cwd)
+        self._move(platforms.open("..", OPEN_DIRECTORY, dir_fd=self._cwd))
         if self._conflicts is not None and self._links:
             self._conflicts.leave()
 
@@ -219,7 +220,7 @@ class TreeWriter:
         if self._links:
             self._links[-1].append((name, target))
         else:
-            os.symlink(target, name, dir_fd=self._cwd)
+            platforms.symlink(target, name, dir_fd=self._cwd)
 
     def _move(self, fd: int) -> None:
         os.close(self._cwd)
@@ -240,7 +241,7 @@ class TreeWriter:
             return
         if not self._name:
             raise InputError(f"{self._target} is a directory, but the content is not", hint="give the path of a file inside it")
-        check_name(self._name)
+        check_local_name(self._name)
         if self._was_link and not self._is_into and stat.S_ISLNK(mode):
             raise InputError(
                 f"cannot replace the target of a link with a symbolic link: {self._target}", hint="remove the link first"
@@ -256,14 +257,16 @@ class TreeWriter:
     def _settle(self) -> None:
         """Move the root into place in one step."""
         made = os.fsencode(self._temporary.name)
-        if self._check_root(os.stat(made, dir_fd=self._base_fd, follow_symlinks=False).st_mode) is None:
+        if self._check_root(platforms.lstat(made, dir_fd=self._base_fd).st_mode) is None:
             appear(made, self._base_fd, self._name, self._base_fd)
         else:
-            os.rename(made, self._name, src_dir_fd=self._base_fd, dst_dir_fd=self._base_fd)
+            platforms.replace(made, self._name, src_dir_fd=self._base_fd, dst_dir_fd=self._base_fd)
 
     def _merge_into_target(self) -> None:
-        os.mkdir(self._old.name, 0o700, dir_fd=self._base_fd)
-        tree_fd, old_fd = (os.open(path.name, OPEN_DIRECTORY, dir_fd=self._base_fd) for path in (self._temporary, self._old))
+        platforms.mkdir(self._old.name, 0o700, dir_fd=self._base_fd)
+        tree_fd, old_fd = (
+            platforms.open(path.name, OPEN_DIRECTORY, dir_fd=self._base_fd) for path in (self._temporary, self._old)
+        )
         overlay = Overlay(tree_fd, self._base_fd, old_fd, str(self._target), overwrite=self._overwrite, fsync=self._fsync)
         try:
             overlay.run()
@@ -284,7 +287,10 @@ class TreeWriter:
     def _failed(self, name: bytes, error: OSError) -> FormatError | InputError | StorageError:
         if error.errno == errno.EEXIST:
             if self._links:
-                return FormatError(f"the entry {name_text(name)!r} exists twice on this file system")
+                return FormatError(
+                    f"the entry {name_text(name)!r} exists twice on this file system",
+                    hint="it may differ from another name only by case; get it separately with --path and -o",
+                )
             return self._exists()
         path = "/".join(map(name_text, [*self._directories[1:], name]))
         return _disk_error(f"cannot write {path} of {self._target}" if name else f"cannot write {self._target}", error)

@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Protocol
 
+from dds import platforms
 from dds.content.block import Built, Output
 from dds.content.builder import (
     DirectoryBuilder,
@@ -46,9 +47,8 @@ from dds.storage.trees.named_path import kind_text, status_of
 
 FOLLOWED_DEPTH_MAX: Final = 40  # symbolic links to directories on the way to one entry, as in the kernel's own limit
 _ANY_MAY_RUN: Final = stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH
-_OPEN = (
-    os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | os.O_NOCTTY
-)  # not blocking: a pipe must not hang us before we can refuse it
+_OPEN = os.O_RDONLY | platforms.O_NOWAIT  # not blocking: a pipe must not hang us before we can refuse it
+_OPEN_DIRECTORY = _OPEN | platforms.O_DIRECTORY
 
 
 @dataclass(frozen=True, slots=True)
@@ -265,12 +265,12 @@ class _Walk:
 
     def _symlink(self, directory_fd: int | None, name: bytes) -> Built:
         try:
-            target = os.readlink(name, dir_fd=directory_fd)
+            target = platforms.readlink(name, dir_fd=directory_fd)
         except OSError as error:
             raise self._refused(name, error) from error
         self._symlinks += 1
         is_outside = leaves_content(self._inside(b""), target, has_hidden=self._options.hidden)
-        if is_outside or not os.access(name, os.F_OK, dir_fd=directory_fd):
+        if is_outside or not platforms.access(name, os.F_OK, dir_fd=directory_fd):
             self._caveats.broken_links.add(self._inside(name))
         return build_symlink(self._out, target)
 
@@ -305,7 +305,7 @@ class _Walk:
 
     def _check_redirects(self, fd: int, name: bytes) -> None:
         try:
-            self._caveats.add_problems(name, parse_rules(os.pread(fd, RULES_BYTES_MAX + 1, 0)).problems)
+            self._caveats.add_problems(name, parse_rules(platforms.pread(fd, RULES_BYTES_MAX + 1, 0)).problems)
         except OSError as error:
             raise self._refused(name, error) from error
 
@@ -323,7 +323,7 @@ class _Walk:
     def _enter(self, directory_fd: int | None, name: bytes) -> None:
         if len(self._frames) > DIRECTORY_DEPTH_MAX:
             raise InputError(f"{self._where(name)} is nested deeper than {DIRECTORY_DEPTH_MAX} directories")
-        fd = self._open(directory_fd, name, os.O_DIRECTORY)
+        fd = self._open(directory_fd, name, platforms.O_DIRECTORY)
         try:
             before = os.fstat(fd)
             entries = self._list(fd, name)
@@ -346,7 +346,7 @@ class _Walk:
         at = name
         try:
             is_ignored = self._judge(fd, name)
-            with os.scandir(fd) as listing:
+            with platforms.scandir(fd) as listing:
                 for entry in listing:
                     entry_name = os.fsencode(entry.name)
                     at = os.path.join(name, entry_name)
@@ -366,7 +366,7 @@ class _Walk:
         """Apply the patterns in force, including the directory's own .ddsignore unless that is a link."""
         raw, path = b"", os.path.join(name, IGNORE_FILE)
         try:
-            fd = os.open(IGNORE_FILE, _OPEN | os.O_NOFOLLOW, dir_fd=directory_fd)
+            fd = platforms.open(IGNORE_FILE, _OPEN | platforms.O_NOFOLLOW, dir_fd=directory_fd)
         except OSError as error:
             if error.errno not in (errno.ENOENT, errno.ELOOP):
                 raise self._refused(path, error) from error
@@ -387,7 +387,7 @@ class _Walk:
         """The parent's descriptor when the entry is a symbolic link that is being followed, None when ".." will do."""
         if directory_fd is None or not self._options.follow_symlinks:
             return None
-        if not stat.S_ISLNK(os.stat(name, dir_fd=directory_fd, follow_symlinks=False).st_mode):
+        if not stat.S_ISLNK(platforms.lstat(name, dir_fd=directory_fd).st_mode):
             return None
         here = (entered.st_dev, entered.st_ino)
         if any((frame.before.st_dev, frame.before.st_ino) == here for frame in self._frames):
@@ -421,7 +421,7 @@ class _Walk:
         if not self._frames:
             return
         here, parent = self._cwd, self._frames[-1]
-        self._cwd = frame.return_fd if frame.return_fd is not None else os.open("..", _OPEN | os.O_DIRECTORY, dir_fd=here)
+        self._cwd = platforms.open("..", _OPEN_DIRECTORY, dir_fd=here) if frame.return_fd is None else frame.return_fd
         os.close(here)
         if not os.path.samestat(os.fstat(self._cwd), parent.before):
             raise SourceChangedError(f"the directory {self._where(frame.name)} was moved while it was read")
@@ -429,9 +429,9 @@ class _Walk:
     # --- shared -----------------------------------------------------------------------------------------------------------
 
     def _open(self, directory_fd: int | None, name: bytes, flags: int = 0) -> int:
-        nofollow = 0 if self._options.follow_symlinks or directory_fd is None else os.O_NOFOLLOW
+        nofollow = 0 if self._options.follow_symlinks or directory_fd is None else platforms.O_NOFOLLOW
         try:
-            return os.open(name, _OPEN | nofollow | flags, dir_fd=directory_fd)
+            return platforms.open(name, _OPEN | nofollow | flags, dir_fd=directory_fd)
         except OSError as error:
             if error.errno in (errno.ELOOP, errno.ENOENT, errno.ENOTDIR) and directory_fd is not None:
                 raise SourceChangedError(f"{self._where(name)} changed while it was read") from error
@@ -464,13 +464,8 @@ class _Walk:
 
 def _mode_of(entry: os.DirEntry[str], follow: bool) -> int:
     """An entry's type bits, from the listing itself where it holds them."""
-    if entry.is_symlink() and not follow:
-        return stat.S_IFLNK
-    if entry.is_file(follow_symlinks=follow):
-        return stat.S_IFREG
-    if entry.is_dir(follow_symlinks=follow):
-        return stat.S_IFDIR
-    return stat.S_IFMT(entry.stat(follow_symlinks=follow).st_mode)
+    mode = platforms.entry_mode(entry)
+    return stat.S_IFMT(entry.stat().st_mode) if follow and stat.S_ISLNK(mode) else mode
 
 
 def _is_directory(entry: os.DirEntry[str], follow: bool) -> bool:
@@ -480,7 +475,7 @@ def _is_directory(entry: os.DirEntry[str], follow: bool) -> bool:
 
 def _hides_size(fd: int, status: os.stat_result) -> bool:
     """Whether a file has bytes and a size of 0, as those of /proc do."""
-    return status.st_size == 0 and bool(os.pread(fd, 1, 0))
+    return status.st_size == 0 and bool(platforms.pread(fd, 1, 0))
 
 
 def _is_fully_read(read_bytes: int, status: os.stat_result) -> bool:
@@ -488,7 +483,7 @@ def _is_fully_read(read_bytes: int, status: os.stat_result) -> bool:
     /proc, a page in /sys.
     """
     said = status.st_size
-    return read_bytes == said or said == 0 or (status.st_blocks == 0 and read_bytes < said)
+    return read_bytes == said or said == 0 or (getattr(status, "st_blocks", None) == 0 and read_bytes < said)
 
 
 def _state(status: os.stat_result) -> tuple[int, ...]:

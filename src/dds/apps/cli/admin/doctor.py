@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from dds import __version__
-from dds.apps.cli.admin.version import LIBRARIES
+from dds.apps.cli.admin.version import LIBRARIES, OMITTED
 from dds.apps.cli.common import exits
 from dds.apps.cli.common.checks import Check, Grade, exit_code_of
 from dds.apps.cli.common.session import Session, command, printable, run_async
@@ -113,15 +113,15 @@ def check_python() -> Check:
 def check_libraries() -> Check:
     from importlib import metadata
 
-    missing = []
-    for name in LIBRARIES:
+    missing, wanted = [], [name for name in LIBRARIES if name not in OMITTED]
+    for name in wanted:
         try:
             metadata.version(name)
         except metadata.PackageNotFoundError:
             missing.append(name)
     if missing:
         return Check("versions", "fail", "missing: " + ", ".join(missing), "reinstall dds with its dependencies")
-    return Check("versions", "ok", f"dds {__version__} with " + ", ".join(f"{n} {metadata.version(n)}" for n in LIBRARIES))
+    return Check("versions", "ok", f"dds {__version__} with " + ", ".join(f"{n} {metadata.version(n)}" for n in wanted))
 
 
 def check_clock(now_unix_s: float) -> Check:

@@ -21,7 +21,7 @@ from dds.primitives.keys import SEED_BYTES, SigningKey
 from dds.protocol.connectivity import knows_too_few
 from dds.storage.homes.home import ClientConfig, Home
 from dds.storage.homes.known_nodes import load_known_nodes
-from dds.transport.dht import KEY_BYTES, ValueType
+from dds.transport.dht import KEY_BYTES, ValueType, is_installed
 from dds.wire.api import PEERS_MAX
 from dds.wire.discovery import NODE_PATH, SIGNED_RECORD_BYTES_MAX
 
@@ -115,6 +115,8 @@ async def check_quorum(network: Network, config: ClientConfig) -> list[Check]:
 
 async def check_dht(network: Network) -> Check:
     """Put a value on the DHT, and check that another node accepts it."""
+    if not is_installed():
+        return Check("dht", "ok", "not used, because OpenDHT is not installed; content is found through the provider index")
     started_s = time.monotonic()
     dht = await network.dht(DHT_TIMEOUT_S if network.answered else 0.0)
     if dht is not None and await dht.put(os.urandom(KEY_BYTES), b"dds doctor", ValueType.NODE, timeout_s=DHT_TIMEOUT_S):

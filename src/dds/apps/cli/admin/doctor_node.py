@@ -7,13 +7,13 @@ read with proofs. Nothing is changed.
 from __future__ import annotations
 
 import shutil
-import stat
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING, Any, Final
 
+from dds import platforms
 from dds.apps.cli.common.checks import OUTSIDE, PEERS, SERVES, Check, Grade
 from dds.apps.cli.common.node_home import start_hint
 from dds.apps.cli.common.session import Session, fields, run_async
@@ -102,9 +102,8 @@ def examine_node(session: Session, files: NodeHome, *, must_run: bool) -> Iterat
 
 
 def check_key_file(path: Path) -> Check:
-    mode = stat.S_IMODE(path.stat().st_mode) if path.exists() else 0o600
-    if mode & 0o077:
-        return Check("key", "fail", f"{path} is readable by other users (mode {mode:04o})", f"chmod 600 {path}")
+    if path.exists() and (exposed := platforms.exposure(path, path.stat())) is not None:
+        return Check("key", "fail", f"{path} {exposed[0]}", exposed[1])
     return Check("key", "ok", f"{path} is readable only by its owner")
 
 

@@ -15,6 +15,7 @@ from typing import Final
 
 from dds.apps.cli.admin.doctor_node import check_port
 from dds.apps.cli.common.ledger_session import with_ledger
+from dds.apps.cli.common.linux_only import require_linux
 from dds.apps.cli.common.session import Session, command_hint, run_async
 from dds.apps.cli.nodes.node_init import dialled_host, local_address
 from dds.apps.cli.nodes.node_join import Terms, join_ledger
@@ -82,6 +83,7 @@ def plan_node(session: Session, home: Home, network: str, options: NodeOptions) 
     Raises:
         InputError, ConfigError: an option is malformed, or a port is taken.
     """
+    require_linux("a node")
     before = existing_node(home)
     config = before or NodeConfig("node", network)
     if config.network != network:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import pwd
 import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -131,6 +130,8 @@ def _unit_directory(*, is_system: bool) -> Path:
 
 
 def _user() -> str:
+    import pwd
+
     try:
         return pwd.getpwuid(os.geteuid()).pw_name
     except KeyError:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import platform
+import sys
 from typing import Final
 
 import typer
@@ -12,6 +13,8 @@ from dds.apps.cli.common.session import Session, command
 from dds.primitives.lanes import KERNEL
 
 LIBRARIES: Final = ("aiohttp", "httptools", "uvloop", "opendht", "pyeclib", "zstandard", "PyNaCl", "msgspec")
+OMITTED_ON: Final = {"darwin": ("opendht", "pyeclib"), "linux": (), "win32": ("opendht", "pyeclib", "uvloop")}
+OMITTED: Final = OMITTED_ON.get(sys.platform, OMITTED_ON["darwin"])  # by the markers in pyproject.toml
 
 
 def register(app: typer.Typer) -> None:
@@ -32,12 +35,14 @@ def version(session: Session) -> None:
     extra = {"hashing": KERNEL.name}
     if session.json or session.verbose:
         from dds.content.chunking import is_fastcdc_compiled
+        from dds.erasure.reed_solomon import library
         from dds.transport.tls_records import describe
 
         extra["fastcdc"] = "compiled" if is_fastcdc_compiled() else "pure Python"
+        extra["erasure"] = library()
         extra["tls"] = describe()
     if session.verbose:
-        lines += [f"fastcdc: {extra['fastcdc']}", f"TLS: {extra['tls']}"]
+        lines += [f"erasure coding: {extra['erasure']}", f"fastcdc: {extra['fastcdc']}", f"TLS: {extra['tls']}"]
     session.result(data | extra, "\n".join(lines))
 
 
@@ -47,4 +52,4 @@ def _installed(name: str) -> str:
     try:
         return metadata.version(name)
     except metadata.PackageNotFoundError:
-        return "missing"
+        return "not used on this system" if name in OMITTED else "missing"

@@ -22,6 +22,8 @@ from contextlib import contextmanager, suppress
 from importlib.util import cache_from_source
 from typing import Any, Final
 
+from dds import platforms
+
 FILE: Final = cache_from_source(__file__) + ".generated"
 FILE_BYTES_MAX: Final = 8 << 20  # a larger cache is reset; all commands together need under half of this
 CHECKSUM_BYTES: Final = 4
@@ -114,7 +116,7 @@ def _read(path: str) -> dict[str, bytes]:
 def _write(path: str, known: dict[str, bytes]) -> None:
     data, part = marshal.dumps(known), f"{path}.{os.getpid()}"
     try:
-        with open(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644), "wb") as file:
+        with open(platforms.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644), "wb") as file:
             file.write(_checksum(data) + data)
         os.replace(part, path)
     except OSError:

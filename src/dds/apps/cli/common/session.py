@@ -10,9 +10,7 @@ from __future__ import annotations
 import dataclasses
 import inspect
 import json
-import os
 import shlex
-import signal
 import sys
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
@@ -20,8 +18,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, TypeVar
 
+from dds import platforms
 from dds.apps.cli.common import exits
 from dds.apps.cli.common.declarations import parameters_of
+from dds.apps.cli.common.linux_only import check_command
 from dds.primitives.amounts import is_decimal_size, minutes_warning, parse_rate
 from dds.primitives.amounts import parse_size as parse_size
 from dds.primitives.cid import CID, cid_text
@@ -76,7 +76,7 @@ class Session:
             print(printable_lines(text) if isinstance(text, str) else "\n".join(map(printable, text)), flush=True)
         else:
             sys.stdout.flush()
-            sys.stdout.buffer.write(os.fsencode(exact) + b"\n")
+            sys.stdout.buffer.write(platforms.fsencode(exact) + b"\n")
             sys.stdout.flush()
 
     def line(self, text: str) -> None:
@@ -147,6 +147,7 @@ class Command:
         """`outer` holds the common options given before the command's name, and `given` the explicit parameters."""
         own = dict(values)
         told = common_options(outer, own.pop("home"), own.pop("json"), own.pop("verbose"))
+        check_command(self.function)
         try:
             rate = parse_rate(own.pop("limit_rate", 0))
             if warning := minutes_warning(own.get("term") or ""):
@@ -237,8 +238,6 @@ def run_async(work: Coroutine[Any, Any, T], *, verbose: bool = False) -> T:
     """Run a coroutine to its end; SIGINT and SIGTERM cancel it, so that its clean-up is done before the process ends."""
     import asyncio
 
-    import uvloop
-
     show_log(verbose=verbose)
     terminated = False
 
@@ -251,11 +250,11 @@ def run_async(work: Coroutine[Any, Any, T], *, verbose: bool = False) -> T:
             terminated = True
             task.cancel()
 
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, on_terminate)
+        platforms.on_terminate(asyncio.get_running_loop(), on_terminate)
         return await work
 
     try:
-        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        with asyncio.Runner(loop_factory=platforms.new_event_loop) as runner:
             return runner.run(cancellable())
     except asyncio.CancelledError:
         if not terminated:

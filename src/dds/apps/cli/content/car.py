@@ -98,11 +98,12 @@ def export(
     Every block is verified. Read the file with 'dds import' or 'ipfs dag import'.
     """
     link = find_link(session, content)
-    target = None if out == STDOUT else Path(out or f"{default_name(link.cid, link.path)}.car")
-    if target is not None:
-        from dds.storage.trees.named_path import is_standard_output
+    target = None
+    if out != STDOUT:
+        from dds.storage.trees.named_path import is_standard_output, suggested_path
         from dds.storage.trees.sink import check_output
 
+        target = Path(out) if out else suggested_path(f"{default_name(link.cid, link.path)}.car")
         check_output(target, overwrite=force)
         target = None if is_standard_output(target) else target
 

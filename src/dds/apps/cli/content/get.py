@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import sys
 from dataclasses import replace
@@ -88,16 +89,16 @@ def get(
     window = parse_range(byte_range) if byte_range is not None else None
     size_max = session.size(max_size) if max_size is not None else None
     name = link.filename
-    if link.key and not (name or inner) and (out is None or out.endswith("/") or Path(out).is_dir()):
+    is_directory = (out or "").endswith(("/", os.sep))  # Path drops a trailing slash
+    if link.key and not (name or inner) and (out is None or is_directory or Path(out).is_dir()):
         name = with_client(session, lambda client: client.name_inside(root, link.key))
     name = name or default_name(root, inner)
-    target = None if out == STDOUT else Path(out or name)
-    is_directory = (out or "").endswith("/")  # Path drops a trailing slash
-    if target is not None:
-        from dds.storage.trees.named_path import as_stored, is_standard_output
+    target = None
+    if out != STDOUT:
+        from dds.storage.trees.named_path import as_stored, is_standard_output, suggested_path
         from dds.storage.trees.sink import check_output
 
-        target = Path(as_stored(str(target)))
+        target = Path(as_stored(str(Path(out) if out else suggested_path(name))))
         check_output(target, overwrite=force, into=is_directory)
         target = None if is_standard_output(target) else target
     is_into = is_directory or (target is not None and target.is_dir())

@@ -18,6 +18,7 @@ from typing import Any, Final
 
 import msgspec
 
+from dds import platforms
 from dds.apps.cli.ledgers.ledger_blocks import block_line
 from dds.apps.cli.ledgers.ledger_replay import Copy, Watch
 from dds.apps.cli.ledgers.placement_replay import LINE_BYTES_MAX, Exported, Hex
@@ -130,8 +131,8 @@ class Archive:
     def append(self, lines: Sequence[str], size: int) -> int:
         """Write after the first `size` bytes, and return the file's new size."""
         raw = "".join(line + "\n" for line in lines).encode()
-        flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
-        with disk_errors(f"writing {self.path}"), os.fdopen(os.open(self.path, flags, FILE_MODE), "r+b") as file:
+        flags = os.O_RDWR | os.O_CREAT
+        with disk_errors(f"writing {self.path}"), os.fdopen(platforms.open(self.path, flags, FILE_MODE), "r+b") as file:
             file.truncate(size)
             file.seek(size)
             file.write(raw)
