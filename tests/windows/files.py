@@ -1,0 +1,160 @@
+"""What differs on Windows and needs no network. It runs in Windows' Python, under Wine or not: python tests/windows/files.py"""
+
+# ruff: noqa: PT027 - pytest is not installed there
+
+import asyncio
+import os
+import pkgutil
+import random
+import socket
+import subprocess
+import sys
+import tempfile
+import unittest
+from contextlib import ExitStack, chdir
+from importlib import import_module
+from pathlib import Path
+
+import dds
+from dds import platforms
+from dds.content.block import Ref
+from dds.content.events import CLOSE, Data, OpenDirectory, OpenFile, Symlink
+from dds.primitives.cid import CID
+from dds.primitives.errors import DDSError, FormatError, InputError
+from dds.storage.disk.removal import remove
+from dds.storage.homes.keyfile import create_key, load_key
+from dds.storage.trees.sink import TreeWriter
+from dds.storage.trees.source import compute_cid
+from dds.transport import tls_socket
+
+REF = Ref(CID(b""))
+HANG_S = 60
+CLIENT_PACKAGES = ("dds.api.", "dds.client.", "dds.gateway.", "dds.ledger_client.", "dds.apps.cli.")
+
+
+def events(name, tree):
+    if isinstance(tree, bytes):
+        yield from (OpenFile(name, len(tree), REF), Data(tree), CLOSE)
+    elif isinstance(tree, str):
+        yield Symlink(name, tree.encode())
+    else:
+        yield OpenDirectory(name, REF)
+        for entry in tree.items():
+            yield from events(*entry)
+        yield CLOSE
+
+
+def write(tree, target, **options):
+    with TreeWriter(Path(target), **options) as writer:
+        for event in events(b"", tree):
+            writer.write(event)
+        writer.commit()
+
+
+class Files(unittest.TestCase):
+    def setUp(self):
+        self.enterContext(chdir(self.enterContext(tempfile.TemporaryDirectory())))
+
+    def refused(self, error, words, action, *arguments, **options):
+        with self.assertRaises(error) as raised:
+            action(*arguments, **options)
+        assert words in raised.exception.message, raised.exception
+
+    def test_every_module_of_the_client_loads(self):
+        for found in pkgutil.walk_packages(dds.__path__, "dds."):
+            if found.name.startswith(CLIENT_PACKAGES) and found.name != "dds.apps.cli.warm":
+                import_module(found.name)
+
+    def test_names_that_windows_would_misread_write_nothing(self):
+        os.mkdir("there")
+        outside = os.fsencode(os.path.abspath("escaped"))
+        for name in (b"..\\escaped", outside, b"C:escaped", b"a:stream", b"NUL", b"com1.txt", b"a.", b"a ", b"\xff"):
+            with self.subTest(name):
+                self.refused(InputError, "Windows cannot use", write, {b"first": b"1", name: b"x"}, "out")
+                self.refused(InputError, "Windows cannot use", write, {name: {b"f": b"x"}}, "there", overwrite=True)
+                self.refused(InputError, "Windows cannot use", write, b"x", "there", name=platforms.fsdecode(name))
+                assert (os.listdir(), os.listdir("there")) == (["there"], [])
+
+    def test_names_that_differ_only_by_case_write_nothing(self):
+        for first in (b"1", {}):
+            for second in (b"2", {}):
+                self.refused(FormatError, "exists twice", write, {b"Readme": first, b"README": second}, "out")
+        assert os.listdir() == []
+
+    def test_a_link_to_another_machine_or_drive_is_not_created(self):
+        for target in ("//localhost/share", "\\\\localhost\\share", "C:/Windows"):
+            self.refused(DDSError, "relative targets", write, {b"link": target}, "out")
+        assert os.listdir() == []
+
+    def test_a_directory_is_merged_and_a_name_in_another_case_counts_as_taken(self):
+        write({b"same": b"old", b"sub": {b"mine": b"1"}}, "out")
+        new = {b"SAME": b"new\r\n\x1a\n", b"sub": {b"more": b"2"}}
+        self.refused(InputError, "already exists", write, new, "out")
+        write(new, "out", overwrite=True, fsync=True)
+        assert Path("out/same").read_bytes() == b"new\r\n\x1a\n"
+        assert sorted(os.listdir("out/sub")) == ["mine", "more"] and len(os.listdir("out")) == 2
+
+    def test_paths_may_be_longer_than_260_characters(self):
+        write({b"d" * 100: {b"f" * 250: b"deep"}}, "out")
+        assert Path("\\\\?\\" + os.path.abspath("out"), "d" * 100, "f" * 250).read_bytes() == b"deep"
+        assert compute_cid(Path("out")) != compute_cid(Path("out", "d" * 100))
+        assert remove(Path("out")) and os.listdir() == []
+
+    def test_a_key_file_admits_only_its_owner(self):
+        key = create_key(Path("own.key"))
+        assert load_key(Path("own.key")).public == key.public
+        Path("copy.key").write_bytes(Path("own.key").read_bytes())
+        windows = import_module("dds.platforms.windows")
+        everyone = windows.c_void_p()
+        windows._security.ConvertStringSecurityDescriptorToSecurityDescriptorW(
+            "D:P(A;;FA;;;WD)", 1, windows.byref(everyone), None
+        )
+        assert windows._security.SetFileSecurityW("copy.key", 4, everyone)
+        self.refused(DDSError, "accessible to other users", load_key, Path("copy.key"))
+
+    def test_a_lock_excludes_other_processes_but_not_their_reads(self):
+        other = "import os; from dds import platforms as p; f = p.open('lock', os.O_RDWR); "
+        other += "print(p.pread(f, 9, 0)); p.lock(f, shared=True)"
+
+        def other_locks():
+            done = subprocess.run([sys.executable, "-c", other], capture_output=True, timeout=HANG_S)
+            assert b"b'ab'" in done.stdout and (done.returncode == 0 or b"BlockingIOError" in done.stderr), done
+            return done.returncode == 0
+
+        fd = platforms.open("lock", os.O_RDWR | os.O_CREAT)
+        self.addCleanup(os.close, fd)
+        platforms.pwritev(fd, [b"a", b"b"], 0)
+        platforms.lock(fd)
+        assert not other_locks()
+        platforms.lock(fd, shared=True)
+        assert other_locks()
+
+    def test_an_idle_pipe_is_not_readable_until_it_has_data_or_ends(self):
+        reading, writing = os.pipe()
+        assert not platforms.wait_readable(reading, 1)
+        os.write(writing, b"x"), os.close(writing)
+        assert platforms.wait_readable(reading, 1) and os.read(reading, 9) == b"x" and platforms.wait_readable(reading, 1)
+        os.close(reading)
+
+    def test_more_than_512_sockets_are_watched(self):
+        async def watch(stack):
+            watcher, ready = platforms.readiness(asyncio.get_running_loop()), asyncio.Queue()
+            sockets = [stack.enter_context(socket.socket(type=socket.SOCK_DGRAM)) for _ in range(600)]
+            for each in sockets:
+                each.bind(("127.0.0.1", 0))
+                watcher.add_reader(each.fileno(), lambda each=each: ready.put_nowait((each, each.recv(9))))
+            for each in random.Random(1).sample(sockets, 5):
+                sockets[0].sendto(b"x", each.getsockname())
+                assert await asyncio.wait_for(ready.get(), HANG_S) == (each, b"x")
+
+        with ExitStack() as stack:
+            asyncio.run(watch(stack))
+
+    def test_a_refused_connection_is_reported(self):
+        with socket.socket() as unused, self.assertRaises(ConnectionRefusedError):
+            unused.bind(("127.0.0.1", 0))
+            asyncio.run(asyncio.wait_for(tls_socket.connect(socket.AF_INET, unused.getsockname()), HANG_S))
+
+
+if __name__ == "__main__":
+    unittest.main()
