@@ -33,9 +33,10 @@ from tests.support.ledger.ledger_moves import (
     settle_in,
     spoil,
 )
+from tests.support.ledger.ledger_moves_locations import LIE
 from tests.support.ledger.ledger_world import EPOCH_MS, World, root_of
 
-SEEDS = (0, 1, 2, 3, 5, 15, 17)  # 5 and 15 recover from a rollback, and 17 has anchors
+SEEDS = (0, 1, 2, 3, 5, 15, 17)  # 5 and 15 recover from a rollback, 15 observes locations, and 17 has anchors
 STEPS = 1_200
 seeds = st.integers(0, 2**32 - 1)
 names = st.sampled_from(sorted(MOVES))
@@ -82,6 +83,12 @@ def test_everything_that_moves_money_happened(worlds: dict[int, World]) -> None:
     }  # fmt: skip
     assert {name: happened[name] for name in rare if happened[name] < 10} == {}
     assert min(world.watch.least_scale for world in worlds.values()) < 500_000, "emission never fell short"
+
+
+def test_locations_were_observed_and_one_lying_witness_decided_none(worlds: dict[int, World]) -> None:
+    world = worlds[15]
+    assert world.watch.happened["node-located"] > 20 and world.watch.happened["database-named"]
+    assert not [node for node in world.state.nodes() if LIE in (node.subnet, node.region) or node.subnet.startswith("net-")]
 
 
 def test_money_is_conserved_while_prices_swing_and_new_holders_are_paid_the_gap() -> None:

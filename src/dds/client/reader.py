@@ -196,19 +196,23 @@ class Reader:
         if found.partial and found.publisher == self.network.key.public and not self._catalog.refusal:
             note = await asyncio.to_thread(self._catalog.content, content)  # older releases did not record it
             await asyncio.to_thread(self._catalog.care.note_partial, content, None if note is None else note.put_ms)
-        return await self.with_term(await self._with_nines(found))
+        return await self.with_term(await self._with_risks(found))
 
-    async def _with_nines(self, stat: ContentStat) -> ContentStat:
+    async def _with_risks(self, stat: ContentStat) -> ContentStat:
+        from dds.client.read.locations import live_by_subnet, observed_locations, with_locations
         from dds.erasure.geometry import Geometry
-        from dds.ledger.records import PARAMS
+        from dds.ledger.records import PARAMS, SURVEY
         from dds.protocol.nines import stated_nines
 
-        params = None
+        params = survey = observed = None
         if not stat.findings and (ledger := self._paying_ledger()) is not None:  # a finding may mean that it is down
             with suppress(DDSError):
-                params = await ledger.find(PARAMS, b"")
+                params, survey = await ledger.find_many([(PARAMS, b""), (SURVEY, b"")])
+                observed = None if survey is None else await observed_locations(ledger, stat)
+        stat = with_locations(stat, self.network, observed, survey)
         segments = [(Geometry(each.k, max(0, each.n - each.k)), each.live) for each in stat.segments]
-        return replace(stat, nines=stated_nines(segments, params, len(self.network.storing_nodes())))
+        nodes, subnets = len(self.network.storing_nodes()), map(live_by_subnet, stat.segments)
+        return replace(stat, nines=stated_nines(segments, params, nodes, subnets))
 
     @upkeep
     async def audit(self, content: CID, *, read: bool = False, progress: Callable[[Progress], None] = silent) -> AuditResult:

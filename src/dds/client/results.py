@@ -141,6 +141,7 @@ class HolderStat:
     region: str
     operator: str
     live: bool
+    subnet: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -197,6 +198,11 @@ class ContentStat:
     nines: float | None = None  # durability over a year, from the fragments that are live now (protocol/nines.py)
     stored_until: str | None = None  # with its renewals and, for the home's own objects, its dependencies
     stored_until_ms: int | None = None
+    subnets: int = 0  # of the reachable holders
+    subnets_observed: bool = False  # by witnesses; False: as the nodes declare them
+    subnet_fragments_max: int = 0  # the most live fragments of one segment in one subnet
+    losses_after_subnet: int = 0  # `losses_survived` without the worst subnet; negative: its loss alone loses data
+    is_crowded: bool = False  # the network has the subnets to spread it further, which repair does
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,7 +29,7 @@ _FREE: Final = frozenset(
         tx.SetRenewalBudget,  # its own limit bounds what it takes later
         *(tx.Settle, tx.Redraw, tx.ReportLoss, tx.HandOver, tx.TakeUp, tx.ReportRollback, tx.ConvertAnchor),
         *(tx.RequestWithdrawal, tx.Withdraw, tx.RedeemVouchers, tx.ClaimReads, tx.StopReads, tx.RefundReads, tx.SpendEndowment),
-        *(tx.WitnessReport, tx.SubmitEvidence, tx.Heartbeat, tx.ReportRefusals, tx.AcceptRules),
+        *(tx.WitnessReport, tx.SubmitEvidence, tx.Heartbeat, tx.ReportRefusals, tx.ReportLocations, tx.AcceptRules),
         *(tx.AllowMoves, tx.AllowWidening, tx.BoostSegment, tx.ForbidMoves, tx.VoteMoves, tx.BeginMove, tx.FinishMove),
     }
 )

@@ -14,6 +14,7 @@ from typing import Any, Final, Generic, TypeVar
 import msgspec
 from msgspec.structs import astuple
 
+from dds.ledger.location_records import LocationVotes, Survey
 from dds.ledger.params import Params
 from dds.ledger.read_records import ReadFund, ReadOffers
 from dds.ledger.segment_records import *  # noqa: F403 - one import path for all records
@@ -59,7 +60,7 @@ class Node(Message, frozen=True):
     payout: bytes
     roles: tuple[str, ...]
     region: str
-    subnet: str
+    subnet: str  # declared, until witnesses observe locations (ledger/rules/locations.py)
     registered_epoch: int
     capacity_bytes: int
     promised_bytes: int = 0  # of its pending, active and draining assignments
@@ -368,13 +369,15 @@ ROLLBACKS: Final = Table(b"z", NumberOf)  # operator -> epoch of its last report
 MOVE_BUDGETS: Final = Table(b"B", MoveBudget)  # publisher
 RENEWAL_BUDGETS: Final = Table(b"R", RenewalBudget)  # publisher
 REFUSALS: Final = Table(b"J", Refusals)  # number_key of the epoch
+SURVEY: Final = Table(b"L", Survey, hot=True)  # identifier: empty
+LOCATION_VOTES: Final = Table(b"S", LocationVotes)  # number_key
 READ_FUNDS: Final = Table(b"b", ReadFund)  # read_fund_id
 READ_OFFERS: Final = Table(b"j", ReadOffers)  # segment id, or edge_subject
 
 TABLES: Final[tuple[Table[Any], ...]] = (
     CHAIN, PARAMS, ACCOUNTS, OPERATORS, NODES, STANDINGS, NUMBERS, CONTRACTS, RESERVATIONS, SEGMENTS, ENDOWMENTS, DEPOSITS,
     PAID, EPOCHS, PAGES, SPENT_EVIDENCE, UPGRADE, KNOWN_RULES,
-    RENT, EARNINGS, TRAFFIC, CONVERTED, ENDED,
+    RENT, EARNINGS, TRAFFIC, CONVERTED, ENDED, SURVEY, LOCATION_VOTES,
     ROLLBACKS, MOVE_BUDGETS, RENEWAL_BUDGETS, REFUSALS,
     ROSTERS, SEATS, EXCUSED, READ_FUNDS, READ_OFFERS,
 )  # fmt: skip

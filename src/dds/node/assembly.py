@@ -45,6 +45,7 @@ from dds.node.roles import (
     make_recovery,
     make_rendezvous,
     make_repair,
+    make_spreading,
 )
 from dds.primitives.cid import CID
 from dds.primitives.errors import FormatError
@@ -141,12 +142,14 @@ class Assembly:
             make_dialback(context),
             audits,
             None if audits is None else audits.probing(reach, config.probe_period_s),
+            None if audits is None else audits.locating(context.files.root),
             make_asking(context, audits),
             meter,
             popularity,
             collector,
             recovery,
             repair,
+            make_spreading(repair),
             *make_exit(context, repair, self._refused, keepers, recovery, own_client),
             losses,
             self._tiering(repair, collector, popularity),

@@ -262,6 +262,14 @@ def make_repair(
     return repair
 
 
+def make_spreading(repair: NodeRepair | None) -> Part | None:
+    if repair is None:
+        return None
+    from dds.node.repair.spreading import Spreader
+
+    return Spreader(repair)
+
+
 def make_own_losses(
     node: NodeContext,
     audits: NodeAudits | None,

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
 
+from dds.placement.observed import draw_observed
 from dds.placement.selection import RULES, SPARES, WEIGHT_MAX, Bend, Candidate, Draw, Regions, SpreadLimits, draw
 from dds.primitives.ids import NodeID
 from dds.primitives.money import MILLION
@@ -92,6 +93,7 @@ class Drawing:
     unvetted: frozenset[NodeID] = field(default_factory=frozenset)  # new nodes in the pool, with reduced weight
     regions: Regions | None = None  # of the whole network, if the pool is a sample
     shares_ppm: Mapping[NodeID, int] = field(default_factory=dict)  # if the pool is a sample: shares of the network's weight
+    is_observed: bool = False  # the subnets are those that witnesses have observed
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,7 +152,8 @@ def redo(drawing: Drawing) -> Draw:
         NotEnoughNodes: the pool is too small to have produced it.
     """
     rules, spares = SpreadLimits.for_loss_tolerance(drawing.loss_tolerance), max(SPARES, len(drawing.found.spares))
-    return draw(drawing.pool, drawing.n, rules, drawing.seed, spares=spares, held=drawing.held, regions=drawing.regions)
+    select = draw_observed if drawing.is_observed else draw
+    return select(drawing.pool, drawing.n, rules, drawing.seed, spares=spares, held=drawing.held, regions=drawing.regions)
 
 
 def explain(drawing: Drawing) -> Explanation:

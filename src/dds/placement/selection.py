@@ -15,6 +15,7 @@ Source: docs/spec/placement.md.
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
@@ -61,6 +62,9 @@ class SpreadLimits:
     def for_loss_tolerance(cls, m: int) -> SpreadLimits:
         return cls(per_region=max(1, m - 1), per_operator=max(1, m // 3))
 
+    def by_rule(self) -> dict[str, int]:
+        return {"subnet": self.per_subnet, "operator": self.per_operator, "region": self.per_region}
+
 
 Rules = SpreadLimits  # released name
 
@@ -76,6 +80,11 @@ class Bend:
     def describe(self, m: int) -> str:
         risk = "its loss alone loses data" if self.worst > m else f"its loss leaves {m - self.worst} more losses to survive"
         return f"too few {self.rule}s: {self.worst} fragments share one (rule: at most {self.limit}); {risk}"
+
+
+def worst_described(texts: Iterable[str], rule: str) -> int:
+    """The highest `worst` of the rule in these results of `Bend.describe`, which is all that a reservation records; or 0."""
+    return max((int(found[1]) for text in texts if (found := re.match(rf"too few {rule}s: (\d+) ", text))), default=0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,8 +131,7 @@ def draw(
             known=len(pool),
         )
     urn = _Urn(pool, _Words(seed))
-    caps = {"subnet": rules.per_subnet, "operator": rules.per_operator, "region": rules.per_region}
-    limits = {rule: _least_limit(pool, held, rule, cap, n) for rule, cap in caps.items()}
+    limits = {rule: least_limit(pool, held, rule, cap, n) for rule, cap in rules.by_rule().items()}
     regions = regions or regions_of((c.region, c.operator, weight) for c, weight in zip(pool, urn.weights, strict=True))
     aim = _even_aim(urn.everyone, regions, held, limits, n)
     hand = _evenly(n, limits, aim, held, urn) or _arrange(n, limits, held, urn)
@@ -137,7 +145,7 @@ def draw(
         while len(rest) < spares and (spare := urn.pick(fits, fitting)):
             hand.taken.add(spare.node_id)
             rest.append(spare.node_id)
-    return Draw(tuple(c.node_id for c in chosen), tuple(rest), _bends([*held, *chosen], caps), aim, region_limit)
+    return Draw(tuple(c.node_id for c in chosen), tuple(rest), bends_of([*held, *chosen], rules), aim, region_limit)
 
 
 def spares_for(n: int) -> int:
@@ -159,7 +167,7 @@ def _details(c: Candidate) -> tuple[str, str, str, int]:
     return c.region, c.operator, c.subnet, c.weight
 
 
-def _least_limit(pool: Sequence[Candidate], held: Sequence[Candidate], rule: str, cap: int, n: int) -> int:
+def least_limit(pool: Sequence[Candidate], held: Sequence[Candidate], rule: str, cap: int, n: int) -> int:
     """The least bound on this rule alone, `cap` or above, under which `n` of the pool can be chosen."""
     used = _label_counts(held, rule)
     if _holds(pool, rule, cap, used, n):
@@ -495,6 +503,7 @@ def _relax(hand: _Hand, urn: _Urn) -> None:
     urn.hold(hand.allowed(core))
 
 
-def _bends(chosen: Sequence[Candidate], caps: dict[str, int]) -> tuple[Bend, ...]:
+def bends_of(chosen: Sequence[Candidate], rules: SpreadLimits) -> tuple[Bend, ...]:
+    caps = rules.by_rule()
     worst = {rule: max(Counter(getattr(c, rule) for c in chosen).values(), default=0) for rule in caps}
     return tuple(Bend(rule, cap, worst[rule]) for rule, cap in caps.items() if worst[rule] > cap)

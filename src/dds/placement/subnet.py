@@ -1,28 +1,51 @@
 """An address's subnet, as a failure domain for placement, which puts at most one fragment of a segment in each.
 
-Providers assign an IPv4 /24 or an IPv6 /48 to one customer or rack. Non-global addresses give no label, since many unrelated
-hosts use 192.168.1.0/24. Source: docs/spec/placement.md.
+Providers assign an IPv4 /24 or an IPv6 /48 to one customer or rack. Source: docs/spec/locations.md.
 """
 
 from __future__ import annotations
 
 import ipaddress
+from collections import Counter
+from collections.abc import Sequence
 from typing import Final
 
 IPV4_PREFIX_BITS: Final = 24
 IPV6_PREFIX_BITS: Final = 48
+UNOBSERVED: Final = "not observed"  # no declared label has a space
+
+IP = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 
 def subnet_of(host: str) -> str | None:
-    """`5.9.1.7` -> `5.9.1.0-24`, `2001:db8:1::7` -> `2001.db8.1-48`; None for a host name or a local address."""
+    """The label that a node declares. None for a host name or a local address: unrelated hosts use 192.168.1.0/24."""
     try:
         address = ipaddress.ip_address(host)
     except ValueError:
         return None
-    if not address.is_global:
-        return None
-    if isinstance(address, ipaddress.IPv4Address):
-        return f"{ipaddress.ip_network((address, IPV4_PREFIX_BITS), strict=False).network_address}-{IPV4_PREFIX_BITS}"
-    network = ipaddress.ip_network((address, IPV6_PREFIX_BITS), strict=False).network_address
-    groups = network.exploded.split(":")[: IPV6_PREFIX_BITS // 16]
+    return subnet_label(address) if address.is_global else None
+
+
+def subnet_start(address: IP) -> IP:
+    """The first address of its subnet."""
+    bits = IPV4_PREFIX_BITS if isinstance(address, ipaddress.IPv4Address) else IPV6_PREFIX_BITS
+    return ipaddress.ip_network((address.packed, bits), strict=False).network_address
+
+
+def subnet_label(address: IP) -> str:
+    """`5.9.1.7` -> `5.9.1.0-24`, `2001:db8:1::7` -> `2001.db8.1-48`."""
+    start = subnet_start(address)
+    if isinstance(start, ipaddress.IPv4Address):
+        return f"{start}-{IPV4_PREFIX_BITS}"
+    groups = start.exploded.split(":")[: IPV6_PREFIX_BITS // 16]
     return ".".join(group.lstrip("0") or "0" for group in groups) + f"-{IPV6_PREFIX_BITS}"
+
+
+def counted_subnets(subnets: Sequence[str]) -> list[str]:
+    """The subnets that these nodes count in: the unobserved ones join the fullest, if any has several nodes.
+
+    As a subnet of their own they would be preferred wherever subnets are scarce, although they are probably offline.
+    """
+    sizes = Counter(each for each in subnets if each != UNOBSERVED)
+    size, fullest = max(((size, each) for each, size in sizes.items()), default=(0, UNOBSERVED))
+    return [fullest if each == UNOBSERVED and size > 1 else each for each in subnets]

@@ -66,3 +66,13 @@ def is_private_daemon(record: NodeRecord) -> bool:
 def is_public(host: str) -> bool:
     address = parse_ip(host)
     return address is not None and address.is_global
+
+
+def telling_first(addresses: Iterable[Address]) -> list[Address]:
+    """The IP addresses that say most about a node's location first: public ones, then IPv4, then by number.
+
+    Witnesses on the node's LAN or with IPv6 thus find the same one as the others.
+    """
+    parsed = [(ip, port) for host, port in addresses if (ip := parse_ip(host)) is not None and not ip.is_unspecified]
+    parsed.sort(key=lambda each: (not each[0].is_global, each[0].is_loopback, each[0].version, int(each[0]), each[1]))
+    return list(dict.fromkeys((str(ip), port) for ip, port in parsed))

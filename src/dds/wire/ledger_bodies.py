@@ -66,6 +66,7 @@ AnyBody = (
     | SubmitEvidence
     | Heartbeat
     | ReportRefusals
+    | ReportLocations
     | SetMoveBudget
     | AllowMoves
     | AllowWidening

@@ -21,6 +21,7 @@ from dds.ledger.records import (
 from dds.ledger.rules.upgrade import NEWEST
 from dds.ledger.versions import Rules
 from dds.wire import ledger as wire
+from tests.support.ledger.ledger_moves_locations import report_locations
 from tests.support.ledger.ledger_moves_money import (
     Attempt,
     accept_rules,
@@ -149,6 +150,7 @@ MOVES: Final[dict[str, tuple[Move, int]]] = {  # with how often
     "VoteMoves": (vote_moves, 1),
     "BeginMove": (begin_move, 1),
     "FinishMove": (finish_move, 1),
+    "ReportLocations": (report_locations, 3),
 }
 TIERING: Final = ("SetMoveBudget", "AllowMoves", "ForbidMoves", "VoteMoves", "BeginMove", "FinishMove")
 PATRONS: Final = ("SponsorReads", "ClaimReads", "StopReads", "RefundReads", "EndowContent")
@@ -156,6 +158,7 @@ SINCE: Final = {  # moves that are not tried under older rules
     "ReportRollback": Rules.V7,
     "RegisterHeld": Rules.V7,
     "ReviveSegment": Rules.V8,
+    "ReportLocations": Rules.V8,
     "SealStripes": Rules.V6,
     "Heartbeat": Rules.V7,
     "ConvertAnchor": Rules.V8,
@@ -168,6 +171,7 @@ ANCHORS: Final = ("ConvertAnchor",)
 RECOVERY: Final = ("ReportRollback", "RegisterHeld", "ReviveSegment")
 FOLLOWING: Final = {  # what takes several transactions before an epoch or a lease is over
     "ReportRefusals": ("ReportRefusals", "ReportRefusals"),
+    "ReportLocations": ("ReportLocations", "ReportLocations", "ReportLocations", "HandOver"),
     "RegisterHeld": ("RegisterHeld",),
     "ReviveSegment": ("ReviveSegment", "ReviveSegment", "ReviveSegment"),
     "AllowMoves": ("SetMoveBudget",),
@@ -315,10 +319,12 @@ def play(seed: int, steps: int) -> World:
 
     Every other one begins under the newest rules; the others begin under older ones and get them when two thirds are over.
     Half of them are of a ledger that was rolled back, in half of them patrons pay for single contents, and half have anchors.
+    In half of them witnesses observe locations.
     """
     rng, w = Random(seed), World(rules=NEWEST if seed % 2 else 1 + seed // 2 % (NEWEST - 1))
     w.has_anchors = bool(seed & 16)
     left_out = (*(() if seed & 4 else RECOVERY), *(() if seed & 2 else PATRONS), *(() if w.has_anchors else ANCHORS))
+    left_out += () if seed & 8 else ("ReportLocations",)
     settle_in(w, rng)
     for at in range(steps):
         if at == 2 * steps // 3:
@@ -335,7 +341,7 @@ def play_price_swings(seed: int, steps: int) -> World:
     rng, w = Random(seed), World(rules=NEWEST)
     w.has_anchors = False
     settle_in(w, rng)
-    left_out = (*RECOVERY, *PATRONS, *TIERING, *ANCHORS, "AllowWidening", "BoostSegment", "ReportRefusals")
+    left_out = (*RECOVERY, *PATRONS, *TIERING, *ANCHORS, "AllowWidening", "BoostSegment", "ReportRefusals", "ReportLocations")
     names = [name for name in MOVES if name not in left_out]
     for at in range(steps):
         if at % SWING_STEPS == 0:

@@ -32,6 +32,7 @@ from dds.ledger.records import (
 )
 from dds.ledger.rules.holding import could_have_passed
 from dds.ledger.rules.settlement import closed_before
+from dds.ledger.rules.locations import crowding_indices
 from dds.ledger.rules.standing import standing_of
 from dds.ledger.seals import seal_cost
 from dds.ledger.turns import repairer
@@ -248,12 +249,15 @@ def add_receipts(w: World, rng: Random) -> Attempt | None:
 
 
 def hand_over(w: World, rng: Random) -> Attempt | None:
-    """By a holder, its operator, or a sponsor whom a holder's last audit gives the right to."""
+    """By a holder, its operator, or a sponsor whom a holder's last audit gives the right to; by anybody in a crowded subnet."""
     for name, segment in _living_segments(w, rng) if w.state.rules >= Rules.V3 else ():
         coming = awaited(segment)
         held = [at for at, each in enumerate(segment.assignments) if each.state == Holding.ACTIVE and at not in coming]
         if not held:
             continue
+        crowding = sorted(crowding_indices(w.state, segment).intersection(held))
+        if proving := [at for at in crowding if not standing_of(w.state, segment.assignments[at].node).missed_in_row]:
+            return rng.choice(w.operators), wire.HandOver(name, proving)
         index = rng.choice(held)
         holder = segment.assignments[index]
         node, contract = node_of(w, holder.node), w.get(CONTRACTS, rng.choice(segment.sponsors).contract)

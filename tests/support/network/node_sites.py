@@ -74,6 +74,7 @@ class Site:
         self.key = site_key(number)
         self.node_id = NodeID(self.key.public)
         self.number, self.address = number, ""
+        self.host = "127.0.0.1"  # to be set before it starts
         self.roles = ["ssn"]
         self.software = "0.1.0"
         self.more_routes: Sequence[Route] = ()  # to be set before it starts
@@ -152,7 +153,7 @@ class Site:
         routes += [*self.rooms.routes(), *self.more_routes]
         routes += [] if self.meter is None else self.meter.routes()
         self._server = PeerServer(self.key, network=NETWORK, routes=[self._route(route) for route in with_read_rates(routes)])
-        self.address = format_address("127.0.0.1", await self._server.start())
+        self.address = format_address(self.host, await self._server.start(self.host))
 
     def _route(self, route: Route) -> Route:
         async def handle(request: Request) -> Response:

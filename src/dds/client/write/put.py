@@ -57,7 +57,7 @@ from dds.primitives.errors import SourceChangedError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import valid_name
 from dds.primitives.units import MIB, human_bytes
-from dds.protocol.nines import stated_nines
+from dds.protocol.nines import relaxed_subnets, stated_nines
 from dds.runtime.dates import date_text
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
 from dds.storage.fragments.manifest_order import parse_stored
@@ -435,6 +435,7 @@ class Put:
         labels = [self.network.labels(node) for node in nodes]
         m, params = self._geometry().m, None if self.desk is None else self.desk.terms.params
         shapes = [self._reused.get(key) or Geometry(max(1, len(row.holders) - m), m) for key, row in self._rows.items()]
+        subnets = (relaxed_subnets(self._notes, each.n) for each in shapes)
         return PutResult(
             content=manifest.content,
             kind=manifest.kind,
@@ -457,5 +458,5 @@ class Put:
             class_name=self.options.class_name,
             reused_stored_bytes=packer.reused_stored_bytes,
             parity=m,
-            nines=stated_nines([(each, each.n) for each in shapes], params, len(self.network.storing_nodes())),
+            nines=stated_nines([(each, each.n) for each in shapes], params, len(self.network.storing_nodes()), subnets),
         )

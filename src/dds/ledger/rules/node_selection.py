@@ -15,6 +15,7 @@ from dataclasses import replace as replace_fields
 from typing import Final
 
 from dds.ledger.faults import Refused
+from dds.ledger.rules.locations import survey_of
 from dds.ledger.rules.roster import EVERYBODY_MAX, deal, least_limit, regions_listed, shares_ppm
 from dds.ledger.rules.standing import is_vetted
 from dds.ledger.rules.weights import Screened, Wanted, candidate_of, refusal, screen
@@ -22,6 +23,7 @@ from dds.ledger.rules.witnesses import beacon_of
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
 from dds.placement.explain import Drawing, LeftOut, Reason, count_left_out
+from dds.placement.observed import draw_observed
 from dds.placement.selection import SPARES, Candidate, Draw, SpreadLimits, draw, spares_for
 from dds.primitives.errors import NotEnoughNodes
 from dds.primitives.hashing import tagged_hash
@@ -52,7 +54,8 @@ class Draws:
         explained: bool = False,
     ) -> None:
         self._state, self._wanted, self._explained = state, wanted, explained
-        self._ask_max = ask_max
+        self._ask_max, self._is_observed = ask_max, survey_of(state) is not None
+        self._select = draw_observed if self._is_observed else draw
         self._holders = frozenset((*holders, *barred))
         self._held = tuple(candidate_of(state.node(number), 1) for number in holders)
         self._drawn: Counter[int] = Counter()
@@ -63,11 +66,10 @@ class Draws:
         """Select `count` nodes; raises Refused if too few are eligible."""
         state = self._state
         seed = tagged_hash(SEED_TAG, beacon_of(state, state.epoch), identifier)
+        dealt = None
         if state.rules >= Rules.V2 and state.chain.nodes > EVERYBODY_MAX:
             dealt = self._among_dealt(count, loss_tolerance, seed)
-            if dealt is not None:
-                return dealt
-        return self._among_all(count, loss_tolerance, seed)
+        return replace_fields(dealt or self._among_all(count, loss_tolerance, seed), is_observed=self._is_observed)
 
     def count(self, numbers: Collection[int]) -> None:
         """Record selected nodes whose space is now promised; those that are full are excluded from later selections."""
@@ -91,7 +93,7 @@ class Draws:
         screened = self._everybody()
         pool, role = self._cheapest_first(screened.candidates, count, seed), self._wanted.role
         try:
-            found = draw(
+            found = self._select(
                 pool, count, SpreadLimits.for_loss_tolerance(loss_tolerance), seed, spares=self._spares(count), held=self._held
             )
         except NotEnoughNodes:
@@ -129,7 +131,7 @@ class Draws:
         for dealt in (words, words * MORE_WORDS):
             pool, unvetted = self._fitting(deal(self._state, role, tagged_hash(DEAL_TAG, seed), dealt))
             if len(pool) >= count + spares:
-                found = draw(pool, count, rules, seed, spares=spares, held=self._held, regions=regions)
+                found = self._select(pool, count, rules, seed, spares=spares, held=self._held, regions=regions)
                 if not self._bends_more_than_all(found, count):
                     drawing = Drawing(pool, (), count, loss_tolerance, seed, found, role, self._held, unvetted, regions)
                     return self._with_reasons(drawing) if self._explained else drawing

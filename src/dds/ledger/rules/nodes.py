@@ -15,10 +15,12 @@ from dds.ledger.faults import require
 from dds.ledger.money import debit
 from dds.ledger.records import ACCOUNTS, NODES, NUMBERS, OPERATORS, Account, Node, NodeStatus, NumberOf, number_key
 from dds.ledger.requirements import capacity_least
+from dds.ledger.rules.locations import survey_of
 from dds.ledger.rules.operators import require_ascending, require_free, working_operator
 from dds.ledger.rules.standing import forgive_misses
 from dds.ledger.state import State
 from dds.placement.roles import STORAGE_ROLES
+from dds.placement.subnet import UNOBSERVED
 from dds.primitives.keys import verify_tagged
 from dds.wire.discovery import ROLES
 from dds.wire.ledger import CONSENT_TAG, NODES_MAX, RegisterNode, RetireNode, SetAsk, SetRoles, Tx
@@ -112,7 +114,7 @@ def _entry(state: State, tx: Tx, number: int, body: RegisterNode) -> Node:
         payout=body.payout,
         roles=tuple(body.roles),
         region=body.region,
-        subnet=body.subnet,
+        subnet=body.subnet if survey_of(state) is None else UNOBSERVED,
         registered_epoch=state.epoch,
         capacity_bytes=body.capacity_bytes,
         ask_price=body.ask_price,

@@ -146,8 +146,7 @@ def _require_readable(segment: Segment) -> None:
 def _limits(state: State, segment: Segment, signers: int) -> tuple[dict[str, int], list[str]]:
     """The spread limits, relaxed as far as a selection would have to relax them now, and a description of each relaxation."""
     m, width = segment.loss_tolerance, len(segment.assignments)
-    rules = SpreadLimits.for_loss_tolerance(m)
-    limits = {"subnet": rules.per_subnet, "operator": rules.per_operator, "region": rules.per_region}
+    limits = SpreadLimits.for_loss_tolerance(m).by_rule()
     draws = Draws(state, Wanted(segment.role, rent.stripes_bytes(segment.stripes, 0), segment.price, 1))
     for count in (width, signers):
         try:

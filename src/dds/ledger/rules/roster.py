@@ -68,7 +68,7 @@ def _write(state: State, role: bytes, nodes: Sequence[Node], weights: Sequence[i
         state.put(ROSTERS, _page_key(role, page), Roster(sums, numbers))
     for page in range(len(totals), len(before.sums) if before else 0):
         state.delete(ROSTERS, _page_key(role, page))
-    rooms = tuple(_rooms(Counter(map(attrgetter(rule), nodes))) for rule in RULES)
+    rooms = tuple(rooms_of(Counter(map(attrgetter(rule), nodes))) for rule in RULES)
     known = regions_of((node.region, node.operator, weight) for node, weight in zip(nodes, weights, strict=True))
     heaviest = sorted(known.weights.items(), key=lambda each: (-each[1], each[0]))[:REGIONS_MAX]
     regions = tuple((name, weight, name in known.shared) for name, weight in heaviest)
@@ -79,7 +79,7 @@ def _page_key(role: bytes, page: int) -> bytes:
     return role + page.to_bytes(4, "big")
 
 
-def _rooms(sizes: Counter[str] | Counter[bytes]) -> tuple[int, ...]:
+def rooms_of(sizes: Counter[str] | Counter[bytes]) -> tuple[int, ...]:
     """How many nodes can be selected if each label may be used once, twice, ...; up to the widest segment."""
     with_so_many = Counter(sizes.values())
     labels, room, rooms = len(sizes), 0, []

@@ -3,12 +3,14 @@
 Decides who may request a successor and who may take back a lost index. A successor is selected like any holder, but never from
 the leaving operator. Until its receipt arrives, the holder is audited and paid as before; holding.py then releases it. Only one
 selection is open at a time, and the next is allowed after it expires, so nobody can repeat the selection until a favoured node
-comes up. From rules 8 on anybody may request successors for the silent holders of an endangered segment (ledger/danger.py).
+comes up. From rules 8 on anybody may request successors for the silent holders of an endangered segment (ledger/danger.py),
+and for holders that crowd a subnet (ledger/locations.py).
 Source: docs/spec/ledger.md, "Handover and repair".
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -19,6 +21,7 @@ from dds.ledger.danger import replaceable_at_once
 from dds.ledger.faults import Refused, require, require_ascending
 from dds.ledger.records import CONTRACTS, OPERATORS, Assignment, Holding, Node, NodeStatus, Segment, Successor
 from dds.ledger.rules.holding import could_have_passed, end_pending, hold, promise, touch_living
+from dds.ledger.rules.locations import crowding_indices, require_spread
 from dds.ledger.rules.losses import ask, find
 from dds.ledger.rules.operators import require_free
 from dds.ledger.rules.rates import keep
@@ -30,6 +33,7 @@ from dds.placement.explain import Drawing
 from dds.wire.ledger import HandOver, Loss, TakeUp, Tx
 
 ENDANGERED: Final = "the segment is close to its limit, and the last audit was missed"
+CROWDED: Final = "too many holders share its subnet"
 
 
 def hand_over(state: State, tx: Tx, body: HandOver) -> None:
@@ -41,21 +45,37 @@ def handed_over(state: State, tx: Tx, body: HandOver, *, explained: bool = False
     require_ascending(body.indices, "indices")
     segment = touch_living(state, body.segment_id)
     urgent = _urgent(state, segment).intersection(body.indices)
-    forced = {index: _is_forced(state, tx.sender, segment, index, is_urgent=index in urgent) for index in body.indices}
-    leaving = {state.node(segment.assignments[index].node).operator for index in body.indices if index not in urgent}
+    crowded = _crowded(state, tx.sender, segment, body.indices)
+    asked = [index for index in body.indices if index not in crowded]
+    forced = {index: _is_forced(state, tx.sender, segment, index, is_urgent=index in urgent) for index in asked}
+    leaving = {state.node(segment.assignments[index].node).operator for index in asked if index not in urgent}
     barred = {number for operator in leaving if (found := state.find(OPERATORS, operator)) for number in found.nodes}
     barred |= {segment.assignments[index].node for index in urgent}  # a lost region may have a node of every operator
+    barred |= {segment.assignments[index].node for index in crowded}
     segment, drawing, drawn = reselect(
         state, body.segment_id, segment, body.indices, leaving=body.indices, barred=barred, explained=explained
     )
-    new = [Successor(index, pending, forced[index]) for index, pending in drawn.items()]
+    new = [Successor(index, pending, forced.get(index, False)) for index, pending in drawn.items()]
     for index in body.indices:
         forced_by = ENDANGERED if index in urgent else "a sponsor wants it: the last audit was missed"
-        why = forced_by if forced[index] else "as its holder wants"
+        why = CROWDED if index in crowded else forced_by if forced[index] else "as its holder wants"
         state.emit("handing-over", node=segment.assignments[index].node, segment=body.segment_id, index=index, detail=why)
     successors = tuple(sorted([*segment.successors, *new], key=lambda each: each.index))
-    keep(state, body.segment_id, replace(segment, successors=successors))
+    segment = replace(segment, successors=successors)
+    if crowded:
+        require_spread(state, segment, crowded)
+    keep(state, body.segment_id, segment)
     return drawing
+
+
+def _crowded(state: State, sender: bytes, segment: Segment, indices: Sequence[int]) -> set[int]:
+    """The indices that the sender can move only because of their subnet. Other handovers must not need an emptier one."""
+    found = {index: state.node(segment.assignments[index].node) for index in crowding_indices(state, segment) & {*indices}}
+    return {
+        index
+        for index, node in found.items()
+        if sender not in (node.operator, node.node_id) and not standing_of(state, node.number).missed_in_row
+    }
 
 
 def _urgent(state: State, segment: Segment) -> set[int]:

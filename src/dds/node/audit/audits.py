@@ -16,6 +16,7 @@ from dds.ledger_client.client import LedgerClient
 from dds.node.audit.accepting import RulesAcceptor
 from dds.node.audit.auditor import Auditor
 from dds.node.audit.heartbeat import HeartbeatSender
+from dds.node.audit.locating import Locator
 from dds.node.audit.possession import Possession
 from dds.node.audit.probing import Prober, Reach
 from dds.node.audit.recheck import Rechecker
@@ -35,6 +36,7 @@ from dds.runtime.metrics import Registry
 from dds.runtime.workers import Worker
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.node_state.address_database import AddressDatabase
 from dds.storage.node_state.witness_log import WitnessLog
 from dds.transport.client import PeerClient
 from dds.transport.routes import Route
@@ -99,6 +101,11 @@ class NodeAudits(Part):
         """Return the prober, or None unless the node is a witness."""
         p = self._parts
         return None if self.witness is None else Prober(p.key, p.network, p.ledger, reach, period_s, p.metrics)
+
+    def locating(self, directory: Path) -> Locator | None:
+        """Return the observer of locations, or None unless the node is a witness. `directory` may have an address database."""
+        p = self._parts
+        return None if self.witness is None else Locator(p.key, p.ledger, p.learn, p.client.known, AddressDatabase(directory))
 
     def admission(self) -> Admission:
         """Return the admission control for commits."""

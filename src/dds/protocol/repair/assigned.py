@@ -8,16 +8,22 @@ Source: docs/spec/repair.md, "Repairing a segment".
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
+from msgspec import structs
+
 from dds.ledger import rent
 from dds.ledger.awaited import awaited
 from dds.ledger.danger import is_endangered, needed_shape, replaceable_at_once
+from dds.ledger.location_records import Survey
+from dds.ledger.locations import crowding
 from dds.ledger.params import Params
 from dds.ledger.records import Assignment, Holding, Node, NodeStatus, Segment, receipt_contract, room_of
 from dds.ledger.versions import Rules
+from dds.placement.subnet import UNOBSERVED
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.repair.absence import NodeEntries
 from dds.wire.ledger import stripes_hash
@@ -45,6 +51,7 @@ class Assigned:
     away: dict[int, NodeID]  # free indices that still have an offline holder
     waits_ms: dict[int, int]  # time until the holder can be replaced if it stays offline; absent: unknown
     urgent: frozenset[int] = frozenset()  # active indices for which anybody may request a successor
+    crowded: frozenset[int] = frozenset()  # the same, because too many holders share their subnet
 
     def missing(self, holdings: Claims) -> list[int]:
         """Indices that no assigned node holds, or that are to be handed over."""
@@ -93,6 +100,14 @@ def assigned_of(segment_id: SegmentID, entry: Segment, epoch: int, params: Param
     silent = replaceable_at_once(entry, {index: missed[held[index].node] for index in there}) if rules >= Rules.V8 else set()
     urgent = frozenset(index for index in silent & active.keys() if held[index].first_epoch + JUDGED_AFTER_EPOCHS <= epoch)
     return replace(known, free=frozenset(needed - known.active.keys() - known.pending.keys()), urgent=urgent)
+
+
+def crowded_of(entry: Segment, epoch: int, nodes: NodeEntries, survey: Survey | None) -> frozenset[int]:
+    """The indices to move to other subnets, once the ledger has dropped the successors that are late."""
+    entry = structs.replace(entry, successors=tuple(each for each in entry.successors if epoch < each.taker.expires_epoch))
+    subnets = defaultdict(lambda: UNOBSERVED, {number: node.subnet for number, (node, _) in nodes.items() if node})
+    standings = {index: nodes[entry.assignments[index].node][1] for index in crowding(entry, subnets, survey)}
+    return frozenset(index for index, each in standings.items() if each is None or not each.missed_in_row)
 
 
 def _held(entry: Segment) -> dict[int, Assignment]:

@@ -23,6 +23,7 @@ CONTENT_SEGMENTS_MAX: Final = 256  # of an object that is endowed, or whose read
 READ_EDGES_MAX: Final = 32  # named by one sponsor of reads
 RELEASE_EPOCHS_MAX: Final = 8766  # a year: the longest period for releasing a sponsor's money
 REFUSING_MAX: Final = 256  # nodes in one report of refusals
+SIGHTINGS_MAX: Final = 256  # nodes in one report of locations
 
 
 ID = Annotated[bytes, Meta(min_length=32, max_length=32)]

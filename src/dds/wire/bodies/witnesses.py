@@ -1,4 +1,4 @@
-"""Transactions that report audits, evidence and liveness."""
+"""Transactions that report audits, evidence, liveness and locations."""
 
 from __future__ import annotations
 
@@ -11,10 +11,12 @@ from dds.wire.bodies.base import (
     BATCH_MAX,
     ID,
     REFUSING_MAX,
+    SIGHTINGS_MAX,
     Bitmap,
     Body,
     Epoch,
     Index,
+    Label,
     NodeNumber,
 )
 from dds.wire.codec import Message
@@ -56,3 +58,16 @@ class ReportRefusals(Body, frozen=True, tag=83):
 
     epoch: Epoch
     nodes: Annotated[list[NodeNumber], Meta(min_length=1, max_length=REFUSING_MAX)]  # strictly ascending
+
+
+class Sighting(Message, frozen=True):
+    node: NodeNumber
+    subnet: Label | None  # of the address that answered; None: none did
+    region: Label | None = None  # of that subnet in the address database
+
+
+class ReportLocations(Body, frozen=True, tag=84):
+    """Rules 8: where the sender, a witness of the present epoch, has reached these nodes."""
+
+    database: Annotated[bytes, Meta(max_length=32)]  # the SHA-256 of its address database; or empty
+    sightings: Annotated[list[Sighting], Meta(max_length=SIGHTINGS_MAX)]  # strictly ascending by node

@@ -50,6 +50,10 @@ def stat(
     session.result(result, describe(result, verbose=session.verbose))
     if result.losses_survived >= 0 and any(segment.live < segment.n for segment in result.segments):
         session.say(f"to rebuild the missing fragments, run: {command_hint(f'repair {cid_text(root)}', session)}")
+    elif result.is_crowded:
+        session.say(
+            f"nodes will spread it over more subnets; to do it now, run: {command_hint(f'repair {cid_text(root)}', session)}"
+        )
 
 
 def _content_and_path(session: Session, text: str) -> tuple[CID, str]:
@@ -110,6 +114,7 @@ def describe(result: ContentStat, *, verbose: bool) -> list[str]:
             else []
         ),
         f"may lose     {_losses(result.losses_survived)}",
+        *([f"subnets      {_subnets(result)}"] if result.subnets and result.losses_survived >= 0 else []),
         *([] if result.nines is None else [f"durability   {nines_text(result.nines)}"]),
         *(["health       is that of its publisher's posts.log: see 'dds list' and 'dds repair' there"] if is_logged else []),
         *([f"sealed       {result.sealed}: each node must store a unique copy"] if result.sealed else []),
@@ -173,6 +178,19 @@ def _losses(count: int) -> str:
     return f"any {counted(count, 'more node')}" if count else "no more nodes"
 
 
+def _subnets(result: ContentStat) -> str:
+    from dds.placement.subnet import UNOBSERVED
+
+    unknown = {each.node for segment in result.segments for each in segment.holders if each.live and each.subnet == UNOBSERVED}
+    text = f"{result.subnets}, as {'witnesses observe' if result.subnets_observed else 'the nodes declare'} them"
+    text += f" ({counted(len(unknown), 'node')} not observed)" if unknown else ""
+    if result.subnet_fragments_max < 2:
+        return text
+    left = result.losses_after_subnet
+    risk = "its loss alone loses data" if left < 0 else f"after its loss, {_losses(left)} may fail"
+    return f"{text}; {result.subnet_fragments_max} fragments share one, and {risk}"
+
+
 def _segment(number: int, segment: SegmentStat) -> list[str]:
     head = (
         f"segment {number}    {id_text(segment.segment)}: any {segment.k} of {segment.n}, {segment.live} live, "
@@ -183,6 +201,7 @@ def _segment(number: int, segment: SegmentStat) -> list[str]:
         head += f", paid by {counted(segment.sponsors, 'contract')}"
     rows = [
         f"  {holder.index:>3}  {'live' if holder.live else 'lost'}  {id_text(holder.node)}  {holder.region}  {holder.operator}"
+        f"  {holder.subnet}"
         for holder in segment.holders
     ]
     return [head, *rows]

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from dds.storage.homes.home import NodeConfig
 
 JOIN_CHECKED: Final = "network join INVITATION --node"  # unlike `node join`, it checks reachability before it stakes
+OBSERVED_WITHIN_EPOCHS: Final = 2  # of its registration, if witnesses reach it
 STOPPING: Final = frozenset({"ledger", "witnesses"})  # checks whose failure stops all pay, whatever the node holds
 
 
@@ -95,7 +96,7 @@ async def read_standing(ledger: LedgerClient, config: NodeConfig, node_id: bytes
     """
     from dds.apps.cli.common.standing_text import is_leaving, seat_checks, standing_checks
     from dds.apps.cli.money.stake import price_now
-    from dds.ledger.records import CHAIN, NODES, NUMBERS, OPERATORS, PARAMS, SEATS, STANDINGS, number_key
+    from dds.ledger.records import CHAIN, NODES, NUMBERS, OPERATORS, PARAMS, SEATS, STANDINGS, SURVEY, number_key
 
     params, chain = await ledger.find(PARAMS), await ledger.find(CHAIN)
     assert params is not None
@@ -106,8 +107,8 @@ async def read_standing(ledger: LedgerClient, config: NodeConfig, node_id: bytes
         unregistered = Check("ledger", "fail", "the node is not registered on the ledger", f"dds {JOIN_CHECKED}")
         return NodeStanding(params, checks=[unregistered])
     epoch = (await ledger.head()).epoch
-    standing, operator, seat = await ledger.find_many(
-        [(STANDINGS, number_key(node.number)), (OPERATORS, node.operator), (SEATS, number_key(node.number))]
+    standing, operator, seat, survey = await ledger.find_many(
+        [(STANDINGS, number_key(node.number)), (OPERATORS, node.operator), (SEATS, number_key(node.number)), (SURVEY, b"")]
     )
     siblings = await ledger.find_many([(NODES, number_key(number)) for number in (operator.nodes if operator else ())])
     price = price_now(chain, node.roles)
@@ -118,6 +119,8 @@ async def read_standing(ledger: LedgerClient, config: NodeConfig, node_id: bytes
     alarm = witnesses.alarm(params, node.roles) or await dispute_alarm(ledger, node.number, standing, params, epoch)
     checks.append(alarm or check_witnesses(node, witnesses.seats))
     checks += [*seat_checks(node, seat, params, epoch), *check_offer(node, config)]
+    if survey is not None and not STORAGE_ROLES.isdisjoint(node.roles):
+        checks.append(check_location(node, epoch))
     return NodeStanding(params, node, standing, checks)
 
 
@@ -140,6 +143,18 @@ def check_witnesses(node: Node, committee: int) -> Check:
         return Check("witnesses", "warn", "this epoch has no witnesses; this node becomes one in the next epoch", "wait")
     text = "the network has no witness, so no proofs are checked and no node is paid"
     return Check("witnesses", "fail", text, f"dds node set {roles_words([*node.roles, 'witness'])}")
+
+
+def check_location(node: Node, epoch: int) -> Check:
+    """Report where the witnesses have observed a storage node."""
+    from dds.placement.subnet import UNOBSERVED
+
+    if node.subnet != UNOBSERVED:
+        return Check("location", "ok", f"witnesses reach it in subnet {node.subnet}; it counts in region {node.region}")
+    if epoch <= node.registered_epoch + OBSERVED_WITHIN_EPOCHS:
+        return Check("location", "ok", "witnesses will observe its subnet in the next epoch")
+    text = "most witnesses do not reach the node directly at one address, so it counts as sharing a subnet and gets less data"
+    return Check("location", "warn", text, "open its TCP port, then run: dds node set --advertise HOST:PORT")
 
 
 def check_offer(node: Node, config: NodeConfig) -> list[Check]:

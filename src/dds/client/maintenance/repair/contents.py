@@ -72,6 +72,7 @@ class _State:
     holders: tuple[NodeID, ...]
     made: int = 0
     problem: str = ""
+    crowded: int = 0
 
     @property
     def rank(self) -> tuple[int, int]:
@@ -80,7 +81,7 @@ class _State:
 
     @property
     def missing_bytes(self) -> int:
-        return (self.width - self.there) * self.share_bytes
+        return (self.width - self.there + self.crowded) * self.share_bytes
 
 
 @dataclass(slots=True)
@@ -223,11 +224,11 @@ class Repair:
     def _note(self, found: SegmentReport) -> None:
         holders = tuple(node for node in found.holders if node is not None)
         shape = found.k, found.there, found.width, found.loss_tolerance, found.share_bytes
-        self._states[found.segment_id] = _State(found.urgency, *shape, holders, len(found.made), found.problem)
+        self._states[found.segment_id] = _State(found.urgency, *shape, holders, len(found.made), found.problem, found.crowded)
 
     async def _repair(self, named: dict[SegmentID, tuple[NodeID, ...]], subjects: Sequence[_Subject]) -> None:
         """Repair degraded segments, most endangered first. Several run at once, because small ones are bound by latency."""
-        lacking = [each for each, state in self._states.items() if state.there < state.width]
+        lacking = [each for each, state in self._states.items() if state.there < state.width or state.crowded]
         lacking = [each for each in lacking if self._states[each].urgency != Urgency.HOPELESS]
         lacking.sort(key=lambda each: self._states[each].rank)
         total = sum(self._states[each].missing_bytes for each in lacking)
@@ -254,6 +255,7 @@ class Repair:
                         manifest=manifest,
                         count=count,
                         stripes=stripes,
+                        spread=True,
                     )
                 except DDSError as error:
                     self._failures[segment] = error

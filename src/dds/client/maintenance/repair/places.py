@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import os
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dds.client.discovery.network import Network
 from dds.client.maintenance.repair.holdings import Holdings
-from dds.ledger.records import CHAIN, PARAMS, SEGMENTS, UPGRADE, Upgrade
+from dds.ledger.records import CHAIN, PARAMS, SEGMENTS, SURVEY, UPGRADE, Upgrade
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.node_entries import node_entries
 from dds.placement.selection import Draw, SpreadLimits, draw
@@ -22,7 +22,7 @@ from dds.primitives.errors import LedgerRefused, UnavailableError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.repair.assigned import Assigned as Assigned
-from dds.protocol.repair.assigned import assigned_of, named_by
+from dds.protocol.repair.assigned import assigned_of, crowded_of, named_by
 from dds.wire.ledger import HandOver, Redraw
 
 NO_NODES: Final = "not-enough-nodes"
@@ -71,13 +71,14 @@ async def assigned(ledger: LedgerClient, segment_id: SegmentID) -> Assigned:
     Raises:
         UnavailableError: the segment is not paid for. RemoteError: the ledger is unreachable.
     """
-    entry, chain, params, upgrade = await ledger.find_many(
-        [(SEGMENTS, segment_id), (CHAIN, b""), (PARAMS, b""), (UPGRADE, b"")]
+    entry, chain, params, upgrade, survey = await ledger.find_many(
+        [(SEGMENTS, segment_id), (CHAIN, b""), (PARAMS, b""), (UPGRADE, b""), (SURVEY, b"")]
     )
     if entry is None or chain is None or params is None or not entry.sponsors:
         raise UnavailableError("it is no longer paid for", hint="if you have the files, store them again: dds put")
     nodes = await node_entries(ledger, named_by(entry, chain.epoch))
-    return assigned_of(segment_id, entry, chain.epoch, params, (upgrade or Upgrade()).version, nodes)
+    known = assigned_of(segment_id, entry, chain.epoch, params, (upgrade or Upgrade()).version, nodes)
+    return replace(known, crowded=crowded_of(entry, chain.epoch, nodes, survey))
 
 
 async def paid_places(
@@ -109,6 +110,11 @@ async def paid_places(
         soon = f", for at least another {duration_text(max(waiting))}" if min(waiting) > 0 else ""
         places.why = f"the ledger still lists {len(waiting)} holders that do not serve it{soon}"
     return places
+
+
+async def request_spread(network: Network, ledger: LedgerClient, known: Assigned) -> None:
+    """Have the ledger select successors in other subnets for as many crowded indices as possible. Raises as `_select`."""
+    await _select(network, ledger, HandOver, known.segment_id, sorted(known.crowded))
 
 
 async def _select(

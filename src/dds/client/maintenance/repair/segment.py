@@ -23,7 +23,7 @@ from typing import Final
 from dds.client.discovery.network import Network
 from dds.client.maintenance.repair.holdings import Holdings, Worst, keep_proven, look_at, worst_stripe
 from dds.client.maintenance.repair.new_share import NewShare, upload_of
-from dds.client.maintenance.repair.places import Assigned, Place, assigned, draw_places, paid_places
+from dds.client.maintenance.repair.places import Assigned, Place, assigned, draw_places, paid_places, request_spread
 from dds.client.maintenance.repair.rebuilder import RUN_BYTES_MAX, Rebuilder
 from dds.client.maintenance.repair.rebuilder import AtHand as AtHand
 from dds.client.transfer.restripe import StoredSegment as StoredSegment
@@ -66,6 +66,7 @@ class SegmentReport:
     encoding: bytes = field(default=b"", repr=False)  # signed
     problem: str = ""  # why it is still degraded
     failing: tuple[str, ...] = ()  # describes each of the ledger's holders that does not count, and why
+    crowded: int = 0  # fragments that could move to emptier subnets
 
     @property
     def is_whole(self) -> bool:
@@ -88,6 +89,7 @@ async def repair_segment(
     count: Callable[[int], None] = lambda sent: None,
     stripes: asyncio.Semaphore | None = None,
     damaged: int | None = None,
+    spread: bool = False,
 ) -> SegmentReport:
     """Check a segment and rebuild every missing fragment.
 
@@ -100,13 +102,15 @@ async def repair_segment(
         count: called with the byte count of each upload.
         stripes: a `stripe_room` shared with other repairs.
         damaged: an index that the repairer holds itself and needs rebuilt.
+        spread: also move fragments out of crowded subnets, once none is missing.
     Raises:
         NotFoundError: no node has the encoding record. UnavailableError: the segment is not paid for.
         RemoteError: the ledger is unreachable.
     """
     one = _SegmentRepair(network, ledger, segment_id, named, encoding, manifest, at_hand, count, stripes or stripe_room())
     await one.look(damaged)
-    return await one.repair()
+    found = await one.repair()
+    return await one.spread() if spread and found.is_whole and found.crowded else found
 
 
 async def repair_for_put(network: Network, ledger: LedgerClient, segment_id: SegmentID) -> int:
@@ -184,6 +188,13 @@ class _SegmentRepair:
                 self._problem = "; ".join(sorted({share.problem for share in shares if share.problem})) or self._problem
         return self.result()
 
+    async def spread(self) -> SegmentReport:
+        """Rebuild the fragments that crowd a subnet on successors. Their holders keep them until then."""
+        assert self.ledger is not None and self._assigned is not None, "only the ledger calls fragments crowded"
+        await request_spread(self.network, self.ledger, await assigned(self.ledger, self.segment_id))
+        self._assigned = await assigned(self.ledger, self.segment_id)
+        return await self.repair()
+
     async def look(self, damaged: int | None = None) -> None:
         named = list(self.named)
         if self.ledger is not None:
@@ -239,6 +250,7 @@ class _SegmentRepair:
             encoding=self._holdings.encoding,
             problem=problem if missing else "",
             failing=self._failing(missing),
+            crowded=0 if self._assigned is None else len(self._assigned.crowded),
         )
 
     def _failing(self, missing: Sequence[int]) -> tuple[str, ...]:

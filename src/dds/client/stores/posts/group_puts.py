@@ -41,7 +41,7 @@ from dds.primitives.errors import DDSError, InputError, LimitError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.money import apportion
 from dds.primitives.units import MIB
-from dds.protocol.nines import stated_nines
+from dds.protocol.nines import relaxed_subnets, stated_nines
 from dds.runtime.grouping import Grouping, Seat
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog
@@ -178,7 +178,7 @@ class GroupPuts:
         async def publish(member: _Member) -> PutResult | DDSError:
             """An object that is listed already, or lies in other segments, gets a manifest of its own."""
             if (manifest := published.get(member.source.key)) is not None:
-                return self._result(manifest, desk)
+                return self._result(manifest, desk, packed.notes)
             try:
                 async with room:
                     single = self._storing.new_put(replace(member.put.options, dedup=HOME))
@@ -199,10 +199,10 @@ class GroupPuts:
             outcomes.append(result)
         return outcomes
 
-    def _result(self, manifest: Manifest, payment: PutPayment) -> PutResult:
+    def _result(self, manifest: Manifest, payment: PutPayment, notes: Sequence[str]) -> PutResult:
         holders, m = manifest.body.segments[0].holders, payment.geometry.m
         regions, operators = zip(*map(self._network.labels, holders), strict=True)
-        shape = Geometry(len(holders) - m, m)
+        shape, subnets = Geometry(len(holders) - m, m), [relaxed_subnets(notes, len(holders))]
         return PutResult(
             content=manifest.content,
             kind=manifest.kind,
@@ -222,7 +222,7 @@ class GroupPuts:
             losses_survived=m if manifest.class_name == SMALL_CLASS else None,
             class_name=manifest.class_name,
             parity=m,
-            nines=stated_nines([(shape, shape.n)], payment.terms.params, len(self._network.storing_nodes())),
+            nines=stated_nines([(shape, shape.n)], payment.terms.params, len(self._network.storing_nodes()), subnets),
         )
 
 

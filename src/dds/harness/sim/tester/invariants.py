@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from ipaddress import ip_address
 from typing import Final
 
 from dds.engines.embedded import EmbeddedEngine
@@ -17,7 +18,8 @@ from dds.ledger.audit_money import check_state
 from dds.ledger.events import Event
 from dds.ledger.records import NODES, RESERVATIONS, SEGMENTS, STANDINGS, Holding, Node, number_key
 from dds.ledger.rules.holding import AWAY
-from dds.ledger.rules.succession import ENDANGERED
+from dds.ledger.rules.succession import CROWDED, ENDANGERED
+from dds.placement.subnet import UNOBSERVED, subnet_label
 from dds.storage.homes.keyfile import load_or_create_key
 from dds.wire.codec import decode
 
@@ -78,6 +80,10 @@ class Invariants:
             self._selected(event)
         elif event.name == "handing-over" and event.detail == ENDANGERED:
             self._hurried(event)
+        elif event.name == "handing-over" and event.detail == CROWDED:
+            self._world.history.counts["ledger: moved out of a subnet"] += 1
+        elif event.name == "node-located":
+            self._located(event.node)
         elif event.name in ("segment-reencoded", "segment-moved"):
             segment = self._replica.find(SEGMENTS, event.segment)
             if segment is not None and any(each.state != Holding.ACTIVE for each in segment.assignments):
@@ -91,6 +97,12 @@ class Invariants:
     def _host(self, number: int) -> Host:
         node_id = self._node(number).node_id
         return next(each for each in self._world.nodes if load_or_create_key(each.home.node.key_file).public == node_id)
+
+    def _located(self, number: int) -> None:
+        host, subnet = self._host(number), self._node(number).subnet
+        own = {subnet_label(ip_address(ip)) for ip, each in self._world.network.machines.items() if each is host.machine}
+        if subnet not in {*own, UNOBSERVED}:
+            raise Violation(f"{host.name} is located in subnet {subnet}, where it has no address")
 
     def _slashed(self, event: Event) -> None:
         host, now_s = self._host(event.node), self._world.scheduler.now_s
@@ -123,13 +135,15 @@ class Invariants:
         self._forfeits[place] -= amount
 
     def _selected(self, event: Event) -> None:
-        """Check a selection: no exiting node, and no more per region than the rules allow, unless the event records an
+        """Check a selection: no exiting node, and no more per subnet or region than the rules allow, unless the event records an
         exception.
         """
         reservation = self._replica.find(RESERVATIONS, event.evidence) if event.name == "reserved" else None
         chosen = [event.node] if event.name == "redrawn" else () if reservation is None else reservation.chosen
         if leaving := self._leaving.intersection(chosen):
             raise Violation(f"node {min(leaving)}, which leaves, is selected")
+        if "too few subnets" not in event.detail and len({self._node(number).subnet for number in chosen}) < len(chosen):
+            raise Violation("several nodes of one subnet are selected, and the publisher is not told")
         if reservation is not None and chosen and "too few regions" not in event.detail:
             worst = max(Counter(self._node(number).region for number in chosen).values())
             if worst > max(1, reservation.loss_tolerance - 1):

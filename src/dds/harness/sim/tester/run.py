@@ -28,6 +28,7 @@ from dds.harness.sim.tester.objects import Objects
 from dds.harness.sim.tester.quotes import Quotes
 from dds.harness.sim.tester.reading import Reading
 from dds.harness.sim.tester.sites import Sites
+from dds.harness.sim.tester.subnets import Subnets
 from dds.harness.sim.tester.unattended import Unattended
 from dds.harness.sim.tester.users import Users, require
 from dds.harness.sim.tester.world import World
@@ -44,7 +45,7 @@ Step = Callable[[], Coroutine[Any, Any, None]]
 FEATURES: Final = ("objects", "posts", "sites", "bucket", "daemon")
 FAULTS: Final = (
     "outages", "links", "bad-nodes", "node-disks", "departures", "homes", "reverts", "growth", "money", "time",
-    "ledger-restore", "expiry", "crowds",
+    "ledger-restore", "expiry", "crowds", "subnets",
 )  # fmt: skip
 NODES: Final = {3: 30, 4: 30, 5: 12, 6: 8, 8: 12, 11: 4, 17: 3, 34: 1, 26: 1, 38: 1}  # initial network size -> its weight
 DISTANCES_S: Final = (0.001, 0.02, 0.1, 0.25)  # between regions, one way
@@ -207,6 +208,7 @@ class Run:
         has_bucket = "bucket" in features
         growth = partial(self._growth, objects, buckets if has_bucket else None)
         crowd = Crowds(self._users, objects, faults, changes).gather
+        rack = Subnets(self._users, faults).crowd
         by_kind: dict[str, Sequence[Step]] = {
             "outages": (faults.outage, self._outage_and_reading),
             "links": (faults.ledger_outage, faults.resets, faults.home_offline, faults.delays),
@@ -221,6 +223,7 @@ class Run:
             "ledger-restore": (faults.ledger_restored,),
             "expiry": (),
             "crowds": (crowd,),
+            "subnets": (rack,),
         }
         kinds = self._options.faults or random.sample(FAULTS, random.choice((1, 2, 2, 3)))
         self._is_mixed, self._expires = len(kinds) > 1, "expiry" in kinds
@@ -241,7 +244,7 @@ class Run:
             changes.prices,
             faults.ledger_restored,
         )
-        stories = changes.grow_unattended, crowd
+        stories = changes.grow_unattended, crowd, rack
         self._alone, self._once = (*self._alone, *stories), (*self._once, *stories)
         weights = [each for table in (upkeep, *(by_feature[name] for name in features)) for each in table.items()]
         self._world.history.note(f"features: {', '.join(features)}; faults: {', '.join(kinds)}")

@@ -1,0 +1,65 @@
+"""Adds the holders' locations to `stat`: those on the ledger once witnesses observe them, and otherwise the declared ones.
+
+Source: docs/spec/locations.md, "What users are told".
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import replace
+
+from dds.client.discovery.network import Network
+from dds.client.results import ContentStat, HolderStat, SegmentStat
+from dds.ledger.location_records import Survey
+from dds.ledger.locations import beyond_limit, subnet_limit
+from dds.ledger.records import NODES, NUMBERS, number_key
+from dds.ledger_client.watch import LedgerPort
+from dds.placement.roles import storage_role
+from dds.placement.subnet import UNOBSERVED, counted_subnets
+from dds.primitives.ids import NodeID
+
+Locations = dict[NodeID, tuple[str, str]]  # region and subnet
+
+
+async def observed_locations(ledger: LedgerPort, stat: ContentStat) -> Locations:
+    """Raises DDSError if the ledger is unreachable."""
+    nodes = _holders(stat)
+    numbers = await ledger.find_many([(NUMBERS, node) for node in nodes]) if nodes else []
+    keys = [(NODES, number_key(each.number)) for each in numbers if each is not None]
+    entries = await ledger.find_many(keys) if keys else []
+    return {NodeID(each.node_id): (each.region, each.subnet) for each in entries if each is not None}
+
+
+def with_locations(stat: ContentStat, network: Network, observed: Locations | None, survey: Survey | None) -> ContentStat:
+    declared = {each.node_id: (each.region, each.subnet) for each in network.places(_holders(stat))}
+    known = declared if observed is None else observed
+
+    def located(holder: HolderStat) -> HolderStat:
+        region, subnet = known.get(holder.node, (holder.region, UNOBSERVED))
+        return replace(holder, region=region, subnet=subnet)
+
+    def is_crowded(segment: SegmentStat) -> bool:
+        limit = subnet_limit(survey, storage_role(stat.class_name), segment.n)
+        return bool(beyond_limit([each.subnet for each in segment.holders], limit))
+
+    segments = [replace(each, holders=list(map(located, each.holders))) for each in stat.segments]
+    live = [holder for each in segments for holder in each.holders if holder.live]
+    fullest = [max(live_by_subnet(each).values(), default=0) for each in segments]
+    return replace(
+        stat,
+        segments=segments,
+        regions=len({each.region for each in live}),
+        subnets=len(set(counted_subnets([each.subnet for each in live]))),
+        subnets_observed=observed is not None,
+        subnet_fragments_max=max(fullest, default=0),
+        losses_after_subnet=min((each.live - hit - each.k for each, hit in zip(segments, fullest, strict=True)), default=0),
+        is_crowded=observed is not None and not stat.room and any(map(is_crowded, segments)),
+    )
+
+
+def live_by_subnet(segment: SegmentStat) -> Counter[str]:
+    return Counter(counted_subnets([each.subnet for each in segment.holders if each.live]))
+
+
+def _holders(stat: ContentStat) -> list[NodeID]:
+    return sorted({holder.node for each in stat.segments for holder in each.holders})
