@@ -185,6 +185,7 @@ class ClientSession(ContentWriter):
         last recorded terms if the ledger is unreachable.
         """
         from dds.client.maintenance.compaction.usage import with_sizes
+        from dds.client.read.locations import concentration_notes
         from dds.client.stores.posts.listing import with_posts
 
         notes = await self.refresh_catalog(to_list=True)
@@ -198,6 +199,8 @@ class ClientSession(ContentWriter):
         found = await asyncio.to_thread(with_posts, found, self._catalog, self.network.now_ms())
         if catalog_mode(self._home).is_on and (pending := await self.catalog_sync.pending()):
             notes.append(f"the catalog on the network lacks {counted(pending, 'change')} of this home; run: dds catalog sync")
+        if health and seen.terms.books is not None and (ledger := self._paying_ledger()) is not None:
+            notes += await concentration_notes(ledger, seen.terms.books.segments.values())
         return replace(found, notes=[*notes, *found.notes])
 
     async def look(self, *, health: bool = True) -> Seen:

@@ -31,8 +31,8 @@ from dds.ledger.records import (
     room_of,
 )
 from dds.ledger.rules.holding import could_have_passed
-from dds.ledger.rules.settlement import closed_before
 from dds.ledger.rules.locations import crowding_indices
+from dds.ledger.rules.settlement import closed_before
 from dds.ledger.rules.standing import standing_of
 from dds.ledger.seals import seal_cost
 from dds.ledger.turns import repairer

@@ -1,4 +1,4 @@
-"""Adds the holders' locations to `stat`: those on the ledger once witnesses observe them, and otherwise the declared ones.
+"""The holders' locations in `stat` and `list`: the ledger's once witnesses observe them, and otherwise the declared ones.
 
 Source: docs/spec/locations.md, "What users are told".
 """
@@ -6,17 +6,20 @@ Source: docs/spec/locations.md, "What users are told".
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable
 from dataclasses import replace
 
 from dds.client.discovery.network import Network
 from dds.client.results import ContentStat, HolderStat, SegmentStat
 from dds.ledger.location_records import Survey
-from dds.ledger.locations import beyond_limit, subnet_limit
-from dds.ledger.records import NODES, NUMBERS, number_key
+from dds.ledger.locations import beyond_limit, coming_holders, subnet_limit
+from dds.ledger.records import NODES, NUMBERS, SURVEY, Segment, number_key
 from dds.ledger_client.watch import LedgerPort
 from dds.placement.roles import storage_role
 from dds.placement.subnet import UNOBSERVED, counted_subnets
+from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID
+from dds.primitives.text import counted
 
 Locations = dict[NodeID, tuple[str, str]]  # region and subnet
 
@@ -59,6 +62,22 @@ def with_locations(stat: ContentStat, network: Network, observed: Locations | No
 
 def live_by_subnet(segment: SegmentStat) -> Counter[str]:
     return Counter(counted_subnets([each.subnet for each in segment.holders if each.live]))
+
+
+async def concentration_notes(ledger: LedgerPort, segments: Iterable[Segment | None]) -> list[str]:
+    """Warn if the loss of one observed subnet would destroy any of these. Nothing if the ledger is unreachable."""
+    held = [(each, coming_holders(each).values()) for each in segments if each is not None and each.sponsors]
+    numbers = sorted({number for _, holders in held for number in holders})
+    try:
+        if not numbers or (await ledger.find_many([(SURVEY, b"")]))[0] is None:
+            return []
+        entries = await ledger.find_many([(NODES, number_key(number)) for number in numbers])
+    except DDSError:
+        return []
+    subnets = {number: UNOBSERVED if each is None else each.subnet for number, each in zip(numbers, entries, strict=True)}
+    count = sum(bool(beyond_limit([subnets[n] for n in holders], max(1, each.loss_tolerance))) for each, holders in held)
+    text = f"the loss of one subnet would destroy {count:,} of your {counted(len(held), 'segment')}"
+    return [f"{text}; nodes spread them if the network has other subnets. See: dds stat NAME"] if count else []
 
 
 def _holders(stat: ContentStat) -> list[NodeID]:

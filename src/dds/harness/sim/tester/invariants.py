@@ -135,8 +135,8 @@ class Invariants:
         self._forfeits[place] -= amount
 
     def _selected(self, event: Event) -> None:
-        """Check a selection: no exiting node, and no more per subnet or region than the rules allow, unless the event records an
-        exception.
+        """Check a selection: no exiting node, and no more per subnet or region than the rules allow, unless the event
+        records an exception.
         """
         reservation = self._replica.find(RESERVATIONS, event.evidence) if event.name == "reserved" else None
         chosen = [event.node] if event.name == "redrawn" else () if reservation is None else reservation.chosen

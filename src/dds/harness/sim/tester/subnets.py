@@ -27,11 +27,9 @@ class Subnets:
         self._users, self._faults, self._world, self._random = users, faults, users.world, users.random
 
     async def crowd(self) -> None:
-        world, user = self._world, self._users.all[0]
-        is_calm = not self._faults.ever_struck
-        put = await world.dds(
-            user.homes[0], "put", self._users.write({"": self._random.randbytes(100_000)}, "file"), "--segment"
-        )
+        world, is_calm = self._world, not self._faults.ever_struck
+        file = self._users.write({"": self._random.randbytes(100_000)}, "file")
+        put = await world.dds(world.founder, "put", file, "--class", "custom", "-k", 2, "-m", 2, "--yes")
         await world.pass_epochs(self._random.choice((0, 2)))  # so that some move before they are first observed
         moved = self._random.sample(world.nodes, self._random.randint(2, max(2, len(world.nodes) // 2)))
         world.history.note(f"{', '.join(host.name for host in moved)}: now in subnet {RACK_LABEL}")
@@ -40,9 +38,9 @@ class Subnets:
         await world.pass_epochs(NOTICED_EPOCHS)
         if put.ok:
             content = put.results[0]["content"]
-            await self._check(user.homes[0], content, ids, is_calm=is_calm)
-            await world.dds(user.homes[0], "repair", content)
-            await self._check(user.homes[0], content, ids, is_calm=is_calm, is_repaired=True)
+            await self._check(content, ids, is_calm=is_calm)
+            await world.dds(world.founder, "repair", content)
+            await self._check(content, ids, is_calm=is_calm, is_repaired=True)
         self._faults.later(self._let_nodes_spread)
 
     def _move(self, host: Host) -> str:
@@ -52,8 +50,8 @@ class Subnets:
         write_node_config(files.config_file, replace(load_node_config(files.config_file), advertised=(f"{ip}:{PORT}",)))
         return id_text(load_key(files.key_file).public)
 
-    async def _check(self, home: Host, content: str, moved: set[str], *, is_calm: bool, is_repaired: bool = False) -> None:
-        answer = await self._world.dds(home, "stat", content)
+    async def _check(self, content: str, moved: set[str], *, is_calm: bool, is_repaired: bool = False) -> None:
+        answer = await self._world.dds(self._world.founder, "stat", content)
         if not (answer.ok and is_calm and answer.results[0]["subnets_observed"]):
             return
         self._world.history.counts["locations checked"] += 1
