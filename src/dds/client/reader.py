@@ -199,17 +199,16 @@ class Reader:
         return await self.with_term(await self._with_risks(found))
 
     async def _with_risks(self, stat: ContentStat) -> ContentStat:
-        from dds.client.read.locations import live_by_subnet, observed_locations, with_locations
+        from dds.client.read.locations import live_by_subnet, with_declared, with_observed
         from dds.erasure.geometry import Geometry
         from dds.ledger.records import PARAMS, SURVEY
         from dds.protocol.nines import stated_nines
 
-        params = survey = observed = None
+        params, stat = None, with_declared(stat, self.network)
         if not stat.findings and (ledger := self._paying_ledger()) is not None:  # a finding may mean that it is down
             with suppress(DDSError):
                 params, survey = await ledger.find_many([(PARAMS, b""), (SURVEY, b"")])
-                observed = None if survey is None else await observed_locations(ledger, stat)
-        stat = with_locations(stat, self.network, observed, survey)
+                stat = stat if survey is None else await with_observed(stat, self.network, ledger, survey)
         segments = [(Geometry(each.k, max(0, each.n - each.k)), each.live) for each in stat.segments]
         nodes, subnets = len(self.network.storing_nodes()), map(live_by_subnet, stat.segments)
         return replace(stat, nines=stated_nines(segments, params, nodes, subnets))

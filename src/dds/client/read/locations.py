@@ -14,6 +14,8 @@ from dds.client.results import ContentStat, HolderStat, SegmentStat
 from dds.ledger.location_records import Survey
 from dds.ledger.locations import beyond_limit, coming_holders, subnet_limit
 from dds.ledger.records import NODES, NUMBERS, SURVEY, Segment, number_key
+from dds.ledger_client.client import LedgerClient
+from dds.ledger_client.registered_nodes import assigned_holders
 from dds.ledger_client.watch import LedgerPort
 from dds.placement.roles import storage_role
 from dds.placement.subnet import UNOBSERVED, counted_subnets
@@ -24,8 +26,33 @@ from dds.primitives.text import counted
 Locations = dict[NodeID, tuple[str, str]]  # region and subnet
 
 
-async def observed_locations(ledger: LedgerPort, stat: ContentStat) -> Locations:
+async def with_observed(stat: ContentStat, network: Network, ledger: LedgerClient, survey: Survey) -> ContentStat:
     """Raises DDSError if the ledger is unreachable."""
+
+    def is_crowded(segment: SegmentStat) -> bool:
+        limit = subnet_limit(survey, storage_role(stat.class_name), segment.n)
+        return not stat.room and bool(beyond_limit([each.subnet for each in segment.holders], limit))
+
+    stat = _with_locations(stat, await _locations(ledger, stat))
+    if any(map(is_crowded, stat.segments)):
+        segments = [await _with_successors(each, network, ledger) if is_crowded(each) else each for each in stat.segments]
+        stat = replace(stat, segments=segments)
+        stat = _with_locations(stat, await _locations(ledger, stat))
+    return replace(stat, subnets_observed=True, is_crowded=any(map(is_crowded, stat.segments)))
+
+
+def with_declared(stat: ContentStat, network: Network) -> ContentStat:
+    return _with_locations(stat, {each.node_id: (each.region, each.subnet) for each in network.places(_holders(stat))})
+
+
+async def _with_successors(segment: SegmentStat, network: Network, ledger: LedgerClient) -> SegmentStat:
+    """Holders that were replaced for their subnet still answer for some hours, so name those that the ledger has now."""
+    now = dict(await assigned_holders(ledger, segment.segment))
+    moved = {index: HolderStat(index, node, *network.labels(node), True) for index, node in now.items()}
+    return replace(segment, holders=[moved.get(each.index, each) if each.live else each for each in segment.holders])
+
+
+async def _locations(ledger: LedgerPort, stat: ContentStat) -> Locations:
     nodes = _holders(stat)
     numbers = await ledger.find_many([(NUMBERS, node) for node in nodes]) if nodes else []
     keys = [(NODES, number_key(each.number)) for each in numbers if each is not None]
@@ -33,17 +60,10 @@ async def observed_locations(ledger: LedgerPort, stat: ContentStat) -> Locations
     return {NodeID(each.node_id): (each.region, each.subnet) for each in entries if each is not None}
 
 
-def with_locations(stat: ContentStat, network: Network, observed: Locations | None, survey: Survey | None) -> ContentStat:
-    declared = {each.node_id: (each.region, each.subnet) for each in network.places(_holders(stat))}
-    known = declared if observed is None else observed
-
+def _with_locations(stat: ContentStat, known: Locations) -> ContentStat:
     def located(holder: HolderStat) -> HolderStat:
         region, subnet = known.get(holder.node, (holder.region, UNOBSERVED))
         return replace(holder, region=region, subnet=subnet)
-
-    def is_crowded(segment: SegmentStat) -> bool:
-        limit = subnet_limit(survey, storage_role(stat.class_name), segment.n)
-        return bool(beyond_limit([each.subnet for each in segment.holders], limit))
 
     segments = [replace(each, holders=list(map(located, each.holders))) for each in stat.segments]
     live = [holder for each in segments for holder in each.holders if holder.live]
@@ -53,10 +73,8 @@ def with_locations(stat: ContentStat, network: Network, observed: Locations | No
         segments=segments,
         regions=len({each.region for each in live}),
         subnets=len(set(counted_subnets([each.subnet for each in live]))),
-        subnets_observed=observed is not None,
         subnet_fragments_max=max(fullest, default=0),
         losses_after_subnet=min((each.live - hit - each.k for each, hit in zip(segments, fullest, strict=True)), default=0),
-        is_crowded=observed is not None and not stat.room and any(map(is_crowded, segments)),
     )
 
 
