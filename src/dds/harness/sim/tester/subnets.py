@@ -16,7 +16,7 @@ from dds.protocol.locating import PERIOD_EPOCHS
 from dds.storage.homes.home import load_node_config, write_node_config
 from dds.storage.homes.keyfile import load_key
 
-RACK: Final = "198.19.0"  # reserved for tests (RFC 2544), and never dialled
+RACK: Final = "198.18.0"  # below all other addresses, so it counts although a bootstrap node still answers at its old one
 RACK_LABEL: Final = f"{RACK}.0-24"
 ANNOUNCED_S: Final = 30.0  # until peers know a new address
 NOTICED_EPOCHS: Final = 3  # the next epoch's committee dials, and the one after it counts the subnets
