@@ -11,7 +11,6 @@ from ssl import SSLContext
 
 from dds.primitives.ids import NodeID
 from dds.protocol.addresses import Address, parse_ip, telling_first
-from dds.runtime.tasks import gather_all
 from dds.transport.dialling import AddressBook, Dialler
 from dds.transport.limits import ClientLimits
 from dds.transport.tls import client_context
@@ -32,7 +31,7 @@ class AddressFinder:
 
         They are tried in turn: in a race, callers in different places would find different ones.
         """
-        resolved = [each for found in await gather_all([self._resolve(each) for each in addresses]) for each in found]
+        resolved = [each for found in await asyncio.gather(*map(self._resolve, addresses)) for each in found]
         book = AddressBook(self._limits)
         for address in telling_first(resolved)[: self._limits.addresses_per_peer_max]:
             book.learn(node, [address])
