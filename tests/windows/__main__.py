@@ -152,8 +152,10 @@ def get(content: str) -> None:
 def serve(content: str, address: str) -> None:
     token, opener = windows("gateway", "token").decode().strip(), urllib.request.build_opener(urllib.request.ProxyHandler({}))
     words = ["wine", str(PROGRAM), "--json", "gateway", "run", "--port", "0"]
-    gateway = subprocess.Popen(words, env=VARIABLES, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE)  # it ends with Wine
-    url = f"http://127.0.0.1:{json.loads(gateway.stdout.readline())['port']}"
+    pipes: Any = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)  # Wine passes on no other kind reliably
+    gateway = subprocess.Popen(words, env=VARIABLES, **pipes)  # it ends with Wine
+    assert (started := gateway.stdout.readline()), gateway.stderr.read()
+    url = f"http://127.0.0.1:{json.loads(started)['port']}"
 
     def ask(method: str, path: str, body: bytes | None = None) -> bytes:
         request = urllib.request.Request(url + path, body, {"Authorization": f"Bearer {token}"}, method=method)
