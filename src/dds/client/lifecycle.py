@@ -11,7 +11,7 @@ from dds.client.discovery.network import Network
 from dds.client.maintenance.compaction.compaction import AFTER_REMOVAL_BYTES_MAX, Compaction
 from dds.client.objects.adoption import Adoption, find_adopted
 from dds.client.objects.dependencies import Dependencies
-from dds.client.objects.home_terms import all_contents, load_terms
+from dds.client.objects.home_terms import all_contents, contents_beside, load_terms
 from dds.client.objects.recovery import Recovering, RecoveryResult
 from dds.client.objects.removal import Removal, RemovalPlan
 from dds.client.objects.renewal import Renewal, RenewalOffer, RenewalResult
@@ -112,7 +112,7 @@ class Lifecycle:
     ) -> RemovalPlan:
         chosen, ledger = await asyncio.to_thread(self._own, contents), self._ledger
         async with using_segments(self._catalog):
-            notes = await asyncio.to_thread(all_contents, self._catalog)
+            notes = await asyncio.to_thread(contents_beside, self._catalog, contents)
             found = await load_terms(self.network, self._catalog, ledger, notes, wanted=contents)
             plan = await Removal(ledger, self.network.key, self._catalog, found, chosen, confirm).run(self.network.now_ms())
         await give_up(self._home, self.network, put_again)

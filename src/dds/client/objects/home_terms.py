@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import chain, islice
 from typing import Final
 
 from dds.client.discovery.network import Network
@@ -63,6 +64,26 @@ def all_contents(catalog: Catalog) -> list[ContentNote]:
         page = catalog.contents(after=page[-1], limit=CONTENTS_PER_PAGE, with_own=True)
         found = found + page
     return found
+
+
+def contents_near(catalog: Catalog, segments: Collection[SegmentID]) -> list[ContentNote]:
+    """Return the objects that need or may need these segments. Loading all terms of a large home takes minutes."""
+    users, unknown = catalog.terms.users(segments)
+    return _newest_first(catalog, {*unknown, *chain(*users.values())})
+
+
+def contents_beside(catalog: Catalog, contents: Collection[CID]) -> list[ContentNote]:
+    """Return these objects and enough others to tell which of their segments are shared: one for each, and any that may be."""
+    needs = catalog.terms.needs(chosen := set(contents))
+    if len(needs) < len(chosen):
+        return all_contents(catalog)
+    users, unknown = catalog.terms.users({segment for each in needs.values() for segment in each})
+    others = (islice((each for each in sharing if each not in chosen), 1) for sharing in users.values())
+    return _newest_first(catalog, {*chosen, *unknown, *chain(*others)})
+
+
+def _newest_first(catalog: Catalog, contents: Collection[CID]) -> list[ContentNote]:
+    return sorted(filter(None, map(catalog.content, sorted(contents))), key=lambda note: -note.put_ms)
 
 
 # -- the stripes that objects need ------------------------------------------------------------------------------------------

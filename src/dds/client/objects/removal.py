@@ -49,7 +49,7 @@ class RemovalPlan:
 
 @dataclass(slots=True)
 class Removal:
-    """One removal. Call `run` once. `found`: the current state of all the home's objects. `chosen`: those to remove."""
+    """One removal. Call `run` once. `found`: the state of `chosen` and of the objects that may share with them."""
 
     ledger: LedgerClient | None
     key: SigningKey

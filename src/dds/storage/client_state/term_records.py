@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import sqlite3
 import struct
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import partial
@@ -191,6 +191,25 @@ class TermRecords:
         )
         rows = self._run("looking up the segments of objects", lambda: self._db.rows_of(query, "contents.cid", only))
         return {CID(cid): unpack_needs(packed) for cid, packed in rows}
+
+    def users(self, segments: Collection[SegmentID]) -> tuple[dict[SegmentID, list[CID]], list[CID]]:
+        """Return the objects that need each of these segments, and the objects whose needs are not recorded."""
+        query = (
+            "SELECT contents.cid, segments FROM contents LEFT JOIN needs ON needs.cid = contents.cid "  # noqa: S608 - no foreign text
+            f"AND needs.put_ms = contents.put_ms AND needs.moved_ms = {_MOVED}"
+        )
+
+        def look() -> tuple[dict[SegmentID, list[CID]], list[CID]]:
+            users, unknown = {segment: list[CID]() for segment in segments}, list[CID]()
+            for cid, packed in self._db.execute(query):
+                if packed is None:
+                    unknown.append(cid)
+                for segment, *_ in _NEED.iter_unpack(packed or b""):
+                    if segment in users:
+                        users[segment].append(cid)
+            return users, unknown
+
+        return self._run("looking up the objects in segments", look)
 
     def segments_beside(self, segment: SegmentID) -> list[SegmentID]:
         """List the segments of the newest object that needs this one, rotated to start with it. This is only a hint."""

@@ -19,7 +19,7 @@ from dds.client.discovery.holders import find_addresses
 from dds.client.discovery.network import Network
 from dds.client.maintenance.compaction.repack import Repacked, Repacking, changed
 from dds.client.maintenance.compaction.usage import Job, plan_jobs, survey
-from dds.client.objects.home_terms import MANIFESTS_PATIENCE_S, HomeTerms, all_contents, load_terms
+from dds.client.objects.home_terms import MANIFESTS_PATIENCE_S, HomeTerms, all_contents, contents_near, load_terms
 from dds.client.objects.removal import end_rent, needed_segments, sponsorships
 from dds.client.objects.segment_lock import changing_segments, only_compaction
 from dds.client.payment.books import find_all, read_books
@@ -45,6 +45,7 @@ from dds.wire.annotations import Purpose
 from dds.wire.manifest import INLINE_BODY_BYTES_MAX, Manifest
 
 AFTER_REMOVAL_BYTES_MAX: Final = 64 * MIB  # copied while the user waits for a removal
+NEAR_OBJECTS_MAX: Final = 4000  # examined after a removal; the daemon examines all
 DAEMON_BYTES_MAX: Final = GIB  # copied per round: within the nodes' default free allowance
 UNLIMITED_BYTES: Final = 1 << 62
 LOCK_WAIT_S: Final = 30.0  # for puts that started during the copy
@@ -97,14 +98,23 @@ class Compaction:
 
     # -- planning ---------------------------------------------------------------------------------------------------------
 
-    async def _read_terms(self) -> HomeTerms:
-        notes = await asyncio.to_thread(all_contents, self.catalog)
-        return await load_terms(self.network, self.catalog, self.ledger, notes)
+    async def _read_terms(self, near: Collection[SegmentID] | None) -> HomeTerms:
+        """Of all objects, or of those that may need these segments."""
+        catalog = self.catalog
+        notes = await asyncio.to_thread(lambda: all_contents(catalog) if near is None else contents_near(catalog, near))
+        return await load_terms(self.network, catalog, self.ledger, notes)
+
+    def _around(self, near: Collection[SegmentID]) -> set[SegmentID]:
+        """Return all segments of the objects that need these. Those with the fewest objects come first, up to a limit."""
+        objects = set[CID]()
+        for users in sorted(self.catalog.terms.users(sorted(near))[0].values(), key=len):
+            if len(objects) < NEAR_OBJECTS_MAX:
+                objects.update(users)
+        return {segment for needs in self.catalog.terms.needs(sorted(objects)).values() for segment in needs}
 
     async def _jobs(self, near: Collection[SegmentID] | None) -> tuple[HomeTerms, list[Job]]:
-        found, only = await self._read_terms(), None
-        if near is not None:
-            only = {segment for needs in found.needs.values() if any(each in near for each in needs) for segment in needs}
+        only = None if near is None else await asyncio.to_thread(self._around, near)
+        found = await self._read_terms(only)
         seen = await survey(self.network, self.catalog, found, MANIFESTS_PATIENCE_S, only)
         jobs = await asyncio.to_thread(plan_jobs, found, seen, self.bytes_max)
         checked: set[SegmentID] = set()
@@ -212,7 +222,8 @@ class Compaction:
         old, new = ([_paid_end(books, each, job.contract) for each in side] for side in (sources, repacked.stored))
 
         def is_same() -> bool:
-            needs, pending = self.catalog.terms.needs(), set(self.catalog.compaction.switching())
+            needs = self.catalog.terms.needs([each.content for each in repacked.switches])
+            pending = set(self.catalog.compaction.switching())
             return all(
                 each.content not in pending
                 and needs.get(each.content) == each.before
@@ -228,7 +239,9 @@ class Compaction:
         pending = await asyncio.to_thread(self.catalog.compaction.switching)
         if not pending:
             return True
-        needs, retiring = await asyncio.to_thread(lambda: (self.catalog.terms.needs(), self.catalog.compaction.retiring()))
+        needs, retiring = await asyncio.to_thread(
+            lambda: (self.catalog.terms.needs(pending), self.catalog.compaction.retiring())
+        )
         segments = [segment for cid in pending for segment in needs.get(cid, ())]
         books = await read_books(self.ledger, self.network.key.public, segments, self.network.now_ms)
         holders, published = await self._holders(books, segments), []
@@ -276,7 +289,8 @@ class Compaction:
         """End the rent of the journal's segments that no object needs, and return their number."""
         journal, now_ms = self.catalog.compaction, self.network.now_ms()
         async with changing_segments(self.catalog, LOCK_WAIT_S):
-            retiring, needed = await asyncio.to_thread(journal.retiring), self._needed(await self._read_terms())
+            retiring = await asyncio.to_thread(journal.retiring)
+            needed = self._needed(await self._read_terms(retiring))
             unused = retiring.keys() - needed
             books = await read_books(self.ledger, self.network.key.public, unused, self.network.now_ms)
             claimed = await self._claimed(books, {segment for segment, _ in sponsorships(books, unused)})  # may be new

@@ -77,13 +77,13 @@ class CatalogSync:
         """Count the changes that only this home has."""
         return len(await asyncio.to_thread(self._notes.pending))
 
-    async def pull(self) -> None:
-        """Merge what other homes have written. Writes nothing to the network.
+    async def pull(self, *, is_patient: bool = False) -> None:
+        """Merge what other homes have written. Writes nothing to the network. `is_patient`: wait for the home as `sync` does.
 
         Raises:
             UnavailableError: it cannot be read now, or the home is busy. FormatError. ConfigError: the home is read-only.
         """
-        async with self._locked(READ_LOCK_WAIT_S):
+        async with self._locked(LOCK_WAIT_S if is_patient else READ_LOCK_WAIT_S):
             await self._pull()
 
     async def glimpse(self) -> None:

@@ -247,7 +247,7 @@ class Posts:
                 )
                 raise NotFoundError("the log of small objects has expired", hint=hint) from None
             if is_synced:
-                await self._sync.pull()  # another home may have been interrupted before it emptied the log
+                await self._sync.pull(is_patient=True)  # another home may have been interrupted before it emptied the log
             records, given_up = found.records, [gap for gap in found.gaps if gives_up(gap, found.silent)]
             gaps = [gap for gap in found.gaps if gap not in given_up]
             posts = [each for each in self.log.posts_in(records) if each.content not in without]
