@@ -34,6 +34,7 @@ class Village:
     def __init__(self, root: Path, cleanup: ExitStack) -> None:
         self._root, self._cleanup = root, cleanup
         self.pages = {path.stem: Page(path) for path in GUIDES.glob("*.md")}
+        del self.pages["build-an-app"]  # `make clients` follows it
 
     def machine(self, name: str, **words: str) -> Machine:
         (port,) = free_ports(1)
@@ -82,7 +83,7 @@ def hand_over(name: str, source: Machine, target: Machine) -> None:
 def found_a_network(village: Village) -> tuple[Machine, Machine, list[Machine]]:
     page, founder = village.pages["found-a-network"], village.machine("founder")
     founder.words["network create village"] = f"network create village --ledger-port {free_ports(1)[0]}"
-    page.follow(founder, "Create the network")
+    page.follow(founder, "Create the network", "Give readers a link")
     assert len(list(founder.directory.glob(".config/systemd/user/dds-village-*.service"))) == 2
     gifts = invitations(page.step(founder, "Add nodes"))
     second, third, fourth = (village.machine(f"node-{number}", INVITATION=gift) for number, gift in enumerate(gifts, 2))
@@ -111,7 +112,7 @@ def publish(village: Village, founder: Machine) -> Machine:
     assert "First post\n" in shown and "<h1>" in shown and "My site" not in shown
     assert (laptop.directory / "copy/index.html").read_text() == "<h1>My site</h1>\n"
     assert (laptop.directory / "album-copy/note.txt").read_text() == "For friends only\n"
-    assert "the catalog is synchronized" in shown
+    assert "the catalog is synchronized" in shown and "link for readers: https://example.net/ipns/k51" in shown
     assert laptop.variables["NEW"] in listed(laptop) and laptop.variables["ID"] not in listed(laptop)
     laptop.words["CONTENTID"] = laptop.variables["NEW"]
     return laptop

@@ -19,7 +19,8 @@ READ_ONLY = """
     export, get, key link, key list, ledger checkpoint, ledger export, ledger status, ledger verify, list, ls, market asks,
     market price, market quote, node earnings, node status, node usage, placement explain, plan, policy check, policy explain,
     policy show, s3 key list, s3 key show, s3 list, site history, site list, stake show, stat, tier log, tier status, top,
-    verify-evidence, version, wallet list, wallet show, node workers, daemon workers
+    verify-evidence, version, wallet list, wallet show, node workers, daemon workers,
+    gateway users
 """
 LEFT_OUT = {
     "it starts or stops processes, which the tester does itself on the same code": """
@@ -27,10 +28,9 @@ LEFT_OUT = {
         devnet outage, devnet pause, devnet resume, devnet start, devnet up""",
     "it writes settings and keys on its own machine only": """
         cache clear, gateway reader, gateway refuse, gateway token, ledger init, ledger invite, ledger prepare, node init,
-        policy init, wallet grant, wallet new""",
+        network gateways, policy init, wallet grant, wallet new""",
     "it needs real sockets; the tester founds its network from a genesis, and nodes stake with `node join`": """
         network create, network invite, network join""",
-    "it serves HTTP, and stores through the same client as `put`": "gateway run",
     "it needs a replicated ledger or an archive host, and the tester has one embedded ledger": """
         ledger archive, ledger join, ledger restore""",
     "it gives up a promise on purpose": "catalog off, node refuse, node rollback",
@@ -78,6 +78,11 @@ def test_a_seed_keeps_every_promise_and_replays_exactly():
 def test_what_has_expired_is_revived_when_its_owner_returns():
     done = sim("--seed", "1", "--nodes", "5", "--fault", "expiry", "--feature", "objects")
     assert done.returncode == exits.OK and "revivals" in done.stdout, done.stdout + done.stderr
+
+
+def test_uploads_outlast_their_gateways():
+    done = sim("--seed", "1", "--nodes", "4", "--fault", "homes", "--feature", "uploads")
+    assert done.returncode == exits.OK and "blobs read back" in done.stdout, done.stdout + done.stderr
 
 
 @pytest.mark.parametrize("wrong", [["--runs", "0"], ["--seed", "-1"], ["--seed", "x"], ["--feature", "mail"]])

@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from dds.client.stores.posts.routing import PostRouting
     from dds.client.write.class_choice import Explanation
     from dds.client.write.importing import CarSources, ImportedRoot
+    from dds.client.write.put import Blocks
     from dds.client.write.storing import Storing
     from dds.wire.rooms import Room
 
@@ -221,6 +222,11 @@ class ContentWriter(Reader):
         Otherwise returns None, and the caller uses `put`.
         """
         return await self.posting.put_bytes(name, data, options, confirm) if "posting" in vars(self) else None
+
+    async def put_small(self, name: str, block: Blocks, size: int, options: PutOptions) -> PutResult:
+        """Put an object of one block under any name, through the log of posts if possible, without a quote. Raises as `put`."""
+        posted = await self.posting.put_block(name, block, size, options, accept, may_pay=True)
+        return posted or self._changed(await self.storing.put_blocks(name, block, size, options))
 
     async def put_anchor(self, name: str, room: Room, options: PutOptions) -> PutResult:
         """For `heads.keep`. Raises as `put`."""

@@ -33,11 +33,11 @@ _BY_KIND: Final = (  # the first match wins
 
 
 class Refusal(Exception):
-    """An error response that ends a request."""
+    """An error response that ends a request. `wait_s`: when to try again, if that is known."""
 
-    def __init__(self, status: int, message: str, hint: str = "") -> None:
+    def __init__(self, status: int, message: str, hint: str = "", wait_s: int = 0) -> None:
         super().__init__(message)
-        self.status, self.message, self.hint = status, message, hint
+        self.status, self.message, self.hint, self.wait_s = status, message, hint, wait_s
 
     @property
     def is_passing(self) -> bool:

@@ -55,7 +55,7 @@ async def _file(asked: GatewayRequest, opened: OpenedContent, found: Found, name
     if opened.kind == "symlink":
         return Answer(200, made | {"Content-Type": "inode/symlink"}, opened.target, len(opened.target))
     called, wanted = asked.filename or name.decode("utf-8", "replace"), asked.wanted
-    type_ = await _type_of(opened, called)
+    type_ = await media_type(opened, called)
     if wanted.form is Form.JSON and type_.endswith("json"):
         type_ = TYPES[Form.JSON]
     elif wanted.is_named and wanted.form is not Form.PLAIN:  # Accept alone is disregarded, as other web servers do
@@ -69,7 +69,7 @@ async def _file(asked: GatewayRequest, opened: OpenedContent, found: Found, name
     return part_of(asked, made, opened.size, lambda start, stop: opened.read_range(start, stop))
 
 
-async def _type_of(opened: OpenedContent, name: str) -> str:
+async def media_type(opened: OpenedContent, name: str) -> str:
     """Determine the media type from the name, or else from the first bytes."""
     type_ = type_by_name(name)
     if type_ is not None and not type_.startswith("text/"):

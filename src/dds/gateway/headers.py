@@ -26,8 +26,15 @@ CORS: Final = {
     "Access-Control-Allow-Methods": "GET, HEAD, OPTIONS",
     "Access-Control-Allow-Headers": "Content-Type, If-Match, If-None-Match, If-Range, Range, User-Agent, X-Requested-With",
     "Access-Control-Expose-Headers": (
-        "Accept-Ranges, Content-Length, Content-Range, ETag, X-Chunked-Output, X-Ipfs-Path, X-Ipfs-Roots, X-Stream-Output"
+        "Accept-Ranges, Content-Length, Content-Range, ETag, Retry-After, X-Chunked-Output, X-Ipfs-Path, X-Ipfs-Roots, "
+        "X-Reason, X-Stream-Output"
     ),
+}
+# Users' writes are signed and use no cookies, so pages of any origin may send those too.
+WRITING_CORS: Final = CORS | {
+    "Access-Control-Allow-Methods": "GET, HEAD, PUT, DELETE, OPTIONS",
+    "Access-Control-Allow-Headers": "Authorization, *",
+    "Access-Control-Max-Age": "86400",
 }
 # Every request header that selects a response. Host is listed because nginx's default cache key leaves it out.
 COMMON: Final = {**CORS, "Vary": "Accept, Host, Service-Worker, X-Forwarded-Host, X-Forwarded-Proto"}

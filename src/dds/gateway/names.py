@@ -38,7 +38,9 @@ class Pointer(NamedTuple):
 
 
 class Names:
-    """`directory` holds the operator's files. `dns` looks up a DNSLink, and `heads` a key's record on the network."""
+    """`directory` holds the operator's files. `dns` looks up a DNSLink, and `heads` a key's record on the network.
+    `denied` tells whether a name is on a denylist.
+    """
 
     def __init__(
         self,
@@ -46,7 +48,9 @@ class Names:
         dns: Callable[[str], Awaitable[Pointer | None]] | None = None,
         clock_ms: Callable[[], int] = wall_clock_ms,
         heads: Callable[[str], Awaitable[Record | None]] | None = None,
+        denied: Callable[[str], bool] = lambda name: False,
     ) -> None:
+        self._denied = denied
         self._directory, self._dns, self._clock_ms, self._heads = directory, dns, clock_ms, heads
 
     async def place(self, named: Named) -> Place:
@@ -81,7 +85,7 @@ class Names:
         Raises:
             Refusal: there is no such record or, with status 503, the lookup failed.
         """
-        name = key_text(key)
+        self.check_served(name := key_text(key))
         raw = self._read(name + RECORD_ENDING) or self._read(peer_text(key) + RECORD_ENDING)
         try:
             record = await self._head(name) if raw is None else open_record(key, raw)
@@ -91,6 +95,10 @@ class Names:
         if left_ms <= 0:
             raise Refusal(502, f"the record of {name} has expired", "this gateway's operator can supply a newer one")
         return replace(record, ttl_s=min(record.ttl_s or USUAL_TTL_S, left_ms // 1000, TTL_S_MAX))
+
+    def check_served(self, name: str) -> None:
+        if self._denied(name):
+            raise Refusal(410, f"this gateway does not serve {name}")
 
     async def _head(self, name: str) -> Record:
         if self._heads is None or ed25519_public(name) is None:
@@ -107,6 +115,7 @@ class Names:
         if (key := read_key(name)) is not None:
             record = await self.record(key)
             return Pointer(record.path, record.ttl_s)
+        self.check_served(name)
         if (pointer := await self.link(name)) is not None:
             return pointer
         if self._dns is None:

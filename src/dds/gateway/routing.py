@@ -21,6 +21,7 @@ from libipld import decode_multibase
 from dds.gateway import headers
 from dds.gateway.address import fields_of, split_host
 from dds.gateway.errors import Refusal
+from dds.gateway.feeds import Feeds
 from dds.gateway.formats import TYPES, Form
 from dds.gateway.interfaces import Contents, Refused
 from dds.gateway.names import Names
@@ -28,12 +29,14 @@ from dds.gateway.record_answer import record_answer
 from dds.gateway.walk import Reading, Step
 from dds.primitives.errors import DDSError, FormatError, InputError
 from dds.primitives.foreign_cid import CID_TEXT_CHARS_MAX, linked_cid, read_spelled_cid
-from dds.primitives.ipns_names import peer_text, read_key
+from dds.primitives.ipns_names import ed25519_public, key_text, peer_text, read_key
 from dds.runtime.proxies import Origin
 
 LOOK_S: Final = 20.0  # to fetch an object's first block
 FOUND_S: Final = 300  # how long a response may be cached
 ABSENT_S: Final = 15
+WAIT_S: Final = 30  # for a name's next record, unless the reader says otherwise
+NAMES_PATH: Final = "/routing/v1/ipns/"
 PROTOCOL: Final = "transport-ipfs-gateway-http"
 NDJSON: Final = "application/x-ndjson"
 _PORTS: Final = {"http": "80", "https": "443"}
@@ -43,14 +46,18 @@ _HOST: Final = re.compile(r"[a-z0-9._-]{1,253}")
 class Routing:
     """A route handler. `peer`: the gateway's peer ID as a multihash. It signs nothing: clients verify each block."""
 
-    def __init__(self, contents: Contents, refused: Refused, names: Names, peer: bytes) -> None:
-        self._contents, self._refused, self._names, self._peer = contents, refused, names, peer
+    def __init__(self, contents: Contents, refused: Refused, names: Names, peer: bytes, feeds: Feeds | None = None) -> None:
+        self._contents, self._refused, self._names, self._peer, self._feeds = contents, refused, names, peer, feeds
 
     async def __call__(self, request: web.BaseRequest, origin: Origin) -> web.StreamResponse:
         if request.method == "OPTIONS":
-            return web.Response(status=204, headers=headers.CORS)
+            return web.Response(status=204, headers=headers.WRITING_CORS)
+        if request.method == "PUT" and self._feeds is not None and request.path.startswith(NAMES_PATH):
+            self._names.check_served(key_text(key := _key(request.path.removeprefix(NAMES_PATH))))
+            await self._feeds.put(request, key)
+            return web.Response(headers=headers.COMMON)
         if request.method not in ("GET", "HEAD"):
-            raise Refusal(501, "this gateway does not accept announcements or records")
+            raise Refusal(501, "this gateway does not accept announcements")
         match request.path.split("/")[2:]:
             case ["v1", "providers", text]:
                 return self._listed(request, origin, "Providers", is_found=await self._has(text))
@@ -91,17 +98,21 @@ class Routing:
         return web.Response(body=json.dumps({what: records}).encode(), headers=made, content_type=TYPES[Form.JSON])
 
     async def _record(self, request: web.BaseRequest, name: str) -> web.Response:
-        _key(name)
+        key, fields = _key(name), fields_of(request.rel_url.raw_query_string)
         type_, accept = TYPES[Form.IPNS_RECORD], request.headers.get("Accept", "")
         if type_ not in accept and "*/*" not in accept:
             raise Refusal(406, "IPNS records are available in one format only", f"send Accept: {type_}")
+        fresh = {"Cache-Control": "no-store"} if "after" in fields else {}
+        if fresh and self._feeds is not None and ed25519_public(name) is not None:
+            self._names.check_served(key_text(key))
+            await self._feeds.wait(key_text(key), _number(fields["after"]), _number(fields.get("wait", str(WAIT_S))))
         try:
             found = await record_answer(self._names, name, request.headers.get("If-None-Match", ""))
         except Refusal as refusal:  # any other content type means "no record"
             if refusal.status == HTTPStatus.SERVICE_UNAVAILABLE:  # the lookup failed, so a record may exist
                 raise
-            return web.Response(text=refusal.message + "\n", headers=_headers(ABSENT_S))
-        return web.Response(status=found.status, body=found.body, headers=_headers(FOUND_S) | found.headers)
+            return web.Response(text=refusal.message + "\n", headers=_headers(ABSENT_S) | fresh)
+        return web.Response(status=found.status, body=found.body, headers=_headers(FOUND_S) | found.headers | fresh)
 
 
 def _key(text: str) -> bytes:
@@ -109,6 +120,12 @@ def _key(text: str) -> bytes:
     if key is None:
         raise Refusal(422, f"not a key name: {text[:80]!r}", "key names look like 12D3Koo... or k51...")
     return key
+
+
+def _number(text: str) -> int:
+    if not re.fullmatch(r"-1|[0-9]{1,20}", text):
+        raise Refusal(400, "after and wait must be whole numbers", "use after=-1 to wait for a name's first record")
+    return int(text)
 
 
 def _headers(keep_s: int) -> dict[str, str]:

@@ -30,6 +30,9 @@ from dds.gateway.address import (
     split_host,
 )
 from dds.gateway.answers import answer
+from dds.gateway.blobs import BLOB_PATH, Blobs
+from dds.gateway.blossom import Blossom
+from dds.gateway.deny_rules import DenyRules
 from dds.gateway.errors import RETRY_AFTER_S, Refusal, refusal_of
 from dds.gateway.formats import Form, read_form
 from dds.gateway.interfaces import Contents, Refused, RouteHandler, nothing_refused
@@ -55,6 +58,7 @@ UNSENT_BYTES_MAX: Final = 64 * KIB  # kernel buffer per reader under load; the d
 ANSWER_S: Final = 120.0  # until the first byte
 STALLED_S: Final = 60.0  # before a client that reads nothing is disconnected
 HOSTS_KEPT_MAX: Final = 64
+REASON_CHARS_MAX: Final = 300  # in the header X-Reason, which Blossom clients show
 SPECIAL: Final = ("Range", "If-Match", "If-None-Match", "Cache-Control", "Service-Worker")  # these bypass the response cache
 CHECKED: Final = (Form.RAW, Form.CAR, Form.IPNS_RECORD)  # verified by programs; no browser executes them
 DOMAINS: Final = ("localhost",)  # browsers resolve all its subdomains to this machine
@@ -73,7 +77,7 @@ class Times:
 class Gateway:
     """`domains`: names under which each object has its own origin. `doors`: other routes, by the first component of the path;
     they are never served in an object's origin. `names`: resolves /ipns/. `revision`: changes whenever the answers of `refused`
-    do.
+    do. `blobs` and `blossom` read and delete at /SHA256. `rules`: returns the shared denylists, for their paths.
     """
 
     def __init__(
@@ -89,7 +93,11 @@ class Gateway:
         times: Times | None = None,
         requests_max: int = REQUESTS_MAX,
         streams_max: int = STREAMS_MAX,
+        blobs: Blobs | None = None,
+        blossom: Blossom | None = None,
+        rules: Callable[[], DenyRules] = DenyRules,
     ) -> None:
+        self._blobs, self._blossom, self._rules = blobs, blossom, rules
         self._contents, self._refused, self._revision, self._kept = contents, refused, revision, ResponseCache()
         self._domains, self._times, self._requests_max = tuple(domains), times or Times(), requests_max
         self._streams_max, self._routes = streams_max, doors or {}
@@ -110,6 +118,8 @@ class Gateway:
             origin = await self._origin(request)
             site = await self._site(origin.host)
             route = self._routes.get(request.path[1:].partition("/")[0])
+            if self._blobs is not None and BLOB_PATH.fullmatch(request.path):
+                route = self._blob
             if route is not None and not site and not is_of_content(origin.host, self._domains):
                 return await route(request, origin)
             if request.method == "OPTIONS":
@@ -134,6 +144,24 @@ class Gateway:
         if isinstance(found, Redirect):
             caching = {"Cache-Control": found.cache_control} if found.cache_control else {}
             return web.Response(status=found.status, headers={**headers.COMMON, **caching, "Location": found.location})
+        return await self._send(request, found)
+
+    async def _blob(self, request: web.BaseRequest, origin: Origin) -> web.StreamResponse:
+        named, is_head = BLOB_PATH.fullmatch(request.path), request.method == "HEAD"
+        assert named is not None and self._blobs is not None
+        if request.method == "OPTIONS":
+            return web.Response(status=204, headers=headers.WRITING_CORS)
+        if request.method == "DELETE" and self._blossom is not None:
+            return await self._blossom.delete(request, origin, named["digest"].lower())
+        if request.method != "GET" and not is_head:
+            raise Refusal(405, "this gateway is read-only" if self._blossom is None else "send a blob with PUT /upload")
+        if "Service-Worker" in request.headers:
+            raise Refusal(400, "service workers are not allowed on the shared origin")
+        wanted = {name.lower(): _header(request, name) for name in request.headers}
+        async with asyncio.timeout(self._times.answer_s):
+            found = await self._blobs.answer(named["digest"].lower(), named["ending"] or "", wanted, is_head=is_head)
+            if not is_head:
+                await self._begin(found)
         return await self._send(request, found)
 
     async def _origin(self, request: web.BaseRequest) -> Origin:
@@ -167,6 +195,7 @@ class Gateway:
         form = read_form(fields, _header(request, "Accept")).form
         place = self._address(target, origin, site, form)
         if isinstance(place, Named):
+            _check_path(self._rules().denies_name(place.name, place.names))
             if form is Form.IPNS_RECORD and not place.names:
                 return await record_answer(self._names, place.name, known.get("If-None-Match", ""), fields.get("filename", ""))
             place = await self._names.place(place)
@@ -175,19 +204,26 @@ class Gateway:
             return Answer(200, dict(assets.PAGE_HEADERS), page, len(page))
         if isinstance(place, Redirect):
             return place
+        _check_path(self._rules().denies(place.root, (*place.base, *place.names)))
         if known.get("Service-Worker") == "script" and not place.is_isolated:
             raise Refusal(400, "service workers are not allowed on the shared origin", "open the site at its subdomain")
         wanted = {name.lower(): _header(request, name) for name in known}
         asked = GatewayRequest(place, query, wanted, is_head=request.method == "HEAD", is_in_crowd=self._under_way > CROWD)
         async with contextlib.AsyncExitStack() as stack:
             found = await answer(asked, self._contents, self._refused, stack)
-            if isinstance(found, Answer) and not isinstance(found.body, bytes) and not asked.is_head:
-                if found.size is not None and found.size <= SMALL_BYTES_MAX:
-                    async with contextlib.aclosing(found.body) as pieces:
-                        found.body = b"".join([piece async for piece in pieces])
-                else:
-                    found.body = await _prefetched(found.body if found.span is None else self._files.pieces(found.span))
+            if isinstance(found, Answer) and not asked.is_head:
+                await self._begin(found)
         return found
+
+    async def _begin(self, found: Answer) -> None:
+        """Fetch a small body, or the first piece of a large one."""
+        if isinstance(found.body, bytes):
+            return
+        if found.size is not None and found.size <= SMALL_BYTES_MAX:
+            async with contextlib.aclosing(found.body) as pieces:
+                found.body = b"".join([piece async for piece in pieces])
+        else:
+            found.body = await _prefetched(found.body if found.span is None else self._files.pieces(found.span))
 
     async def _send(self, request: web.BaseRequest, found: Answer) -> web.StreamResponse:
         if isinstance(found.body, bytes) and request.method != "HEAD":
@@ -301,14 +337,21 @@ def _set_option(transport: asyncio.Transport | None, level: int, option: int, va
             connection.setsockopt(level, option, value)
 
 
+def _check_path(is_denied: bool) -> None:
+    if is_denied:
+        raise Refusal(410, "this gateway does not serve this path")
+
+
 def _busy() -> Refusal:
     return Refusal(503, "this gateway is overloaded", "try again in a moment")
 
 
 def _refused(request: web.BaseRequest, refusal: Refusal) -> web.Response:
     made = {**headers.COMMON, "Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
-    if refusal.is_passing:
-        made["Retry-After"] = str(RETRY_AFTER_S)
+    reason = f"{refusal.message}; {refusal.hint}" if refusal.hint else refusal.message
+    made["X-Reason"] = "".join(char if " " <= char <= "~" else "?" for char in reason[:REASON_CHARS_MAX])
+    if refusal.is_passing or refusal.wait_s:
+        made["Retry-After"] = str(refusal.wait_s or RETRY_AFTER_S)
     if refusal.status == 405:
         made["Allow"] = "GET, HEAD, OPTIONS"
     if isinstance(refusal, RangeNotSatisfiable):
@@ -320,7 +363,10 @@ def _refused(request: web.BaseRequest, refusal: Refusal) -> web.Response:
         made["Content-Type"] = "text/plain; charset=utf-8"
         words = refusal.message + (f"\n{refusal.hint}" if refusal.hint else "")
         body = (words + "\n").encode("utf-8", "backslashreplace")
-    return web.Response(status=refusal.status, headers=made, body=body)
+    response = web.Response(status=refusal.status, headers=made, body=body)
+    if not request.content.is_eof():  # the client may never send the rest, and the next request would be taken for it
+        response.force_close()
+    return response
 
 
 def serving(gateway: Gateway, host: str, *ports: int, drain_s: float = 0) -> contextlib.AbstractAsyncContextManager[int]:

@@ -100,6 +100,7 @@ _MORE: Final = {
     ".zst": "application/zstd",
 }
 _BY_ENDING: Final = {**mimetypes.MimeTypes(()).types_map[1], **_MORE}
+_USUAL_ENDINGS: Final = {UNKNOWN: ".bin", TEXT: ".txt", "text/html": ".html", "image/jpeg": ".jpg", "audio/mpeg": ".mp3"}
 _BY_START: Final = (
     (b"%PDF-", "application/pdf"),
     (b"\x89PNG\r\n\x1a\n", "image/png"),
@@ -138,6 +139,12 @@ def type_by_name(name: str) -> str | None:
     """None if the name has no known extension."""
     stem, dot, ending = name.rpartition(".")
     return _BY_ENDING.get(f".{ending.lower()}") if dot and stem else None
+
+
+def ending_of(type_: str) -> str:
+    """The usual extension of a media type, with its dot."""
+    bare = type_.partition(";")[0]
+    return _USUAL_ENDINGS.get(bare) or next((ending for ending, each in _BY_ENDING.items() if each == bare), ".bin")
 
 
 def type_by_start(start: bytes) -> str:

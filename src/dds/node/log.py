@@ -20,6 +20,7 @@ from msgspec.structs import replace as replace_fields
 
 from dds.client.replicated.log.holders import Answers, Holders
 from dds.node.anchored import FIRST_SYNC_MS, AnchorKeeper, Comparison
+from dds.node.keep.labels import label_route
 from dds.node.keep.service import NodeService, own_encoding
 from dds.node.repair.own_client import OwnClient
 from dds.primitives.cid import CID, cid_from_bytes, parse_cid
@@ -134,7 +135,10 @@ class LogKeeper(AnchorKeeper):
                 self._news.set()
             return reply
 
-        return [rpc_route(LOG_PATH, LogRequest, exchange, max_body_bytes=MESSAGE_BYTES_MAX, max_reply_bytes=MESSAGE_BYTES_MAX)]
+        return [
+            rpc_route(LOG_PATH, LogRequest, exchange, max_body_bytes=MESSAGE_BYTES_MAX, max_reply_bytes=MESSAGE_BYTES_MAX),
+            label_route(self._store, self._logs, self._service),
+        ]
 
     def with_posts(self, routes: Sequence[Route]) -> list[Route]:
         """Wrap the routes so that replies about a ContentID include posts from this node's logs."""

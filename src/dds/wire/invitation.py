@@ -12,22 +12,33 @@ import base64
 import re
 from typing import Annotated, Final
 
-from msgspec import Meta
+from msgspec import Meta, msgpack
+from msgspec.structs import astuple
 
 from dds.primitives.errors import FormatError, InputError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import ID_BYTES, id_text
-from dds.wire.codec import Message, decode_versioned, encode
+from dds.wire.codec import Message, decode_versioned
 from dds.wire.discovery import parse_address
 
 PREFIX: Final = "dds1"
 VERSION: Final = 1
+GATEWAYS_VERSION: Final = 2  # only for an invitation that names gateways, so that older releases can use the others
+GATEWAYS_MAX: Final = 8
 CHECKSUM_BYTES: Final = 5
 CONTACTS_MAX: Final = 32
 TEXT_CHARS_MAX: Final = 32_768
 _DECORATION: Final = re.compile(r"[\s<>\"'`.,()=\-\u00ad\u200b\u2018\u2019\u201c\u201d]")
 
 Bytes32 = Annotated[bytes, Meta(min_length=ID_BYTES, max_length=ID_BYTES)]
+Gateway = Annotated[
+    str,
+    Meta(
+        pattern=r"^https://[a-z0-9.-]{1,253}(:[1-9][0-9]{0,4})?\Z",
+        description="the URL of a gateway: https://host, in lower case and without a slash at the end",
+    ),
+]
+Gateways = Annotated[tuple[Gateway, ...], Meta(max_length=GATEWAYS_MAX)]
 
 
 class Contact(Message, frozen=True):
@@ -45,13 +56,15 @@ class Invitation(Message, frozen=True):
     ledger_hosts: Annotated[tuple[Contact, ...], Meta(max_length=CONTACTS_MAX)]
     nodes: Annotated[tuple[Contact, ...], Meta(min_length=1, max_length=CONTACTS_MAX)]
     gift: Bytes32 | None = None  # the secret seed of an account that the newcomer empties
+    gateways: Gateways = ()  # public ones, for readers' links
 
     def __repr__(self) -> str:
         return f"<invitation to {self.network}>"
 
 
 def invitation_text(invitation: Invitation) -> str:
-    body = encode(invitation)
+    *fields, gateways = astuple(invitation)
+    body = msgpack.encode([GATEWAYS_VERSION, *fields[1:], gateways] if gateways else fields)
     return PREFIX + _base32(body + _checksum(body))
 
 
@@ -77,11 +90,13 @@ def parse_invitation(text: str) -> Invitation:
             "the invitation is damaged or incomplete", hint="copy the whole invitation again; quote it if it has line breaks"
         )
     try:
-        invitation = decode_versioned(body, Invitation, VERSION, "it")
+        invitation = decode_versioned(body, Invitation, VERSION if body[1:2] <= bytes([VERSION]) else GATEWAYS_VERSION, "it")
         for contact in (*invitation.ledger_hosts, *invitation.nodes):
             parse_address(contact.address)
         if bool(invitation.genesis) != bool(invitation.ledger_hosts) or (invitation.gift and not invitation.genesis):
             raise FormatError("its description of the ledger is incomplete")
+        if bool(invitation.gateways) != (invitation.version == GATEWAYS_VERSION):
+            raise FormatError("its fields are not those of its version")
     except FormatError as error:
         raise InputError(f"the invitation cannot be used: {error.message}", hint=error.hint or "ask for a new one") from None
     return invitation

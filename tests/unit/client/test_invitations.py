@@ -37,6 +37,15 @@ def test_a_right_checksum_does_not_excuse_wrong_fields(change: dict[str, object]
         parse_invitation(invitation_text(replace(INVITATION, **change)))
 
 
+def test_only_an_invitation_that_names_gateways_needs_a_newer_release() -> None:
+    named = replace(INVITATION, gateways=("https://example.net",))
+    assert parse_invitation(invitation_text(named)) == replace(named, version=2)
+    assert parse_invitation(invitation_text(INVITATION)).version == 1
+    assert merged(ClientConfig("village"), Survey(named, [HOST], [NODE])).public_url("/ipns/x") == "https://example.net/ipns/x"
+    with pytest.raises(InputError, match="cannot be used"):
+        parse_invitation(invitation_text(replace(named, gateways=("javascript:alert(1)",))))
+
+
 async def test_a_newer_invitation_updates_a_home_and_an_older_or_foreign_one_does_not() -> None:
     home = merged(ClientConfig("village", ack="fast"), Survey(INVITATION, [HOST], [NODE]))
     moved, second = replace(HOST, address="new.example:4000"), Contact(b"2" * 32, "two.example:4000")

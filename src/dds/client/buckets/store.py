@@ -115,6 +115,16 @@ class Store(View):
         return self._journal.root.turn
 
     @property
+    def id(self) -> bytes:
+        """Random, and chosen by the first writer."""
+        return self._journal.root.store
+
+    @property
+    def money_warning(self) -> str:
+        """Why renewals may soon stop, as the writer last saw it; empty if they are paid for."""
+        return self._terms.warning
+
+    @property
     def renew_limit(self) -> int | None:
         """The limit of the identity's renewal budget, as the writer last saw it; None if the ledger has no budgets."""
         return None if self._terms.funded is None else self._terms.funded.budget
@@ -226,17 +236,17 @@ class Store(View):
     # -- settings and buckets ---------------------------------------------------------------------------------------------
 
     async def set_setting(self, name: str, value: bytes | None) -> None:
-        await self._commit(lambda change: change.set_setting(name, value))
+        await self.commit(lambda change: change.set_setting(name, value))
 
     async def create_bucket(self, name: str, settings: Mapping[str, bytes] = NOTHING) -> Bucket:
-        return await self._commit(lambda change: change.create_bucket(name, settings))
+        return await self.commit(lambda change: change.create_bucket(name, settings))
 
     async def configure_bucket(self, name: str, settings: Mapping[str, bytes | None]) -> Bucket:
-        return await self._commit(lambda change: change.configure_bucket(name, settings))
+        return await self.commit(lambda change: change.configure_bucket(name, settings))
 
     async def delete_bucket(self, name: str) -> None:
         """Delete a bucket and abort its uploads."""
-        await self._commit(lambda change: change.delete_bucket(name))
+        await self.commit(lambda change: change.delete_bucket(name))
 
     # -- objects ----------------------------------------------------------------------------------------------------------
 
@@ -249,7 +259,7 @@ class Store(View):
         self, bucket: str, key: str, body: Body, meta: Mapping[str, str] = NOTHING, condition: Condition | None = None
     ) -> Object:
         received = body.take()
-        return await self._commit(lambda change: change.put(bucket, key, received.data, body.md5.hex(), meta, condition))
+        return await self.commit(lambda change: change.put(bucket, key, received.data, body.md5.hex(), meta, condition))
 
     def read(self, source: Object, start: int = 0, stop: int | None = None) -> AsyncGenerator[bytes, None]:
         """Read bytes [start, stop). If there was no `await` since `head`, an overwrite or a deletion does not affect it."""
@@ -268,15 +278,15 @@ class Store(View):
     async def copy(
         self, source: Object, bucket: str, key: str, meta: Mapping[str, str], condition: Condition | None = None
     ) -> Object:
-        return await self._commit(lambda change: change.copy(source, bucket, key, meta, condition))
+        return await self.commit(lambda change: change.copy(source, bucket, key, meta, condition))
 
     async def set_meta(self, bucket: str, key: str, meta: Mapping[str, str | None]) -> Object:
-        return await self._commit(lambda change: change.set_meta(bucket, key, meta))
+        return await self.commit(lambda change: change.set_meta(bucket, key, meta))
 
     async def delete(self, bucket: str, keys: Sequence[str], condition: Condition | None = None) -> None:
         """Delete objects in one commit, unless they have too many pieces for one."""
         try:
-            await self._commit(lambda change: change.delete(bucket, keys, condition))
+            await self.commit(lambda change: change.delete(bucket, keys, condition))
         except LimitError:
             if len(keys) == 1:
                 raise
@@ -286,13 +296,13 @@ class Store(View):
     # -- multipart uploads ------------------------------------------------------------------------------------------------
 
     async def create_upload(self, bucket: str, key: str, meta: Mapping[str, str] = NOTHING) -> Upload:
-        return await self._commit(lambda change: change.create_upload(bucket, key, meta, os.urandom(RANDOM_ID_BYTES)))
+        return await self.commit(lambda change: change.create_upload(bucket, key, meta, os.urandom(RANDOM_ID_BYTES)))
 
     async def put_part(
         self, bucket: str, key: str, upload_id: str, number: int, body: Body, meta: Mapping[str, str] = NOTHING
     ) -> Part:
         received, etag = body.take(), body.md5.hex()
-        return await self._commit(lambda change: change.put_part(bucket, key, upload_id, number, received.data, etag, meta))
+        return await self.commit(lambda change: change.put_part(bucket, key, upload_id, number, received.data, etag, meta))
 
     async def copy_part(
         self,
@@ -317,7 +327,7 @@ class Store(View):
                 async for chunk in chunks:
                     md5.update(chunk)
             etag = md5.hexdigest()
-        return await self._commit(lambda change: change.put_part(bucket, key, upload_id, number, data, etag, meta))
+        return await self.commit(lambda change: change.put_part(bucket, key, upload_id, number, data, etag, meta))
 
     async def complete_upload(
         self,
@@ -329,16 +339,17 @@ class Store(View):
         condition: Condition | None = None,
     ) -> Object:
         """Complete an upload from part numbers and ETags. A repeated call returns the object, until that is replaced."""
-        return await self._commit(lambda change: change.complete_upload(bucket, key, upload_id, parts, meta, condition))
+        return await self.commit(lambda change: change.complete_upload(bucket, key, upload_id, parts, meta, condition))
 
     async def abort_upload(self, bucket: str, key: str, upload_id: str) -> None:
         while True:
             try:
-                return await self._commit(lambda change: change.abort_upload(bucket, key, upload_id))
+                return await self.commit(lambda change: change.abort_upload(bucket, key, upload_id))
             except LimitError:
-                await self._commit(lambda change: change.drop_parts(bucket, key, upload_id, ABORT_PARTS_MAX))
+                await self.commit(lambda change: change.drop_parts(bucket, key, upload_id, ABORT_PARTS_MAX))
 
-    async def _commit(self, change: Callable[[Transaction], T]) -> T:
+    async def commit(self, change: Callable[[Transaction], T]) -> T:
+        """Run `change` in order with all others, and return its result once it is durable."""
         self._check_writer()
         return await self._checkpoints.commit(change)
 

@@ -60,7 +60,9 @@ async def write_invitation(config: ClientConfig, remembered: Sequence[bytes] = (
     genesis = config.ledger_access.genesis or await genesis_of(config)
     if hosts and genesis is None:
         raise UnavailableError("the ledger does not answer, so its genesis is unknown", hint="see: dds ledger status")
-    return Invitation(VERSION, name, genesis, hosts, tuple(_one_per_node(nodes)[:INVITED_NODES_MAX]))
+    return Invitation(
+        VERSION, name, genesis, hosts, tuple(_one_per_node(nodes)[:INVITED_NODES_MAX]), None, config.public_gateways
+    )
 
 
 async def survey(invitation: Invitation) -> Survey:
@@ -105,6 +107,8 @@ async def require_same_network(config: ClientConfig | NodeConfig, invitation: In
 def merged(config: Config, found: Survey, own_node: bytes = b"") -> Config:
     """Return `config` with the invitation's contacts. The entry for `own_node`, the node on this machine, is kept."""
     config = replace(config, bootstrap=_merged_nodes(config.bootstrap, found, own_node))
+    if isinstance(config, ClientConfig) and found.invitation.gateways:
+        config = replace(config, public_gateways=found.invitation.gateways)
     if found.invitation.genesis is None or (isinstance(config, NodeConfig) and not config.ledger):  # an unpaid node stays so
         return config
     hosts: tuple[str, ...] = _merged_hosts(config.ledger_access.hosts, found)

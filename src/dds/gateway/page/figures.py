@@ -99,6 +99,7 @@ class Figures:
         now_ms, unit_of = self._client.network.now_ms(), largest([found.rent_month])
         return {
             "contents": [_row(row, now_ms, unit_of) for row in sorted(found.contents, key=lambda row: -row.put_ms)],
+            "gateway": self._home.client_config().public_url(""),
             "size_bytes": found.size_bytes,
             "rent_month": _about(found.rent_month),
             "notes": [

@@ -34,6 +34,12 @@ class View:
     def settings(self, prefix: str = "") -> dict[str, bytes]:
         return {key[1:].decode(): value for key, value in self._under(wire.SETTING + text_bytes(prefix))}
 
+    def settings_under(self, prefix: str, after: str = "") -> Iterator[tuple[str, bytes]]:
+        """Yield the rest of each name, in order and beyond `after`, with its value. The index may be changed meanwhile."""
+        base = wire.SETTING + text_bytes(prefix)
+        rows = rows_under(self._rows.scan, base, base + text_bytes(after) + b"\0")
+        return ((key[len(base) :].decode(), value) for key, value in rows)
+
     def buckets(self) -> dict[str, Bucket]:
         return {key[1:].decode(): decode(Bucket, value) for key, value in self._under(wire.BUCKET)}
 

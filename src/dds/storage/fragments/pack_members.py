@@ -63,6 +63,17 @@ def members(store: FragmentReader, content: CID, limit: int, seed: bytes = b"", 
     return [each for each in found if each.manifest.content == content]
 
 
+def highest_between(store: FragmentReader, low: CID, high: CID) -> list[tuple[bytes, CID]]:
+    """Return each publisher with its highest ContentID in this range, in packs or not; the best ranked publishers first."""
+    query = (
+        "SELECT publisher, max(content) FROM (SELECT content, cid, publisher FROM pack_members JOIN pack_manifests "
+        "ON id = manifest WHERE content BETWEEN ?1 AND ?2 UNION ALL SELECT cid, cid, publisher FROM manifests "
+        "WHERE cid BETWEEN ?1 AND ?2) LEFT JOIN manifest_ranks USING(cid, publisher) "
+        "GROUP BY publisher ORDER BY avg(ifnull(rank, 0)) DESC LIMIT ?3"
+    )
+    return [(publisher, CID(content)) for publisher, content in store.query(query, (low, high, MANIFESTS_READ_MAX))]
+
+
 def all_manifests(store: FragmentReader, content: CID, limit: int, seed: bytes = b"") -> list[bytes]:
     """As `FragmentReader.manifests`, including members of packs. A publisher may have one of each kind."""
     if not (found := members(store, content, limit, seed)):

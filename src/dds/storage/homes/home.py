@@ -78,6 +78,7 @@ from dds.storage.homes.config_types import (
     Role,
     RoundTrip,
 )
+from dds.wire.invitation import Gateways
 
 if TYPE_CHECKING:
     from dds.primitives.keys import SigningKey
@@ -119,10 +120,15 @@ class ClientConfig:
     auto_compact: bool = True  # removals and the daemon repack segments where that saves more than it costs
     cache: Literal["gateway", "all", "off"] = "gateway"  # which reads use the disk cache
     cache_bytes_max: Memory = GIB
+    public_gateways: Gateways = ()  # of the network; links for readers name the first
 
     @property
     def ledger_access(self) -> LedgerAccess:
         return LedgerAccess.of(self.ledger, self.ledger_hosts, self.ledger_genesis)
+
+    def public_url(self, path: str) -> str | None:
+        """The link at which a reader without DDS opens a path such as /ipns/NAME/; None if the network names no gateway."""
+        return self.public_gateways[0] + path if self.public_gateways else None
 
 
 @dataclass(frozen=True, slots=True)

@@ -196,6 +196,14 @@ class LogStore(AnchoredStore):
                 continue
         return found
 
+    def highest_between(self, low: CID, high: CID, limit: int) -> list[tuple[SegmentID, CID]]:
+        """Return each log's anchor with its highest ContentID in this range."""
+        query = (
+            "SELECT anchor, max(content) FROM posts JOIN batches ON batch = batches.id JOIN logs ON logs.id = log "
+            "WHERE content BETWEEN ? AND ? GROUP BY log LIMIT ?"
+        )
+        return [(SegmentID(anchor), CID(content)) for anchor, content in self._rows(query, low, high, limit)]
+
     def contents_between(self, low: CID, high: CID, limit: int) -> list[CID]:
         query = "SELECT DISTINCT content FROM posts WHERE content BETWEEN ? AND ? ORDER BY 1 LIMIT ?"
         return [CID(content) for (content,) in self._rows(query, low, high, limit)]

@@ -41,7 +41,7 @@ OperatorOption = Annotated[
 def app() -> typer.Typer:
     """The `network` group."""
     made = group("network", "Create a network, invite others, or join one.")
-    for run in (create, invite, join):
+    for run in (create, invite, join, gateways):
         command(made)(run)
     return made
 
@@ -155,6 +155,35 @@ def join(
     data = {"network": invitation.network, "account": home.identity().public, **_tokens(session, home, found, is_needed=node)}
     data["node"] = None if planned is None else run_node(session, home, planned, yes=yes)
     session.result(data, f"joined {invitation.network}" + (" with a storage node" if node else ""))
+
+
+def gateways(
+    session: Session,
+    urls: Annotated[list[str] | None, typer.Argument(metavar="URL...", help="Such as https://example.net.")] = None,
+    clear: Annotated[bool, typer.Option("--clear", help="Name no gateway.")] = False,
+) -> None:
+    """Show or set the network's public gateways.
+
+    'dds publish' and the gateway's page give links at the first one. This home's invitations pass them on.
+    """
+    import msgspec
+
+    from dds.storage.homes.home import write_client_config
+    from dds.wire.invitation import GATEWAYS_MAX, Gateways
+
+    home = session.open_home()
+    config = home.client_config()
+    if urls and clear:
+        raise InputError("give either URLs or --clear")
+    if urls or clear:
+        spelled = [(each if "://" in each else f"https://{each}").strip().lower().rstrip("/") for each in urls or ()]
+        try:
+            config = replace(config, public_gateways=msgspec.convert(list(dict.fromkeys(spelled)), Gateways))
+        except msgspec.ValidationError:
+            raise InputError(f"give up to {GATEWAYS_MAX} URLs of the form https://HOST, without a path") from None
+        write_client_config(home.config_file, config)
+        session.say("members get this when they join with a new invitation, or run this command")
+    session.result({"gateways": config.public_gateways}, list(config.public_gateways))
 
 
 def _read(words: list[str]) -> Invitation:

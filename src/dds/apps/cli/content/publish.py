@@ -114,6 +114,7 @@ def with_build_key(session: Session) -> Session:
 def tell_publication(session: Session, done: Publication) -> None:
     site, newest = done.site, done.site.versions[0]
     data = {**site_fields(site), "new": done.is_new, "removed": done.removed, "notes": done.notes}
+    data["url"] = url = session.open_home().client_config().public_url(f"{site.path}/")
     session.result({**data, "stored": None if done.stored is None else fields(done.stored)}, site.path)
     lines = [] if done.stored is None else summary(done.stored)
     what = f"version {newest.number} of {site.name}" + (f" (as version {newest.restores})" if newest.restores else "")
@@ -123,6 +124,8 @@ def tell_publication(session: Session, done: Publication) -> None:
         lines.append(f"no new version: the site already shows this content, as {what}")
     if done.removed:
         lines.append(f"removed {counted(len(done.removed), 'old version')}; the site keeps {site.keep}")
+    if url is not None:
+        lines.append(f"link for readers: {url}")
     for line in [*lines, dnslink_line(site), *(f"note: {note}" for note in done.notes)]:
         session.say(line)
 

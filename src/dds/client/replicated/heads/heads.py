@@ -19,6 +19,7 @@ from dds.client.replicated.heads.keys import HeadKey, derive_key
 from dds.client.replicated.heads.names import TTL_S, TTL_S_MAX, NameCache
 from dds.client.replicated.heads.resolving import Resolver
 from dds.client.replicated.heads.updating import Update
+from dds.client.replicated.heads.uploaded import UploadedNames
 from dds.client.results import PutOptions
 from dds.primitives.errors import InputError, LimitError
 from dds.primitives.foreign_cid import IPNS_HINT
@@ -40,7 +41,7 @@ class Heads:
         self._network, self._memory = network, HeadStore(home.root)
         self._resolver = Resolver(network, self._memory)
         self.anchors = Anchors(network, catalog, payer)
-        self.names = NameCache(partial(self.resolve, allow_stale=True), network.now_ms)
+        self.names = NameCache(UploadedNames(network, partial(self.resolve, allow_stale=True)).resolve, network.now_ms)
 
     def key(self, label: str) -> HeadKey:
         """Derive a head's key, which is the same in every home of this identity on this network.

@@ -32,14 +32,14 @@ class NameCache:
         self._cached: dict[str, tuple[Record | None, range]] = {}  # with its validity in milliseconds; oldest first
         self._lookups: dict[str, asyncio.Task[tuple[Record | None, range]]] = {}
 
-    async def record(self, name: str) -> Record | None:
-        """Return a name's record, with the remaining TTL as its `ttl_s`.
+    async def record(self, name: str, *, is_fresh: bool = False) -> Record | None:
+        """Return a name's record, with the remaining TTL as its `ttl_s`. `is_fresh` looks it up even if it is cached.
 
         Raises:
             UnavailableError: no record is known and too few holders answer, or too many lookups are running.
         """
         record, valid = self._cached.get(name, (None, range(0)))
-        if self._clock_ms() not in valid:
+        if is_fresh or self._clock_ms() not in valid:
             record, valid = await asyncio.shield(self._lookups.get(name) or self._start(name))
         return record and replace(record, ttl_s=max(1, (valid.stop - self._clock_ms()) // 1000))
 
@@ -52,7 +52,10 @@ class NameCache:
 
     async def _look_up(self, name: str) -> tuple[Record | None, range]:
         began_ms = self._clock_ms()
-        record = await self._resolve(name)
+        return self.keep(name, await self._resolve(name), began_ms)
+
+    def keep(self, name: str, record: Record | None, began_ms: int) -> tuple[Record | None, range]:
+        """Cache a record that was the newest at that time."""
         ttl_s = ABSENT_S if record is None else min(record.ttl_s or TTL_S, TTL_S_MAX)
         self.forget(name)
         found = self._cached[name] = record, range(began_ms, began_ms + 1000 * ttl_s)

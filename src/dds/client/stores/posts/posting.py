@@ -33,7 +33,7 @@ from dds.client.stores.posts.post_format import NewPost, make_post
 from dds.client.stores.posts.post_log import LoggedPost
 from dds.client.stores.posts.posts import Posts
 from dds.client.write.class_choice import Choice, Explanation
-from dds.client.write.put import KeptSource, Source
+from dds.client.write.put import Blocks, KeptSource, Source
 from dds.client.write.renaming import renaming_notes
 from dds.client.write.stoppable_input import read_ahead
 from dds.client.write.storing import BytesSource, Storing, limited
@@ -62,6 +62,7 @@ TERMS_MS: Final = 60_000  # how long the ledger's price and the account's balanc
 SLACK_PART: Final = 30  # the anchor is paid for this fraction of a term longer, so that few puts have to extend it
 PAUSE_MS: Final = 60_000  # after the log has failed, this session's puts skip it for this long
 ANCHOR_BLOCKS_MAX: Final = 64
+PACKINGS_MAX: Final = 32  # that one put waits for, if concurrent ones fill the log again
 PAYMENTS_MAX: Final = 3  # adopt the anchor, extend it, and confirm that it suffices
 
 
@@ -112,13 +113,18 @@ class Posting:
             return None
         if options.private is None and await self._checking(partial(self._catalog.care.is_guarded, name)):
             return None
-        choice = await self._storing.choose(Facts(name, "file", content_type(name), len(data)), options, is_one_block=True)
+        return await self.put_block(name, BytesSource(data, SourceOptions.of(options)), len(data), options, confirm)
+
+    async def put_block(
+        self, name: str, block: Blocks, size: int, options: PutOptions, confirm: Confirm, *, may_pay: bool = False
+    ) -> PutResult | None:
+        """Append an object of one block. Returns None if the caller must store a segment instead."""
+        choice = await self._storing.choose(Facts(name, "file", content_type(name), size), options, is_one_block=True)
         asking = choice.warning(confirm)
         if not choice.is_default or (desk := self._storing.payment(choice.options, asking)) is None:
             return None
-        source = KeptSource(BytesSource(data, SourceOptions.of(options)), name, b"")
         with limited(asking) as limiting:
-            result = await self._post(source, choice.options, desk, limiting, None, may_pay=False)
+            result = await self._post(KeptSource(block, name, b""), choice.options, desk, limiting, None, may_pay=may_pay)
         return result and replace(result, notes=[*choice.notes, *result.notes])
 
     async def _post(
@@ -189,14 +195,16 @@ class Posting:
         return None if new is None or self._catalog.content(new.manifest.content) else new
 
     async def _append(self, new: NewPost, entry: Entry, notes: list[str]) -> tuple[int, Log]:
-        packs, check = self._packs, partial(self._term.check_paid, entry.ends_ms)
-        try:
-            return await self._log.append(new.manifest.content, entry, new.post, check)
-        except LogFull:
+        check = partial(self._term.check_paid, entry.ends_ms)
+        for _ in range(PACKINGS_MAX):
+            packs = self._packs
+            with suppress(LogFull):
+                return await self._log.append(new.manifest.content, entry, new.post, check)
             async with self._packing:
                 if packs == self._packs:  # else another put of this session has made room
                     spent, self._packs = await self._posts.pack(), packs + 1
                     notes.append(f"the log was full, and its objects were packed into a segment for {format_tokens(spent)}")
+                    break
         return await self._log.append(new.manifest.content, entry, new.post, check)
 
     def _result(self, new: NewPost, taken: Log, seconds: float) -> PutResult:

@@ -102,7 +102,8 @@ async function drawMine(place) {
   const list = el("div"), shared = el("div");
   try {
     await keepDrawn(list, CONTENTS_MS, async () => {
-      const [{ contents, size_bytes, rent_month, notes }, { sites }] = await Promise.all([askHome("contents"), askHome("sites")]);
+      const [{ contents, size_bytes, rent_month, notes, gateway }, { sites }] = await Promise.all([askHome("contents"), askHome("sites")]);
+      publicGateway = gateway;
       const byContent = new Map(contents.map((row) => [row.content, row])), others = contents.filter((row) => !sites.some((site) => isOfSite(row, site)));
       fill(siteNames, sites.map(({ name }) => el("option", { value: name })));
       const rows = others.sort((one, other) => needsCare(other) - needsCare(one)).slice(0, ROWS_MAX).map((row) => contentRow(row, shared));

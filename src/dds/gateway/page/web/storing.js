@@ -48,7 +48,8 @@ function copyRow(text, label, ...more) {
   return el("div", { class: "row" }, field, navigator.clipboard && copy, more);
 }
 
-const shareRow = (path, label = "Link to share") => copyRow(location.origin + path, label, el("a", { href: path, target: "_blank" }, "Open"));
+let publicGateway; // of the network, if it names one
+const shareRow = (path, label = "Link to share") => copyRow((publicGateway ?? location.origin) + path, label, el("a", { href: path, target: "_blank" }, "Open"));
 
 // One card, from the first byte to the link.
 class Upload {

@@ -91,13 +91,20 @@ class Bucket(Dated):
         return self.keys.setdefault(name, Register(None))
 
 
+@dataclass(eq=False)
+class Uploaded(Dated):
+    blobs: dict[str, bytes] = field(default_factory=dict)  # by SHA-256
+    owners: dict[tuple[str, str], Register[bool]] = field(default_factory=dict)  # by key and SHA-256
+    sequences: dict[str, int] = field(default_factory=dict)  # the highest that was acknowledged, by name
+
+
 class Promises:
     """The promises made to one identity. A date that relies on renewals is a promise too."""
 
     def __init__(self) -> None:
         self.objects: dict[str, Object] = {}  # by name
         self.sites: dict[str, Site] = {}
-        self.bucket = Bucket()
+        self.bucket, self.uploads = Bucket(), Uploaded()
 
     def due(self, now_ms: int, read_began: float) -> list[Object]:
         """Return the objects that must read back."""
@@ -111,7 +118,7 @@ class Promises:
 
     def forget_dates(self, now_ms: int) -> None:
         """A restored ledger has lost the renewals since its backup."""
-        for each in (*self.objects.values(), *self.sites.values(), self.bucket):
+        for each in (*self.objects.values(), *self.sites.values(), self.bucket, self.uploads):
             each.until_ms = min(each.until_ms, now_ms + RECOVERED_MS)
 
     def lapse(self, now_ms: int) -> None:

@@ -14,6 +14,7 @@ from dds.api.client import Client
 from dds.harness.sim.tester.buckets import Buckets
 from dds.harness.sim.tester.history import Violation
 from dds.harness.sim.tester.oracle import Files, Object, Site, instant
+from dds.harness.sim.tester.uploads import Uploads
 from dds.harness.sim.tester.users import User, Users
 from dds.harness.sim.tester.world import Host
 from dds.primitives.errors import DDSError, NoEntryError
@@ -22,19 +23,20 @@ PAUSES_S: Final = (8.0, 40.0, 120.0)  # before further attempts: nodes that have
 
 
 class Reading:
-    def __init__(self, users: Users, buckets: Buckets) -> None:
-        self._users, self._buckets, self._world = users, buckets, users.world
+    def __init__(self, users: Users, buckets: Buckets, uploads: Uploads) -> None:
+        self._users, self._buckets, self._uploads, self._world = users, buckets, uploads, users.world
         self.is_all_sound = False  # no node is out or was ever damaged, so none may lack a share
 
     async def check(self, user: User, *, must_succeed: bool) -> None:
         promises = user.promises
-        if not (promises.objects or promises.sites or promises.bucket.keys):
+        if not (promises.objects or promises.sites or promises.bucket.keys or promises.uploads.until_ms):
             return
         self._world.history.note(f"everything of {user.name} is read back")
         home, counts = await self._users.restore(user), self._world.history.counts
         before = counts.copy()
         for pause_s in (*PAUSES_S, None):
             problem = await self._objects_and_sites(user, home) or await self._bucket(user, home)
+            problem = problem or (await self._uploads.check(home) if promises.uploads.until_ms else "")
             if not (problem and must_succeed):
                 break
             if pause_s is None:

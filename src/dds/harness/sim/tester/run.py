@@ -30,6 +30,7 @@ from dds.harness.sim.tester.reading import Reading
 from dds.harness.sim.tester.sites import Sites
 from dds.harness.sim.tester.subnets import Subnets
 from dds.harness.sim.tester.unattended import Unattended
+from dds.harness.sim.tester.uploads import Uploads
 from dds.harness.sim.tester.users import Users, require
 from dds.harness.sim.tester.world import World
 from dds.harness.sim.virtual import system
@@ -42,7 +43,7 @@ from dds.primitives.errors import DDSError
 from dds.primitives.units import MIB
 
 Step = Callable[[], Coroutine[Any, Any, None]]
-FEATURES: Final = ("objects", "posts", "sites", "bucket", "daemon")
+FEATURES: Final = ("objects", "posts", "sites", "bucket", "daemon", "uploads")
 FAULTS: Final = (
     "outages", "links", "bad-nodes", "node-disks", "departures", "homes", "reverts", "growth", "money", "time",
     "ledger-restore", "expiry", "crowds", "subnets",
@@ -119,18 +120,19 @@ class Run:
         world, random, users = self._world, self._random, self._users
         await self._found()
         buckets = Buckets(users, users.all[0], random.choice(("30d", "2y")))
-        self._faults, self._reading = Faults(users, buckets), Reading(users, buckets)
+        uploads = Uploads(users, users.all[0])
+        self._faults, self._reading = Faults(users, buckets), Reading(users, buckets, uploads)
         invariants, self._changes = Invariants(world, self._faults), Changes(users, self._faults)
         Quotes(world)
         await self._fund()
-        operations, events = self._choose(buckets)
+        operations, events = self._choose(buckets, uploads)
         if self._expires and self._rules >= Rules.V8 and len(world.nodes) <= AUDITED_DAY_NODES_MAX:
             await (Expiry if random.random() < 1 / 2 else Unattended)(users, buckets).play()
         for number in range(random.randint(*STEPS)):
             await self._faults.step()
             if random.random() < PAUSE_CHANCE and all(each.done() for each in self._world.steps):
                 await world.leap(random.uniform(*PAUSE_S))
-            if self._traffic is not None:  # a bucket has clients all the time
+            if self._traffic is not None:  # a server has clients all the time
                 await self._begin(self._traffic)
             step = random.choice(events if number and events and random.random() < FAULT_CHANCE else operations)
             if step in self._once:
@@ -174,7 +176,7 @@ class Run:
         if self._random.random() < 1 / 3:
             users.terms = users.terms[-1:]
 
-    def _choose(self, buckets: Buckets) -> tuple[list[Step], list[Step]]:
+    def _choose(self, buckets: Buckets, uploads: Uploads) -> tuple[list[Step], list[Step]]:
         """Return the operations and events, each repeated by its weight."""
         random, faults, changes = self._random, self._faults, self._changes
         objects, sites = Objects(self._users), Sites(self._users)
@@ -203,6 +205,8 @@ class Run:
             "bucket": {buckets.put: 6, buckets.stream: 5, buckets.restart: 4, buckets.maintain: 3, buckets.delete: 2}
             | dict.fromkeys((buckets.copy, buckets.upload_in_parts, buckets.publish, repair), 1),
             "daemon": {objects.put_by_daemon: 6, objects.keep_renewed: 1, objects.post: 2, objects.remove: 2},
+            "uploads": {uploads.upload: 10, uploads.publish: 6, uploads.delete: 4, uploads.sweep: 4, uploads.restart: 3}
+            | {uploads.block_stranger: 1},
         }
         features = self._options.features or random.sample(FEATURES, random.choice((1, 2, 2, 3)))
         has_bucket = "bucket" in features
@@ -227,7 +231,8 @@ class Run:
         }
         kinds = self._options.faults or random.sample(FAULTS, random.choice((1, 2, 2, 3)))
         self._is_mixed, self._expires = len(kinds) > 1, "expiry" in kinds
-        self._traffic = buckets.put_small if has_bucket else None
+        self._traffic = buckets.put_small if has_bucket else uploads.upload if "uploads" in features else None
+        uploads.is_renewed = {"money", "expiry", "daemon"}.isdisjoint([*kinds, *features])
         self._alone: tuple[Step, ...] = (
             repair,
             objects.move,

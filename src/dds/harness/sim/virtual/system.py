@@ -39,20 +39,7 @@ T = TypeVar("T")
 START_S: Final = 1_700_000_000  # long past, so that the real times of files never look old
 PID: Final = 1
 LOCK_POLL_S: Final = 0.01
-NOT_LOADED: Final = (
-    "harness",
-    "devnet",
-    "gateway",
-    "api",
-    "abci",
-    "nats",
-    "comet",
-    "iroh",
-    "upnp",
-    "warm",
-    "windows",
-    "__main__",
-)
+NOT_LOADED: Final = ("harness", "devnet", "api", "abci", "nats", "comet", "iroh", "upnp", "warm", "windows", "__main__")
 
 
 def load_product() -> None:

@@ -1,0 +1,119 @@
+"""`dds gateway admit`, `block` and `users`, and the options of `dds gateway run` that limit uploads."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from dds.apps.cli.common.session import Session, with_client
+from dds.primitives.amounts import parse_size
+from dds.primitives.errors import InputError
+from dds.primitives.text import counted
+from dds.primitives.units import human_bytes
+
+if TYPE_CHECKING:
+    from dds.client.session import ClientSession
+    from dds.protocol.uploads import Policy
+
+
+class Uploaders(StrEnum):
+    ANYONE = "anyone"
+    LISTED = "listed"
+
+
+UploadsOption = Annotated[
+    Uploaders | None, typer.Option("--uploads", help="Store users' blobs and IPNS records at this home's expense.")
+]
+BlobOption = Annotated[str, typer.Option("--max-upload", metavar="SIZE", help="The largest blob. [default: 100MiB]")]
+KeyQuotaOption = Annotated[str, typer.Option("--key-quota", metavar="SIZE", help="What one key may store. [default: 100MiB]")]
+TotalQuotaOption = Annotated[
+    str, typer.Option("--total-quota", metavar="SIZE", help="What all keys may store. [default: 10GiB]")
+]
+KeyRateOption = Annotated[
+    int | None, typer.Option("--key-rate", metavar="N", min=1, help="Writes plus MiB a minute, for one key. [default: 120]")
+]
+TotalRateOption = Annotated[
+    int | None, typer.Option("--total-rate", metavar="N", min=1, help="Writes plus MiB a minute, for all keys. [default: 6000]")
+]
+Keys = Annotated[list[str], typer.Argument(metavar="KEY...", help="Nostr public keys (npub or hexadecimal), or IPNS names.")]
+
+
+def upload_policy(
+    who: Uploaders | None, blob: str, key_quota: str, total_quota: str, key_rate: int | None, total_rate: int | None
+) -> Policy | None:
+    """Raises InputError."""
+    from dds.protocol.uploads import BLOB_BYTES_MAX, Policy
+
+    if who is None:
+        if any((blob, key_quota, total_quota, key_rate, total_rate)):
+            raise InputError("quotas and rates apply only to uploads", hint="add --uploads anyone, or --uploads listed")
+        return None
+    usual = Policy()
+    policy = Policy(
+        who is Uploaders.ANYONE,
+        parse_size(blob) if blob else usual.blob_bytes_max,
+        parse_size(key_quota) if key_quota else usual.key_bytes_max,
+        parse_size(total_quota) if total_quota else usual.total_bytes_max,
+        key_rate or usual.key_writes_per_minute,
+        total_rate or usual.total_writes_per_minute,
+    )
+    if policy.blob_bytes_max > BLOB_BYTES_MAX:
+        raise InputError(f"--max-upload can be at most {human_bytes(BLOB_BYTES_MAX)}", hint="other gateways serve no more")
+    return policy
+
+
+def admit(
+    session: Session,
+    keys: Keys,
+    quota: Annotated[str, typer.Option(metavar="SIZE", help="What each may store, in place of --key-quota.")] = "",
+) -> None:
+    """Let keys upload to a gateway with '--uploads listed', unblock them, or change their quota."""
+    _decide(session, keys, "admitted", parse_size(quota) if quota else None, deletes=False)
+
+
+def block(
+    session: Session,
+    keys: Keys,
+    delete: Annotated[bool, typer.Option("--delete", help="Also delete everything that they have stored.")] = False,
+) -> None:
+    """Refuse further uploads from keys. They can still delete their own."""
+    _decide(session, keys, "blocked", None, deletes=delete)
+
+
+def _decide(session: Session, words: list[str], access: str, bytes_max: int | None, *, deletes: bool) -> None:
+    from dds.client.uploads.access import Decision, Decisions, parse_key
+    from dds.protocol.uploads import Access
+
+    keys, home = list(dict.fromkeys(map(parse_key, words))), session.open_home()
+    home.client_config()  # fails with its hint if this is not a home
+    Decisions(home).add(Decision(keys, Access(access), bytes_max, deletes))
+    session.result({"keys": keys, "access": access}, [f"{access}: {key}" for key in keys])
+    session.say("this home's gateway applies that before its next upload, and saves it on the network")
+
+
+def users(session: Session) -> None:
+    """List the keys that have uploaded, or are admitted or blocked, largest first."""
+
+    async def work(client: ClientSession) -> None:
+        from dds.client.uploads.access import Decisions
+        from dds.client.uploads.store import read_owners
+
+        waiting = len(Decisions(client.home).waiting())
+        async with read_owners(client) as owners:
+            found, total = sorted(owners.users(), key=lambda each: -each[1].used_bytes), owners.total()
+        rows, lines = [], []
+        for key, user in found:
+            usage = {"objects": user.objects, "used_bytes": user.used_bytes, "quota_bytes": user.bytes_max}
+            rows.append({"key": key, "access": user.access.value, **usage})
+            quota = "" if user.bytes_max is None else f" of {human_bytes(user.bytes_max)}"
+            lines.append(f"{key:64}  {user.access:8}  {counted(user.objects, 'object')}, {human_bytes(user.used_bytes)}{quota}")
+        session.result({"users": rows, "objects": total.objects, "used_bytes": total.used_bytes, "waiting": waiting}, lines)
+        session.say(f"{counted(len(rows), 'key')} with {counted(total.objects, 'object')}, {human_bytes(total.used_bytes)}")
+        if waiting:
+            session.say(
+                f"not shown: {counted(waiting, 'change')} that no gateway has applied; run: dds gateway run --uploads listed"
+            )
+
+    with_client(session, work)

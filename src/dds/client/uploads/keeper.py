@@ -1,0 +1,105 @@
+"""Keeps a gateway the writer of its identity's uploads, and runs their background work. Source: docs/spec/uploads.md."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+from typing import Final, NoReturn
+
+from dds.client.session import ClientSession
+from dds.client.uploads.access import Decisions
+from dds.client.uploads.store import Uploads, open_uploads
+from dds.primitives.errors import DDSError, RemoteError, UnavailableError
+from dds.protocol.buckets.errors import Fenced, Outdated
+from dds.protocol.uploads import Policy
+from dds.runtime.logs import TOLD
+from dds.runtime.tasks import cancel_all, within
+
+CHECK_EVERY_S: Final = 1.0  # for the operator's decisions and new warnings
+OPEN_EVERY_S: Final = 5.0  # while the network does not answer
+SWEEP_EVERY_S: Final = 600.0
+
+_log: Final = logging.getLogger(TOLD)
+
+
+class Keeper:
+    """Keep `run` running."""
+
+    def __init__(self, client: ClientSession, policy: Policy) -> None:
+        self._client, self._policy, self._decisions = client, policy, Decisions(client.home)
+        self._uploads: Uploads | None = None
+        self._obstacle, self._warnings = "it is starting", list[str]()
+        self.tried = asyncio.Event()  # set after the first attempt to take over
+
+    @property
+    def current(self) -> Uploads | None:
+        """None while this gateway is not the writer."""
+        return self._uploads if self._uploads is not None and self._uploads.store.failure is None else None
+
+    async def writer(self) -> Uploads:
+        """Return the uploads, with the operator's decisions so far.
+
+        Raises:
+            UnavailableError: this gateway is not the writer. As a change of the store.
+        """
+        if (uploads := self.current) is None:
+            raise UnavailableError(f"this gateway accepts no uploads now: {self._obstacle}", hint="try again later")
+        await self._decisions.apply(uploads)
+        return uploads
+
+    async def run(self) -> NoReturn:
+        """
+        Raises:
+            DDSError: another gateway has taken over, or uploads cannot work in this home.
+        """
+        while True:
+            try:
+                async with open_uploads(self._client, self._policy) as self._uploads:
+                    await self._watch(self._uploads)
+            except Fenced:
+                message = "another gateway with this identity has taken over the uploads"
+                raise UnavailableError(message, hint="run only one with --uploads; any number can serve reads") from None
+            except (Outdated, RemoteError, UnavailableError) as error:
+                self._obstacle = "it cannot reach its records"
+                self._warn([f"cannot accept uploads yet: {error.message}"])
+            finally:
+                self._uploads = None
+                self.tried.set()
+            await asyncio.sleep(OPEN_EVERY_S)
+
+    async def _watch(self, uploads: Uploads) -> NoReturn:
+        sweeping = asyncio.create_task(_keep_sweeping(uploads))
+        self.tried.set()
+        try:
+            while True:
+                warnings = uploads.store.status().warnings  # raises why the store has stopped
+                if uploads.store.money_warning:
+                    warnings.append("new uploads are refused until their renewal is paid for")
+                try:
+                    await self._decisions.apply(uploads)
+                except DDSError as error:
+                    warnings.append(f"changes to keys are not yet saved on the network: {error.message}")
+                self._warn(warnings)
+                if sweeping.done():
+                    sweeping.result()
+                with suppress(TimeoutError):
+                    await within(uploads.store.wait_fenced(), CHECK_EVERY_S)
+        finally:
+            await cancel_all([sweeping])
+
+    def _warn(self, warnings: list[str]) -> None:
+        for warning in warnings:
+            if warning not in self._warnings:
+                _log.warning("%s", warning)
+        self._warnings = warnings
+
+
+async def _keep_sweeping(uploads: Uploads) -> NoReturn:
+    while True:
+        await asyncio.sleep(SWEEP_EVERY_S)
+        try:
+            if uploads.needs_sweep:
+                await uploads.sweep()
+        except DDSError as error:
+            _log.warning("deleted uploads are still paid for: %s", error.message)

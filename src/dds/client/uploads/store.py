@@ -1,0 +1,311 @@
+"""The uploads of one identity: stores users' blobs and IPNS records as public content, and their owners in a bucket store.
+
+    async with open_uploads(client, Policy(is_open=True)) as uploads:
+        with uploads.admit(key, len(data)):
+            await uploads.add(key, Received(sha256(data).hex(), len(data), "image/png", data))
+
+A change returns once it is durable on the network: the content first, then its row. Content without a row is released by
+`sweep`. protocol/uploads.py decides. Source: docs/spec/uploads.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Hashable, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Final, TypeVar
+
+from dds.client.buckets.packs import paying
+from dds.client.buckets.store import Store, open_store
+from dds.client.payment.renewal_budget import is_supported
+from dds.client.results import PutOptions
+from dds.client.session import ClientSession
+from dds.client.write.storing import BytesSource
+from dds.content.block import Block, Built
+from dds.content.builder import Sink
+from dds.primitives.cid import CID, RAW, cid_from_digest, cid_of
+from dds.primitives.errors import ConfigError, InputError
+from dds.primitives.ipns_names import key_text
+from dds.primitives.units import CHUNK_BYTES, MIB, human_bytes
+from dds.protocol.uploads import (
+    Blob,
+    Changes,
+    GatewayFull,
+    KeptRecord,
+    NotOwned,
+    Owners,
+    Policy,
+    Rates,
+    TooLarge,
+    Upload,
+    charged_bytes,
+    is_forgettable,
+    record_growth,
+)
+from dds.storage.client_state.catalog import ContentNote
+from dds.storage.disk.fileops import disk_errors
+from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
+from dds.storage.trees.source import BuiltTree, compute_cid
+from dds.wire.ipns import Record
+from dds.wire.labels import blob_label, labelled_id, record_id
+
+T = TypeVar("T")
+STORE_NAME: Final = "uploads"
+ROOM_BYTES: Final = 2 * MIB  # of the store's log, and part of its identity
+OPTIONS: Final = PutOptions(log=True, dedup="home", private=False)
+PHOTO_PUTS_MAX: Final = 32  # at once, which bounds memory; they share packs
+LARGE_PUTS_MAX: Final = 2
+ROWS_AT_ONCE: Final = 500  # in one commit, or between yields to the event loop
+RELEASED_MAX: Final = 20_000  # objects in one sweep
+
+
+@dataclass(frozen=True, slots=True)
+class Received:
+    """A blob's bytes if they fit into the log of posts, or else their file. That is renamed within its directory."""
+
+    digest: str
+    size: int
+    type: str
+    body: bytes | Path
+
+
+@dataclass(frozen=True, slots=True)
+class _Labelled:
+    """The blocks of a labelled value (wire/labels.py)."""
+
+    id: CID
+    value: bytes
+
+    def replay(self, sink: Sink) -> BuiltTree:
+        sink(Block(cid_of(self.value), self.value), 0)
+        return BuiltTree(Built(self.id, len(self.value), len(self.value)), 1, 0, 0, len(self.value))
+
+
+class Uploads:
+    """Use `open_uploads`. Besides an UploadRefused, a change raises as `Store` and `ClientSession.put` do."""
+
+    def __init__(self, client: ClientSession, store: Store, policy: Policy) -> None:
+        self._client, self.store, self.policy, self.owners = client, store, policy, Owners(store)
+        self._prefix = f"upload.{store.id.hex()}."  # of names in the catalog; a new store releases nothing of a lost one
+        self._rates, self._reserved, self._reserved_bytes = Rates(policy), Counter[str](), 0
+        self._busy: dict[Hashable, asyncio.Event] = {}  # blobs and records that are being stored or released
+        self._photos, self._large = asyncio.Semaphore(PHOTO_PUTS_MAX), asyncio.Semaphore(LARGE_PUTS_MAX)
+        self.needs_sweep = True
+
+    async def commit(self, change: Callable[[Changes], T]) -> T:
+        return await self.store.commit(lambda transaction: change(Changes(transaction, self._client.network.now_ms())))
+
+    def check(self, key: str, size: int, digest: str = "") -> int:
+        """Check an upload before its body, and return the bytes that it would be charged. Raises UploadRefused."""
+        self.owners.check_access(self.policy, key)
+        if size > self.policy.blob_bytes_max:
+            raise TooLarge(f"this gateway accepts blobs of up to {human_bytes(self.policy.blob_bytes_max)}")
+        if digest and (found := self.owners.upload(key, digest)) is not None and found.blob.size == size:
+            return 0
+        self._check_growth(key, charged_bytes(size))
+        return charged_bytes(size)
+
+    def _check_growth(self, key: str, size: int) -> None:
+        if size > 0:
+            self.owners.check_room(self.policy, key, self._reserved[key] + size, self._reserved_bytes + size)
+            if self.store.money_warning:
+                raise GatewayFull("this gateway cannot pay for more uploads", hint="use another gateway, or tell its operator")
+
+    @contextmanager
+    def admit(self, key: str, size: int, digest: str = "") -> Iterator[None]:
+        """As `check`, and count the upload against the rates and, while it lasts, against the quotas."""
+        charged = self.check(key, size, digest)
+        self._count_write(key, size)
+        self._reserved[key] += charged
+        self._reserved_bytes += charged
+        try:
+            yield
+        finally:
+            self._reserved -= Counter({key: charged})
+            self._reserved_bytes -= charged
+
+    def _count_write(self, key: str, size: int = 0) -> None:
+        self._rates.take(key, size, int(time.monotonic() * 1000))
+
+    async def add(
+        self, key: str, received: Received, check: Callable[[CID], object] = lambda content: None
+    ) -> tuple[Upload, bool]:
+        """Store a blob for a key. Also returns whether the key did not have it. `check` may refuse its ContentID by raising."""
+        async with self._storing(received.digest):
+            check(content := await _content_of(received))
+            blob = self.owners.blob(received.digest)
+            if blob is None or not blob.owners:
+                await self._put_blob(received, content)
+                blob = Blob(content, received.size, received.type)
+            return await self.commit(lambda rows: rows.add(self.policy, key, received.digest, blob))
+
+    async def delete(self, key: str, digest: str) -> None:
+        """The blob stays while another key has it."""
+        if self.owners.upload(key, digest) is not None:  # strangers use up no rate, and an owner can always delete
+            self.needs_sweep = True
+            return await self.commit(lambda rows: rows.delete(key, digest))
+        raise NotOwned("this key has not uploaded this blob here, or has already deleted it")
+
+    async def publish(self, key: bytes, record: Record) -> None:
+        """Store a verified record of the name with this multihash."""
+        name, labelled = key_text(key), record_id(key, record)
+        self.owners.check_access(self.policy, name)
+        new = KeptRecord(labelled, record.raw)
+        if (before := self.owners.record(name)) == new:  # anybody can repeat a record, so that costs its owner nothing
+            return
+        self._check_growth(name, record_growth(before, new))
+        self._count_write(name)
+        async with self._storing(labelled):
+            await self._client.put_small(self._prefix + name, _Labelled(labelled, record.raw), len(record.raw), OPTIONS)
+            await self.commit(lambda rows: rows.publish(self.policy, name, new))
+        self.needs_sweep |= before is not None
+
+    @asynccontextmanager
+    async def _storing(self, what: Hashable) -> AsyncIterator[None]:
+        while (other := self._busy.get(what)) is not None:
+            await other.wait()
+        done = self._busy[what] = asyncio.Event()
+        try:
+            with paying():
+                yield
+        except BaseException:
+            self.needs_sweep = True
+            raise
+        finally:
+            del self._busy[what]
+            done.set()
+
+    async def _put_blob(self, received: Received, content: CID) -> None:
+        body, name, is_one_block = received.body, self._prefix + received.digest, received.size <= CHUNK_BYTES
+        listed = await self._name(content, name)
+        if isinstance(body, bytes):
+            await self._client.put_small(listed, BytesSource(body), len(body), OPTIONS)
+        else:
+            with disk_errors(f"renaming {body}"):
+                body = body.rename(body.with_name(name))
+            try:
+                async with self._photos if is_one_block else self._large:
+                    await self._client.put(body, OPTIONS)
+            finally:
+                if listed != name:
+                    await asyncio.to_thread(self._client.catalog.rename, content, listed)
+        if not is_one_block:
+            labelled = labelled_id(blob_label(bytes.fromhex(received.digest)), content)
+            await self._client.put_small(name, _Labelled(labelled, content), len(content), OPTIONS)
+
+    async def _name(self, content: CID, usual: str) -> str:
+        """What the operator has stored keeps its name, so that no user's deletion removes it."""
+        catalog = self._client.catalog
+        listed = await asyncio.to_thread(lambda: catalog.content(content) or catalog.posts.get(content))
+        return usual if listed is None else listed.name
+
+    # -- releasing ----------------------------------------------------------------------------------------------------------
+
+    async def sweep(self) -> int:
+        """Stop paying for deleted blobs, replaced records and interrupted uploads, and return their number.
+
+        Raises:
+            As `ClientSession.remove`.
+        """
+        self.needs_sweep = False
+        try:
+            await self._client.refresh_catalog(to_list=True)
+            count = await self._release(await self._unused())
+            await self._forget_deletions()
+        except BaseException:
+            self.needs_sweep = True
+            raise
+        return count
+
+    async def _unused(self) -> dict[CID, str]:
+        """Return the listed uploads that have no row, each with the SHA-256 or the name that it is stored for."""
+        catalog, unused = self._client.catalog, dict[CID, str]()
+        page = [(row.cid, row.name) for row in await asyncio.to_thread(catalog.posts.unpacked)]
+        last: ContentNote | None = None
+        while len(unused) < RELEASED_MAX:
+            own = ((content, name.removeprefix(self._prefix)) for content, name in page if name.startswith(self._prefix))
+            unused |= {content: what for content, what in own if not _is_used(self.owners, content, what)}
+            if not (notes := await asyncio.to_thread(catalog.contents, after=last, limit=ROWS_AT_ONCE)):
+                return unused
+            page, last = [(note.cid, note.name) for note in notes], notes[-1]
+        self.needs_sweep = True
+        return unused
+
+    async def _release(self, unused: dict[CID, str]) -> int:
+        """The commit proves that no later gateway has taken over, whose uploads this one would not know."""
+        idle = {content: what for content, what in unused.items() if not {content, what} & self._busy.keys()}
+        done, held = asyncio.Event(), {*idle, *idle.values()}
+        self._busy |= dict.fromkeys(held, done)
+        try:
+            contents = await self.commit(lambda rows: [each for each, what in idle.items() if not _is_used(rows, each, what)])
+            if contents:
+                await self._remove(contents)
+        finally:
+            for each in held:
+                del self._busy[each]
+            done.set()
+        return len(contents)
+
+    async def _remove(self, contents: list[CID]) -> None:
+        """A removal merges the network's catalog, and may find some already gone."""
+        catalog = self._client.catalog
+        try:
+            await self._client.remove(contents)
+        except InputError:
+            left = await asyncio.to_thread(
+                lambda: [each for each in contents if catalog.content(each) or catalog.posts.get(each)]
+            )
+            if left == contents:
+                raise
+            self.needs_sweep = True
+
+    async def _forget_deletions(self) -> None:
+        old, now_ms = list[str](), self._client.network.now_ms()
+        for count, (digest, blob) in enumerate(self.owners.blobs(), 1):
+            old += [digest] * is_forgettable(blob, now_ms)
+            if not count % ROWS_AT_ONCE:
+                await asyncio.sleep(0)
+        for at in range(0, len(old), ROWS_AT_ONCE):
+            await self.commit(partial(Changes.forget, digests=old[at : at + ROWS_AT_ONCE]))
+
+
+async def _content_of(received: Received) -> CID:
+    if isinstance(received.body, bytes) or received.size <= CHUNK_BYTES:
+        return cid_from_digest(bytes.fromhex(received.digest), RAW)
+    return await asyncio.to_thread(compute_cid, received.body)
+
+
+def _is_used(owners: Owners, content: CID, what: str) -> bool:
+    if (blob := owners.blob(what)) is not None:
+        return blob.owners > 0
+    return (record := owners.record(what)) is not None and record.id == content
+
+
+@asynccontextmanager
+async def open_uploads(client: ClientSession, policy: Policy) -> AsyncIterator[Uploads]:
+    """Take over this identity's uploads, which stops any other gateway from changing them. Puts the home's catalog on the
+    network, so that another machine can release what users delete.
+
+    Raises:
+        ConfigError: the ledger's rules are too old, or the catalog is turned off. As `open_store`.
+    """
+    if (ledger := client.network.configured_ledger()) is not None and not await is_supported(ledger):
+        raise ConfigError("uploads need ledger rules 8, which renew them", hint="upgrade the network's nodes and ledger hosts")
+    if (mode := catalog_mode(client.home)) == CatalogMode.OFF:
+        raise ConfigError("uploads need this home's catalog on the network", hint="run: dds catalog sync")
+    if mode == CatalogMode.UNSET:
+        await asyncio.to_thread(set_catalog_mode, client.home, CatalogMode.RESTORING)
+    async with open_store(client, STORE_NAME, room_bytes=ROOM_BYTES) as store:
+        yield Uploads(client, store, policy)
+
+
+@asynccontextmanager
+async def read_owners(client: ClientSession) -> AsyncIterator[Owners]:
+    """Read a snapshot, without disturbing a gateway. Raises as `open_store`."""
+    async with open_store(client, STORE_NAME, read_only=True, room_bytes=ROOM_BYTES) as store:
+        yield Owners(store)

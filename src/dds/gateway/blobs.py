@@ -1,0 +1,148 @@
+"""Serves any file of the network by the SHA-256 of its bytes: `GET /SHA256[.EXT]` (Blossom BUD-01).
+
+A file of one block has that hash in its ContentID. For a larger one anybody may name a ContentID (wire/labels.py), so the
+gateway hashes the whole file before it serves a byte, and remembers the result. Source: docs/spec/uploads.md, "Reading".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import re
+from collections.abc import AsyncIterator, Callable
+from contextlib import aclosing, asynccontextmanager
+from typing import Final
+
+from dds.client.discovery.network import Network
+from dds.client.read.labelled import best_value
+from dds.client.read.opened import OpenedContent
+from dds.gateway import headers
+from dds.gateway.address import Place
+from dds.gateway.errors import Refusal
+from dds.gateway.files import media_type
+from dds.gateway.interfaces import Contents, Refused
+from dds.gateway.reply import Answer, GatewayRequest, part_of
+from dds.gateway.types import TEXT, UNKNOWN, type_by_name
+from dds.gateway.walk import Reading, Step
+from dds.primitives.cid import CID, RAW, cid_from_bytes, cid_from_digest, cid_text
+from dds.primitives.errors import FormatError, InputError, IntegrityError, NotFoundError
+from dds.protocol.uploads import BLOB_BYTES_MAX, Blob
+from dds.runtime.tasks import cancel_all
+from dds.wire.labels import blob_label
+
+BLOB_PATH: Final = re.compile(r"/(?P<digest>[0-9a-fA-F]{64})(?P<ending>\.[\w.+-]{0,20})?", re.ASCII)
+INERT: Final = "sandbox; default-src 'none'; img-src 'self' data:; media-src 'self'; style-src 'unsafe-inline'"
+HEAD_START_S: Final = 0.25  # for the search of a single block; most blobs are one
+VERIFIED_KEPT_MAX: Final = 16_384
+SEARCHES_MAX: Final = 256  # for large blobs, at once
+HASHED_AT_ONCE: Final = 4
+
+
+class Blobs:
+    """`own` looks a blob up among this gateway's uploads."""
+
+    def __init__(
+        self, network: Network, contents: Contents, refused: Refused, own: Callable[[str], Blob | None] = lambda digest: None
+    ) -> None:
+        self._network, self._contents, self._refused, self._own = network, contents, refused, own
+        self._verified: dict[bytes, CID] = {}  # oldest first
+        self._searches: dict[bytes, asyncio.Task[CID | None]] = {}  # they outlive a request that times out
+        self._hashing = asyncio.Semaphore(HASHED_AT_ONCE)
+
+    async def answer(self, digest: str, ending: str, wanted: dict[str, str], *, is_head: bool) -> Answer:
+        """`wanted`: the request's headers, with lowercase names.
+
+        Raises:
+            Refusal, DDSError
+        """
+        single, blob = cid_from_digest(bytes.fromhex(digest), RAW), self._own(digest)
+        if (no := self._refused(single)) is not None:
+            raise Refusal(*no)
+        if blob is not None and not blob.owners:
+            raise Refusal(404, "this blob was deleted")
+        content = await self._find(single, bytes.fromhex(digest)) if blob is None else CID(blob.content)
+        asked = GatewayRequest(Place(content, content, (), False), "", wanted, is_head)
+        made = {
+            "ETag": f'"{digest}"',
+            "Cache-Control": headers.IMMUTABLE,
+            "X-Ipfs-Path": f"/ipfs/{cid_text(content)}",
+            "Content-Security-Policy": INERT,
+            "X-Content-Type-Options": "nosniff",
+        }
+        async with self._opened(content) as opened:
+            if asked.is_unmodified(made["ETag"]):
+                return Answer(304, made)
+            made["Content-Type"] = blob.type if blob is not None and blob.type != UNKNOWN else await _guess(opened, ending)
+        return part_of(asked, made, opened.size, lambda start, stop: opened.read_range(start, stop))
+
+    @asynccontextmanager
+    async def _opened(self, content: CID) -> AsyncIterator[OpenedContent]:
+        async with self._contents.reading(content) as (held, ref):
+            step = Step(content, ref)
+            yield await Reading(held, step, self._refused, self._contents.saw).open(step)
+
+    async def _find(self, single: CID, digest: bytes) -> CID:
+        if digest in self._verified:
+            return self._verified[digest]
+
+        async def find_single() -> CID:
+            async with self._opened(single):
+                return single
+
+        small = asyncio.create_task(find_single())
+        try:
+            await asyncio.wait([small], timeout=self._network.connections.wait_s(HEAD_START_S))
+            if small.done() and small.exception() is None:
+                return single
+            large = self._searches.get(digest) or self._search(digest)
+            await asyncio.wait([small, large], return_when=asyncio.FIRST_COMPLETED)
+            if large.done() and large.exception() is None and (found := large.result()):
+                return found
+            try:
+                return await small
+            except NotFoundError:
+                if (found := await asyncio.shield(large)) is None:
+                    raise Refusal(404, "no node has a blob with this SHA-256") from None
+                return found
+        finally:
+            await cancel_all([small])
+
+    def _search(self, digest: bytes) -> asyncio.Task[CID | None]:
+        if len(self._searches) >= SEARCHES_MAX:
+            raise Refusal(503, "too many blobs are being looked up at once", "try again in a moment")
+
+        async def check(_id: CID, value: bytes) -> CID:
+            content = cid_from_bytes(value)
+            if await self._hash(content) != digest:
+                raise IntegrityError("it names a file with another SHA-256")
+            self._verified[digest] = content
+            if len(self._verified) > VERIFIED_KEPT_MAX:
+                del self._verified[next(iter(self._verified))]
+            return content
+
+        task = self._searches[digest] = asyncio.create_task(best_value(self._network, blob_label(digest), check))
+        task.add_done_callback(lambda done: (self._searches.pop(digest), done.cancelled() or done.exception()))
+        return task
+
+    async def _hash(self, content: CID) -> bytes:
+        hashed = hashlib.sha256()
+        try:
+            async with self._hashing, self._opened(content) as opened:
+                if opened.size > BLOB_BYTES_MAX:
+                    raise FormatError("it names a file that is too large")
+                async with aclosing(opened.read_range(0, opened.size)) as pieces:
+                    async for piece in pieces:
+                        await asyncio.to_thread(hashed.update, piece)
+        except InputError as error:  # not a file
+            raise FormatError(error.message) from None
+        return hashed.digest()
+
+    async def aclose(self) -> None:
+        await cancel_all(self._searches.values())
+
+
+async def _guess(opened: OpenedContent, ending: str) -> str:
+    """The bytes decide; the extension only where they say no more than text or binary."""
+    type_ = await media_type(opened, "")
+    is_vague = type_.partition(";")[0] in (TEXT, UNKNOWN)
+    return await media_type(opened, "blob" + ending) if is_vague and type_by_name("blob" + ending) else type_

@@ -1,0 +1,130 @@
+"""Blossom's routes for writing: `PUT` and `HEAD /upload`, `GET /list/KEY` and `DELETE /SHA256`. blobs.py serves the blobs.
+
+Everything that can be refused without the body is refused before it. Source: Blossom's BUD-02, 06, 11 and 12.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from aiohttp import web
+
+from dds.client.uploads.keeper import Keeper
+from dds.gateway import headers
+from dds.gateway.address import fields_of, split_host
+from dds.gateway.bodies import Writes, as_refusals, declared_bytes, received
+from dds.gateway.errors import Refusal
+from dds.gateway.interfaces import Refused
+from dds.gateway.types import UNKNOWN, ending_of
+from dds.primitives.cid import CID, RAW, cid_from_digest, cid_text
+from dds.primitives.errors import FormatError
+from dds.protocol.uploads import Upload
+from dds.runtime.proxies import Origin
+from dds.wire.nostr import HEX_32, Token, open_token
+
+LISTED_MAX: Final = 1000  # blobs in one response
+_TYPE: Final = re.compile(r"[a-z0-9][\w.+-]{0,62}/[a-z0-9][\w.+-]{0,62}(?:; ?charset=[\w-]{1,20})?", re.ASCII)
+_NUMBER: Final = re.compile(r"[0-9]{1,15}")
+_FORM: Final = "application/x-www-form-urlencoded"  # curl's default, which says nothing about the bytes
+_FRESH: Final = headers.COMMON | {"Cache-Control": "no-store"}
+
+
+async def read_only(request: web.BaseRequest, origin: Origin) -> web.StreamResponse:
+    """In place of these routes on a gateway without uploads, so that a page can read the reason."""
+    if request.method == "OPTIONS":
+        return web.Response(status=204, headers=headers.WRITING_CORS)
+    raise Refusal(403, "this gateway does not accept uploads", "its operator can run it with --uploads")
+
+
+class Blossom:
+    """Route handlers. `spool`: the directory for temporary files."""
+
+    def __init__(self, keeper: Keeper, writes: Writes, refused: Refused, spool: Path, clock_ms: Callable[[], int]) -> None:
+        self._keeper, self._writes, self._refused, self._spool, self._clock_ms = keeper, writes, refused, spool, clock_ms
+
+    async def upload(self, request: web.BaseRequest, origin: Origin) -> web.StreamResponse:
+        if request.method == "OPTIONS":
+            return web.Response(status=204, headers=headers.WRITING_CORS)
+        if request.method not in ("PUT", "HEAD") or request.path != "/upload":
+            raise Refusal(400, "send a blob with PUT /upload")
+        token, announced = self._token(request, origin, "upload"), request.headers.get("X-SHA-256", "").lower()
+        if announced and not HEX_32.fullmatch(announced):
+            raise Refusal(400, "X-SHA-256 must be 64 hexadecimal digits")
+        expected = announced or (min(token.blobs) if len(token.blobs) == 1 else "")
+        if expected or not token.blobs:
+            self._check_blob(token, expected)
+        with as_refusals():
+            uploads = await self._keeper.writer()
+            if request.method == "HEAD":
+                if "X-Content-Length" not in request.headers:
+                    raise Refusal(411, "this request needs X-Content-Length")
+                uploads.check(token.key, _number(request.headers["X-Content-Length"], "X-Content-Length"), expected)
+                return web.Response(headers=_FRESH)
+            size = declared_bytes(request)
+            with uploads.admit(token.key, size, expected), self._writes.one(token.key, size):
+                async with received(request, _media_type(request), self._spool) as blob:
+                    if announced and blob.digest != announced:
+                        raise Refusal(409, "the body does not have the hash in X-SHA-256")
+                    self._check_blob(token, blob.digest)
+                    upload, is_new = await uploads.add(token.key, blob, self._check_served)
+        return web.json_response(_descriptor(upload, origin), status=201 if is_new else 200, headers=_FRESH)
+
+    async def listing(self, request: web.BaseRequest, origin: Origin) -> web.StreamResponse:
+        if request.method == "OPTIONS":
+            return web.Response(status=204, headers=headers.WRITING_CORS)
+        key, fields = request.path.removeprefix("/list/").lower(), fields_of(request.rel_url.raw_query_string)
+        if request.method not in ("GET", "HEAD") or not HEX_32.fullmatch(key):
+            raise Refusal(400, "list a key's blobs with GET /list/KEY, the key in hexadecimal")
+        limit = min(_number(fields.get("limit", str(LISTED_MAX)), "limit"), LISTED_MAX)
+        dates = {f"{name}_s": _number(fields[name], name) for name in ("since", "until") if name in fields}
+        with as_refusals():
+            owners = (await self._keeper.writer()).owners
+        found = owners.listing(key, limit, fields.get("cursor", "").lower(), **dates)
+        return web.json_response([_descriptor(each, origin) for each in found], headers=_FRESH)
+
+    async def delete(self, request: web.BaseRequest, origin: Origin, digest: str) -> web.StreamResponse:
+        token = self._token(request, origin, "delete")
+        _check_named(token, digest)
+        with as_refusals():
+            await (await self._keeper.writer()).delete(token.key, digest)
+        return web.json_response({"deleted": digest}, headers=_FRESH)
+
+    def _token(self, request: web.BaseRequest, origin: Origin, verb: str) -> Token:
+        try:
+            return open_token(request.headers.get("Authorization", ""), verb, split_host(origin.host)[0], self._clock_ms())
+        except FormatError as error:
+            raise Refusal(401, error.message, error.hint or "") from None
+
+    def _check_blob(self, token: Token, digest: str) -> None:
+        _check_named(token, digest)
+        self._check_served(cid_from_digest(bytes.fromhex(digest), RAW))
+
+    def _check_served(self, content: CID) -> None:
+        if self._refused(content) is not None:
+            raise Refusal(403, "this blob is on this gateway's denylist")
+
+
+def _check_named(token: Token, digest: str) -> None:
+    if digest not in token.blobs or not HEX_32.fullmatch(digest):
+        raise Refusal(401, "the token is not for this blob", "give the blob's SHA-256 in a tag x")
+
+
+def _media_type(request: web.BaseRequest) -> str:
+    found = _TYPE.match(request.headers.get("Content-Type", "").strip().lower())
+    return UNKNOWN if found is None or found[0] == _FORM else found[0]
+
+
+def _number(text: str, name: str) -> int:
+    if not _NUMBER.fullmatch(text):
+        raise Refusal(400, f"{name} must be a whole number")
+    return int(text)
+
+
+def _descriptor(upload: Upload, origin: Origin) -> dict[str, object]:
+    blob = upload.blob
+    url = f"{origin.scheme}://{origin.host}/{upload.digest}{ending_of(blob.type)}"
+    described = {"url": url, "sha256": upload.digest, "size": blob.size, "type": blob.type, "uploaded": upload.uploaded_s}
+    return described | {"cid": cid_text(CID(blob.content))}

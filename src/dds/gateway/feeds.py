@@ -1,0 +1,136 @@
+"""Users' IPNS records: accepts them, and lets readers wait for a name's next one.
+
+A record that arrives here wakes its readers at once. For records that arrive elsewhere the gateway polls the nodes, once for
+all readers of a name. Source: the IPFS specification "Delegated Routing V1 HTTP API"; docs/spec/uploads.md, "Names".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+from aiohttp import web
+
+from dds.client.replicated.heads.names import NameCache
+from dds.client.uploads.keeper import Keeper
+from dds.gateway.bodies import Writes, as_refusals, declared_bytes, read_body
+from dds.gateway.errors import Refusal
+from dds.primitives.errors import DDSError, FormatError
+from dds.primitives.ipns_names import ed25519_public, key_text, read_key
+from dds.runtime.tasks import cancel_all
+from dds.wire.ipns import RECORD_BYTES_MAX, Record, open_record
+from dds.wire.labels import record_rank
+
+WAIT_S_MAX: Final = 60
+WAITERS_MAX: Final = 2048
+POLL_S: Final = 1.0  # for one name
+POLLS_PER_S_MAX: Final = 10  # for all names together
+
+
+@dataclass(slots=True)
+class _Watch:
+    changed: asyncio.Event = field(default_factory=asyncio.Event)  # replaced whenever it is set
+    waiters: int = 0
+
+    def wake(self) -> None:
+        self.changed.set()
+        self.changed = asyncio.Event()
+
+
+class Feeds:
+    """`keeper` is None on a gateway without uploads."""
+
+    def __init__(self, cache: NameCache, keeper: Keeper | None, writes: Writes, clock_ms: Callable[[], int]) -> None:
+        self._cache, self._keeper, self._writes, self._clock_ms = cache, keeper, writes, clock_ms
+        self._watches: dict[str, _Watch] = {}
+        self._polls: set[asyncio.Task[None]] = set()
+        self._waiters, self._is_closed = 0, False
+
+    async def record(self, name: str) -> Record | None:
+        """Return the newer of this gateway's record and the network's. Raises as `NameCache.record`."""
+        own = self._own(name)
+        try:
+            found = await self._cache.record(name)
+        except DDSError:
+            if own is None:
+                raise
+            return own
+        return max(filter(None, (found, own)), key=record_rank, default=None)
+
+    def _own(self, name: str) -> Record | None:
+        uploads = None if self._keeper is None else self._keeper.current
+        kept = None if uploads is None else uploads.owners.record(name)
+        return None if kept is None else open_record(read_key(name) or b"", kept.raw)
+
+    async def put(self, request: web.BaseRequest, key: bytes) -> None:
+        """Return once the record is durable. Raises Refusal."""
+        if self._keeper is None:
+            raise Refusal(501, "this gateway does not accept records", "its operator can run it with --uploads")
+        if ed25519_public(name := key_text(key)) is None:
+            raise Refusal(400, "this gateway accepts only records of Ed25519 keys")
+        if (size := declared_bytes(request)) > RECORD_BYTES_MAX:
+            raise Refusal(413, f"a record has at most {RECORD_BYTES_MAX:,} bytes")
+        try:
+            record = open_record(key, await read_body(request))
+        except FormatError as error:
+            raise Refusal(400, f"the record is invalid: {error.message}") from None
+        if record.ends_ms <= self._clock_ms():
+            raise Refusal(400, "the record has expired", "sign it with a longer validity")
+        with self._writes.one(name, size), as_refusals():
+            await (await self._keeper.writer()).publish(key, record)
+        self._cache.keep(name, record, self._clock_ms())
+        if name in self._watches:
+            self._watches[name].wake()
+
+    async def wait(self, name: str, after: int, wait_s: int) -> None:
+        """Wait until the name has a record with a sequence above `after`, or for `wait_s`. Raises Refusal if too many wait."""
+        if self._waiters >= WAITERS_MAX:
+            raise Refusal(503, "too many readers are waiting", "try again in a moment")
+        if (watch := self._watches.get(name)) is None:
+            watch = self._watches[name] = _Watch()
+            self._polls.add(task := asyncio.create_task(self._poll(name, watch)))
+            task.add_done_callback(self._polls.discard)
+        watch.waiters += 1
+        self._waiters += 1
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(wait_s, WAIT_S_MAX)):
+                    while not self._is_closed:
+                        changed = watch.changed
+                        if await self._sequence(name) > after:
+                            return
+                        await changed.wait()
+        finally:
+            watch.waiters -= 1
+            self._waiters -= 1
+
+    async def _sequence(self, name: str) -> int:
+        with suppress(DDSError):
+            if (record := await self.record(name)) is not None:
+                return record.sequence
+        return -1
+
+    async def _poll(self, name: str, watch: _Watch) -> None:
+        """Runs a little beyond the last reader, who usually asks again."""
+        seen = b""
+        try:
+            while True:
+                await asyncio.sleep(max(POLL_S, len(self._watches) / POLLS_PER_S_MAX))
+                if not watch.waiters:
+                    return
+                with suppress(DDSError):
+                    if (record := await self._cache.record(name, is_fresh=True)) is not None and record.raw != seen:
+                        seen = record.raw
+                        watch.wake()
+        finally:
+            del self._watches[name]
+
+    async def aclose(self) -> None:
+        """Waiting readers get their answer now, so that they do not delay a shutdown."""
+        self._is_closed = True
+        for watch in self._watches.values():
+            watch.wake()
+        await cancel_all(self._polls)

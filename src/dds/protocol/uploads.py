@@ -1,0 +1,295 @@
+"""Who owns which upload, and who may upload how much. No I/O: the rows and the time are passed in.
+
+A *key* is a user: a Nostr key in hexadecimal, or an IPNS name. The rows are settings of a bucket store.
+Source: docs/spec/uploads.md, "Owners".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from enum import StrEnum
+from itertools import islice, takewhile
+from typing import Final, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from dds.primitives.errors import InputError
+from dds.primitives.units import GIB, KIB, MIB, human_bytes
+from dds.protocol.buckets.changes import Transaction
+from dds.protocol.buckets.view import View
+from dds.wire.codec import decode
+from dds.wire.labels import CHECK_BYTES
+
+R = TypeVar("R", bound=msgspec.Struct)
+BLOB_BYTES_MAX: Final = GIB  # on any gateway: one that did not take a blob hashes all of it before it serves a byte
+CHARGED_BYTES_MIN: Final = KIB  # for the rows and the manifest of a tiny blob
+DELETION_KEPT_MS: Final = 90 * 24 * 3_600_000
+MINUTE_US: Final = 60_000_000
+RATED_KEYS_MAX: Final = 65_536  # beyond it the longest idle key is forgotten, which the total rate bounds
+_LAST_S: Final = 16**10 - 1  # listings count down from it, so that the newest comes first
+
+_BLOB: Final = "b/"  # then the SHA-256
+_OWNED: Final = "o/"  # then the key and the SHA-256
+_LISTED: Final = "l/"  # then the key, the time and the SHA-256
+_USER: Final = "u/"  # then the key
+_RECORD: Final = "r/"  # then the name
+_TOTAL: Final = "total"
+
+
+class UploadRefused(InputError):
+    """Nothing has changed."""
+
+
+class NotAdmitted(UploadRefused):
+    pass
+
+
+class TooLarge(UploadRefused):
+    pass
+
+
+class OverQuota(UploadRefused):
+    pass
+
+
+class TooFast(UploadRefused):
+    pass
+
+
+class GatewayFull(UploadRefused):
+    pass
+
+
+class NotOwned(UploadRefused):
+    pass
+
+
+class StaleRecord(UploadRefused):
+    pass
+
+
+class Access(StrEnum):
+    USUAL = "usual"
+    ADMITTED = "admitted"
+    BLOCKED = "blocked"
+
+
+@dataclass(frozen=True, slots=True)
+class Policy:
+    """A rate counts writes, and each full MiB of an upload as one more."""
+
+    is_open: bool = False  # to keys that are not admitted
+    blob_bytes_max: int = 100 * MIB
+    key_bytes_max: int = 100 * MIB
+    total_bytes_max: int = 10 * GIB
+    key_writes_per_minute: int = 120
+    total_writes_per_minute: int = 6000
+
+
+class Blob(msgspec.Struct, frozen=True, array_like=True):
+    content: bytes
+    size: int
+    type: str
+    owners: int = 0
+    deleted_ms: int = 0  # when its last owner left
+
+
+class Owned(msgspec.Struct, frozen=True, array_like=True):
+    uploaded_s: int
+
+
+class User(msgspec.Struct, frozen=True, array_like=True):
+    used_bytes: int = 0
+    objects: int = 0
+    access: Access = Access.USUAL
+    bytes_max: int | None = None  # in place of the policy's
+
+
+class KeptRecord(msgspec.Struct, frozen=True, array_like=True):
+    """A name's newest record. `id` is that of its labelled value, and grows with its rank."""
+
+    id: bytes
+    raw: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Upload:
+    """A blob as one of its owners has it."""
+
+    digest: str
+    blob: Blob
+    uploaded_s: int
+
+
+def charged_bytes(size: int) -> int:
+    return max(size, CHARGED_BYTES_MIN)
+
+
+class Owners:
+    """Lookups."""
+
+    def __init__(self, view: View) -> None:
+        self._view = view
+
+    def blob(self, digest: str) -> Blob | None:
+        return self._get(Blob, _BLOB + digest)
+
+    def upload(self, key: str, digest: str) -> Upload | None:
+        owned, blob = self._get(Owned, f"{_OWNED}{key}/{digest}"), self.blob(digest)
+        return None if owned is None or blob is None else Upload(digest, blob, owned.uploaded_s)
+
+    def record(self, name: str) -> KeptRecord | None:
+        return self._get(KeptRecord, _RECORD + name)
+
+    def user(self, key: str) -> User:
+        return self._get(User, _USER + key) or User()
+
+    def users(self) -> Iterator[tuple[str, User]]:
+        return ((key, decode(raw, User)) for key, raw in self._view.settings_under(_USER))
+
+    def blobs(self) -> Iterator[tuple[str, Blob]]:
+        return ((digest, decode(raw, Blob)) for digest, raw in self._view.settings_under(_BLOB))
+
+    def total(self) -> User:
+        """A blob with several owners counts once."""
+        return self._get(User, _TOTAL) or User()
+
+    def listing(self, key: str, limit: int, cursor: str = "", since_s: int = 0, until_s: int = _LAST_S) -> list[Upload]:
+        """A key's blobs, newest first, after the blob `cursor`. Raises InputError if the key does not have that one."""
+        after = _place(min(until_s, _LAST_S), "")
+        if cursor:
+            if (last := self.upload(key, cursor)) is None:
+                raise InputError("the cursor is not a blob of this key", hint="start again without a cursor")
+            after = max(after, _place(last.uploaded_s, cursor))
+        places = self._view.settings_under(f"{_LISTED}{key}/", after)
+        found = filter(None, (self.upload(key, place.partition("/")[2]) for place, _ in places))
+        return list(islice(takewhile(lambda each: each.uploaded_s >= since_s, found), limit))
+
+    def check_access(self, policy: Policy, key: str) -> None:
+        """Raises NotAdmitted."""
+        access = self.user(key).access
+        if access is Access.BLOCKED or (access is Access.USUAL and not policy.is_open):
+            raise NotAdmitted("this gateway does not accept uploads from this key", hint=f"ask its operator to admit {key}")
+
+    def check_room(self, policy: Policy, key: str, key_bytes: int, total_bytes: int) -> None:
+        """Check that the key's bytes and the total may grow by so much. Raises OverQuota, GatewayFull."""
+        user = self.user(key)
+        most = policy.key_bytes_max if user.bytes_max is None else user.bytes_max
+        if key_bytes > 0 and user.used_bytes + key_bytes > most:
+            message = (
+                f"this would exceed the key's quota of {human_bytes(most)}, of which {human_bytes(user.used_bytes)} are used"
+            )
+            raise OverQuota(message, hint="delete some uploads")
+        if total_bytes > 0 and self.total().used_bytes + total_bytes > policy.total_bytes_max:
+            raise GatewayFull("this gateway's quota for all users is used up", hint="use another gateway, or tell its operator")
+
+    def _get(self, kind: type[R], name: str) -> R | None:
+        raw = self._view.setting(name)
+        return None if raw is None else decode(raw, kind)
+
+
+class Changes(Owners):
+    """One request. If a method raises, the transaction is dropped."""
+
+    def __init__(self, transaction: Transaction, now_ms: int) -> None:
+        super().__init__(transaction)
+        self._transaction, self._now_ms = transaction, now_ms
+
+    def add(self, policy: Policy, key: str, digest: str, new: Blob) -> tuple[Upload, bool]:
+        """Make the key an owner of a stored blob. Also returns whether it was none before. The first owner's type stays."""
+        self.check_access(policy, key)
+        if (found := self.upload(key, digest)) is not None:
+            return found, False
+        blob = before if (before := self.blob(digest)) is not None and before.owners else replace(new, owners=0, deleted_ms=0)
+        size, now_s, is_first = charged_bytes(blob.size), self._now_ms // 1000, not blob.owners
+        self.check_room(policy, key, size, size * is_first)
+        self._set(_BLOB + digest, blob := replace(blob, owners=blob.owners + 1))
+        self._set(f"{_OWNED}{key}/{digest}", Owned(now_s))
+        self._transaction.set_setting(f"{_LISTED}{key}/{_place(now_s, digest)}", b"")
+        self._count(key, size, 1, in_total=is_first)
+        return Upload(digest, blob, now_s), True
+
+    def delete(self, key: str, digest: str) -> None:
+        """Raises NotOwned."""
+        if (found := self.upload(key, digest)) is None:
+            raise NotOwned("this key has not uploaded this blob here, or has already deleted it")
+        owners = found.blob.owners - 1
+        self._set(_BLOB + digest, replace(found.blob, owners=owners, deleted_ms=0 if owners else self._now_ms))
+        self._set(f"{_OWNED}{key}/{digest}", None)
+        self._set(f"{_LISTED}{key}/{_place(found.uploaded_s, digest)}", None)
+        self._count(key, -charged_bytes(found.blob.size), -1, in_total=not owners)
+
+    def publish(self, policy: Policy, name: str, new: KeptRecord) -> None:
+        """Raises StaleRecord, and as `check_access` and `check_room`."""
+        self.check_access(policy, name)
+        grown = record_growth(before := self.record(name), new)
+        self.check_room(policy, name, grown, grown)
+        self._set(_RECORD + name, new)
+        self._count(name, grown, int(before is None), in_total=True)
+
+    def set_access(self, key: str, access: Access, bytes_max: int | None) -> None:
+        self._set_user(_USER + key, replace(self.user(key), access=access, bytes_max=bytes_max))
+
+    def purge(self, key: str, limit: int) -> bool:
+        """Delete up to `limit` of what a key has stored, and return whether more is left."""
+        for each in self.listing(key, limit):
+            self.delete(key, each.digest)
+        if (record := self.record(key)) is not None:
+            self._set(_RECORD + key, None)
+            self._count(key, -charged_bytes(len(record.raw)), -1, in_total=True)
+        return bool(self.listing(key, 1))
+
+    def forget(self, digests: list[str]) -> None:
+        """Drop the rows of those blobs that were deleted long ago."""
+        for digest in digests:
+            if (blob := self.blob(digest)) is not None and is_forgettable(blob, self._now_ms):
+                self._set(_BLOB + digest, None)
+
+    def _count(self, key: str, size: int, objects: int, *, in_total: bool) -> None:
+        for name, user in [(_USER + key, self.user(key)), *([(_TOTAL, self.total())] if in_total else [])]:
+            self._set_user(name, replace(user, used_bytes=user.used_bytes + size, objects=user.objects + objects))
+
+    def _set_user(self, name: str, user: User) -> None:
+        self._set(name, None if user == User() else user)
+
+    def _set(self, name: str, row: msgspec.Struct | None) -> None:
+        self._transaction.set_setting(name, None if row is None else msgspec.msgpack.encode(row))
+
+
+def record_growth(before: KeptRecord | None, new: KeptRecord) -> int:
+    """The bytes that a name is charged in addition. Raises StaleRecord if `new` does not replace `before`."""
+    if before is not None and new.id[:-CHECK_BYTES] <= before.id[:-CHECK_BYTES] and new != before:
+        raise StaleRecord("this gateway has a record of this name that is at least as new", hint="sign a higher sequence")
+    return charged_bytes(len(new.raw)) - (0 if before is None else charged_bytes(len(before.raw)))
+
+
+def is_forgettable(blob: Blob, now_ms: int) -> bool:
+    return not blob.owners and blob.deleted_ms + DELETION_KEPT_MS < now_ms
+
+
+def _place(uploaded_s: int, digest: str) -> str:
+    return f"{_LAST_S - uploaded_s:010x}/{digest}"
+
+
+class Rates:
+    """Allows each key, and all together, a minute's writes at once. A large upload may borrow from the following minutes."""
+
+    def __init__(self, policy: Policy) -> None:
+        self._policy, self._all_until_us = policy, 0
+        self._until_us: dict[str, int] = {}  # when a key's writes so far are paid off; longest idle first
+
+    def take(self, key: str, size: int, now_ms: int) -> None:
+        """Count a write of `size` bytes. `now_ms` is of a clock that is never set back. Raises TooFast."""
+        now_us, writes, policy = 1000 * now_ms, 1 + size // MIB, self._policy
+        own_us, all_us = max(self._until_us.get(key, 0), now_us), max(self._all_until_us, now_us)
+        own_step_us, all_step_us = MINUTE_US // policy.key_writes_per_minute, MINUTE_US // policy.total_writes_per_minute
+        for who, until_us in ("this key", own_us + own_step_us), ("this gateway", all_us + all_step_us):
+            if (early_us := until_us - now_us - MINUTE_US) > 0:
+                wait_s = -(-early_us // 1_000_000)
+                raise TooFast(f"{who} has had too many writes", hint=f"try again in {wait_s} s", wait_s=wait_s)
+        self._until_us.pop(key, None)
+        self._until_us[key], self._all_until_us = own_us + writes * own_step_us, all_us + writes * all_step_us
+        if len(self._until_us) > RATED_KEYS_MAX:
+            del self._until_us[next(iter(self._until_us))]
