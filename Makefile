@@ -20,6 +20,8 @@ LOWEST := .tools/lowest
 CONDA := .tools/conda
 WINDOWS := .tools/windows
 UV := .tools/uv/bin/uv
+CLIENTS := .tools/clients
+NPM_CLIENTS := nostr-tools@2.26.1 blossom-client-sdk@5.1.0 ipns@11.0.1 @helia/verified-fetch@8.0.4 @helia/http@4.0.7 helia@7.1.15 @libp2p/crypto@5.2.2 multiformats@14.0.8 esbuild@0.28.2
 COMPILE := pip-compile --quiet --upgrade --generate-hashes --strip-extras --allow-unsafe --no-header --no-emit-index-url --no-emit-find-links --no-emit-trusted-host
 KUBO := .tools/bin/ipfs
 MINIO_VERSION := 2025.01.20.14.49.07
@@ -30,7 +32,7 @@ ONLY ?=
 STORY ?=
 unexport PYTHONDONTWRITEBYTECODE # a network of twenty processes would compile the program twenty times
 
-.PHONY: help venv demo lab outages soak decade test test-fast mutants lowest conda windows wheels lint lint-style lint-types lint-layers compile-tests bench compare minio tahoe kubo cometbft abci-proto sim reference lock clean
+.PHONY: help venv demo lab outages soak decade test test-fast mutants lowest conda windows wheels clients lint lint-style lint-types lint-layers compile-tests bench compare minio tahoe kubo cometbft abci-proto sim reference lock clean
 
 help: ## show this
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -142,6 +144,14 @@ wheels: $(UV) ## check that the client's libraries have wheels for Windows and m
 	    --only-binary :all: $$(test $$python != 3.13 || echo --no-binary fastcdc) pyproject.toml > /dev/null || exit; \
 	  echo "$$system, Python $$python: resolved"; \
 	done; done
+
+$(CLIENTS)/bundle.js: tests/clients/clients.js Makefile
+	@{ command -v npm && command -v chromium; } >/dev/null || { echo "this needs npm and chromium; on Debian: apt-get install npm chromium" >&2; exit 2; }
+	npm install --prefix $(CLIENTS) --loglevel error --ignore-scripts --no-package-lock --no-audit --no-fund --save-exact $(NPM_CLIENTS)
+	NODE_PATH=$(CLIENTS)/node_modules $(CLIENTS)/node_modules/.bin/esbuild $< --bundle --log-level=warning --outfile=$@
+
+clients: $(STAMP) $(CLIENTS)/bundle.js ## Blossom and IPFS libraries, and examples/timeline, in Chromium against a devnet
+	$(BIN)/pytest -rP tests/clients/check_clients.py
 
 bench: $(STAMP) ## speed and memory as ratios against a baseline of the same run
 	$(BIN)/python -m benchmarks

@@ -1,0 +1,192 @@
+"""`make clients`: other projects' JavaScript clients and examples/timeline, in Chromium against a paid devnet.
+
+It follows the guide "Build an app". Screenshots are left in .tools/clients.
+"""
+
+import json
+import re
+import shutil
+import subprocess
+import time
+from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager
+from hashlib import sha256
+from pathlib import Path
+
+import pytest
+from playwright.async_api import Browser, Page, Route, async_playwright, expect
+
+from dds.devnet.guard import guard
+from tests.e2e import typist
+from tests.e2e.devnet_cli import Program
+from tests.support.pages import GUIDES, REPOSITORY
+from tests.support.patience import HANG_S
+
+TOOLS = REPOSITORY / ".tools" / "clients"
+PHONE = {"viewport": {"width": 375, "height": 667}, "device_scale_factor": 2, "is_mobile": True, "has_touch": True}
+SEEN_S_MAX = 2.0
+POSTS_TRIED_MAX = 5  # on a busy machine a post may take longer
+PASSPHRASE = "correct horse battery"
+PHOTO = """<body style="margin:0"><svg viewBox="0 0 80 40"><linearGradient id="sky" x2="0" y2="1"><stop stop-color="#4a7fd0"/>
+<stop offset="1" stop-color="#ffd9a0"/></linearGradient><path d="M0 0h80v40H0z" fill="url(#sky)"/><circle cx="58" cy="21" r="5"
+fill="#fff4d6"/><path d="M0 30l16-16 12 11 9-6 17 12 12-5 14 7v7H0z" fill="#47597e"/><path d="M0 34q20-6 40 0t40-1v7H0z"
+fill="#223a3a"/></svg>"""
+
+
+@pytest.fixture(scope="module")
+def developer(tmp_path_factory: pytest.TempPathFactory) -> Iterator[typist.Machine]:
+    machine = typist.Machine(tmp_path_factory.mktemp("app"))
+    shutil.copytree(REPOSITORY / "examples", machine.directory / "examples")
+    machine.dds = Program(machine.directory / "net")
+    with guard(machine.dds.home):
+        typist.Page(GUIDES / "build-an-app.md").follow(machine)
+        yield machine
+        machine.dds.run("devnet", "down", "--purge")
+
+
+@pytest.fixture
+async def browser() -> AsyncIterator[Browser]:
+    async with async_playwright() as playwright:
+        only_here = "--host-resolver-rules=MAP *localhost 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
+        made = await playwright.chromium.launch(executable_path=shutil.which("chromium"), args=[only_here])
+        expect.set_options(timeout=HANG_S * 1000)
+        yield made
+        await made.close()
+
+
+@contextmanager
+def gateway(dds: Program, *options: str) -> Iterator[tuple[str, subprocess.Popen[bytes]]]:
+    with dds.start("--json", "gateway", "run", "--port", 0, *options) as process:
+        try:
+            assert process.stdout is not None
+            yield json.loads(process.stdout.readline())["address"], process
+        finally:
+            process.kill()
+
+
+def operator(developer: typist.Machine, directory: Path) -> Program:
+    """Another machine with the developer's key."""
+    (secret := directory / "passphrase").write_text(PASSPHRASE)
+    developer.dds.run("key", "backup", directory / "keys.age", "--passphrase-file", secret)
+    (dds := Program(directory / "operator")).run("key", "restore", directory / "keys.age", "--passphrase-file", secret)
+    return dds
+
+
+def stranger(developer: typist.Machine, directory: Path) -> Program:
+    (home := directory / "stranger").mkdir(mode=0o700)
+    shutil.copy(developer.dds.home / "config.toml", home)
+    return Program(home)
+
+
+async def test_unmodified_clients_publish_from_another_origin(
+    developer: typist.Machine, browser: Browser, tmp_path: Path
+) -> None:
+    with gateway(developer.dds, "--uploads", "anyone") as (own, _), gateway(stranger(developer, tmp_path)) as (other, _):
+        page = await browser.new_page()
+        await page.goto(f"{other}/ipfs/{developer.dds.text('put', empty_site(tmp_path), '--yes')}/")
+        await page.add_script_tag(path=TOOLS / "bundle.js")
+        for library in "nostr-tools", "blossom-client-sdk":
+            for text in library, library * 150_000:
+                told = await page.evaluate("(each) => useBlossom(...each)", [library, own, other, text])
+                assert told == {"listed": [sha256(text.encode()).hexdigest()], "isSame": True, "left": [], "isServed": False}
+        name = await page.evaluate("(each) => publishName(...each)", [own, "under a name"])
+        assert await page.evaluate("(each) => readVerified(...each)", [other, name]) == "under a name"
+        assert developer.dds.text("get", f"/ipns/{name}", "-o", "-") == "under a name"
+        script = "<!doctype html><title>inert</title><script>document.title = 'it ran'</script>"
+        await page.evaluate("(each) => publishName(...each)", [own, script])
+        await page.goto(f"{other}/{sha256(script.encode()).hexdigest()}.html")
+        assert await page.title() == "inert"
+
+
+def empty_site(directory: Path) -> Path:
+    (site := directory / "site").mkdir()
+    (site / "index.html").write_text("<!doctype html><title>clients</title>")
+    return site
+
+
+async def visitor(browser: Browser, url: str, name: str = "", **options: object) -> Page:
+    page = await (await browser.new_context(**PHONE, **options)).new_page()
+    page.set_default_timeout(HANG_S * 1000)
+    await page.goto(url)
+    if name:
+        await page.get_by_label("Your name").fill(name)
+        await page.get_by_role("button", name="Make a key").click()
+        await expect(page.locator("#compose")).to_be_visible()
+    return page
+
+
+async def follow(page: Page, address: str) -> None:
+    await page.get_by_text("Follow others").click()
+    await page.get_by_label("Address to follow").fill(address)
+    await page.get_by_role("button", name="Follow").click()
+
+
+async def post(author: Page, reader: Page, text: str, photo: Path | None = None) -> float:
+    """Return the seconds from the tap until the reader's page shows it."""
+    await author.get_by_label("Text").fill(text)
+    await author.get_by_label("Photo").set_input_files(photo or [])
+    shown, began_s = reader.locator("article").filter(has_text=text), time.monotonic()
+    await author.get_by_role("button", name="Post").click()
+    await (shown.locator("img") if photo else shown).wait_for()
+    print(f"{text!r} is shown after {(took_s := time.monotonic() - began_s):.2f} s")
+    await expect(author.get_by_label("Text")).to_have_value("")
+    return took_s
+
+
+async def delete(author: Page, reader: Page, text: str) -> None:
+    await author.locator("article").filter(has_text=text).get_by_role("button", name="Delete").click()
+    await expect(reader.get_by_text(text)).to_have_count(0)
+
+
+async def test_a_timeline_outlives_its_gateway(developer: typist.Machine, browser: Browser, tmp_path: Path) -> None:
+    canvas, photo = await browser.new_page(viewport={"width": 1600, "height": 800}), tmp_path / "photo.png"
+    await canvas.set_content(PHOTO)
+    await canvas.screenshot(path=photo)
+    app, first = developer.variables["APP"], operator(developer, tmp_path)
+    with gateway(first, "--uploads", "anyone") as (own, process), gateway(stranger(developer, tmp_path)) as (other, _):
+        north, south = [await visitor(browser, f"{own}{app}/", name) for name in ("North", "South")]
+        addresses = [await each.locator("#address").input_value() for each in (north, south)]
+        await follow(north, addresses[1])
+        await follow(south, addresses[0])
+        for author, reader in (north, south), (south, north):
+            for _ in range(POSTS_TRIED_MAX):
+                took_s = await post(author, reader, "<b>Not markup</b>")
+                await delete(author, reader, "<b>Not markup</b>")
+                if took_s < SEEN_S_MAX:
+                    break
+            assert took_s < SEEN_S_MAX
+        await post(north, south, "Sunrise from the ridge.", photo)
+        await post(south, north, "Worth the climb. Größer als gedacht!")
+        elsewhere = await visitor(browser, f"{other}{app}/")
+        await follow(elsewhere, addresses[0])
+        await expect(elsewhere.locator("article img")).to_have_count(1)
+        await post(north, elsewhere, "Going down now.")
+        await expect(south.locator("article")).to_have_count(3)
+        for page, name in (north, "north"), (south, "south"):
+            await page.screenshot(path=TOOLS / f"{name}.png")
+        process.kill()
+        process.wait(HANG_S)
+        shutil.rmtree(first.home)
+    with gateway(Program(shutil.copytree(tmp_path / "stranger", tmp_path / "new", ignore=only_settings))) as (other, _):
+        later = await visitor(browser, f"{other}{app}/?gateway={own}&gateway={other}", color_scheme="dark")
+        for address in addresses:
+            await follow(later, address)
+        await expect(later.locator("article")).to_have_count(3)
+        await expect(later.locator("article img")).to_have_js_property("naturalWidth", 1280)
+        await later.screenshot(path=TOOLS / "later.png")
+        for pattern, warning in (f"{other}/{'[0-9a-f]' * 64}$", "altered data"), (f"{other}/routing/v1/ipns/", "forged record"):
+            await later.route(re.compile(pattern), altered)
+            await later.reload()
+            await expect(later.get_by_role("alert")).to_contain_text(warning)
+            await expect(later.locator("article")).to_have_count(0)
+        await later.unroute_all(behavior="ignoreErrors")
+
+
+def only_settings(_directory: str, names: list[str]) -> list[str]:
+    return [name for name in names if name != "config.toml"]
+
+
+async def altered(route: Route) -> None:
+    response = await route.fetch()
+    body = await response.body()
+    await route.fulfill(response=response, body=body[:-1] + bytes([body[-1] ^ 1]))
