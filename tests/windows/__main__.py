@@ -22,6 +22,7 @@ from typing import Any
 from urllib.parse import quote
 
 from dds.devnet.guard import guard
+from dds.storage.disk.removal import remove
 from tests.support.pages import REPOSITORY
 from tests.support.patience import HANG_S
 
@@ -83,13 +84,16 @@ def wine() -> Iterator[None]:
 
 
 def install() -> None:
-    """pip evaluates the markers, and finds no compiler. The libraries are there already, from wheels."""
+    """pip evaluates the markers, and finds no compiler. The libraries are there already, from wheels.
+
+    The install is editable, because Wine takes a minute to copy all modules into a wheel and out of it.
+    """
     shutil.copytree(REPOSITORY / "src", "checkout/src", ignore=shutil.ignore_patterns("__pycache__", "*.so", "*.egg-info"))
     for name in ("pyproject.toml", "setup.py", "README.md", "LICENSE"):
         shutil.copy(REPOSITORY / name, "checkout")
     for old in (TOOLS / "python" / "Lib" / "site-packages").glob("*dds*"):
-        shutil.rmtree(old)
-    run("wine", PYTHON, "-m", "pip", "install", "--no-index", "--no-build-isolation", "--no-compile", "./checkout")
+        assert remove(old)
+    run("wine", PYTHON, "-m", "pip", "install", "--no-index", "--no-build-isolation", "--editable", "./checkout")
     about = json.loads(windows("version", "--json"))
     assert (about["platform"][:7], about["erasure"], about["hashing"]) == ("Windows", "numpy", "hashlib"), about
 
@@ -154,7 +158,8 @@ def serve(content: str, address: str) -> None:
     words = ["wine", str(PROGRAM), "--json", "gateway", "run", "--port", "0"]
     pipes: Any = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)  # Wine passes on no other kind reliably
     gateway = subprocess.Popen(words, env=VARIABLES, **pipes)  # it ends with Wine
-    assert (started := gateway.stdout.readline()), gateway.stderr.read()
+    started = gateway.stdout.readline()
+    assert started, gateway.stderr.read()
     url = f"http://127.0.0.1:{json.loads(started)['port']}"
 
     def ask(method: str, path: str, body: bytes | None = None) -> bytes:
