@@ -22,7 +22,7 @@ def replicated(hosts: Sequence[Host], network: str, engine: str = "nats", *optio
     """
     first, *others = hosts
     peers = [f"--peer={address}" for address in in_parallel(lambda host: prepare(host, engine), others)]
-    _install(first, engine)
+    install(first, engine)
     first.dds("wallet", "new")
     ledger = "--network", network, "--engine", engine, "--fund", f"identity={SUPPLY_TOKENS}"
     ticket = first.dds("ledger", "init", *ledger, "--advertise", f"{first.dns_name}:{PORT}", *peers, *options)
@@ -33,11 +33,11 @@ def replicated(hosts: Sequence[Host], network: str, engine: str = "nats", *optio
 
 
 def prepare(host: Host, engine: str) -> str:
-    _install(host, engine)
+    install(host, engine)
     return host.dds("ledger", "prepare", "--advertise", f"{host.address or host.dns_name}:{PORT}")
 
 
-def _install(host: Host, engine: str) -> None:
+def install(host: Host, engine: str) -> None:
     program = require_program(engine)
     assert program is not None
     host.env["PATH"] += f":{program.absolute().parent}"

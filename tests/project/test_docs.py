@@ -117,7 +117,8 @@ def number(text: str) -> int:
 
 
 def test_the_specification_has_every_transaction_with_its_tag() -> None:
-    told = re.findall(r"\b(\d{1,3}) ([A-Z]\w+)|\*\*([A-Z]\w+)\*\* \((\d\d)", (REPOSITORY / "docs/spec/ledger.md").read_text())
+    pages = "".join((REPOSITORY / f"docs/spec/{name}.md").read_text() for name in ("ledger", "hosts"))
+    told = re.findall(r"\b(\d{1,3}) ([A-Z]\w+)|\*\*([A-Z]\w+)\*\* \((\d\d)", pages)
     tags = {(name or bold, int(tag or behind)) for tag, name, bold, behind in told}
     assert {(body.__name__, body.__struct_config__.tag) for body in get_args(AnyBody)} <= tags
 

@@ -14,6 +14,7 @@ import pytest
 from dds.apps.cli.main import prepared
 from dds.placement.policy import parse_policy
 from dds.primitives.errors import ConfigError
+from dds.storage.disk.config_file import keys_of
 from dds.storage.homes.home import ClientConfig, NodeConfig
 from dds.storage.ledger_state.ledger_home import LedgerConfig
 from tests.support.pages import shell_blocks
@@ -36,8 +37,8 @@ def rows(heading: str) -> dict[str, list[str]]:
 )
 def test_the_manual_names_each_key_of_a_configuration_file_with_its_default(file: str, config: type) -> None:
     told = {key: cells[1] for key, cells in rows(file).items()}
-    assert set(told) == {field.name for field in dataclasses.fields(config)}
-    for field in dataclasses.fields(config):
+    assert set(told) == {field.name for field in keys_of(config)}
+    for field in keys_of(config):
         if field.default is dataclasses.MISSING:
             assert told[field.name] == REQUIRED
         else:

@@ -19,7 +19,19 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_sta
 from dds.ledger import inventory
 from dds.ledger.machine import RULES
 from dds.ledger.params import Params
-from dds.ledger.rules import emission, holding, losses, rates, renewal, retrieval, settlement, sponsors, succession, witnesses
+from dds.ledger.rules import (
+    emission,
+    holding,
+    hosts,
+    losses,
+    rates,
+    renewal,
+    retrieval,
+    settlement,
+    sponsors,
+    succession,
+    witnesses,
+)
 from dds.ledger.rules.funding import Paid
 from tests.support.effort import repeats
 from tests.support.ledger.ledger_moves import (
@@ -61,7 +73,8 @@ def played(seed: int, steps: int = STEPS) -> World:
 
 def test_every_rule_was_carried_out_many_times(worlds: dict[int, World]) -> None:
     done = sum((world.done for world in worlds.values()), Counter[str]())
-    assert set(done) == {body.__name__ for body in RULES} == set(MOVES)
+    on_money = {body.__name__ for body, rule in RULES.items() if rule.__module__ != hosts.__name__}  # see test_ledger_hosts.py
+    assert set(done) == on_money == set(MOVES)
     assert {name: times for name, times in done.items() if times < 15} == {}
 
 

@@ -20,14 +20,14 @@ READ_ONLY = """
     market price, market quote, node earnings, node status, node usage, placement explain, plan, policy check, policy explain,
     policy show, s3 key list, s3 key show, s3 list, site history, site list, stake show, stat, tier log, tier status, top,
     verify-evidence, version, wallet list, wallet show, node workers, daemon workers,
-    gateway users
+    gateway users, ledger hosts
 """
 LEFT_OUT = {
     "it starts or stops processes, which the tester does itself on the same code": """
         daemon start, daemon stop, ledger run, node run, service install, service start, service stop, devnet down, devnet kill,
         devnet outage, devnet pause, devnet resume, devnet start, devnet up""",
     "it writes settings and keys on its own machine only": """
-        cache clear, gateway reader, gateway refuse, gateway token, ledger init, ledger invite, ledger prepare, node init,
+        cache clear, gateway reader, gateway refuse, gateway token, ledger init, ledger invite, node init,
         network gateways, policy init, wallet grant, wallet new""",
     "it needs real sockets; the tester founds its network from a genesis, and nodes stake with `node join`": """
         network create, network invite, network join""",

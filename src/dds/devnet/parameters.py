@@ -30,7 +30,7 @@ ARCHIVE: Final = "6+6"  # class archive: twelve archive nodes are enough
 # A member's identity and location. Every network has its own, so these are not differences.
 IDENTITY: Final = frozenset({
     "name", "network", "port", "dht_port", "roles", "region", "operator", "subnet", "bootstrap", "dht_bootstrap",
-    "ledger", "ledger_hosts", "ledger_genesis", "genesis_ms",
+    "ledger", "ledger_hosts", "ledger_genesis", "genesis_ms", "directory",
 })  # fmt: skip
 
 Scope = Literal["ledger", "node", "home"]

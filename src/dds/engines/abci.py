@@ -1,7 +1,7 @@
 """One member of a ledger shared by untrusting operators: CometBFT orders the transactions, and the local replica applies them.
 
-Transactions go to the local CometBFT, and are final once this replica has made their block durable. This module neither starts
-CometBFT nor chooses validators (docs/manual/engines.md).
+Transactions go to the local CometBFT, and are final once this replica has made their block durable. This module does not start
+CometBFT (docs/manual/engines.md).
 Source: docs/spec/ledger.md, "Blocks"; docs/why/ledger.md.
 """
 
@@ -18,6 +18,7 @@ from dds.engines.abci_server import AbciServer
 from dds.engines.comet_net import empty_block_ms
 from dds.engines.comet_rpc import CometRpc
 from dds.engines.outcome import BAD_NONCE, Outcome
+from dds.engines.port import FOUNDED, Instance
 from dds.engines.replica import Replica, outcomes
 from dds.ledger.machine import BlockResult, TxResult
 from dds.primitives.errors import DDSError, UnavailableError
@@ -49,8 +50,9 @@ class AbciEngine:
         rpc: str,
         submit_timeout_s: float = SUBMIT_TIMEOUT_S,
         shelf: CheckpointDirectory | None = None,
+        instance: Instance = FOUNDED,
     ) -> None:
-        self._replica, self._listen, self._shelf = replica, listen, shelf
+        self._replica, self._listen, self._shelf, self._instance = replica, listen, shelf, instance
         self._rpc = CometRpc(rpc)
         self._submit_timeout_s = submit_timeout_s
         self._waits = _Waits()
@@ -77,7 +79,8 @@ class AbciEngine:
         Raises:
             ConfigError: the address cannot be bound.
         """
-        self._server = AbciServer(Application(self._replica, _Watcher(self._waits, self._replica), self._shelf), self._listen)
+        application = Application(self._replica, _Watcher(self._waits, self._replica), self._shelf, self._instance)
+        self._server = AbciServer(application, self._listen)
         await self._server.start()
         self._catching_up = asyncio.create_task(self._catch_up())
 

@@ -18,6 +18,7 @@ from dds.engines.abci_pb2 import (
     ExecTxResult,
     ProofOp,
     ProofOps,
+    PublicKey,
     Request,
     RequestCheckTx,
     RequestEcho,
@@ -36,22 +37,30 @@ from dds.engines.abci_pb2 import (
     ResponsePrepareProposal,
     ResponseQuery,
     ResponseVerdict,
+    ValidatorUpdate,
 )
 from dds.engines.abci_snapshots import Snapshots
 from dds.engines.abci_wire import milliseconds
+from dds.engines.port import FOUNDED, Instance
 from dds.engines.replica import Replica
 from dds.ledger.genesis import Genesis, hash_of
+from dds.ledger.host_records import Hosting
 from dds.ledger.machine import BlockResult, TxResult
+from dds.ledger.records import HOSTING
 from dds.primitives.errors import ConfigError, InputError
+from dds.primitives.hashing import sha256
 from dds.primitives.varint import encode_varint
 from dds.storage.ledger_state.checkpoint_file import CheckpointDirectory
 from dds.wire.codec import encode
+from dds.wire.ledger import ExpelHost
 from dds.wire.ledger_api import KEY_BYTES_MAX
 
 APP_VERSION: Final = 1
 REFUSED: Final = 1  # the code of every refusal; `codespace` has the reason
 ACCEPT: Final = 1
 REJECT_PROPOSAL: Final = 2
+VOTING_POWER: Final = 10  # of every validator
+ADDRESS_BYTES: Final = 20
 ENTRY_PATH: Final = "/entry"
 PROOF_TYPE: Final = "dds/bucket-tree/v1"
 
@@ -73,9 +82,16 @@ class _Block:
     result: BlockResult
 
 
-def chain_id(genesis: Genesis) -> str:
-    """Derive the chain id from the genesis, so that votes for one ledger are invalid for any other."""
-    return f"dds-{hash_of(genesis).hex()[:32]}"
+def chain_id(genesis: Genesis, instance: Instance = FOUNDED) -> str:
+    """Derive the chain id from the genesis, so that votes for one ledger, or one run of it, are invalid for any other."""
+    return f"dds-{hash_of(genesis).hex()[:32]}" + (f"-{instance.name}" if instance.name else "")
+
+
+def validators_of(hosting: Hosting | None, instance: Instance) -> frozenset[bytes]:
+    """The hosts that are not expelled. None if the operators manage the validators themselves."""
+    found = hosting or Hosting()
+    keys = frozenset(instance.founders) if found.present is None or not instance.founders else found.present.keys
+    return keys.difference(found.expelled) or keys  # CometBFT stops without a validator
 
 
 def app_state(genesis: Genesis) -> str:
@@ -84,9 +100,11 @@ def app_state(genesis: Genesis) -> str:
 
 
 class Application:
-    def __init__(self, replica: Replica, watcher: Watcher, shelf: CheckpointDirectory | None = None) -> None:
+    def __init__(
+        self, replica: Replica, watcher: Watcher, shelf: CheckpointDirectory | None = None, instance: Instance = FOUNDED
+    ) -> None:
         """`shelf` holds the checkpoints offered to new validators."""
-        self._replica = replica
+        self._replica, self._instance = replica, instance
         self._snapshots = Snapshots(replica, shelf)
         self._watcher = watcher
         self._block: _Block | None = None  # finalized, not committed
@@ -108,14 +126,15 @@ class Application:
 
     def _init_chain(self, request: RequestInitChain) -> ResponseInitChain:
         self._snapshots.abandon()
-        genesis = self._replica.genesis
+        genesis, first = self._replica.genesis, self._instance.first_height
+        chain = chain_id(genesis, self._instance)
         stated = request.app_state_bytes.decode(errors="replace").strip()
-        if stated != f'"{app_state(genesis)}"' or request.chain_id != chain_id(genesis):
+        if stated != f'"{app_state(genesis)}"' or request.chain_id != chain:
             raise ConfigError(
                 f"CometBFT's genesis belongs to another ledger: it says {request.chain_id} and {stated[:80]}, ours are "
-                f'{chain_id(genesis)} and "{app_state(genesis)}"'
+                f'{chain} and "{app_state(genesis)}"'
             )
-        if request.initial_height not in (0, 1) or self._replica.height != 0:
+        if (request.initial_height or 1) != first or self._replica.height != first - 1:
             raise ConfigError(f"the chain begins at {request.initial_height}, our ledger is at {self._replica.height}")
         return ResponseInitChain(app_hash=self._replica.root)
 
@@ -139,10 +158,21 @@ class Application:
         if request.height != self._replica.height + 1:
             raise InputError(f"asked to finalize block {request.height} on top of {self._replica.height}")
         txs = list(request.txs)
-        result = self._replica.apply(request.height, milliseconds(request.time), txs)
+        before = validators_of(self._replica.find(HOSTING), self._instance)
+        accused = {each.validator.address for each in request.misbehavior}
+        expelled = [ExpelHost(key) for key in sorted(before) if sha256(key)[:ADDRESS_BYTES] in accused]
+        result = self._replica.apply(request.height, milliseconds(request.time), txs, own=expelled)
+        result = BlockResult(result.results[: len(txs)], result.events)
         self._block = _Block(request.height, txs, result)
+        after = validators_of(self._replica.find_next(HOSTING), self._instance)
+        updates = [
+            ValidatorUpdate(pub_key=PublicKey(ed25519=key), power=VOTING_POWER * (key in after))
+            for key in sorted(before ^ after)
+        ]
         return ResponseFinalizeBlock(
-            tx_results=[_exec_result(each) for each in result.results], app_hash=self._replica.root_next
+            tx_results=[_exec_result(each) for each in result.results],
+            validator_updates=updates,
+            app_hash=self._replica.root_next,
         )
 
     def _commit(self) -> ResponseCommit:
@@ -172,12 +202,13 @@ class Application:
     # -- queries ------------------------------------------------------------------------------------------------------------
 
     def _info(self) -> ResponseInfo:
+        has_begun = self._replica.height >= self._instance.first_height  # otherwise CometBFT must send InitChain
         return ResponseInfo(
             data="dds",
             version=__version__,
             app_version=APP_VERSION,
-            last_block_height=self._replica.height,
-            last_block_app_hash=self._replica.root if self._replica.height else b"",
+            last_block_height=self._replica.height if has_begun else 0,
+            last_block_app_hash=self._replica.root if has_begun else b"",
         )
 
     def _query(self, request: RequestQuery) -> ResponseQuery:

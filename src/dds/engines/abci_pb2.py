@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16\x64\x64s/engines/abci.proto\x12\x08\x64\x64s.abci\"+\n\tTimestamp\x12\x0f\n\x07seconds\x18\x01 \x01(\x03\x12\r\n\x05nanos\x18\x02 \x01(\x05\"\x07\n\x05\x45mpty\"\xc0\x06\n\x07Request\x12%\n\x04\x65\x63ho\x18\x01 \x01(\x0b\x32\x15.dds.abci.RequestEchoH\x00\x12 \n\x05\x66lush\x18\x02 \x01(\x0b\x32\x0f.dds.abci.EmptyH\x00\x12%\n\x04info\x18\x03 \x01(\x0b\x32\x15.dds.abci.RequestInfoH\x00\x12\x30\n\ninit_chain\x18\x05 \x01(\x0b\x32\x1a.dds.abci.RequestInitChainH\x00\x12\'\n\x05query\x18\x06 \x01(\x0b\x32\x16.dds.abci.RequestQueryH\x00\x12,\n\x08\x63heck_tx\x18\x08 \x01(\x0b\x32\x18.dds.abci.RequestCheckTxH\x00\x12!\n\x06\x63ommit\x18\x0b \x01(\x0b\x32\x0f.dds.abci.EmptyH\x00\x12)\n\x0elist_snapshots\x18\x0c \x01(\x0b\x32\x0f.dds.abci.EmptyH\x00\x12\x38\n\x0eoffer_snapshot\x18\r \x01(\x0b\x32\x1e.dds.abci.RequestOfferSnapshotH\x00\x12\x41\n\x13load_snapshot_chunk\x18\x0e \x01(\x0b\x32\".dds.abci.RequestLoadSnapshotChunkH\x00\x12\x43\n\x14\x61pply_snapshot_chunk\x18\x0f \x01(\x0b\x32#.dds.abci.RequestApplySnapshotChunkH\x00\x12<\n\x10prepare_proposal\x18\x10 \x01(\x0b\x32 .dds.abci.RequestPrepareProposalH\x00\x12<\n\x10process_proposal\x18\x11 \x01(\x0b\x32 .dds.abci.RequestProcessProposalH\x00\x12&\n\x0b\x65xtend_vote\x18\x12 \x01(\x0b\x32\x0f.dds.abci.EmptyH\x00\x12\x45\n\x15verify_vote_extension\x18\x13 \x01(\x0b\x32$.dds.abci.RequestVerifyVoteExtensionH\x00\x12\x38\n\x0e\x66inalize_block\x18\x14 \x01(\x0b\x32\x1e.dds.abci.RequestFinalizeBlockH\x00\x42\x07\n\x05value\"\x1e\n\x0bRequestEcho\x12\x0f\n\x07message\x18\x01 \x01(\t\"4\n\x0bRequestInfo\x12\x0f\n\x07version\x18\x01 \x01(\t\x12\x14\n\x0c\x61\x62\x63i_version\x18\x04 \x01(\t\"U\n\x10RequestInitChain\x12\x10\n\x08\x63hain_id\x18\x02 \x01(\t\x12\x17\n\x0f\x61pp_state_bytes\x18\x05 \x01(\x0c\x12\x16\n\x0einitial_height\x18\x06 \x01(\x03\"I\n\x0cRequestQuery\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x0c\n\x04path\x18\x02 \x01(\t\x12\x0e\n\x06height\x18\x03 \x01(\x03\x12\r\n\x05prove\x18\x04 \x01(\x08\"*\n\x0eRequestCheckTx\x12\n\n\x02tx\x18\x01 \x01(\x0c\x12\x0c\n\x04type\x18\x02 \x01(\x05\"Z\n\x08Snapshot\x12\x0e\n\x06height\x18\x01 \x01(\x04\x12\x0e\n\x06\x66ormat\x18\x02 \x01(\r\x12\x0e\n\x06\x63hunks\x18\x03 \x01(\r\x12\x0c\n\x04hash\x18\x04 \x01(\x0c\x12\x10\n\x08metadata\x18\x05 \x01(\x0c\"N\n\x14RequestOfferSnapshot\x12$\n\x08snapshot\x18\x01 \x01(\x0b\x32\x12.dds.abci.Snapshot\x12\x10\n\x08\x61pp_hash\x18\x02 \x01(\x0c\"I\n\x18RequestLoadSnapshotChunk\x12\x0e\n\x06height\x18\x01 \x01(\x04\x12\x0e\n\x06\x66ormat\x18\x02 \x01(\r\x12\r\n\x05\x63hunk\x18\x03 \x01(\r\"I\n\x19RequestApplySnapshotChunk\x12\r\n\x05index\x18\x01 \x01(\r\x12\r\n\x05\x63hunk\x18\x02 \x01(\x0c\x12\x0e\n\x06sender\x18\x03 \x01(\t\"n\n\x16RequestPrepareProposal\x12\x14\n\x0cmax_tx_bytes\x18\x01 \x01(\x03\x12\x0b\n\x03txs\x18\x02 \x03(\x0c\x12\x0e\n\x06height\x18\x05 \x01(\x03\x12!\n\x04time\x18\x06 \x01(\x0b\x32\x13.dds.abci.Timestamp\"X\n\x16RequestProcessProposal\x12\x0b\n\x03txs\x18\x01 \x03(\x0c\x12\x0e\n\x06height\x18\x05 \x01(\x03\x12!\n\x04time\x18\x06 \x01(\x0b\x32\x13.dds.abci.Timestamp\"4\n\x1aRequestVerifyVoteExtension\x12\x16\n\x0evote_extension\x18\x04 \x01(\x0c\"d\n\x14RequestFinalizeBlock\x12\x0b\n\x03txs\x18\x01 \x03(\x0c\x12\x0c\n\x04hash\x18\x04 \x01(\x0c\x12\x0e\n\x06height\x18\x05 \x01(\x03\x12!\n\x04time\x18\x06 \x01(\x0b\x32\x13.dds.abci.Timestamp\"\xfe\x06\n\x08Response\x12\x30\n\texception\x18\x01 \x01(\x0b\x32\x1b.dds.abci.ResponseExceptionH\x00\x12&\n\x04\x65\x63ho\x18\x02 \x01(\x0b\x32\x16.dds.abci.ResponseEchoH\x00\x12 \n\x05\x66lush\x18\x03 \x01(\x0b\x32\x0f.dds.abci.EmptyH\x00\x12&\n\x04info\x18\x04 \x01(\x0b\x32\x16.dds.abci.ResponseInfoH\x00\x12\x31\n\ninit_chain\x18\x06 \x01(\x0b\x32\x1b.dds.abci.ResponseInitChainH\x00\x12(\n\x05query\x18\x07 \x01(\x0b\x32\x17.dds.abci.ResponseQueryH\x00\x12-\n\x08\x63heck_tx\x18\t \x01(\x0b\x32\x19.dds.abci.ResponseCheckTxH\x00\x12*\n\x06\x63ommit\x18\x0c \x01(\x0b\x32\x18.dds.abci.ResponseCommitH\x00\x12\x39\n\x0elist_snapshots\x18\r \x01(\x0b\x32\x1f.dds.abci.ResponseListSnapshotsH\x00\x12\x33\n\x0eoffer_snapshot\x18\x0e \x01(\x0b\x32\x19.dds.abci.ResponseVerdictH\x00\x12\x42\n\x13load_snapshot_chunk\x18\x0f \x01(\x0b\x32#.dds.abci.ResponseLoadSnapshotChunkH\x00\x12\x44\n\x14\x61pply_snapshot_chunk\x18\x10 \x01(\x0b\x32$.dds.abci.ResponseApplySnapshotChunkH\x00\x12=\n\x10prepare_proposal\x18\x11 \x01(\x0b\x32!.dds.abci.ResponsePrepareProposalH\x00\x12\x35\n\x10process_proposal\x18\x12 \x01(\x0b\x32\x19.dds.abci.ResponseVerdictH\x00\x12&\n\x0b\x65xtend_vote\x18\x13 \x01(\x0b\x32\x0f.dds.abci.EmptyH\x00\x12:\n\x15verify_vote_extension\x18\x14 \x01(\x0b\x32\x19.dds.abci.ResponseVerdictH\x00\x12\x39\n\x0e\x66inalize_block\x18\x15 \x01(\x0b\x32\x1f.dds.abci.ResponseFinalizeBlockH\x00\x42\x07\n\x05value\"\"\n\x11ResponseException\x12\r\n\x05\x65rror\x18\x01 \x01(\t\"\x1f\n\x0cResponseEcho\x12\x0f\n\x07message\x18\x01 \x01(\t\"z\n\x0cResponseInfo\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\t\x12\x13\n\x0b\x61pp_version\x18\x03 \x01(\x04\x12\x19\n\x11last_block_height\x18\x04 \x01(\x03\x12\x1b\n\x13last_block_app_hash\x18\x05 \x01(\x0c\"%\n\x11ResponseInitChain\x12\x10\n\x08\x61pp_hash\x18\x03 \x01(\x0c\"\x90\x01\n\rResponseQuery\x12\x0c\n\x04\x63ode\x18\x01 \x01(\r\x12\x0b\n\x03log\x18\x03 \x01(\t\x12\x0b\n\x03key\x18\x06 \x01(\x0c\x12\r\n\x05value\x18\x07 \x01(\x0c\x12%\n\tproof_ops\x18\x08 \x01(\x0b\x32\x12.dds.abci.ProofOps\x12\x0e\n\x06height\x18\t \x01(\x03\x12\x11\n\tcodespace\x18\n \x01(\t\"*\n\x08ProofOps\x12\x1e\n\x03ops\x18\x01 \x03(\x0b\x32\x11.dds.abci.ProofOp\"2\n\x07ProofOp\x12\x0c\n\x04type\x18\x01 \x01(\t\x12\x0b\n\x03key\x18\x02 \x01(\x0c\x12\x0c\n\x04\x64\x61ta\x18\x03 \x01(\x0c\"?\n\x0fResponseCheckTx\x12\x0c\n\x04\x63ode\x18\x01 \x01(\r\x12\x0b\n\x03log\x18\x03 \x01(\t\x12\x11\n\tcodespace\x18\x08 \x01(\t\"!\n\x0fResponseVerdict\x12\x0e\n\x06status\x18\x01 \x01(\x05\"\'\n\x0eResponseCommit\x12\x15\n\rretain_height\x18\x03 \x01(\x03\">\n\x15ResponseListSnapshots\x12%\n\tsnapshots\x18\x01 \x03(\x0b\x32\x12.dds.abci.Snapshot\"*\n\x19ResponseLoadSnapshotChunk\x12\r\n\x05\x63hunk\x18\x01 \x01(\x0c\"\\\n\x1aResponseApplySnapshotChunk\x12\x0e\n\x06result\x18\x01 \x01(\x05\x12\x16\n\x0erefetch_chunks\x18\x02 \x03(\r\x12\x16\n\x0ereject_senders\x18\x03 \x03(\t\"&\n\x17ResponsePrepareProposal\x12\x0b\n\x03txs\x18\x01 \x03(\x0c\"<\n\x0c\x45xecTxResult\x12\x0c\n\x04\x63ode\x18\x01 \x01(\r\x12\x0b\n\x03log\x18\x03 \x01(\t\x12\x11\n\tcodespace\x18\x08 \x01(\t\"U\n\x15ResponseFinalizeBlock\x12*\n\ntx_results\x18\x02 \x03(\x0b\x32\x16.dds.abci.ExecTxResult\x12\x10\n\x08\x61pp_hash\x18\x05 \x01(\x0c\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16\x64\x64s/engines/abci.proto\x12\x08\x64\x64s.abci\"+\n\tTimestamp\x12\x0f\n\x07seconds\x18\x01 \x01(\x03\x12\r\n\x05nanos\x18\x02 \x01(\x05\"\x07\n\x05\x45mpty\"\xc0\x06\n\x07Request\x12%\n\x04\x65\x63ho\x18\x01 \x01(\x0b\x32\x15.dds.abci.RequestEchoH\x00\x12 \n\x05\x66lush\x18\x02 \x01(\x0b\x32\x0f.dds.abci.EmptyH\x00\x12%\n\x04info\x18\x03 \x01(\x0b\x32\x15.dds.abci.RequestInfoH\x00\x12\x30\n\ninit_chain\x18\x05 \x01(\x0b\x32\x1a.dds.abci.RequestInitChainH\x00\x12\'\n\x05query\x18\x06 \x01(\x0b\x32\x16.dds.abci.RequestQueryH\x00\x12,\n\x08\x63heck_tx\x18\x08 \x01(\x0b\x32\x18.dds.abci.RequestCheckTxH\x00\x12!\n\x06\x63ommit\x18\x0b \x01(\x0b\x32\x0f.dds.abci.EmptyH\x00\x12)\n\x0elist_snapshots\x18\x0c \x01(\x0b\x32\x0f.dds.abci.EmptyH\x00\x12\x38\n\x0eoffer_snapshot\x18\r \x01(\x0b\x32\x1e.dds.abci.RequestOfferSnapshotH\x00\x12\x41\n\x13load_snapshot_chunk\x18\x0e \x01(\x0b\x32\".dds.abci.RequestLoadSnapshotChunkH\x00\x12\x43\n\x14\x61pply_snapshot_chunk\x18\x0f \x01(\x0b\x32#.dds.abci.RequestApplySnapshotChunkH\x00\x12<\n\x10prepare_proposal\x18\x10 \x01(\x0b\x32 .dds.abci.RequestPrepareProposalH\x00\x12<\n\x10process_proposal\x18\x11 \x01(\x0b\x32 .dds.abci.RequestProcessProposalH\x00\x12&\n\x0b\x65xtend_vote\x18\x12 \x01(\x0b\x32\x0f.dds.abci.EmptyH\x00\x12\x45\n\x15verify_vote_extension\x18\x13 \x01(\x0b\x32$.dds.abci.RequestVerifyVoteExtensionH\x00\x12\x38\n\x0e\x66inalize_block\x18\x14 \x01(\x0b\x32\x1e.dds.abci.RequestFinalizeBlockH\x00\x42\x07\n\x05value\"\x1e\n\x0bRequestEcho\x12\x0f\n\x07message\x18\x01 \x01(\t\"4\n\x0bRequestInfo\x12\x0f\n\x07version\x18\x01 \x01(\t\x12\x14\n\x0c\x61\x62\x63i_version\x18\x04 \x01(\t\"U\n\x10RequestInitChain\x12\x10\n\x08\x63hain_id\x18\x02 \x01(\t\x12\x17\n\x0f\x61pp_state_bytes\x18\x05 \x01(\x0c\x12\x16\n\x0einitial_height\x18\x06 \x01(\x03\"I\n\x0cRequestQuery\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x0c\n\x04path\x18\x02 \x01(\t\x12\x0e\n\x06height\x18\x03 \x01(\x03\x12\r\n\x05prove\x18\x04 \x01(\x08\"*\n\x0eRequestCheckTx\x12\n\n\x02tx\x18\x01 \x01(\x0c\x12\x0c\n\x04type\x18\x02 \x01(\x05\"Z\n\x08Snapshot\x12\x0e\n\x06height\x18\x01 \x01(\x04\x12\x0e\n\x06\x66ormat\x18\x02 \x01(\r\x12\x0e\n\x06\x63hunks\x18\x03 \x01(\r\x12\x0c\n\x04hash\x18\x04 \x01(\x0c\x12\x10\n\x08metadata\x18\x05 \x01(\x0c\"N\n\x14RequestOfferSnapshot\x12$\n\x08snapshot\x18\x01 \x01(\x0b\x32\x12.dds.abci.Snapshot\x12\x10\n\x08\x61pp_hash\x18\x02 \x01(\x0c\"I\n\x18RequestLoadSnapshotChunk\x12\x0e\n\x06height\x18\x01 \x01(\x04\x12\x0e\n\x06\x66ormat\x18\x02 \x01(\r\x12\r\n\x05\x63hunk\x18\x03 \x01(\r\"I\n\x19RequestApplySnapshotChunk\x12\r\n\x05index\x18\x01 \x01(\r\x12\r\n\x05\x63hunk\x18\x02 \x01(\x0c\x12\x0e\n\x06sender\x18\x03 \x01(\t\"n\n\x16RequestPrepareProposal\x12\x14\n\x0cmax_tx_bytes\x18\x01 \x01(\x03\x12\x0b\n\x03txs\x18\x02 \x03(\x0c\x12\x0e\n\x06height\x18\x05 \x01(\x03\x12!\n\x04time\x18\x06 \x01(\x0b\x32\x13.dds.abci.Timestamp\"X\n\x16RequestProcessProposal\x12\x0b\n\x03txs\x18\x01 \x03(\x0c\x12\x0e\n\x06height\x18\x05 \x01(\x03\x12!\n\x04time\x18\x06 \x01(\x0b\x32\x13.dds.abci.Timestamp\"4\n\x1aRequestVerifyVoteExtension\x12\x16\n\x0evote_extension\x18\x04 \x01(\x0c\"\x1c\n\tValidator\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\x0c\"5\n\x0bMisbehavior\x12&\n\tvalidator\x18\x02 \x01(\x0b\x32\x13.dds.abci.Validator\"\x90\x01\n\x14RequestFinalizeBlock\x12\x0b\n\x03txs\x18\x01 \x03(\x0c\x12*\n\x0bmisbehavior\x18\x03 \x03(\x0b\x32\x15.dds.abci.Misbehavior\x12\x0c\n\x04hash\x18\x04 \x01(\x0c\x12\x0e\n\x06height\x18\x05 \x01(\x03\x12!\n\x04time\x18\x06 \x01(\x0b\x32\x13.dds.abci.Timestamp\"\xfe\x06\n\x08Response\x12\x30\n\texception\x18\x01 \x01(\x0b\x32\x1b.dds.abci.ResponseExceptionH\x00\x12&\n\x04\x65\x63ho\x18\x02 \x01(\x0b\x32\x16.dds.abci.ResponseEchoH\x00\x12 \n\x05\x66lush\x18\x03 \x01(\x0b\x32\x0f.dds.abci.EmptyH\x00\x12&\n\x04info\x18\x04 \x01(\x0b\x32\x16.dds.abci.ResponseInfoH\x00\x12\x31\n\ninit_chain\x18\x06 \x01(\x0b\x32\x1b.dds.abci.ResponseInitChainH\x00\x12(\n\x05query\x18\x07 \x01(\x0b\x32\x17.dds.abci.ResponseQueryH\x00\x12-\n\x08\x63heck_tx\x18\t \x01(\x0b\x32\x19.dds.abci.ResponseCheckTxH\x00\x12*\n\x06\x63ommit\x18\x0c \x01(\x0b\x32\x18.dds.abci.ResponseCommitH\x00\x12\x39\n\x0elist_snapshots\x18\r \x01(\x0b\x32\x1f.dds.abci.ResponseListSnapshotsH\x00\x12\x33\n\x0eoffer_snapshot\x18\x0e \x01(\x0b\x32\x19.dds.abci.ResponseVerdictH\x00\x12\x42\n\x13load_snapshot_chunk\x18\x0f \x01(\x0b\x32#.dds.abci.ResponseLoadSnapshotChunkH\x00\x12\x44\n\x14\x61pply_snapshot_chunk\x18\x10 \x01(\x0b\x32$.dds.abci.ResponseApplySnapshotChunkH\x00\x12=\n\x10prepare_proposal\x18\x11 \x01(\x0b\x32!.dds.abci.ResponsePrepareProposalH\x00\x12\x35\n\x10process_proposal\x18\x12 \x01(\x0b\x32\x19.dds.abci.ResponseVerdictH\x00\x12&\n\x0b\x65xtend_vote\x18\x13 \x01(\x0b\x32\x0f.dds.abci.EmptyH\x00\x12:\n\x15verify_vote_extension\x18\x14 \x01(\x0b\x32\x19.dds.abci.ResponseVerdictH\x00\x12\x39\n\x0e\x66inalize_block\x18\x15 \x01(\x0b\x32\x1f.dds.abci.ResponseFinalizeBlockH\x00\x42\x07\n\x05value\"\"\n\x11ResponseException\x12\r\n\x05\x65rror\x18\x01 \x01(\t\"\x1f\n\x0cResponseEcho\x12\x0f\n\x07message\x18\x01 \x01(\t\"z\n\x0cResponseInfo\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\t\x12\x13\n\x0b\x61pp_version\x18\x03 \x01(\x04\x12\x19\n\x11last_block_height\x18\x04 \x01(\x03\x12\x1b\n\x13last_block_app_hash\x18\x05 \x01(\x0c\"%\n\x11ResponseInitChain\x12\x10\n\x08\x61pp_hash\x18\x03 \x01(\x0c\"\x90\x01\n\rResponseQuery\x12\x0c\n\x04\x63ode\x18\x01 \x01(\r\x12\x0b\n\x03log\x18\x03 \x01(\t\x12\x0b\n\x03key\x18\x06 \x01(\x0c\x12\r\n\x05value\x18\x07 \x01(\x0c\x12%\n\tproof_ops\x18\x08 \x01(\x0b\x32\x12.dds.abci.ProofOps\x12\x0e\n\x06height\x18\t \x01(\x03\x12\x11\n\tcodespace\x18\n \x01(\t\"*\n\x08ProofOps\x12\x1e\n\x03ops\x18\x01 \x03(\x0b\x32\x11.dds.abci.ProofOp\"2\n\x07ProofOp\x12\x0c\n\x04type\x18\x01 \x01(\t\x12\x0b\n\x03key\x18\x02 \x01(\x0c\x12\x0c\n\x04\x64\x61ta\x18\x03 \x01(\x0c\"?\n\x0fResponseCheckTx\x12\x0c\n\x04\x63ode\x18\x01 \x01(\r\x12\x0b\n\x03log\x18\x03 \x01(\t\x12\x11\n\tcodespace\x18\x08 \x01(\t\"!\n\x0fResponseVerdict\x12\x0e\n\x06status\x18\x01 \x01(\x05\"\'\n\x0eResponseCommit\x12\x15\n\rretain_height\x18\x03 \x01(\x03\">\n\x15ResponseListSnapshots\x12%\n\tsnapshots\x18\x01 \x03(\x0b\x32\x12.dds.abci.Snapshot\"*\n\x19ResponseLoadSnapshotChunk\x12\r\n\x05\x63hunk\x18\x01 \x01(\x0c\"\\\n\x1aResponseApplySnapshotChunk\x12\x0e\n\x06result\x18\x01 \x01(\x05\x12\x16\n\x0erefetch_chunks\x18\x02 \x03(\r\x12\x16\n\x0ereject_senders\x18\x03 \x03(\t\"&\n\x17ResponsePrepareProposal\x12\x0b\n\x03txs\x18\x01 \x03(\x0c\"<\n\x0c\x45xecTxResult\x12\x0c\n\x04\x63ode\x18\x01 \x01(\r\x12\x0b\n\x03log\x18\x03 \x01(\t\x12\x11\n\tcodespace\x18\x08 \x01(\t\"\x1c\n\tPublicKey\x12\x0f\n\x07\x65\x64\x32\x35\x35\x31\x39\x18\x01 \x01(\x0c\"F\n\x0fValidatorUpdate\x12$\n\x07pub_key\x18\x01 \x01(\x0b\x32\x13.dds.abci.PublicKey\x12\r\n\x05power\x18\x02 \x01(\x03\"\x8b\x01\n\x15ResponseFinalizeBlock\x12*\n\ntx_results\x18\x02 \x03(\x0b\x32\x16.dds.abci.ExecTxResult\x12\x34\n\x11validator_updates\x18\x03 \x03(\x0b\x32\x19.dds.abci.ValidatorUpdate\x12\x10\n\x08\x61pp_hash\x18\x05 \x01(\x0c\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -61,40 +61,48 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_REQUESTPROCESSPROPOSAL']._serialized_end=1739
   _globals['_REQUESTVERIFYVOTEEXTENSION']._serialized_start=1741
   _globals['_REQUESTVERIFYVOTEEXTENSION']._serialized_end=1793
-  _globals['_REQUESTFINALIZEBLOCK']._serialized_start=1795
-  _globals['_REQUESTFINALIZEBLOCK']._serialized_end=1895
-  _globals['_RESPONSE']._serialized_start=1898
-  _globals['_RESPONSE']._serialized_end=2792
-  _globals['_RESPONSEEXCEPTION']._serialized_start=2794
-  _globals['_RESPONSEEXCEPTION']._serialized_end=2828
-  _globals['_RESPONSEECHO']._serialized_start=2830
-  _globals['_RESPONSEECHO']._serialized_end=2861
-  _globals['_RESPONSEINFO']._serialized_start=2863
-  _globals['_RESPONSEINFO']._serialized_end=2985
-  _globals['_RESPONSEINITCHAIN']._serialized_start=2987
-  _globals['_RESPONSEINITCHAIN']._serialized_end=3024
-  _globals['_RESPONSEQUERY']._serialized_start=3027
-  _globals['_RESPONSEQUERY']._serialized_end=3171
-  _globals['_PROOFOPS']._serialized_start=3173
-  _globals['_PROOFOPS']._serialized_end=3215
-  _globals['_PROOFOP']._serialized_start=3217
-  _globals['_PROOFOP']._serialized_end=3267
-  _globals['_RESPONSECHECKTX']._serialized_start=3269
-  _globals['_RESPONSECHECKTX']._serialized_end=3332
-  _globals['_RESPONSEVERDICT']._serialized_start=3334
-  _globals['_RESPONSEVERDICT']._serialized_end=3367
-  _globals['_RESPONSECOMMIT']._serialized_start=3369
-  _globals['_RESPONSECOMMIT']._serialized_end=3408
-  _globals['_RESPONSELISTSNAPSHOTS']._serialized_start=3410
-  _globals['_RESPONSELISTSNAPSHOTS']._serialized_end=3472
-  _globals['_RESPONSELOADSNAPSHOTCHUNK']._serialized_start=3474
-  _globals['_RESPONSELOADSNAPSHOTCHUNK']._serialized_end=3516
-  _globals['_RESPONSEAPPLYSNAPSHOTCHUNK']._serialized_start=3518
-  _globals['_RESPONSEAPPLYSNAPSHOTCHUNK']._serialized_end=3610
-  _globals['_RESPONSEPREPAREPROPOSAL']._serialized_start=3612
-  _globals['_RESPONSEPREPAREPROPOSAL']._serialized_end=3650
-  _globals['_EXECTXRESULT']._serialized_start=3652
-  _globals['_EXECTXRESULT']._serialized_end=3712
-  _globals['_RESPONSEFINALIZEBLOCK']._serialized_start=3714
-  _globals['_RESPONSEFINALIZEBLOCK']._serialized_end=3799
+  _globals['_VALIDATOR']._serialized_start=1795
+  _globals['_VALIDATOR']._serialized_end=1823
+  _globals['_MISBEHAVIOR']._serialized_start=1825
+  _globals['_MISBEHAVIOR']._serialized_end=1878
+  _globals['_REQUESTFINALIZEBLOCK']._serialized_start=1881
+  _globals['_REQUESTFINALIZEBLOCK']._serialized_end=2025
+  _globals['_RESPONSE']._serialized_start=2028
+  _globals['_RESPONSE']._serialized_end=2922
+  _globals['_RESPONSEEXCEPTION']._serialized_start=2924
+  _globals['_RESPONSEEXCEPTION']._serialized_end=2958
+  _globals['_RESPONSEECHO']._serialized_start=2960
+  _globals['_RESPONSEECHO']._serialized_end=2991
+  _globals['_RESPONSEINFO']._serialized_start=2993
+  _globals['_RESPONSEINFO']._serialized_end=3115
+  _globals['_RESPONSEINITCHAIN']._serialized_start=3117
+  _globals['_RESPONSEINITCHAIN']._serialized_end=3154
+  _globals['_RESPONSEQUERY']._serialized_start=3157
+  _globals['_RESPONSEQUERY']._serialized_end=3301
+  _globals['_PROOFOPS']._serialized_start=3303
+  _globals['_PROOFOPS']._serialized_end=3345
+  _globals['_PROOFOP']._serialized_start=3347
+  _globals['_PROOFOP']._serialized_end=3397
+  _globals['_RESPONSECHECKTX']._serialized_start=3399
+  _globals['_RESPONSECHECKTX']._serialized_end=3462
+  _globals['_RESPONSEVERDICT']._serialized_start=3464
+  _globals['_RESPONSEVERDICT']._serialized_end=3497
+  _globals['_RESPONSECOMMIT']._serialized_start=3499
+  _globals['_RESPONSECOMMIT']._serialized_end=3538
+  _globals['_RESPONSELISTSNAPSHOTS']._serialized_start=3540
+  _globals['_RESPONSELISTSNAPSHOTS']._serialized_end=3602
+  _globals['_RESPONSELOADSNAPSHOTCHUNK']._serialized_start=3604
+  _globals['_RESPONSELOADSNAPSHOTCHUNK']._serialized_end=3646
+  _globals['_RESPONSEAPPLYSNAPSHOTCHUNK']._serialized_start=3648
+  _globals['_RESPONSEAPPLYSNAPSHOTCHUNK']._serialized_end=3740
+  _globals['_RESPONSEPREPAREPROPOSAL']._serialized_start=3742
+  _globals['_RESPONSEPREPAREPROPOSAL']._serialized_end=3780
+  _globals['_EXECTXRESULT']._serialized_start=3782
+  _globals['_EXECTXRESULT']._serialized_end=3842
+  _globals['_PUBLICKEY']._serialized_start=3844
+  _globals['_PUBLICKEY']._serialized_end=3872
+  _globals['_VALIDATORUPDATE']._serialized_start=3874
+  _globals['_VALIDATORUPDATE']._serialized_end=3944
+  _globals['_RESPONSEFINALIZEBLOCK']._serialized_start=3947
+  _globals['_RESPONSEFINALIZEBLOCK']._serialized_end=4086
 # @@protoc_insertion_point(module_scope)

@@ -82,7 +82,7 @@ def begin_with(path: Path, genesis: Genesis, head: Head, parts: Parts) -> None:
             f"a ledger already exists: {path}", hint="move it aside first, and keep it until the new one is running"
         )
     unfinished = path.with_name(path.name + ".new")
-    _remove(unfinished)
+    remove_store(unfinished)
     try:
         store = LedgerStore(unfinished, scratch=True)
         try:
@@ -95,7 +95,7 @@ def begin_with(path: Path, genesis: Genesis, head: Head, parts: Parts) -> None:
             unfinished.replace(path)
             FileOps().sync_directory(path.parent)
     finally:
-        _remove(unfinished)
+        remove_store(unfinished)
 
 
 def load(store: LedgerStore, genesis: Genesis, head: Head, parts: Parts) -> None:
@@ -207,6 +207,6 @@ def _ties(rows: Iterable[Row], head: Head, seq: int) -> Iterator[tuple[Any, ...]
             seq += 1
 
 
-def _remove(path: Path) -> None:
+def remove_store(path: Path) -> None:
     for name in ("", "-wal", "-shm", ".lock"):
         path.with_name(path.name + name).unlink(missing_ok=True)

@@ -19,7 +19,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from dds.engines.abci_app import app_state, chain_id
+from dds.engines.abci_app import VOTING_POWER, app_state, chain_id
+from dds.engines.port import FOUNDED, Instance
 from dds.ledger.genesis import Genesis
 from dds.primitives.errors import ConfigError
 from dds.primitives.hashing import sha256
@@ -34,7 +35,6 @@ BINARY_IN_TREE: Final = Path(__file__).parents[3] / ".tools/bin/cometbft"  # `ma
 BLOCK_BYTES_MAX: Final = 4 * MIB
 MEMPOOL_TXS_MAX: Final = 20_000
 MEMPOOL_BYTES_MAX: Final = 64 * MIB
-VOTING_POWER: Final = 10
 BLOCKS_PER_EPOCH_MIN: Final = 4  # empty ones, so that an epoch's end is late by a quarter of it at most
 EMPTY_BLOCK_MS: Final = (250, 60_000)  # the shortest and longest interval between empty blocks
 
@@ -179,11 +179,13 @@ indexer = "null"
 """
 
 
-def genesis_document(genesis: Genesis, validators: Sequence[bytes], time_ms: int) -> dict[str, object]:
+def genesis_document(
+    genesis: Genesis, validators: Sequence[bytes], time_ms: int, instance: Instance = FOUNDED
+) -> dict[str, object]:
     return {
         "genesis_time": datetime.fromtimestamp(time_ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ"),
-        "chain_id": chain_id(genesis),
-        "initial_height": "1",
+        "chain_id": chain_id(genesis, instance),
+        "initial_height": str(instance.first_height),
         "consensus_params": {
             "block": {"max_bytes": str(BLOCK_BYTES_MAX), "max_gas": "-1"},
             "evidence": {"max_age_num_blocks": "100000", "max_age_duration": "172800000000000", "max_bytes": "1048576"},

@@ -72,6 +72,7 @@ class EmbeddedEngine:
         self._queue_bytes = 0
         self._first_at_s = 0.0  # when the queue's first transaction came
         self._stopping = False
+        self._has_handed_over = False
 
     @property
     def replica(self) -> Replica:
@@ -124,6 +125,15 @@ class EmbeddedEngine:
             self._full.set()
         await submission.done
         return [submission.outcomes[index] for index in range(len(raws))]
+
+    async def hand_over(self, signed_for: Callable[[int], bytes]) -> None:
+        """Make the ledger's last block on this engine, with the transaction that `signed_for` returns for its height."""
+
+        def last_block() -> None:
+            if not self._has_handed_over:
+                self._has_handed_over = self._commit(self._now_ms(), [signed_for(self._replica.height + 1)])[0].ok
+
+        await self._loop.run_in_executor(self._worker, last_block)
 
     def sync_problem(self) -> str:
         return ""
@@ -180,8 +190,9 @@ class EmbeddedEngine:
         raws = [submission.raws[index] for submission, index in batch]
         try:
             done = await self._loop.run_in_executor(self._worker, self._apply, self._now_ms(), raws)
-        except DDSError as error:  # a disk failure: nothing was committed
-            _log.error("block %d could not be written: %s", self._replica.height + 1, error.message)
+        except DDSError as error:  # nothing was committed
+            if not self._has_handed_over:
+                _log.error("block %d could not be written: %s", self._replica.height + 1, error.message)
             for submission, _ in batch:
                 submission.fail(error)
             if not batch:
@@ -194,6 +205,8 @@ class EmbeddedEngine:
 
     def _apply(self, time_ms: int, raws: Sequence[bytes]) -> list[Outcome]:
         """Apply the well-formed `raws` as one block. If that hits a bug, apply each as its own block."""
+        if self._has_handed_over:
+            raise UnavailableError("the ledger is moving to other hosts")
         faults = self._replica.screen(raws)
         sound = [raw for raw, fault in zip(raws, faults, strict=True) if fault is None]
         try:

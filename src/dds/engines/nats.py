@@ -6,7 +6,7 @@ a host that was suspended can do no harm. Only the log shows whether a block was
 nothing.
 
     height = sequence     entry h of the log is block h. An entry that is not a known host's block (bad bytes, a key that is not
-                          configured, another height, a time far ahead of the log's own) is an empty block, for all hosts
+                          a present host's, another height, a time far ahead of the log's own) is an empty block, for all hosts
     parent                a block names the root before it; a host that has another root stops, so it never continues with
                           a log that was rewritten, or with different rules
 
@@ -28,6 +28,7 @@ from dds.engines.nats_log import RETRY_S, LogEntry, NatsLog
 from dds.engines.outcome import Outcome
 from dds.engines.replica import Replica, outcomes
 from dds.ledger.machine import TxResult
+from dds.ledger.records import HOSTING
 from dds.primitives.errors import ConfigError, CorruptError, DDSError, FormatError, LimitError, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.primitives.keys import SigningKey
@@ -75,15 +76,17 @@ class NatsEngine:
         log: NatsLog,
         *,
         now_ms: Callable[[], int] = wall_clock_ms,
+        may_follow: bool = False,
     ) -> None:
-        """`key` signs this host's blocks; `sequencers` are the keys of all hosts, the same list on each.
+        """`key` signs this host's blocks. `sequencers` are the keys of all hosts until the ledger names others, the same list
+        on each. One that `may_follow` need not be among them.
 
         Raises:
             ConfigError: this host's key is not among them.
         """
-        if key.public not in sequencers:
+        if key.public not in sequencers and not may_follow:
             raise ConfigError("this host's own key is not among the ledger's sequencers", hint="add it on every host first")
-        self._replica, self._key, self._sequencers = replica, key, frozenset(sequencers)
+        self._replica, self._key, self._founders = replica, key, frozenset(sequencers)
         self._log, self._now_ms = log, now_ms
         self._queue: deque[_Waiting] = deque()
         self._proposal: _Proposal | None = None
@@ -102,6 +105,12 @@ class NatsEngine:
 
     def head(self) -> Head:
         return self._replica.head()
+
+    @property
+    def _sequencers(self) -> frozenset[bytes]:
+        """Whose blocks count after the last one."""
+        hosting = self._replica.find(HOSTING)
+        return self._founders if hosting is None or hosting.present is None else hosting.present.keys
 
     def sync_problem(self) -> str:
         if self.fault is not None:
@@ -221,6 +230,13 @@ class NatsEngine:
         # Use our clock even if the ledger is ahead of it (a clock was wrong once): replicas never let time go backwards, and a
         # block that is ahead of the log would have no effect.
         base, time_ms = self._replica.height, self._now_ms()
+        if self._key.public not in self._sequencers:  # read after `base`: a later change fences this block off
+            self._put_back(txs if self._proposal is proposal else ())
+            self._proposal = None
+            self._give_up("this machine is not a host of the ledger now")
+            self._work.clear()
+            await self._wait_past(base, APPLY_S)
+            return
         raws = [each.raw for each in txs]
         count = await asyncio.get_running_loop().run_in_executor(self._worker, self._applicable_count, time_ms, raws)
         if self._proposal is not proposal:

@@ -92,6 +92,12 @@ class NatsLink:
             raise ConfigError(f"the NATS servers refuse this host's login: {', '.join(refused)}", hint=LOGIN_HINT)
         raise UnavailableError(f"no NATS server can be reached; last error: {self._problem}")
 
+    async def request(self, subject: str, payload: bytes) -> bytes:
+        """Send one request, connecting first if needed. Raises as `open`, or one of FAILURES."""
+        await self.open()
+        assert self._client is not None
+        return (await self._client.request(subject, payload, timeout=self._request_s)).data
+
     async def close(self) -> None:
         watch, self._watch = self._watch, None
         client, self._client, self._context = self._client, None, None

@@ -87,8 +87,8 @@ def parse_servers(address: str) -> tuple[str, ...]:
 class NatsLog:
     """One host's connection to the log. `last` is the highest sequence that this host has heard of."""
 
-    def __init__(self, servers: Sequence[str], network: str, *, replicas: int = REPLICAS) -> None:
-        """`servers` are addresses as `parse_servers` takes them.
+    def __init__(self, servers: Sequence[str], network: str, *, replicas: int = REPLICAS, first: int = 1) -> None:
+        """`servers` are addresses as `parse_servers` takes them. `first` is the number of a new stream's first entry.
 
         Raises:
             ConfigError: a malformed address, or a network that cannot name a stream.
@@ -103,7 +103,7 @@ class NatsLog:
         self.trouble = ""  # why the log is stalled, for messages
         each = [server for address in servers for server in parse_servers(address)]
         self._link = NatsLink(each, self.stream, ENTRY_BYTES_MAX + HEADER_BYTES, REQUEST_S)
-        self._replicas = replicas
+        self._replicas, self._first = replicas, first
 
     # -- the connection and the stream --------------------------------------------------------------------------------------
 
@@ -151,7 +151,7 @@ class NatsLog:
                 await asyncio.sleep(RETRY_S)
         for name in ("subjects", "storage", "num_replicas", "retention", "discard", "deny_delete", "deny_purge", "max_age"):
             found, expected = getattr(info.config, name), getattr(wanted, name)
-            if found != expected:
+            if found != expected and not (name == "num_replicas" and found > expected):  # see nats_replicas.py
                 raise ConfigError(f"stream {self.stream} has {name} = {found!r}, but the ledger needs {expected!r}")
         self.trouble = ""
         return info
@@ -189,6 +189,7 @@ class NatsLog:
             duplicate_window=DUPLICATES_S,
             deny_delete=True,
             deny_purge=True,
+            first_seq=self._first if self._first > 1 else None,
         )
 
     # -- appending ----------------------------------------------------------------------------------------------------------

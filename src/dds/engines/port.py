@@ -8,7 +8,8 @@ Source: docs/spec/ledger.md, "Blocks".
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Protocol
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, Protocol
 
 from dds.engines.outcome import Outcome
 from dds.primitives.errors import CorruptError
@@ -20,6 +21,18 @@ if TYPE_CHECKING:
 
 class LeftBehind(CorruptError):
     """The next block that this member needs has been pruned."""
+
+
+@dataclass(frozen=True, slots=True)
+class Instance:
+    """One run of an engine. A ledger starts a new one when it leaves a single host, or when operators appoint a host."""
+
+    name: str = ""  # empty for the founders' run
+    first_height: int = 1
+    founders: tuple[bytes, ...] = ()  # the hosts that started it; empty if they do not manage the engine's members
+
+
+FOUNDED: Final = Instance()
 
 
 class Engine(Protocol):

@@ -31,9 +31,10 @@ from dds.ledger.state import State
 from dds.ledger.tree import BucketTree, Staged, bucket_of, leaf_of
 from dds.primitives.errors import ConfigError, CorruptError, FormatError
 from dds.primitives.hashing import sha256
+from dds.primitives.keys import SigningKey
 from dds.storage.ledger_state.ledger_store import BlockRecord, EventEntry, LedgerStore, StoredEvent, StoredHead, TxEntry
 from dds.wire.codec import decode, encode
-from dds.wire.ledger import AnyBody, Tx, tx_name
+from dds.wire.ledger import ENGINE_BODIES, AnyBody, Tx, sign_tx, tx_name
 from dds.wire.ledger_api import HEAD_VERSION, MESSAGE_CHARS_MAX, OUTCOME_PRUNED, Head, Proof
 from dds.wire.seal import seal
 
@@ -45,6 +46,8 @@ FORGOTTEN: Final = Outcome(
     OUTCOME_PRUNED,
     "its nonce was used in a block that this host has pruned: check the account before you send it again",
 )
+ENGINE_KEY: Final = SigningKey(bytes(32))  # public: it only gives every host the same bytes for the same transaction
+NOT_YOURS: Final = "only the ledger's engine adds this transaction"
 _names: dict[type, str] = {}
 _decoders = {prefix: msgspec.msgpack.Decoder(table.kind) for prefix, table in BY_PREFIX.items()}
 
@@ -186,8 +189,9 @@ class Replica:
 
     # ---- applying
 
-    def apply(self, height: int, time_ms: int, txs: Sequence[bytes]) -> BlockResult:
-        """Compute the next block; nothing is durable or visible. A `time_ms` before the last block's is raised to it.
+    def apply(self, height: int, time_ms: int, txs: Sequence[bytes], *, own: Sequence[AnyBody] = ()) -> BlockResult:
+        """Compute the next block; nothing is durable or visible. A `time_ms` before the last block's is raised to it. The
+        engine's `own` transactions follow `txs`.
 
         An applied block that was not committed is forgotten first: it was only proposed.
         """
@@ -196,6 +200,7 @@ class Replica:
         time_ms = max(time_ms, self.time_ms)
         try:
             began = begin_block(self._state, Context(height, time_ms, genesis=self.genesis_hash))
+            txs = [*txs, *(sign_tx(ENGINE_KEY, self._state.chain.network, height, body) for body in own)] if own else txs
             opened = self._open(self._state, txs)
             entries = [_epoch_entry(began)] if began else []
             results: list[TxResult] = []
@@ -226,6 +231,10 @@ class Replica:
         """The root after the applied block."""
         assert self._pending is not None, "no block is applied"
         return self._pending.head.root
+
+    def find_next(self, table: Table[V], identifier: bytes = b"") -> V | None:
+        """An entry after the applied block. Only for the thread that applies blocks."""
+        return self._state.find(table, identifier)
 
     def commit(self) -> None:
         """Make the applied block durable, then visible.
@@ -263,14 +272,14 @@ class Replica:
         check.
         """
         opened = self._opener.open_many(raws, self._signed_for, remember=True)
-        told = self._opener.told_apart(opened, raws, self._names)
+        told = map(_from_outside, self._opener.told_apart(opened, raws, self._names))
         return [each if isinstance(each, FormatError) and not isinstance(each, SignedOtherwise) else None for each in told]
 
     def admit(self, raw: bytes) -> TxResult | None:
         """Return None if the transaction will consume its nonce after those admitted since the last commit, even if its rule
         refuses it. Otherwise return the refusal.
         """
-        (tx,) = self._open(self._scratch, [raw], remember=True)
+        (tx,) = map(_from_outside, self._open(self._scratch, [raw], remember=True))
         will_be = isinstance(tx, Tx) and is_used(self._scratch, tx)
         result = _apply(self._scratch, tx)
         return None if will_be else result
@@ -298,7 +307,7 @@ class Replica:
         """Return the transactions that would consume their nonces in the next block. Changes nothing."""
         state = self._begun(time_ms)
         kept = []
-        for raw, tx in zip(txs, self._open(state, txs), strict=True):
+        for raw, tx in zip(txs, map(_from_outside, self._open(state, txs)), strict=True):
             if isinstance(tx, Tx) and is_used(state, tx):
                 apply_tx(state, tx)
                 kept.append(raw)
@@ -407,6 +416,10 @@ class Replica:
 
 def _apply(state: State, tx: Opened) -> TxResult:
     return TxResult(tx.code, tx.message) if isinstance(tx, FormatError) else apply_tx(state, tx)
+
+
+def _from_outside(tx: Opened) -> Opened:
+    return FormatError(NOT_YOURS) if isinstance(tx, Tx) and isinstance(tx.body, ENGINE_BODIES) else tx
 
 
 def _name_of(body: AnyBody) -> str:

@@ -120,6 +120,12 @@ NAMES: Final[dict[str, str]] = {
     "rules-accepted": "the operator's software supports upcoming rules",
     "rules-decided": "new rules were scheduled",
     "rules-hold": "new rules take effect in this epoch",
+    # hosts
+    "hosts-proposed": "the operator proposed other ledger hosts",
+    "hosts-voted": "the operator voted on the ledger's hosts",
+    "hosts-decided": "a change of the ledger's hosts is final",
+    "hosts-changed": "the ledger has new hosts",
+    "host-expelled": "a validator signed two blocks at one height, and was removed",
 }
 
 

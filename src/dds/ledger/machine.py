@@ -25,6 +25,7 @@ from dds.ledger.rules import (
     emission,
     endowments,
     evidence,
+    hosts,
     locations,
     market,
     nodes,
@@ -48,16 +49,19 @@ from dds.ledger.rules import (
     traffic,
     transfer,
     upgrade,
+    voters,
     witnesses,
 )
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
 from dds.primitives.errors import FormatError
 from dds.wire.ledger import (
+    ENGINE_BODIES,
     AcceptRules,
     AddReceipts,
     AllowMoves,
     AllowWidening,
+    AppointHost,
     BeginMove,
     Bond,
     BoostSegment,
@@ -70,13 +74,17 @@ from dds.wire.ledger import (
     DrainPool,
     Endow,
     EndowContent,
+    ExpelHost,
     ExtendSegments,
     FinishMove,
     ForbidMoves,
     FundPool,
     HandOver,
+    HandOverHosts,
     Heartbeat,
+    HostReady,
     OpenContract,
+    ProposeHosts,
     RedeemVouchers,
     Redraw,
     Reencode,
@@ -112,6 +120,7 @@ from dds.wire.ledger import (
     Tx,
     Unbond,
     Unsponsor,
+    VoteHosts,
     VoteMoves,
     Withdraw,
     WithdrawEscrow,
@@ -187,6 +196,12 @@ RULES: Final[dict[type, Rule]] = {
     BeginMove: tiering.begin_move,
     FinishMove: tiering.finish_move,
     AcceptRules: upgrade.accept_rules,
+    ProposeHosts: hosts.propose_hosts,
+    VoteHosts: hosts.vote_hosts,
+    HostReady: hosts.host_ready,
+    HandOverHosts: hosts.hand_over_hosts,
+    AppointHost: hosts.appoint_host,
+    ExpelHost: hosts.expel_host,
 }
 
 BODIES_SINCE: Final[dict[type, int]] = {  # the first rules version that has each body
@@ -199,6 +214,7 @@ BODIES_SINCE: Final[dict[type, int]] = {  # the first rules version that has eac
     ReportRollback: Rules.V7,
     RegisterHeld: Rules.V7,
     ReviveSegment: Rules.V8,
+    **dict.fromkeys((ProposeHosts, VoteHosts, HostReady, HandOverHosts, AppointHost, ExpelHost), Rules.V8),
     ReportLocations: Rules.V8,
     **dict.fromkeys((SponsorReads, ClaimReads, StopReads, RefundReads, EndowContent), Rules.V7),
     ConvertAnchor: Rules.V8,
@@ -213,6 +229,7 @@ EPOCH_STEPS: Final[tuple[EpochStep, ...]] = (
     locations.count_subnets,
     market.clear,
     emission.grow,
+    voters.recount,
     witnesses.open_epoch,
     roster.prepare,
 )
@@ -312,6 +329,8 @@ def apply_tx(state: State, tx: Tx) -> TxResult:
 
 def is_used(state: State, tx: Tx) -> bool:
     """Whether the transaction would consume its nonce if applied next; otherwise it belongs in no block."""
+    if isinstance(tx.body, ENGINE_BODIES):
+        return _is_known(state, tx)
     account = state.find(ACCOUNTS, tx.sender)
     fits = account is not None and account.nonce == tx.nonce
     return fits and _is_known(state, tx) and traffic.is_covered(state, tx)
@@ -323,6 +342,8 @@ def _is_known(state: State, tx: Tx) -> bool:
 
 
 def _use_nonce(state: State, tx: Tx) -> None:
+    if isinstance(tx.body, ENGINE_BODIES):  # an engine has no account, and takes these from nobody
+        return
     account = state.get(ACCOUNTS, tx.sender, "no-such-account", "account")
     if tx.nonce != account.nonce:
         raise Refused("bad-nonce", f"the account's next nonce is {account.nonce}, not {tx.nonce}")

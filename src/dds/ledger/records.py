@@ -14,6 +14,7 @@ from typing import Any, Final, Generic, TypeVar
 import msgspec
 from msgspec.structs import astuple
 
+from dds.ledger.host_records import Ballot, Hosting, Voters
 from dds.ledger.location_records import LocationVotes, Survey
 from dds.ledger.params import Params
 from dds.ledger.read_records import ReadFund, ReadOffers
@@ -21,6 +22,7 @@ from dds.ledger.segment_records import *  # noqa: F403 - one import path for all
 from dds.ledger.segment_records import Ended, HolderAsk, Segment, segment_fields
 from dds.placement.roles import ASN, SSN
 from dds.primitives.hashing import tagged_hash
+from dds.wire.bodies.hosts import HostChange
 from dds.wire.codec import Message
 
 V = TypeVar("V", bound=Message)
@@ -356,6 +358,10 @@ EPOCHS: Final = Table(b"t", EpochRecord)  # number_key
 PAGES: Final = Table(b"l", Page)  # number_key of the node, then a suffix (inventory.py)
 HEADS: Final = Table(PAGES.prefix, Page, hot=True)  # number_key: the inventory heads in PAGES
 SPENT_EVIDENCE: Final = Table(b"x", NumberOf)  # hash of a punished offence -> epoch
+HOSTING: Final = Table(b"H", Hosting, hot=True)  # identifier: empty
+HOST_CHANGES: Final = Table(b"C", HostChange)  # number_key of the generation
+BALLOT: Final = Table(b"P", Ballot)  # identifier: empty
+VOTERS: Final = Table(b"V", Voters, hot=True)  # identifier: empty
 UPGRADE: Final = Table(b"u", Upgrade, hot=True)  # identifier: empty
 RENT: Final = Table(b"m", Rent, hot=True)  # identifier: empty
 TRAFFIC: Final = Table(b"f", Traffic, hot=True)  # identifier: empty
@@ -377,6 +383,7 @@ READ_OFFERS: Final = Table(b"j", ReadOffers)  # segment id, or edge_subject
 TABLES: Final[tuple[Table[Any], ...]] = (
     CHAIN, PARAMS, ACCOUNTS, OPERATORS, NODES, STANDINGS, NUMBERS, CONTRACTS, RESERVATIONS, SEGMENTS, ENDOWMENTS, DEPOSITS,
     PAID, EPOCHS, PAGES, SPENT_EVIDENCE, UPGRADE, KNOWN_RULES,
+    HOSTING, HOST_CHANGES, BALLOT, VOTERS,
     RENT, EARNINGS, TRAFFIC, CONVERTED, ENDED, SURVEY, LOCATION_VOTES,
     ROLLBACKS, MOVE_BUDGETS, RENEWAL_BUDGETS, REFUSALS,
     ROSTERS, SEATS, EXCUSED, READ_FUNDS, READ_OFFERS,

@@ -13,4 +13,4 @@ class Rules(IntEnum):
     V5 = 5  # archive shares are sealed and scanned
     V6 = 6  # sealing on request; possession proofs for witnesses
     V7 = 7  # heartbeats; repairs above the price; rollback recovery; sponsored reads; automatic tiering
-    V8 = 8  # anchors without filler; revival of ended segments; widening; boosts; renewal budgets
+    V8 = 8  # anchors without filler; revival of ended segments; widening; boosts; renewal budgets; hosts

@@ -15,11 +15,14 @@ from typing import Final
 from dds.ledger.checkpoint import Buckets, Checkpoint, open_index
 from dds.ledger.genesis import genesis_bytes
 from dds.ledger_client.client import LedgerClient
+from dds.ledger_client.failover import READ_TIMEOUT_S
 from dds.primitives.errors import FormatError, NotFoundError, PeerProtocolError
-from dds.primitives.ids import id_text
+from dds.primitives.ids import NodeID, id_text
 from dds.storage.ledger_state.checkpoint_file import CheckpointWriter
+from dds.transport.client import PeerClient
+from dds.wire.codec import decode
 from dds.wire.ledger_api import Head
-from dds.wire.ledger_checkpoint import FIRST_PART, HEAD_PART, INDEX_PART
+from dds.wire.ledger_checkpoint import FIRST_PART, HEAD_PART, INDEX_PART, KEPT_BYTES_MAX, KeptReply
 
 GENESIS_PIECE: Final = 0  # its position in the file; the parts follow
 
@@ -51,6 +54,12 @@ class Offered:
             return self.checkpoint.buckets(number, raw)
         except FormatError as error:
             raise _broken(self.client, error) from None
+
+
+async def kept_by(peers: PeerClient, host: NodeID) -> KeptReply:
+    """Ask one host, once, what it keeps."""
+    raw = await peers.get(host, "/v1/ledger/kept", max_bytes=KEPT_BYTES_MAX, timeout_s=READ_TIMEOUT_S)
+    return decode(raw, KeptReply, max_bytes=KEPT_BYTES_MAX)
 
 
 async def offered(client: LedgerClient, height: int) -> Offered:

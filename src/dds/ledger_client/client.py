@@ -30,10 +30,11 @@ from dds.ledger.records import (
 )
 from dds.ledger.rules.upgrade import NEWEST
 from dds.ledger_client.failover import HostLink
+from dds.ledger_client.following import HostFollower, contacts_in
 from dds.ledger_client.heads import broken
 from dds.ledger_client.journal import Journal
 from dds.ledger_client.prefetch import Prefetch, Wanted
-from dds.ledger_client.reader import LedgerReader
+from dds.ledger_client.reader import ROLLED_BACK, LedgerReader
 from dds.ledger_client.results import LedgerEvent as LedgerEvent
 from dds.ledger_client.results import TxDone as TxDone
 from dds.ledger_client.sender import AccountSender
@@ -44,7 +45,7 @@ from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
 from dds.runtime.dates import date_text
 from dds.runtime.logs import TOLD
-from dds.storage.homes.addresses import LedgerAccess, parse_node_address
+from dds.storage.homes.addresses import LedgerAccess
 from dds.transport.client import PeerClient
 from dds.wire.ledger import AnyBody
 from dds.wire.ledger_api import (
@@ -91,12 +92,9 @@ def ledger_at(address: str | LedgerAccess, peers: PeerClient, network: str) -> L
         InputError: not an address.
     """
     access = LedgerAccess((address,)) if isinstance(address, str) else address
-    addresses: dict[NodeID, list[tuple[str, int]]] = {}
-    for node_id, host, port in map(parse_node_address, access.hosts or ("",)):
-        addresses.setdefault(node_id, []).append((host, port))
-    for node_id, known in addresses.items():
-        peers.learn(node_id, known)
-    return LedgerClient(peers, *addresses, network=network, genesis=access.genesis)
+    client = LedgerClient(peers, *contacts_in(access.hosts or ("",)), network=network, genesis=access.genesis)
+    client.follow(HostFollower(access, network))
+    return client
 
 
 class LedgerClient(LedgerReader):
@@ -249,8 +247,8 @@ class LedgerClient(LedgerReader):
         events = tuple(self._parse(event, Event) for event in outcome.events)
         return TxDone(sha256(raw), outcome.height, events, outcome.whole)
 
-    def _start_over(self, lost: Head) -> None:
-        super()._start_over(lost)
+    def _start_over(self, lost: Head, why: str = ROLLED_BACK) -> None:
+        super()._start_over(lost, why)
         self._named_epoch = None
         for sender in self._senders.values():
             sender.forget_nonce()

@@ -17,18 +17,22 @@ from typing import Final, TypeVar
 from dds.ledger_client.outage import waited_for_link
 from dds.primitives.errors import PeerRefused, PeerTimeout, PeerUnreachable, RemoteError
 from dds.primitives.ids import NodeID
-from dds.primitives.units import KIB
 from dds.runtime.tasks import cancel_all
 from dds.transport.client import PeerClient
 from dds.wire.codec import Message
-from dds.wire.ledger_api import HEAD_BYTES_MAX, IN_SYNC_QUERY, StaleHost
+from dds.wire.ledger_api import IN_SYNC_QUERY, SIGNED_HEAD_BYTES_MAX, StaleHost
+from dds.wire.ledger_hosts import HOSTS_CHANGED
 
 READ_TIMEOUT_S: Final = 15.0
 SEND_ATTEMPTS_MAX: Final = 4  # rounds over all hosts
 SEND_PAUSE_S: Final = 0.25  # before the second round; doubled each time
 HEDGE_FACTOR: Final = 3  # times the duration of recent requests: on a slow link every host is slow
 RECENT_REQUESTS: Final = 3
-AWAY_HINT: Final = "check that the ledger host is running ('dds service start' on its machine). Reading content needs no ledger"
+AWAY_HINT: Final = (
+    "check that the ledger host is running ('dds service start' on its machine). If it is gone for good, the nodes' operators "
+    "can replace it: see 'dds ledger appoint --help'. Reading content needs no ledger"
+)
+MOVED_HINT: Final = "the ledger is moving to other hosts: try again in a minute, or see 'dds ledger hosts'"
 NOT_FOUND: Final = 404
 BUSY_STATUSES: Final = (429, 503, 504)
 
@@ -52,10 +56,14 @@ class HostLink:
 
     async def signed_head(self, height: int | None = None) -> bytes:
         path = "/v1/ledger/head" if height is None else f"/v1/ledger/heads/{height}"
-        return await self.get(path, HEAD_BYTES_MAX + KIB, READ_TIMEOUT_S)
+        return await self.get(path, SIGNED_HEAD_BYTES_MAX, READ_TIMEOUT_S)
 
     def _path(self, path: str) -> str:
         return f"{path}{'&' if '?' in path else '?'}{IN_SYNC_QUERY}" if self.in_sync else path
+
+
+class HostsChanged(Exception):
+    """The request failed, and there are other hosts to ask now."""
 
 
 class _AllFailed(Exception):
@@ -67,6 +75,7 @@ class Failover:
     def __init__(self, peers: PeerClient, hosts: Sequence[NodeID]) -> None:
         self._peers, self.order = peers, list(hosts)
         self._took_s: deque[float] = deque(maxlen=RECENT_REQUESTS)
+        self.look_for_hosts: Callable[[bool], Awaitable[object]] | None = None  # see HostFollower.look_if_due
 
     def prefer(self, host: NodeID) -> None:
         self.order.sort(key=lambda each: each != host)
@@ -76,13 +85,18 @@ class Failover:
 
         Raises:
             RemoteError: every host has failed.
+            HostsChanged: `order` has other hosts now.
         """
-        failures = outages = 0
+        failures, outages, hosts = 0, 0, set(self.order)
         while True:
             try:
                 return await self._round(request, [host for host in self.order if host in usable], hedge_s)
             except _AllFailed as failed:
                 errors = failed.errors
+            if self.look_for_hosts is not None and not all(map(is_missing, errors)):
+                await self.look_for_hosts(any(map(is_moved, errors)))
+            if hosts != set(self.order):
+                raise HostsChanged
             if await waited_for_link(self._peers.link, errors, outages):
                 outages += 1
                 continue
@@ -126,6 +140,10 @@ def is_stale(error: RemoteError) -> bool:
     return isinstance(error, PeerRefused) and error.remote_code == StaleHost.code
 
 
+def is_moved(error: RemoteError) -> bool:
+    return isinstance(error, PeerRefused) and error.remote_code == HOSTS_CHANGED
+
+
 def is_missing(error: RemoteError) -> bool:
     return isinstance(error, PeerRefused) and error.status == NOT_FOUND
 
@@ -140,6 +158,8 @@ def _best_error(errors: Collection[RemoteError]) -> RemoteError:
 
 
 def _explained(error: RemoteError, hosts: int) -> RemoteError:
+    if is_moved(error):
+        error.hint = MOVED_HINT
     if not isinstance(error, PeerUnreachable | PeerTimeout):
         return error
     tried = f" (all {hosts} hosts were tried)" if hosts > 1 else ""

@@ -1,8 +1,9 @@
 """Which signed heads a ledger client accepts. No I/O.
 
-A head is accepted if a configured host signed it, it has the pinned genesis, and it is no older than what the client has
-used. Two hosts that sign different roots for one height have forked: a majority of the configured hosts outvotes the others,
-and without a majority nothing is accepted. After a rollback, which survey.py confirms, the client starts over.
+A head is accepted if a present host signed it, or on CometBFT a quorum of them, it has the pinned genesis, and it is no older
+than what the client has used. Two hosts that sign different roots for one height have forked: a majority of the configured
+hosts outvotes the others, and without a majority nothing is accepted. After a rollback, which survey.py confirms, the client
+starts over.
 
 Source: docs/spec/ledger.md, "Several hosts".
 """
@@ -10,15 +11,17 @@ Source: docs/spec/ledger.md, "Several hosts".
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from dds.ledger.host_records import founders_quorum
 from dds.primitives.errors import FormatError, IntegrityError, PeerProtocolError, PeerRefused
 from dds.primitives.ids import NodeID, id_text
-from dds.wire.ledger_api import Head, StaleHost, open_head
+from dds.wire.ledger_api import Head, StaleHost, cosigners, open_head
 
 FORK_HINT: Final = "a ledger host is damaged or dishonest: see 'dds ledger status', and tell the hosts' operators"
+STALLED_HINT: Final = "see which hosts are missing: dds ledger hosts"
 OTHER_HINT: Final = "if the ledger was replaced on purpose, set ledger_genesis in the configuration and start again"
 
 
@@ -58,6 +61,16 @@ class TrustedHeads:
         self._reached = dict.fromkeys(hosts, 0)  # each host's height, from heads and transaction outcomes
         self.went_back = False  # a head was refused as too old: its host lags, or was restored
         self._verified: tuple[bytes, Head, bytes] | None = None  # most answers repeat the last head
+        self._signers: set[bytes] = set()  # all of that head's
+        self.quorum = 1  # of the hosts must sign a current head
+        self.former: frozenset[bytes] = frozenset()  # hosts whose past heads still count
+        self.on_quorum: Callable[[], None] = lambda: None  # called when the hosts are first seen to sign together
+
+    def change_hosts(self, hosts: Sequence[NodeID], quorum: int) -> None:
+        """What the remaining hosts have shown stays, and so does the floor."""
+        self.hosts, self.quorum = tuple(hosts), quorum
+        self._reached = dict.fromkeys(hosts, 0) | self._reached
+        self.outvoted = {host: dispute for host, dispute in self.outvoted.items() if host in hosts}
 
     def start_over(self) -> None:
         """Forget all heads: the ledger has lost some of them."""
@@ -95,12 +108,16 @@ class TrustedHeads:
                 self._verified = raw, *open_head(raw, self._network)
             except FormatError as error:
                 raise broken(host, f"an invalid head: {error.message}") from None
+            self._signers = {self._verified[2], *cosigners(raw, self._network)}
         _, head, signer = self._verified
-        if signer not in (self.trusted if any_signer else (host,)):
+        if signer not in ((*self.trusted, *self.former) if any_signer else (host,)):
             raise broken(host, "a head signed by a different key")
         if self.genesis not in (None, head.genesis_hash):
             message = "the ledger host sent another ledger's head: its genesis differs"
             raise OtherLedger(message, peer=id_text(host), hint=OTHER_HINT)
+        if self.quorum < founders_quorum(len(self.hosts)) <= len(self._signers.intersection(self.hosts)):
+            self.quorum = founders_quorum(len(self.hosts))
+            self.on_quorum()
         return head
 
     def accept(self, host: NodeID, raw: bytes, floor: int) -> Head:
@@ -111,6 +128,9 @@ class TrustedHeads:
             PeerRefused: it lags behind another host. LedgerFork: it contradicts another host.
         """
         head, own = self.open(host, raw), self.latest.get(host)
+        if (signed := len(self._signers.intersection(self.hosts))) < self.quorum:
+            message = f"only {signed} of the ledger's {len(self.hosts)} hosts signed block {head.height:,}; {self.quorum} must"
+            raise PeerRefused(message, peer=id_text(host), status=503, remote_code=StaleHost.code, hint=STALLED_HINT)
         self.genesis = head.genesis_hash
         if host in self.outvoted:  # since the request was sent
             raise self.outvoted[host].error()

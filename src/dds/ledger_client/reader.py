@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import Any, Final, TypeVar, cast
 
 from dds.ledger.events import Event
@@ -28,7 +29,8 @@ from dds.ledger.records import (
 from dds.ledger.rules.rates import told_in_epochs
 from dds.ledger.rules.upgrade import require_known
 from dds.ledger.tree import verify_proof
-from dds.ledger_client.failover import NOT_FOUND, READ_TIMEOUT_S, Failover, HostLink
+from dds.ledger_client.failover import NOT_FOUND, READ_TIMEOUT_S, Failover, HostLink, HostsChanged
+from dds.ledger_client.following import HostFollower, contacts_in
 from dds.ledger_client.heads import LedgerFork, TrustedHeads, broken
 from dds.ledger_client.prefetch import NodeNumbers, Wanted
 from dds.ledger_client.results import LedgerEvent
@@ -36,8 +38,10 @@ from dds.ledger_client.survey import Survey
 from dds.primitives.errors import FormatError, NotFoundError, PeerRefused, RemoteError, UnavailableError
 from dds.primitives.ids import NodeID
 from dds.primitives.units import KIB
+from dds.protocol.host_chain import Signers
 from dds.protocol.rollback import Lineage, compare
 from dds.runtime.logs import TOLD
+from dds.storage.disk.clock import wall_clock_ms
 from dds.transport.client import PeerClient
 from dds.wire.codec import decode, encode
 from dds.wire.ledger_api import (
@@ -46,7 +50,7 @@ from dds.wire.ledger_api import (
     ENTRIES_REPLY_BYTES_MAX,
     EVENTS_PER_QUERY_MAX,
     EVENTS_REPLY_BYTES_MAX,
-    HEAD_BYTES_MAX,
+    SIGNED_HEAD_BYTES_MAX,
     BlockReply,
     EntriesReply,
     EntriesRequest,
@@ -54,12 +58,16 @@ from dds.wire.ledger_api import (
     EventsRequest,
     Head,
     genesis_hash,
+    head_signers,
 )
 from dds.wire.ledger_checkpoint import KEPT_BYTES_MAX, PART_BYTES_MAX, KeptReply
+from dds.wire.ledger_hosts import LOG_BYTES_MAX, LOG_PATH, LogReply
 
 BULK_TIMEOUT_S: Final = 120.0  # for a block or the genesis
+TAKE_TIMEOUT_S: Final = 600.0  # for a new checkpoint
 READ_HEDGE_S: Final = 0.75  # until the next host is asked too; a new connection at 200 ms round trip takes 0.6 s
 BULK_HEDGE_S: Final = 15.0
+ROLLED_BACK: Final = "the ledger was restored or replaced: it no longer has block %s"
 
 _told: Final = logging.getLogger(TOLD)
 
@@ -82,6 +90,36 @@ class LedgerReader:
         self.numbers = NodeNumbers()
         self._shown: Head | None = None  # the newest head of a ticket, until `head_since` has checked it
         self.rollbacks = 0  # noticed so far; entries read before one may be wrong
+        self.follower: HostFollower | None = None
+        self._appointed_ms = 0
+        self._outgoing: tuple[Signers, int] | None = None  # the hosts before the last vote, and when it was noticed
+
+    def follow(self, follower: HostFollower) -> None:
+        """From now on, use the hosts that `follower` finds."""
+        self.follower, follower.on_change = follower, self._use_present_hosts
+        self._failover.look_for_hosts, self._heads.on_quorum = follower.look_if_due, follower.require_quorum
+        self._use_present_hosts()
+
+    def _use_present_hosts(self) -> None:
+        assert self.follower is not None
+        trust, hosts, heads = self.follower.trust, contacts_in(self.follower.hosts), self._heads
+        for host, addresses in hosts.items():
+            self._peers.learn(host, addresses)
+        if trust.changes:
+            present, before = trust.changes[-1], trust.changes[-2]
+            newest, appointed_ms = heads.newest, present.hosts.appointed_ms
+            is_replaced = newest is not None and (newest.time_ms < appointed_ms or bool(heads.latest.keys() - hosts.keys()))
+            if newest is not None and is_replaced and appointed_ms != self._appointed_ms:
+                self._start_over(newest, "the operators have appointed a new ledger host; it may lack the blocks up to %s")
+            self._appointed_ms, heads.genesis = appointed_ms, present.hosts.genesis
+            self._outgoing = None if present.is_appointment or newest is None else (Signers.of(before.hosts), wall_clock_ms())
+            self.trust_former(self.follower.all_keys)
+        heads.change_hosts(list(hosts), trust.signers.quorum)
+        self._failover.order = list(hosts)
+
+    def trust_former(self, keys: frozenset[bytes]) -> None:
+        """Accept past heads and checkpoints that these have signed."""
+        self._heads.former = keys
 
     @property
     def host(self) -> NodeID:
@@ -96,6 +134,30 @@ class LedgerReader:
     def trusts(self, signer: bytes, head: Head) -> bool:
         """Whether a head presented by a third party belongs to this ledger."""
         return signer in self.signers and self._heads.genesis in (None, head.genesis_hash)
+
+    @property
+    def past_signers(self) -> frozenset[bytes]:
+        """Whose checkpoints and evidence are accepted."""
+        return self.signers | self._heads.former
+
+    async def presented_head(self, raw: bytes) -> Head | None:
+        """Verify a recent head that a third party presents; None if this ledger's hosts have not signed it.
+
+        Raises:
+            FormatError: it is no signed head.
+        """
+        head, signers = head_signers(raw, self.network)
+        if self._heads.genesis not in (None, head.genesis_hash):
+            return None
+        if not self._is_current(head, signers) and self.follower is not None:
+            await self.follower.look_if_due(is_urgent=True)
+        return head if self._is_current(head, signers) else None
+
+    def _is_current(self, head: Head, signers: frozenset[bytes]) -> bool:
+        """A put that began before a vote took effect may still finish."""
+        if self._outgoing is not None and self._outgoing[0].accept(signers) and head.time_ms <= self._outgoing[1]:
+            return True
+        return Signers(self.signers, self._heads.quorum).accept(signers)
 
     # ---- entries
 
@@ -174,6 +236,10 @@ class LedgerReader:
         """The last durable block, as its host signed it."""
         return await self._ask(self._head_of, READ_HEDGE_S)
 
+    async def newest_head(self) -> Head:
+        """The newest head that this client has accepted; only the first costs a request."""
+        return self._heads.newest or await self.head()
+
     def note_shown(self, head: Head) -> None:
         """Note a verified head that a peer has shown. If the ledger loses it, `head_since` counts a rollback."""
         if self._shown is None or head.height > self._shown.height:
@@ -197,7 +263,9 @@ class LedgerReader:
             UnavailableError: the hosts lag behind it, or disagree without a majority.
         """
         await self._check_shown()
-        newest = self._heads.newest or await self.head()
+        newest = await self.newest_head()
+        if earlier is not None and earlier.time_ms < self._appointed_ms:  # nobody knows what the dead host had added
+            return await self.head(), True
         if earlier is None or await self._continues(earlier, newest):
             return newest, False
         if not await self.survey.has_lost(earlier):
@@ -217,9 +285,9 @@ class LedgerReader:
         except NotFoundError:
             return (await self.kept()).first_height > earlier.height
 
-    def _start_over(self, lost: Head) -> None:
+    def _start_over(self, lost: Head, why: str = ROLLED_BACK) -> None:
         """Forget what was learned from blocks that the ledger has lost."""
-        _told.warning("the ledger was restored or replaced: it no longer has block %s", f"{lost.height:,}")
+        _told.warning(why, f"{lost.height:,}")
         self.rollbacks += 1
         self._heads.start_over()
         self._looked_height, self.numbers = 0, NodeNumbers()
@@ -269,7 +337,8 @@ class LedgerReader:
 
     async def genesis(self) -> Genesis:
         """Return the genesis, whose hash the heads carry."""
-        await self.head()
+        if self._heads.genesis is None:
+            await self.head()
         raw = await self._get("/v1/ledger/genesis", GENESIS_BYTES_MAX, BULK_TIMEOUT_S)
         if genesis_hash(raw) != self._heads.genesis:
             raise broken(self.host, "a genesis that does not match its heads")
@@ -287,6 +356,39 @@ class LedgerReader:
             return KeptReply(1, 0, 0, ())  # a host of an earlier release: it keeps everything
         return self._parse(raw, KeptReply, KEPT_BYTES_MAX)
 
+    async def take_checkpoint(self) -> None:
+        """Have the host take a checkpoint of the present state. Older releases take none."""
+
+        async def take(link: HostLink) -> None:
+            await self._require_current(link)
+            await link.peers.post(link.host, "/v1/ledger/checkpoints", b"", max_bytes=KEPT_BYTES_MAX, timeout_s=TAKE_TIMEOUT_S)
+
+        try:
+            await self._ask(take, TAKE_TIMEOUT_S)
+        except PeerRefused as error:
+            if error.status != NOT_FOUND:
+                raise
+
+    async def log_after(self, height: int) -> LogReply:
+        """Return the next blocks. They are proven only by a replay that reaches the reply's head, which is verified.
+
+        Raises:
+            PeerRefused: they are pruned (404).
+        """
+
+        async def read(link: HostLink) -> LogReply:
+            floor = self._heads.floor
+            reply = self._parse(await link.get(f"{LOG_PATH}/{height}", LOG_BYTES_MAX, BULK_TIMEOUT_S), LogReply, LOG_BYTES_MAX)
+            head = self._heads.accept(link.host, reply.head, floor) if reply.head else None
+            is_other = (
+                head is not None and reply.blocks and (head.height, head.root) != (height + len(reply.blocks), reply.root)
+            )
+            if is_other or reply.after != height or not (reply.blocks or head):
+                raise broken(link.host, "blocks that do not lead to their head")
+            return reply
+
+        return await self._ask(read, BULK_HEDGE_S)
+
     async def checkpoint_part(self, height: int, number: int) -> bytes:
         """Return a part of a checkpoint, unverified.
 
@@ -303,7 +405,7 @@ class LedgerReader:
             NotFoundError: it has none.
         """
         try:
-            raw = await self._get(f"/v1/ledger/heads/{height}", HEAD_BYTES_MAX + KIB, READ_TIMEOUT_S)
+            raw = await self._get(f"/v1/ledger/heads/{height}", SIGNED_HEAD_BYTES_MAX, READ_TIMEOUT_S)
         except PeerRefused as error:
             if error.status != NOT_FOUND:
                 raise
@@ -326,6 +428,11 @@ class LedgerReader:
     # ---- requests
 
     async def _ask(self, request: Callable[[HostLink], Awaitable[T]], hedge_s: float) -> T:
+        while True:
+            with suppress(HostsChanged):  # each time the chain of changes has grown
+                return await self._ask_present(request, hedge_s)
+
+    async def _ask_present(self, request: Callable[[HostLink], Awaitable[T]], hedge_s: float) -> T:
         rollbacks = self.rollbacks
         self.survey.start_if_due()
         await self.survey.settle_dispute()

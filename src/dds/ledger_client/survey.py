@@ -10,22 +10,27 @@ import asyncio
 import logging
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import Final, Literal
+from typing import Final, Literal, TypeVar
 
-from dds.ledger_client.failover import READ_TIMEOUT_S, Failover, HostLink, is_missing, is_stale
-from dds.ledger_client.heads import FORK_HINT, Dispute, LedgerFork, TrustedHeads
-from dds.primitives.errors import PeerProtocolError, RemoteError
+from dds.ledger_client.failover import READ_TIMEOUT_S, Failover, HostLink, is_missing, is_moved, is_stale
+from dds.ledger_client.heads import FORK_HINT, Dispute, LedgerFork, TrustedHeads, broken
+from dds.primitives.errors import FormatError, PeerProtocolError, RemoteError
 from dds.primitives.ids import NodeID, id_text
 from dds.protocol.rollback import Lineage, compare
 from dds.runtime.logs import TOLD
 from dds.runtime.tasks import cancel_all, gather_all, wait_for_event
+from dds.storage.homes.addresses import parse_node_address
 from dds.transport.client import PeerClient
+from dds.wire.codec import decode
 from dds.wire.ledger_api import Head
+from dds.wire.ledger_hosts import HOST_PATH, HOSTS_PATH, INFO_BYTES_MAX, OFFER_BYTES_MAX, HostInfo, HostsOffer
 
 SURVEY_EVERY_S: Final = 60.0
 UNREPLICATED: Final = "embedded"  # the engine whose only host cannot lag
+INFO_TIMEOUT_S: Final = 8.0
 CATCH_UP_S: Final = 1.0  # a host lags if it has not reached another's height after this long
 
+T = TypeVar("T")
 HostState = Literal["ok", "behind", "unreachable", "invalid", "forked"]
 
 _told: Final = logging.getLogger(TOLD)
@@ -60,6 +65,8 @@ class Survey:
     async def _in_background(self) -> None:
         """Return to the first healthy host: nodes that know only one accept only its tickets."""
         reports = await self.run(busy=self._failover.order[0])
+        if self._failover.look_for_hosts is not None and any(report.state != "ok" for report in reports):
+            await self._failover.look_for_hosts(False)
         if healthy := [report.host for report in reports if report.state == "ok"]:
             self._failover.prefer(healthy[0])
 
@@ -92,6 +99,8 @@ class Survey:
         except RemoteError as error:
             if is_stale(error) and not stale:
                 return await self._poll(host, error.message or "out of sync")
+            if is_moved(error):
+                return HostReport(host, "behind", None, error.message)
             return HostReport(host, "invalid" if isinstance(error, PeerProtocolError) else "unreachable", None, error.message)
         return HostReport(host, "behind" if stale else "ok", head, stale)
 
@@ -173,3 +182,26 @@ class Survey:
         self._heads.settle(dispute)
         for host in self._heads.outvoted.keys() - before:
             _told.error("ledger host %s is outvoted by the others and no longer used", id_text(host))
+
+
+async def host_info(address: str, network: str) -> HostInfo | None:
+    """What the daemon at NODEID@host:port says of itself; None if it does not answer."""
+    try:
+        return await _get(address, network, HOST_PATH, HostInfo, INFO_BYTES_MAX)
+    except RemoteError as error:
+        return HostInfo() if is_missing(error) else None
+
+
+async def host_offer(address: str, network: str) -> HostsOffer:
+    return await _get(address, network, HOSTS_PATH, HostsOffer, OFFER_BYTES_MAX)
+
+
+async def _get(address: str, network: str, path: str, kind: type[T], max_bytes: int) -> T:
+    node_id, host, port = parse_node_address(address)
+    async with PeerClient(None, network=network) as peers:
+        peers.learn(node_id, [(host, port)])
+        raw = await peers.get(node_id, path, max_bytes=max_bytes, timeout_s=INFO_TIMEOUT_S)
+    try:
+        return decode(raw, kind, max_bytes=max_bytes)
+    except FormatError as error:
+        raise broken(node_id, error.message) from None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Final
 
 from dds.primitives.errors import InputError
 from dds.protocol.addresses import is_wildcard
@@ -13,6 +14,8 @@ from dds.storage.homes.home import HostPort
 from dds.transport.interfaces import interface_addresses
 from dds.wire.discovery import format_address
 
+LEDGER_PORT: Final = 4000
+
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
@@ -21,7 +24,7 @@ class Endpoint:
     advertised: str  # host:port that others dial
 
 
-def choose_endpoint(host: str | None, port: int, advertise: str | None) -> Endpoint:
+def choose_endpoint(host: str | None, port: int, advertise: str | None, *, default_port: int = 0) -> Endpoint:
     """From `--host`, `--port` and `--advertise HOST[:PORT]`; either port is the default of the other.
 
     Raises:
@@ -33,7 +36,7 @@ def choose_endpoint(host: str | None, port: int, advertise: str | None) -> Endpo
         raise InputError(
             f"other machines cannot connect to {name}", hint="give --advertise an address or DNS name of this machine"
         )
-    port = port or public_port or free_ports(1)[0]
+    port = port or public_port or default_port or free_ports(1)[0]
     return Endpoint(host or _bound_for(name), port, checked(format_address(name, public_port or port), HostPort))
 
 

@@ -11,29 +11,36 @@ Source: docs/spec/ledger.md, "App hash and proofs" and "Blocks"; wire/ledger_api
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import json
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import AsyncExitStack
 from functools import partial
 from typing import Final, ParamSpec, TypeVar
+
+from msgspec.structs import replace
 
 from dds import __version__
 from dds.engines.outcome import BAD_NONCE, Outcome
 from dds.engines.port import Engine
 from dds.engines.replica import Replica
 from dds.ledger.genesis import Genesis, genesis_bytes
-from dds.ledger.records import NUMBERS
+from dds.ledger.host_records import Hosting
+from dds.ledger.records import HOSTING, NUMBERS, UPGRADE, Upgrade
 from dds.ledger_host.keeping import Keeper
-from dds.ledger_host.rendezvous import rendezvous_routes
-from dds.primitives.errors import InputError, NotFoundError
+from dds.ledger_host.rendezvous import Rendezvous
+from dds.primitives.errors import NotFoundError, UnavailableError
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import KIB, MIB
+from dds.protocol.host_chain import PROVEN
+from dds.runtime.checkpoint_routes import checkpoint_routes, parse_height
 from dds.runtime.daemon_metrics import add_process_metrics, add_request_metrics
 from dds.runtime.metrics import CONTENT_TYPE as METRICS_TYPE
 from dds.runtime.metrics import Registry
+from dds.runtime.tasks import finished
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.ledger_state.ledger_store import BlockRecord, StoredEvent, StoredHead
 from dds.transport.limits import ServerLimits
@@ -67,13 +74,15 @@ from dds.wire.ledger_api import (
     keys_to_prove,
     sign_head,
 )
-from dds.wire.ledger_checkpoint import KEPT_BYTES_MAX, PART_BYTES_MAX, KeptReply
+from dds.wire.ledger_checkpoint import KEPT_BYTES_MAX
+from dds.wire.ledger_hosts import LOG_BLOCKS_MAX, LOG_BYTES_AIM, LOG_BYTES_MAX, LOG_PATH, LoggedBlock, LogReply
 
 READ_THREADS: Final = 2
 METRICS_REPLY_BYTES_MAX: Final = 128 * KIB
 BODIES_BYTES_MAX: Final = 192 * MIB  # requests and replies in memory, together
 STOP_GRACE_S: Final = 8.0  # for running requests
 ANOTHERS: Final = Outcome(0, BAD_NONCE, "an identical transaction with this nonce was already submitted")
+TAKE_PAUSE_FACTOR: Final = 4  # times what a requested checkpoint took, until the next one
 ROW_OVERHEAD_BYTES: Final = 160  # per event or entry in a reply, besides its own bytes
 
 Params = ParamSpec("Params")
@@ -92,8 +101,11 @@ class LedgerHost:
         limits: ServerLimits | None = None,
         keeper: Keeper | None = None,
         routes: Sequence[Route] = (),
+        rendezvous: Rendezvous | None = None,
     ) -> None:
         """`keeper` takes checkpoints and prunes old blocks. Without one, the host keeps every block and has no checkpoints."""
+        self.cosign: Callable[[bytes], Awaitable[bytes]] = _alone  # adds other hosts' signatures to a head
+        self._taking, self._next_take_s = asyncio.Lock(), 0.0
         self.node_id, self.engine, self.metrics = NodeID(key.public), engine, Registry()
         self._key, self._keeper = key, keeper
         self._genesis = genesis_bytes(genesis)
@@ -104,7 +116,16 @@ class LedgerHost:
         self.server = PeerServer(
             key,
             network=genesis.network,
-            routes=[*self._routes(), *routes, *rendezvous_routes(genesis.network, self._is_registered)],
+            routes=[
+                *map(
+                    self._once_ready,
+                    (*self._routes(), *(rendezvous or Rendezvous(genesis.network)).routes(self._is_registered)),
+                ),
+                Route("GET", "/healthz", self._get_health),
+                Route("GET", "/v1/ledger/genesis", self._get_genesis, max_reply_bytes=len(self._genesis)),
+                *checkpoint_routes(lambda: keeper.shelf if keeper else None, genesis.network, engine.replica.store.kept),
+                *routes,
+            ],
             limits=limits or ServerLimits(bodies_bytes_max=BODIES_BYTES_MAX),
         )
 
@@ -112,17 +133,29 @@ class LedgerHost:
     def replica(self) -> Replica:
         return self.engine.replica
 
+    @property
+    def is_ready(self) -> bool:
+        return self._ready
+
+    @property
+    def rules(self) -> int:
+        return (self.replica.find(UPGRADE) or Upgrade()).version
+
     async def start(self, stack: AsyncExitStack, host: str = "127.0.0.1", port: int = 0) -> int:
-        """Start the engine and the server. Returns the port.
+        """Start the server and the engine, and return the port. Checkpoints are served while the engine waits for others.
 
         Raises:
             ConfigError, StorageError, UnavailableError: the engine or the address is unavailable.
         """
         self._pool = stack.enter_context(ThreadPoolExecutor(READ_THREADS, thread_name_prefix="ledger-read"))
         stack.callback(self.replica.close)
-        await self.engine.start()
-        stack.push_async_callback(self.engine.stop)
         bound = await self.server.start(host, port)
+        try:
+            await self.engine.start()
+        except BaseException:
+            await self.server.stop(0)
+            raise
+        stack.push_async_callback(self.engine.stop)
         stack.push_async_callback(self.server.stop, STOP_GRACE_S)
         self._add_metrics()
         if self._keeper is not None:
@@ -134,16 +167,22 @@ class LedgerHost:
     async def _is_registered(self, node_id: bytes) -> bool:
         return await self._run(self.replica.find, NUMBERS, node_id) is not None
 
+    def _once_ready(self, route: Route) -> Route:
+        async def handle(request: Request) -> Response:
+            if not self._ready:
+                raise UnavailableError("the ledger host is starting")
+            return await route.handler(request)
+
+        return dataclasses.replace(route, handler=handle)
+
     def _routes(self) -> list[Route]:
         return [
-            Route("GET", "/healthz", self._get_health),
             Route("GET", "/metrics", self._get_metrics, max_reply_bytes=METRICS_REPLY_BYTES_MAX),
             Route("GET", "/v1/ledger/head", self._get_head),
             Route("GET", "/v1/ledger/heads/{height}", self._get_past_head),
-            Route("GET", "/v1/ledger/genesis", self._get_genesis, max_reply_bytes=len(self._genesis)),
             Route("GET", "/v1/ledger/blocks/{height}", self._get_block, max_reply_bytes=BLOCK_REPLY_BYTES_MAX),
-            Route("GET", "/v1/ledger/kept", self._get_kept, max_reply_bytes=KEPT_BYTES_MAX),
-            Route("GET", "/v1/ledger/checkpoints/{height}/{part}", self._get_part, max_reply_bytes=PART_BYTES_MAX),
+            Route("GET", f"{LOG_PATH}/{{after}}", self._get_log, max_reply_bytes=LOG_BYTES_MAX),
+            Route("POST", "/v1/ledger/checkpoints", self._take_checkpoint, max_reply_bytes=KEPT_BYTES_MAX),
             rpc_route(
                 "/v1/ledger/txs",
                 SubmitRequest,
@@ -183,7 +222,7 @@ class LedgerHost:
             room -= sum(map(len, reply.events)) + MESSAGE_CHARS_MAX
             replies.append(reply if room > 0 else _reply(outcome, events=False))
             self._txs.add(1, "done" if outcome.ok else "refused")
-        if keys and len(encode(answer := SubmitAnswer(replies, await self._prove(keys)))) <= SUBMIT_REPLY_BYTES_MAX:
+        if keys and len(encode(answer := SubmitAnswer(replies, await self.prove(keys)))) <= SUBMIT_REPLY_BYTES_MAX:
             return answer
         return SubmitReply(replies)
 
@@ -211,7 +250,7 @@ class LedgerHost:
 
     async def _get_head(self, request: Request) -> Response:
         self._require_sync(request)
-        return Response(200, self.signed_head())
+        return Response(200, await self.cosign(self.signed_head()))
 
     def signed_head(self) -> bytes:
         return self._sign(self.engine.head())
@@ -226,12 +265,12 @@ class LedgerHost:
         return Response(200, self._genesis)
 
     async def _get_block(self, request: Request) -> Response:
-        height = _height(request.params["height"])
+        height = parse_height(request.params["height"])
         record = await self._kept_block(height)
         return message_response(BlockReply(height, record.time_ms, record.root, record.txs, record.codes))
 
     async def _get_past_head(self, request: Request) -> Response:
-        height = _height(request.params["height"])
+        height = parse_height(request.params["height"])
         record = await self._kept_block(height)
         head = self.replica.head_of(StoredHead(height, record.time_ms, record.root, self.replica.genesis_hash))
         return Response(200, sign_head(self._key, head))
@@ -244,23 +283,43 @@ class LedgerHost:
             raise NotFoundError(f"there is no block {height}{why}")
         return record
 
-    async def _get_kept(self, _request: Request) -> Response:
-        kept = self.replica.store.kept()
-        bare = KeptReply(kept.first_height, kept.first_ms, kept.pruned_seq, ())
-        return message_response(bare if self._keeper is None else await self._run(self._keeper.kept))
+    async def _get_log(self, request: Request) -> Response:
+        after, head = parse_height(request.params["after"]), self.engine.head()
+        present = (self.replica.find(HOSTING) or Hosting()).present
+        if present is not None and (present.engine != self.engine.name or self.node_id not in present.keys):
+            raise StaleHost("this host has handed the ledger over")  # no appointment could continue from that block
+        reply = await self._run(self._log_after, after, head.height)
+        is_whole = after + len(reply.blocks) >= head.height
+        return message_response(replace(reply, head=await self.cosign(self._sign(head))) if is_whole else reply)
 
-    async def _get_part(self, request: Request) -> Response:
-        height, number = _height(request.params["height"]), _height(request.params["part"])
-        raw = None if self._keeper is None else await self._run(self._keeper.shelf.part, height, number)
-        if raw is None:
-            raise NotFoundError(f"there is no part {number} of a checkpoint of block {height}")
-        return Response(200, raw)
+    def _log_after(self, after: int, last: int) -> LogReply:
+        before, blocks, size = self.replica.block(after), list[LoggedBlock](), 0
+        parent = root = b"" if before is None else before.root
+        while after + len(blocks) < last and len(blocks) < LOG_BLOCKS_MAX and size < LOG_BYTES_AIM:
+            record = self.replica.block(after + len(blocks) + 1)
+            if record is None:
+                raise NotFoundError(f"this host no longer keeps block {after + 1}")
+            blocks.append(LoggedBlock(record.time_ms, record.txs))
+            root, size = record.root, size + sum(map(len, record.txs))
+        return LogReply(after, parent, tuple(blocks), root, b"")
+
+    async def _take_checkpoint(self, _request: Request) -> Response:
+        """Anyone may ask, so the host spends a bounded part of its time on it."""
+        if self._keeper is None:
+            raise NotFoundError("this host takes no checkpoints")
+        loop = asyncio.get_running_loop()
+        async with self._taking:
+            await asyncio.sleep(max(0.0, self._next_take_s - loop.time()))
+            began_s = loop.time()
+            await finished(asyncio.to_thread(self._keeper.take_present))
+            self._next_take_s = loop.time() + TAKE_PAUSE_FACTOR * (loop.time() - began_s)
+        return message_response(await self._run(self._keeper.kept))
 
     async def _entries(self, request: Request, message: EntriesRequest) -> EntriesReply:
         self._require_sync(request)
-        return await self._prove(message.keys)
+        return await self.prove(message.keys)
 
-    async def _prove(self, keys: list[bytes]) -> EntriesReply:
+    async def prove(self, keys: list[bytes]) -> EntriesReply:
         proven = await self._run(self.replica.prove_many, keys)
         entries: list[ProvenEntry] = []
         room = ENTRIES_REPLY_BYTES_MAX
@@ -269,7 +328,10 @@ class LedgerHost:
             if room < 0 and entries:
                 break
             entries.append(ProvenEntry(value, proof))
-        return EntriesReply(self._sign(proven.head), entries)
+        return EntriesReply(await self.cosign(self._sign(proven.head)), entries)
+
+    async def proven_voters(self) -> bytes:
+        return encode(await self.prove([table.key() for table, _ in PROVEN]))
 
     async def _events(self, request: Request, message: EventsRequest) -> EventsReply:
         self._require_sync(request)
@@ -342,6 +404,10 @@ class LedgerHost:
         add_process_metrics(metrics)
 
 
+async def _alone(head: bytes) -> bytes:
+    return head
+
+
 async def _end(task: asyncio.Task[None]) -> None:
     task.cancel()
     await asyncio.gather(task, return_exceptions=True)
@@ -355,9 +421,3 @@ def _reply(outcome: Outcome, *, events: bool = True) -> TxOutcome:
 
 def _row(stored: StoredEvent) -> EventRow:
     return EventRow(stored.seq, stored.height, stored.tx_id, stored.tx_name, stored.event)
-
-
-def _height(text: str) -> int:
-    if not text.isascii() or not text.isdigit() or len(text) > 18 or str(int(text)) != text:
-        raise InputError(f"invalid height: {text[:32]!r}")
-    return int(text)

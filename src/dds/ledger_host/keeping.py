@@ -33,8 +33,8 @@ from dds.storage.ledger_state.checkpoint_file import CheckpointDirectory, writte
 from dds.storage.ledger_state.ledger_home import KEEP_MS_DEFAULT
 from dds.storage.ledger_state.ledger_pruning import prune_piece
 from dds.storage.ledger_state.ledger_store import StoredHead
-from dds.wire.ledger_api import open_head, sign_head
-from dds.wire.ledger_checkpoint import HEAD_PART, CheckpointOffer, KeptReply
+from dds.wire.ledger_api import sign_head
+from dds.wire.ledger_checkpoint import CheckpointOffer, KeptReply
 
 CHECKPOINT_EVERY_MS: Final = 3 * 3_600_000
 SHORTER_PERIODS_MS: Final = (600_000, 10_000)  # each divides the one before, so hosts with different windows share heights
@@ -74,6 +74,8 @@ class Keeper:
     keep_ms: int | None = KEEP_MS_DEFAULT
     period_ms: int = CHECKPOINT_EVERY_MS
     _pinned: deque[_Pinned] = field(default_factory=deque)  # at most one; threads hand it over
+    _requested: deque[int] = field(default_factory=deque)  # the heights of those that `take_present` took
+    _taking: threading.Lock = field(default_factory=threading.Lock)
     _stopping: threading.Event = field(default_factory=threading.Event)
 
     async def run(self, let_go: LetGo) -> None:
@@ -135,6 +137,19 @@ class Keeper:
         Raises:
             StorageError, DiskFullError: none was taken, and the older ones are kept.
         """
+        with self._taking:
+            self._take_due()
+
+    def take_present(self) -> None:
+        """Take a checkpoint of the last block, unless there is one. Raises as `take_due`."""
+        with self._taking:
+            height = self.replica.height
+            if height and height not in self.shelf.heights():
+                self._requested.append(self._write(height, None))
+            while len(self._requested) > LATEST:  # never a regular one: anyone may ask, and downloads must be able to finish
+                self.shelf.remove([self._requested.popleft()])
+
+    def _take_due(self) -> None:
         height, time_ms = self.replica.height, self.replica.time_ms
         known = [(offer.height, offer.time_ms) for offer in self.offers() if offer.height <= height]
         whole = {each for each, _ in known}  # a checkpoint from before a rollback belongs to another history
@@ -150,6 +165,10 @@ class Keeper:
                     self._take(known, pinned.head.height, pinned.head.time_ms, pinned.db)
 
     def _take(self, known: list[tuple[int, int]], height: int, time_ms: int, snapshot: sqlite3.Connection | None) -> None:
+        known.append((self._write(height, snapshot), time_ms))
+        self.shelf.remove(superfluous(sorted(known), time_ms, self.keep_ms or KEEP_MS_DEFAULT))
+
+    def _write(self, height: int, snapshot: sqlite3.Connection | None) -> int:
         private_directory(self.shelf.directory)
         self.shelf.clear_unfinished()
         began_s = time.monotonic()
@@ -164,8 +183,7 @@ class Keeper:
             )
             writer.path = self.shelf.path(height)  # blocks may have come meanwhile
         _log.info("checkpoint of block %d taken in %.1f s", height, time.monotonic() - began_s)
-        known.append((height, time_ms))
-        self.shelf.remove(superfluous(sorted(known), time_ms, self.keep_ms or KEEP_MS_DEFAULT))
+        return height
 
     def _signed(self, head: StoredHead) -> bytes:
         return sign_head(self.key, self.replica.head_of(head))
@@ -185,15 +203,7 @@ class Keeper:
 
     def offers(self) -> list[CheckpointOffer]:
         """Return the available checkpoints, oldest first."""
-        found = []
-        for height in self.shelf.heights():
-            file = self.shelf.open(height)
-            if file is not None:
-                head, _ = open_head(file.part(HEAD_PART), self.genesis.network)
-                if head.height == height:  # otherwise it is named after an earlier block, and its parts cannot be fetched
-                    found.append(CheckpointOffer(height, head.time_ms, file.parts, file.size))
-                file.close()
-        return found
+        return self.shelf.offers(self.genesis.network)
 
     def kept(self) -> KeptReply:
         kept = self.replica.store.kept()

@@ -92,6 +92,14 @@ def make_rendezvous(node: NodeContext, audits: NodeAudits | None) -> Part | None
     return Rendezvous(node.config, node.peers, node.client, audits.ledger)
 
 
+def make_ledger_keeper(node: NodeContext, audits: NodeAudits | None) -> Part | None:
+    if audits is None:
+        return None
+    from dds.node.keep.ledger_copy import LedgerKeeper
+
+    return LedgerKeeper(NodeID(node.key.public), node.files.root, audits.ledger, node.peers.shared)
+
+
 def make_home(node: NodeContext) -> tuple[OriginPart | None, list[Part]]:
     """Build the origin and all parts that work for the home, including the origin."""
     session = _make_session(node)

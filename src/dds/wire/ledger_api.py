@@ -16,22 +16,24 @@ Events travel as canonical bytes, which this package does not parse.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from typing import Annotated, Final
 
 from msgspec import Meta
 
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.hashing import tagged_hash
-from dds.primitives.keys import SigningKey
+from dds.primitives.keys import SigningKey, verify_tagged
 from dds.primitives.money import AMOUNT_MAX
 from dds.primitives.units import KIB, MIB
 from dds.wire.codec import Message, decode, encode
-from dds.wire.ledger import ID, NodeNumber
-from dds.wire.signed import open_signed, sign
+from dds.wire.ledger import HOSTS_MAX, ID, Endorsement, NodeNumber
+from dds.wire.signed import Signed, open_signed, sign
 
 HEAD_VERSION: Final = 1
 HEAD_TAG: Final = b"dds/ledger-head/v1"
 HEAD_BYTES_MAX: Final = 1 * KIB
+SIGNED_HEAD_BYTES_MAX: Final = 4 * KIB  # with the signatures of all hosts
 
 SUBMIT_TXS_MAX: Final = 512  # in one request
 SUBMIT_BYTES_MAX: Final = 4 * MIB  # of one request
@@ -64,6 +66,7 @@ Number = Annotated[int, Meta(ge=0, le=AMOUNT_MAX)]
 Text = Annotated[str, Meta(max_length=MESSAGE_CHARS_MAX)]
 Name = Annotated[str, Meta(max_length=64)]
 
+_COSIGNED: Final = b"\x94"  # msgpack: an array of four
 IN_SYNC_QUERY: Final = "in_sync"  # ?in_sync: the client has other hosts, and prefers a refusal to stale state
 
 
@@ -86,6 +89,15 @@ class Head(Message, frozen=True):
     epoch_ms: Number
     genesis_ms: Number  # epoch e begins at genesis_ms + e * epoch_ms
     root: ID
+
+
+class Cosigned(Message, frozen=True):
+    """A signed head, followed on CometBFT by other hosts' signatures over the same payload (rules 8)."""
+
+    payload: bytes
+    key: bytes
+    signature: bytes
+    others: Annotated[tuple[Endorsement, ...], Meta(max_length=HOSTS_MAX)] = ()
 
 
 class Listed(Message, frozen=True):
@@ -210,6 +222,30 @@ def open_head(raw: bytes, network: str) -> tuple[Head, bytes]:
     Raises:
         FormatError, IntegrityError, UnsupportedVersion
     """
+    if raw[:1] == _COSIGNED:
+        found = decode(raw, Cosigned, max_bytes=SIGNED_HEAD_BYTES_MAX)
+        raw = encode(Signed(found.payload, found.key, found.signature))
     envelope = open_signed(raw, HEAD_TAG, network, max_bytes=HEAD_BYTES_MAX, known=HEAD_VERSION)
     head = decode(envelope.payload, Head, max_bytes=HEAD_BYTES_MAX)
     return head, envelope.key
+
+
+def cosign_head(own: bytes, others: Iterable[bytes]) -> bytes:
+    """Add to a signed head the signatures of other hosts' verified copies of it."""
+    first, *rest = (decode(raw, Cosigned, max_bytes=SIGNED_HEAD_BYTES_MAX) for raw in (own, *others))
+    endorsements = tuple(Endorsement(each.key, each.signature) for each in rest)
+    return encode(Cosigned(first.payload, first.key, first.signature, endorsements))
+
+
+def head_signers(raw: bytes, network: str) -> tuple[Head, frozenset[bytes]]:
+    """Like `open_head`, with every key whose signature is valid."""
+    head, signer = open_head(raw, network)
+    return head, frozenset({signer, *cosigners(raw, network)})
+
+
+def cosigners(raw: bytes, network: str) -> list[bytes]:
+    """The further valid signers of a head that `open_head` has accepted."""
+    if raw[:1] != _COSIGNED:
+        return []
+    found = decode(raw, Cosigned, max_bytes=SIGNED_HEAD_BYTES_MAX)
+    return [each.key for each in found.others if verify_tagged(each.key, each.signature, HEAD_TAG, network, found.payload)]

@@ -11,6 +11,7 @@ from __future__ import annotations
 from dds.wire.bodies.accounts import *
 from dds.wire.bodies.base import *
 from dds.wire.bodies.funding import *
+from dds.wire.bodies.hosts import *
 from dds.wire.bodies.storage import *
 from dds.wire.bodies.witnesses import *
 
@@ -76,4 +77,10 @@ AnyBody = (
     | BeginMove
     | FinishMove
     | AcceptRules
+    | ProposeHosts
+    | VoteHosts
+    | HostReady
+    | HandOverHosts
+    | AppointHost
+    | ExpelHost
 )

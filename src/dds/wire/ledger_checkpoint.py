@@ -1,6 +1,7 @@
 """Checkpoints: a ledger's whole state at one height, in parts that can be fetched and verified separately.
 
     GET /v1/ledger/kept                         KeptReply: the oldest retained blocks and events, and the checkpoints
+    POST /v1/ledger/checkpoints                 KeptReply, after a checkpoint of the present state was taken
     GET /v1/ledger/checkpoints/{height}/{part}  part 0: the signed Head; 1: its CheckpointIndex; 2 and on: CheckpointPart
 
 The index holds the leaves of the tree whose root is in the head, so each part is verified as it arrives (ledger/checkpoint.py).

@@ -72,11 +72,15 @@ def test_verify_begins_with_a_checkpoint_or_as_far_back_as_there_are_blocks(
     assert f"from the checkpoint of block {height}\n" in capsys.readouterr().out
     file = str(tmp_path / "state")
     assert desk.run("ledger", "checkpoint", file) == exits.OK
-    assert f"up to block {desk.replica.height}, are not included" in capsys.readouterr().err
-    assert told(desk, capsys, "ledger", "checkpoint", file, "--force")["blocks_behind"] == desk.replica.height - height > 0
+    assert f"at block {desk.replica.height};" in capsys.readouterr().err and desk.replica.height > height
+    for _ in range(3):
+        desk.send(CREATOR, Transfer(OPERATOR.public, TOKEN))
+        assert told(desk, capsys, "ledger", "checkpoint", file, "--force")["height"] == desk.replica.height
+    assert desk.keeper.shelf.heights()[-3:] == [height, desk.replica.height - 1, desk.replica.height]
+    height = desk.replica.height
     pass_day(desk)
     found = told(desk, capsys, "ledger", "verify", "--from", file)
-    assert (found["from_height"], found["height"], found["transactions"]) == (height, desk.replica.height, 2)
+    assert (found["from_height"], found["height"], found["transactions"]) == (height, desk.replica.height, 1)
 
 
 def test_what_the_host_let_go_is_explained_from_an_archive(desk: LedgerDesk, tmp_path: Path, capsys: Capture) -> None:

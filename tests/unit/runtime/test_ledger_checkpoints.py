@@ -215,11 +215,13 @@ class EarlierHost(LedgerHost):
     """Of a release that pruned nothing."""
 
     def _routes(self) -> list[Route]:
-        return [route for route in super()._routes() if "kept" not in route.path and "checkpoints" not in route.path]
+        return [route for route in super()._routes() if "checkpoints" not in route.path]
 
 
-async def test_a_host_of_an_earlier_release_is_taken_to_keep_everything(replica: Replica, tmp_path: Path) -> None:
+async def test_a_host_of_an_earlier_release_is_taken_to_keep_everything(replica: Replica, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("dds.ledger_host.host.checkpoint_routes", lambda *_: [])
     async with served(replica, tmp_path, EarlierHost) as client:
+        await client.take_checkpoint()
         assert await client.kept() == KeptReply(1, 0, 0, ())
         with pytest.raises(NotFoundError, match="no checkpoint"):
             await fetch(client, tmp_path / "fetched")

@@ -22,6 +22,7 @@ from dds.primitives.ids import NodeID
 from dds.protocol.addresses import Address, all_loopback, dht_addresses, dial_addresses, is_private_daemon
 from dds.protocol.providers import Ring, by_turns
 from dds.storage.homes.home import ClientConfig, parse_host_port, parse_node_address
+from dds.storage.homes.known_hosts import present_hosts
 from dds.storage.homes.known_nodes import NODES_KEPT_MAX, save_known_nodes
 from dds.transport.client import PeerClient
 from dds.wire.discovery import CLOCK_SKEW_MS_MAX, NODE, NodeRecord, is_current, open_record
@@ -131,7 +132,7 @@ class Directory:
         return bool(self.answered)
 
     def _ledger_hosts(self) -> list[NodeID]:
-        hosts = [parse_node_address(text) for text in self._config.ledger_access.hosts]
+        hosts = [parse_node_address(text) for text in present_hosts(self._config.ledger_access)]
         for node, host, port in hosts:
             if not self._client.known(node):
                 self._client.learn(node, [(host, port)])

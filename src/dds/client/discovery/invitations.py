@@ -15,16 +15,19 @@ from typing import Final, TypeVar
 
 from dds.client.discovery.queries import peers_of
 from dds.ledger_client.client import open_ledger
+from dds.ledger_client.following import HostFollower
 from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.errors import ConfigError, DDSError, FormatError, UnavailableError
 from dds.primitives.ids import NodeID
 from dds.protocol.addresses import all_loopback, is_wildcard
+from dds.protocol.host_chain import Trust
 from dds.runtime.tasks import gather_all
-from dds.storage.homes.addresses import LEDGER_HOSTS_MAX, parse_node_address
+from dds.storage.homes.addresses import LEDGER_HOSTS_MAX, LedgerAccess, parse_node_address
 from dds.storage.homes.home import BOOTSTRAP_COUNT_MAX, ClientConfig, NodeConfig
+from dds.storage.homes.known_hosts import addresses_of, present_hosts
 from dds.transport.client import PeerClient
 from dds.wire.discovery import NODE, NodeRecord, format_address, open_record, parse_address
-from dds.wire.invitation import VERSION, Contact, Invitation
+from dds.wire.invitation import CONTACTS_MAX, VERSION, Contact, Invitation
 
 Config = TypeVar("Config", ClientConfig, NodeConfig)
 
@@ -41,6 +44,7 @@ class Survey:
     ledger_hosts: Sequence[Contact]
     nodes: Sequence[Contact]
     others: Sequence[Contact] = ()
+    trust: Trust | None = None  # what follows from its ledger hosts: they may have been replaced since
 
 
 async def write_invitation(config: ClientConfig, remembered: Sequence[bytes] = ()) -> Invitation:
@@ -49,7 +53,7 @@ async def write_invitation(config: ClientConfig, remembered: Sequence[bytes] = (
     Raises:
         UnavailableError: no node answers, or the genesis is neither pinned nor available.
     """
-    name, hosts = config.network, tuple(map(contact_of, config.ledger_access.hosts))
+    name, hosts = config.network, await _present_contacts(config)
     first = [*map(contact_of, config.bootstrap[:PROBED_NODES_MAX]), *_storage_nodes(name, remembered)]
     answers = await _ask_nodes(name, first)
     known = _storage_nodes(name, (raw for records in answers.values() for raw in records))
@@ -65,16 +69,30 @@ async def write_invitation(config: ClientConfig, remembered: Sequence[bytes] = (
     )
 
 
+async def _present_contacts(config: ClientConfig) -> tuple[Contact, ...]:
+    follower = HostFollower(config.ledger_access, config.network)
+    if config.ledger:
+        await follower.look()
+    return tuple(map(contact_of, follower.hosts))[:CONTACTS_MAX]
+
+
 async def survey(invitation: Invitation) -> Survey:
     """Probe the invitation's contacts.
 
     Raises:
         UnavailableError: no node named by it or by its ledger answers. ConfigError: a ledger host serves another ledger.
     """
-    name, hosts = invitation.network, invitation.ledger_hosts
-    answers, hashes = await asyncio.gather(
-        _ask_nodes(name, invitation.nodes), gather_all([_genesis_at(name, str(host)) for host in hosts])
-    )
+    name = invitation.network
+    access = LedgerAccess(tuple(map(str, invitation.ledger_hosts)), invitation.genesis, tuple(map(str, invitation.nodes)))
+    follower = HostFollower(access, name)
+
+    async def ask_hosts() -> list[bytes | None]:
+        if access:
+            await follower.look()
+        return await gather_all([_genesis_at(name, host) for host in follower.hosts])
+
+    answers, hashes = await asyncio.gather(_ask_nodes(name, invitation.nodes), ask_hosts())
+    hosts = list(map(contact_of, follower.hosts))
     if any(found not in (None, invitation.genesis) for found in hashes):
         raise ConfigError(
             "a ledger host serves a different ledger than the one in the invitation", hint="ask for a new invitation"
@@ -90,7 +108,7 @@ async def survey(invitation: Invitation) -> Survey:
         )
     others = _storage_nodes(name, (raw for records in answers.values() for raw in records))
     others = [each for each in others if is_local([each]) == is_local(list(answers))][:INVITED_NODES_MAX]
-    return Survey(invitation, live_hosts, list(answers), others)
+    return Survey(invitation, live_hosts, list(answers), others, follower.trust)
 
 
 async def require_same_network(config: ClientConfig | NodeConfig, invitation: Invitation) -> None:
@@ -122,7 +140,20 @@ def _merged_nodes(configured: Sequence[str], found: Survey, own_node: bytes) -> 
     return tuple(map(str, _one_per_node([*own, *rest])[:BOOTSTRAP_COUNT_MAX]))
 
 
+def remember_hosts(config: ClientConfig | NodeConfig, found: Survey) -> None:
+    """Save the changes of the ledger's hosts beside `config`, which `merged` has made."""
+    if found.trust is not None and config.ledger:
+        follower = HostFollower(config.ledger_access, config.network)
+        follower.adopt(found.trust.changes)
+        if found.trust.configured.quorum > 1:
+            follower.require_quorum()
+
+
 def _merged_hosts(configured: Sequence[str], found: Survey) -> tuple[str, ...]:
+    if found.trust is not None and found.trust.changes:  # the chain of changes names exactly the present ones
+        return tuple(
+            map(str, _one_per_node([*found.ledger_hosts, *map(contact_of, addresses_of(found.trust.changes[-1].hosts))]))
+        )
     hosts = [*found.ledger_hosts, *map(contact_of, configured), *found.invitation.ledger_hosts]
     return tuple(map(str, _one_per_node(hosts)[:LEDGER_HOSTS_MAX]))
 
@@ -139,7 +170,7 @@ def is_local(contacts: Sequence[Contact]) -> bool:
 
 async def genesis_of(config: ClientConfig | NodeConfig) -> bytes | None:
     """The genesis hash that the configured ledger hosts report; None if none answers."""
-    found = await gather_all([_genesis_at(config.network, host) for host in config.ledger_access.hosts])
+    found = await gather_all([_genesis_at(config.network, host) for host in present_hosts(config.ledger_access)])
     return next(filter(None, found), None)
 
 

@@ -15,6 +15,7 @@ from dds.ledger.faults import require
 from dds.ledger.money import debit
 from dds.ledger.records import ACCOUNTS, NODES, NUMBERS, OPERATORS, Account, Node, NodeStatus, NumberOf, number_key
 from dds.ledger.requirements import capacity_least
+from dds.ledger.rules import voters
 from dds.ledger.rules.locations import survey_of
 from dds.ledger.rules.operators import require_ascending, require_free, working_operator
 from dds.ledger.rules.standing import forgive_misses
@@ -52,6 +53,7 @@ def register_node(state: State, tx: Tx, body: RegisterNode) -> None:
     state.put(NUMBERS, body.node_id, NumberOf(number))
     state.set_chain(nodes=number + 1)
     state.put(NODES, number_key(number), _entry(state, tx, number, body))
+    voters.update(state, tx.sender, new_nodes=1)
     state.emit("node-registered", node=number, detail=f"{'+'.join(body.roles)} in {body.region}")
 
 

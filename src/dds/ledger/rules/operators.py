@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from dds.ledger.faults import Refused, require
 from dds.ledger.money import credit, debit
 from dds.ledger.records import OPERATORS, Node, Operator, Unbonding
+from dds.ledger.rules import voters
 from dds.ledger.state import State
 from dds.primitives.money import format_tokens
 from dds.wire.ledger import Bond, DrainPool, FundPool, ReleaseBond, Tx, Unbond
@@ -35,6 +36,7 @@ def bond(state: State, tx: Tx, body: Bond) -> None:
     debit(state, tx.sender, body.amount, "bonded", detail="bond")
     operator = found or Operator(joined_epoch=state.epoch)
     state.put(OPERATORS, tx.sender, replace(operator, bond=operator.bond + body.amount, regions=tuple(body.regions)))
+    voters.update(state, tx.sender)
 
 
 def unbond(state: State, tx: Tx, body: Unbond) -> None:
@@ -61,6 +63,7 @@ def unbond(state: State, tx: Tx, body: Unbond) -> None:
     )
     part = Unbonding(body.amount, state.epoch + state.params.unbonding_epochs)
     state.put(OPERATORS, tx.sender, replace(operator, bond=stays, unbonding=(*operator.unbonding, part)))
+    voters.update(state, tx.sender)
     state.emit("unbonding", amount=body.amount, detail=f"slashable until epoch {part.release_epoch}")
 
 

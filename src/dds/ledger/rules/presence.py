@@ -4,7 +4,7 @@ A holder shows that it is alive by passing audits, a witness by reporting, and a
 quorum judged count as silence, so an outage of the ledger counts against nobody. Silence costs no money and no score:
 
     `offline_epochs`   the node is not selected and its ask does not count, until its next sign of life
-    `gone_epochs`      its operator's bond no longer counts for new rules or a recovery
+    `gone_epochs`      its operator's bond no longer votes. From rules 8 on a node without shares retires, until it is heard
 
 seats.py handles seats in the committee. Source: docs/spec/ledger.md, "Signs of life".
 """
@@ -12,16 +12,21 @@ seats.py handles seats in the committee. Source: docs/spec/ledger.md, "Signs of 
 from __future__ import annotations
 
 from collections.abc import Collection
+from typing import Final
 
 from msgspec.structs import replace
 
 from dds.ledger.faults import Refused
-from dds.ledger.records import STANDINGS, Seat, Standing, number_key
+from dds.ledger.records import STANDINGS, NodeStatus, Seat, Standing, number_key
 from dds.ledger.rules import seats
-from dds.ledger.rules.standing import is_offline, standing_of
+from dds.ledger.rules.slashing import fault_node
+from dds.ledger.rules.standing import is_gone, is_offline, standing_of
 from dds.ledger.rules.upgrade import decide
 from dds.ledger.state import State
+from dds.ledger.versions import Rules
 from dds.wire.ledger import Heartbeat, Tx
+
+SILENT: Final = "retired after a long silence"
 
 
 def is_heartbeat_due(standing: Standing | None, seat: Seat | None, *, is_audited: bool) -> bool:
@@ -52,12 +57,26 @@ def count_silence(state: State, heard: Collection[int], node_count: int) -> None
                 state.emit("node-offline", node=number, detail=f"no sign of life for {silent} epochs")
     for number in sorted(heard):
         _hear(state, number)
+    if state.rules >= Rules.V8:
+        _retire_gone(state)
     if is_any_gone:
         decide(state)
 
 
+def _retire_gone(state: State) -> None:
+    """A holder is faulted by its missed audits. One whose shares were repaired elsewhere is no longer audited."""
+    params = state.params
+    gone = [node for node, _, standing in state.members() if standing.silent and is_gone(standing, params)]
+    for node in gone:
+        if node.status == NodeStatus.ACTIVE and not node.assignments:
+            fault_node(state, node.number, 0, SILENT)
+
+
 def _hear(state: State, number: int) -> None:
     standing = standing_of(state, number)
+    if is_gone(standing, state.params) and (node := state.node(number)).fault_reason == SILENT:
+        state.put_node(replace(node, status=int(NodeStatus.ACTIVE), fault_epoch=-1, fault_reason=""))
+        state.emit("node-back", node=number)
     if standing.silent:
         state.put(STANDINGS, number_key(number), replace(standing, silent=0))
     if is_offline(standing, state.params):

@@ -17,11 +17,21 @@ from dds.ledger.state import State
 from dds.ledger.versions import Rules
 from dds.primitives.money import format_tokens, mul_div_ceil
 from dds.primitives.units import KIB
-from dds.wire.ledger import AcceptRules, CollectPay, Heartbeat, ReportLoss, SubmitEvidence, Tx, WitnessReport
+from dds.wire.ledger import (
+    AcceptRules,
+    CollectPay,
+    HandOverHosts,
+    Heartbeat,
+    HostReady,
+    ReportLoss,
+    SubmitEvidence,
+    Tx,
+    WitnessReport,
+)
 
 PRICED: Final = Rules.V2  # released name
 CROWDED: Final = "crowded"
-FREE: Final = (AcceptRules, CollectPay, Heartbeat, ReportLoss, SubmitEvidence, WitnessReport)
+FREE: Final = (AcceptRules, CollectPay, HandOverHosts, Heartbeat, HostReady, ReportLoss, SubmitEvidence, WitnessReport)
 
 
 def price_of(state: State, tx: Tx) -> int:

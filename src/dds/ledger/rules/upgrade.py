@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from dds.ledger.faults import Refused, require
 from dds.ledger.records import EARNINGS, KNOWN_RULES, OPERATORS, UPGRADE, NumberOf, Upgrade, number_key
 from dds.ledger.rent import subsidy
-from dds.ledger.rules.standing import is_gone
+from dds.ledger.rules import voters
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
 from dds.primitives.errors import UnsupportedVersion
@@ -72,14 +72,8 @@ def decide(state: State) -> None:
 
 
 def _accepted(state: State, present: int) -> int:
-    """The newest rules that at least `quorum_ppm` of the bond of all operators with nodes accepts.
-
-    From rules 7 on, nodes that are gone do not count: over the years their bonds would outweigh those of active ones.
-    """
-    bonds: dict[bytes, int] = {}
-    for node, operator, standing in state.members():
-        if not is_gone(standing, state.params):
-            bonds[node.operator] = operator.bond if operator else 0
+    """The newest rules that at least `quorum_ppm` of the voters' bond accepts."""
+    bonds, _ = voters.bonds_of(state)
     versions = {operator: known.number for operator in bonds if (known := state.find(KNOWN_RULES, operator)) is not None}
     total = sum(bonds.values())
     for version in sorted(set(versions.values()), reverse=True):
@@ -125,7 +119,7 @@ def _seal(state: State, genesis: bytes) -> None:
 
 
 def _nothing(_state: State, _genesis: bytes) -> None:
-    """Rules 3 to 6, and 8: entries get their new fields when those are first used."""
+    """Rules 3 to 6: entries get their new fields when those are first used."""
 
 
 def _resize_subsidies(state: State, _genesis: bytes) -> None:
@@ -140,7 +134,7 @@ _CHANGES: Final[dict[int, Callable[[State, bytes], None]]] = {
     Rules.V2: _seal,
     **dict.fromkeys(range(Rules.V3, Rules.V7), _nothing),
     Rules.V7: _resize_subsidies,
-    Rules.V8: _nothing,
+    Rules.V8: lambda state, _genesis: voters.count(state),
 }
 
 

@@ -21,18 +21,20 @@ from dds.engines import comet_net
 from dds.engines.comet_rpc import CometRpc
 from dds.engines.port import Engine, LeftBehind
 from dds.ledger_host.cluster.light_rpc import block_hash, bridge, relay_route
-from dds.ledger_host.cluster.membership import Member
-from dds.ledger_host.cluster.sidecar import Sidecar, supervised
+from dds.ledger_host.cluster.sidecar import CHECK_EVERY_S, Sidecar, supervised
 from dds.ledger_host.engines import abci_address
+from dds.ledger_host.members import Member
+from dds.ledger_host.roster import Roster
+from dds.ledger_host.succession.state import set_store_aside
 from dds.primitives.errors import UnavailableError
-from dds.primitives.keys import SigningKey
 from dds.runtime.ports import free_ports
 from dds.runtime.supervisor import supervise
 from dds.runtime.tasks import cancel_all
 from dds.runtime.workers import Wait, Worker
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.disk.fileops import disk_errors, write_atomic
-from dds.storage.ledger_state.ledger_home import LedgerConfig, LedgerHome
+from dds.storage.homes.home import private_directory
+from dds.storage.ledger_state.ledger_home import LedgerConfig
 from dds.transport.client import PeerClient
 from dds.transport.routes import Route
 
@@ -43,7 +45,7 @@ SYNC_FAILED: Final = "State sync failed"  # CometBFT logs this, and then idles
 SYNC_STEP: Final = "Applied snapshot chunk"
 SYNC_STALL_MS_MAX: Final = 600_000
 REDIAL_EVERY_S: Final = 10.0
-TRUST_PERIOD: Final = "876000h"  # the validators never change, so trust does not expire
+TRUST_PERIOD: Final = "876000h"  # the anchor is confirmed by the present validators, however old it is
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,11 +70,10 @@ def _peer_address(member: Member) -> str:
 
 
 class CometSidecar(Sidecar):
-    def __init__(self, files: LedgerHome, key: SigningKey, peers: PeerClient) -> None:
-        super().__init__(files, key, peers)
-        self._home = files.root / "cometbft"
+    def __init__(self, roster: Roster, peers: PeerClient) -> None:
+        super().__init__(roster, peers)
+        self._home = self.directory("cometbft")
         self._syncing = self._home / "syncing"  # exists until a block follows the snapshot: CometBFT cannot resume a sync
-        self._validators = self.members[: self.config.validators]
         self._anchor: Anchor | None = None
         self._give_up_ms = 0
         self._last_height = 0
@@ -85,7 +86,7 @@ class CometSidecar(Sidecar):
         rpc_port, abci_port = free_ports(2)
         application = abci_address(self.files.root, abci_port)
         node = comet_net.CometNode(
-            self._home, self.config.port + 1, rpc_port, application, self.config.host, LOG_LEVEL, SIGNED_FILE, can_dial=True
+            self._home, self.port, rpc_port, application, self.config.host, LOG_LEVEL, SIGNED_FILE, can_dial=True
         )
         async with AsyncExitStack() as stack:
             self._rpc = CometRpc(node.rpc)
@@ -108,7 +109,7 @@ class CometSidecar(Sidecar):
         params = self.genesis.params
         peers = [_peer_address(member) for member in self.others]
         config = comet_net.config_text(node, peers, params.epoch_ms, TIMING) + state_sync
-        document = comet_net.genesis_document(self.genesis, [each.node_id for each in self._validators], params.genesis_ms)
+        document = comet_net.genesis_document(self.genesis, sorted(self.instance.founders), params.genesis_ms, self.instance)
         comet_net.write_files(node, config, document, self.key, self.key)
 
     async def _state_sync(self, anchor: Anchor, stack: AsyncExitStack) -> str:
@@ -131,7 +132,16 @@ discovery_time = "5s"
             self._give_up_ms = wall_clock_ms() + SYNC_STALL_MS_MAX
 
     def routes(self) -> Sequence[Route]:
-        return [relay_route(self._rpc, {member.node_id for member in self.others})]
+        return [relay_route(self._rpc, lambda: {member.node_id for member in self.others})]
+
+    async def until_released(self, engine: Engine) -> None:
+        """A validator still signs the block after the one that removes it, and its peers may need that from it."""
+        own = comet_net.peer_id(self.key.public).upper()
+        while True:
+            await asyncio.sleep(CHECK_EVERY_S)
+            with suppress(UnavailableError):
+                if own not in {each["address"] for each in (await self._rpc.ask("validators"))["validators"]}:
+                    return
 
     async def is_left_behind(self, engine: Engine) -> bool:
         replica = engine.replica
@@ -145,14 +155,14 @@ discovery_time = "5s"
         if height != before:
             return False
         kept = await self.ask_others(self.kept_by)
-        is_credible = 3 * sum(member in kept for member in self._validators) > len(self._validators)
+        is_credible = 3 * sum(member in kept for member in self.roster.validators) > len(self.roster.validators)
         return is_credible and all(reply.first_height > replica.height + 1 for reply in kept.values())
 
     async def resynchronize(self) -> None:
         self._anchor = await self._find_anchor()
         if not self._syncing.exists():
-            self.set_store_aside()
-        write_atomic(self._syncing, b"")
+            set_store_aside(self.files)
+        write_atomic(private_directory(self._home) / self._syncing.name, b"")
         with disk_errors(f"discarding the old state in {self.files.root}"), suppress(FileNotFoundError):
             for suffix in ("", "-wal", "-shm"):  # left by an interrupted sync
                 self.files.store_file.with_name(self.files.store_file.name + suffix).unlink(missing_ok=True)
@@ -161,9 +171,10 @@ discovery_time = "5s"
     async def _find_anchor(self) -> Anchor:
         """Return the anchor at the newest checkpoint that enough validators vouch for."""
         kept = await self.ask_others(self.kept_by)
-        for height in sorted({reply.checkpoints[-1].height for reply in kept.values() if reply.checkpoints}, reverse=True):
+        newest = {reply.checkpoints[-1].height for reply in kept.values() if reply.checkpoints}
+        for height in sorted((each for each in newest if each >= self.instance.first_height), reverse=True):
             hashes = await self.ask_others(partial(self._block_hash, height))
-            if anchor := agreed_anchor(height, hashes, self._validators):
+            if anchor := agreed_anchor(height, hashes, self.roster.validators):
                 return anchor
         raise UnavailableError(
             "too few validators vouch for a snapshot", hint="more than a third must be running and list this host as a member"

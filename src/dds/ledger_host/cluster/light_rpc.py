@@ -7,7 +7,7 @@ Only the three read-only calls that state sync makes are relayed, and only for m
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Collection
+from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager
 from typing import Any, Final, Literal
 
@@ -41,9 +41,9 @@ def _parsed(raw: bytes, kind: Any = Any) -> Any:
         raise FormatError(f"invalid light client call or result: {error}") from None
 
 
-def relay_route(rpc: CometRpc, members: Collection[NodeID]) -> Route:
+def relay_route(rpc: CometRpc, members: Collection[NodeID] | Callable[[], Collection[NodeID]]) -> Route:
     async def relay(request: Request) -> Response:
-        if request.peer not in members:
+        if request.peer not in (members() if callable(members) else members):
             return refusal(403, "forbidden", "only ledger hosts may send this request")
         call = _parsed(request.body, Call)
         return Response(200, msgspec.json.encode(await rpc.ask(call.method, call.params)), "application/json")

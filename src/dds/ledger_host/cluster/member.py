@@ -4,68 +4,73 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
-from contextlib import AbstractAsyncContextManager, suppress
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final
 
-from dds.engines.port import Engine, LeftBehind
+from dds.engines.port import LeftBehind
 from dds.ledger_host.cluster.sidecar import CHECK_EVERY_S, Sidecar
+from dds.ledger_host.roster import Roster
+from dds.ledger_host.succession.state import fetch_first_state
 from dds.primitives.errors import RemoteError, UnavailableError
-from dds.primitives.keys import SigningKey
 from dds.runtime.logs import event
-from dds.storage.homes.keyfile import load_key
-from dds.storage.ledger_state.ledger_home import LedgerConfig, LedgerHome
-from dds.storage.ledger_state.ledger_store import lock_file
+from dds.storage.ledger_state.ledger_home import LedgerConfig
 from dds.transport.client import PeerClient
-from dds.transport.routes import Route
 
-Serving = Callable[[LedgerConfig, Sequence[Route]], AbstractAsyncContextManager[Engine]]
+Serving = Callable[[LedgerConfig, Sidecar], Awaitable[None]]
 
 _log: Final = logging.getLogger("dds.ledger.cluster")
 
 
-async def run_member(files: LedgerHome, serving: Serving) -> None:
-    """Run until cancelled. `serving` runs the host itself.
+async def run_member(roster: Roster, serving: Serving) -> None:
+    """Run until this machine is no longer part of the engine's run. `serving` runs the host itself until then, or until it
+    raises LeftBehind.
 
     Raises:
         LocalError: its configuration, disk or state cannot be used.
     """
-    key = load_key(files.key_file)
-    with lock_file(files.root / "member.lock"):
-        async with PeerClient(key, network=files.genesis().network) as peers:
-            sidecar = _sidecar(files, key, peers)
-            while True:
-                with suppress(LeftBehind):
-                    async with sidecar.running() as config:
-                        await _serve(sidecar, config, serving)
-                event(_log, logging.WARNING, "the next block has been pruned; fetching the state from other hosts")
-                await _resynchronize(sidecar)
+    async with PeerClient(roster.key, network=roster.network) as peers:
+        sidecar = _sidecar(roster, peers)
+
+        def is_member() -> bool:
+            return roster.instance.name == sidecar.instance.name and (roster.is_host or roster.is_joining)
+
+        async def retried(attempt: Callable[[], Awaitable[None]], waiting: str) -> None:
+            while is_member():
+                try:
+                    await attempt()
+                    return
+                except (UnavailableError, RemoteError) as error:
+                    event(_log, logging.WARNING, waiting, error=error)
+                    await asyncio.sleep(CHECK_EVERY_S)
+                    await roster.follower.look_if_due()
+
+        async def first_state() -> None:
+            try:
+                await fetch_first_state(roster)
+            except UnavailableError:
+                await sidecar.resynchronize()
+
+        async def run() -> None:
+            async with sidecar.running() as config:
+                await retried(lambda: serving(config, sidecar), "waiting for the other hosts")
+
+        if not await asyncio.to_thread(roster.has_state):
+            await retried(first_state, "the state cannot be fetched yet")
+        while is_member():
+            with suppress(LeftBehind):
+                await retried(run, "waiting for the other hosts")
+                break
+            event(_log, logging.WARNING, "the next block has been pruned; fetching the state from other hosts")
+            await retried(sidecar.resynchronize, "the state cannot be fetched yet")
+        sidecar.forget()
 
 
-def _sidecar(files: LedgerHome, key: SigningKey, peers: PeerClient) -> Sidecar:
-    if files.config().engine == "nats":
+def _sidecar(roster: Roster, peers: PeerClient) -> Sidecar:
+    if roster.engine == "nats":
         from dds.ledger_host.cluster.nats_sidecar import NatsSidecar
 
-        return NatsSidecar(files, key, peers)
+        return NatsSidecar(roster, peers)
     from dds.ledger_host.cluster.comet_sidecar import CometSidecar
 
-    return CometSidecar(files, key, peers)
-
-
-async def _serve(sidecar: Sidecar, config: LedgerConfig, serving: Serving) -> None:
-    while True:
-        try:
-            async with serving(config, sidecar.routes()) as engine:
-                return await sidecar.until_left_behind(engine)
-        except UnavailableError as error:
-            event(_log, logging.WARNING, "waiting for the other hosts", error=error)
-            await asyncio.sleep(CHECK_EVERY_S)
-
-
-async def _resynchronize(sidecar: Sidecar) -> None:
-    while True:
-        try:
-            return await sidecar.resynchronize()
-        except (UnavailableError, RemoteError) as error:
-            event(_log, logging.WARNING, "the state cannot be fetched yet", error=error)
-            await asyncio.sleep(CHECK_EVERY_S)
+    return CometSidecar(roster, peers)

@@ -1,56 +1,27 @@
-"""The members of a replicated ledger, and the ticket that describes them to a new host. No I/O.
+"""The ticket that describes the founders of a replicated ledger to each of them. No I/O.
 
-A ticket is public: the only secret in it is encrypted to each member's key. Members are never removed or reordered, because
-old blocks are valid by their keys. Source: docs/manual/engines.md, "Replicated ledgers".
+A ticket is public: the only secret in it is encrypted to each member's key. A ticket names founders, which it never removes
+or reorders, because old blocks are valid by their keys; a vote changes them (ledger_host/succession). Source:
+docs/manual/engines.md, "Replicated ledgers".
 """
 
 from __future__ import annotations
 
 import base64
-from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Final, Literal
 
+from dds.ledger_host.members import MEMBERS_MIN as MEMBERS_MIN  # released names
+from dds.ledger_host.members import PORT_MAX as PORT_MAX
+from dds.ledger_host.members import Member as Member
+from dds.ledger_host.members import checked_members as checked_members
 from dds.primitives.errors import FormatError, InputError
 from dds.primitives.hashing import tagged_hash
-from dds.primitives.ids import NodeID, id_text
-from dds.protocol.addresses import is_wildcard
-from dds.storage.disk.config_file import checked
-from dds.storage.homes.addresses import LEDGER_HOSTS_MAX, parse_node_address
-from dds.storage.homes.home import Host, LedgerHosts
+from dds.storage.homes.home import LedgerHosts
 from dds.wire.codec import Message, decode_versioned, encode
-from dds.wire.discovery import format_address
 
 PREFIX: Final = "dds-ledger:"
 VERSION: Final = 1
 CHECKSUM_BYTES: Final = 8
-MEMBERS_MIN: Final = {"nats": 3, "abci": 4}  # so that any one may fail
-PORT_MAX: Final = 65_534  # replication uses the next one
-
-
-@dataclass(frozen=True, slots=True)
-class Member:
-    node_id: NodeID
-    host: str
-    port: int
-
-    @classmethod
-    def parse(cls, text: str) -> Member:
-        node_id, host, port = parse_node_address(text)
-        if is_wildcard(checked(host, Host)) or port > PORT_MAX:
-            raise InputError(f"a ledger host cannot be reached at {host} on ports {port} and {port + 1}")
-        return cls(node_id, host, port)
-
-    def __str__(self) -> str:
-        return f"{id_text(self.node_id)}@{format_address(self.host, self.port)}"
-
-    @property
-    def replication_address(self) -> str:
-        return format_address(self.host, self.port + 1)
-
-    @property
-    def is_loopback(self) -> bool:
-        return self.host.startswith("127.") or self.host in ("::1", "localhost")
 
 
 class Ticket(Message, frozen=True):
@@ -61,27 +32,6 @@ class Ticket(Message, frozen=True):
     validators: int
     keep: str
     secrets: tuple[bytes, ...]  # on NATS: the cluster key, encrypted to each member
-
-
-def checked_members(engine: str, addresses: Sequence[str]) -> tuple[Member, ...]:
-    """A later address of the same NodeID replaces the earlier one.
-
-    Raises:
-        InputError: too few or too many, or they could not reach each other.
-    """
-    members = tuple({member.node_id: member for member in map(Member.parse, addresses)}.values())
-    if engine not in MEMBERS_MIN:
-        raise InputError(f"a ledger on engine {engine} has one host", hint="for several, choose --engine nats or --engine abci")
-    if not MEMBERS_MIN[engine] <= len(members) <= LEDGER_HOSTS_MAX:
-        raise InputError(
-            f"a ledger on {engine} needs {MEMBERS_MIN[engine]} to {LEDGER_HOSTS_MAX} hosts, not {len(members)}",
-            hint="run 'dds ledger prepare' on each other host, and pass what it prints with --peer",
-        )
-    if len({member.is_loopback for member in members}) > 1:
-        raise InputError("other machines cannot reach a host on loopback", hint="give every host its address with --advertise")
-    if len({(member.host, member.port + step) for member in members for step in (0, 1)}) < 2 * len(members):
-        raise InputError("two hosts at one address share a port", hint="each host uses its port and the next one")
-    return members
 
 
 def ticket_text(ticket: Ticket) -> str:

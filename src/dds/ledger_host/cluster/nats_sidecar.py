@@ -7,27 +7,39 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 import secrets
+import shutil
+import signal
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final
+
+import psutil
 
 from dds.engines import nats_net
 from dds.engines.checkpoints import begin_with
 from dds.engines.nats import NatsEngine
+from dds.engines.nats_replicas import REPLICAS_MAX, Replicas, next_step
 from dds.engines.port import Engine, LeftBehind
 from dds.ledger.genesis import hash_of
+from dds.ledger.records import UPGRADE, Upgrade
+from dds.ledger.versions import Rules
 from dds.ledger_client.checkpoints import fetch
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.failover import READ_TIMEOUT_S
-from dds.ledger_host.cluster.membership import Member
 from dds.ledger_host.cluster.route_tls import route_pems
 from dds.ledger_host.cluster.sidecar import Sidecar, supervised
+from dds.ledger_host.members import Member
+from dds.ledger_host.succession.readiness import Readiness, cluster_key_file
+from dds.ledger_host.succession.state import set_store_aside
 from dds.primitives.errors import ConfigError, UnavailableError
 from dds.primitives.ids import id_text
 from dds.primitives.units import KIB
+from dds.runtime import processes
 from dds.runtime.ports import free_ports
 from dds.runtime.tasks import finished
 from dds.storage.disk.fileops import write_atomic
@@ -37,10 +49,15 @@ from dds.storage.ledger_state.checkpoint_file import CheckpointFile
 from dds.storage.ledger_state.ledger_home import FETCHED_NAME, LedgerConfig
 from dds.transport.routes import Request, Response, Route, message_response
 from dds.wire.codec import Message, decode
+from dds.wire.discovery import format_address
 from dds.wire.ledger import ID
+from dds.wire.ledger_hosts import HostInfo
 
 MEMBERS_PATH: Final = "/v1/ledger/members"
+RELEASE_POLL_S: Final = 2.0
 ROUTE_TIMEOUT_S: Final = 5  # for a TLS handshake, and between pings; a route that misses two is redialled
+
+_log: Final = logging.getLogger("dds.ledger.cluster")
 
 
 class MembersReply(Message, frozen=True):
@@ -50,16 +67,60 @@ class MembersReply(Message, frozen=True):
 class NatsSidecar(Sidecar):
     @asynccontextmanager
     async def running(self) -> AsyncIterator[LedgerConfig]:
-        await self._check_members()
-        home, password = private_directory(self.files.root / "nats"), secrets.token_hex(16)
+        roster = self.roster
+        if roster.changes:
+            await Readiness(roster).fetch_cluster_key(self.instance.name, roster.changes[-1].hosts)
+        else:
+            await self._check_members()
+        home, password = private_directory(self.directory("nats")), secrets.token_hex(16)
         local = f"127.0.0.1:{free_ports(1)[0]}"
-        async with supervised(nats_net.command(self._configure(home, local, password), self.program), home):
-            sequencers = tuple(id_text(member.node_id) for member in self.members)
-            yield replace(self.config, nats_servers=(f"nats://ledger:{password}@{local}",), nats_sequencers=sequencers)
+        user, system = (f"nats://{login}:{password}@{local}" for login in ("ledger", "system"))
+        self._replicas, self._unwanted = Replicas(user, system, f"dds-ledger-{self.genesis.network}"), set[str]()
+        self._reconfigure, self._routed = partial(self._configure, home, local, password), self.others
+        async with supervised(nats_net.command(self._reconfigure(), self.program), home):
+            try:
+                yield replace(self.config, nats_servers=(user,), nats_sequencers=tuple(map(id_text, self.instance.founders)))
+            finally:
+                await self._replicas.close()
+
+    async def _place_replicas(self, engine: Engine) -> None:
+        """The stream's leader does this. Before rules 8 a host may run a release that refuses a stream with more replicas."""
+        found, hosts = await self._replicas.placement(), {id_text(member.node_id) for member in self.roster.members}
+        step, self._unwanted = next_step(found, hosts, self._unwanted), found.servers.keys() - hosts
+        if self._routed != self.others and not self._unwanted:  # or it would dial a removed host, and log that, for ever
+            self._routed, home = self.others, self._reconfigure().parent
+            with suppress(psutil.Error):
+                for server in (await asyncio.to_thread(processes.find, [home])).values():
+                    server.send_signal(signal.SIGHUP)
+        is_allowed = (engine.replica.find(UPGRADE) or Upgrade()).version >= Rules.V8 and not engine.sync_problem()
+        if step is not None and is_allowed and found.leader == id_text(self.key.public):
+            await self._replicas.take(step)
+
+    async def is_ready(self) -> bool:
+        found, own = await self._replicas.placement(), id_text(self.key.public)
+        return found.replicas.get(own, found.servers.get(own, False) and len(found.replicas) >= REPLICAS_MAX)
+
+    async def info(self) -> HostInfo:
+        with suppress(UnavailableError):
+            found = await self._replicas.placement()
+            holders = [member.node_id for member in self.roster.hosts if found.replicas.get(id_text(member.node_id))]
+            return HostInfo(replicas=tuple(holders), may_fail=found.may_fail)
+        return HostInfo()
+
+    async def until_released(self, engine: Engine) -> None:
+        with suppress(UnavailableError):  # a removed server turns JetStream off
+            while id_text(self.key.public) in (await self._replicas.placement()).servers:
+                with suppress(UnavailableError):
+                    await self._place_replicas(engine)
+                await asyncio.sleep(RELEASE_POLL_S)
+
+    def forget(self) -> None:
+        shutil.rmtree(self.directory("nats"), ignore_errors=True)
 
     def _configure(self, home: Path, local: str, password: str) -> Path:
         tls: dict[str, object] = {"timeout": ROUTE_TIMEOUT_S}
-        pems = route_pems(load_key(self.files.cluster_key_file).seed, {member.host for member in self.members})
+        seed = load_key(cluster_key_file(self.files, self.instance.name)).seed
+        pems = route_pems(seed, {member.host for member in self.roster.members})
         for name, pem in pems._asdict().items():
             write_atomic(home / f"{name}.pem", pem)
             tls[f"{name}_file"] = str(home / f"{name}.pem")
@@ -67,11 +128,12 @@ class NatsSidecar(Sidecar):
             "server_name": id_text(self.own.node_id),
             "listen": local,
             "logtime": False,
-            "authorization": {"user": "ledger", "password": password},
+            "authorization": {"users": [{"user": "ledger", "password": password}]},
+            "accounts": {"$SYS": {"users": [{"user": "system", "password": password}]}},
             "jetstream": {"store_dir": str(home), "sync_interval": "always"},
             "cluster": {
                 "name": "ledger",
-                "listen": self.listen,
+                "listen": format_address(self.config.host, self.port),
                 "advertise": self.own.replication_address,
                 "no_advertise": True,  # client addresses are on loopback
                 "ping_interval": f"{ROUTE_TIMEOUT_S}s",
@@ -84,7 +146,7 @@ class NatsSidecar(Sidecar):
 
     def routes(self) -> Sequence[Route]:
         async def members(_request: Request) -> Response:
-            return message_response(MembersReply(tuple(member.node_id for member in self.members)))
+            return message_response(MembersReply(tuple(member.node_id for member in self.roster.founders)))
 
         return [Route("GET", MEMBERS_PATH, members)]
 
@@ -99,22 +161,27 @@ class NatsSidecar(Sidecar):
             if self.own.node_id not in known:
                 hint = "on that host, run 'dds ledger join' with the same ticket and restart the ledger host"
                 raise ConfigError(f"{member} does not know this host yet", hint=hint)
-            if known - {each.node_id for each in self.members}:
+            if known - {each.node_id for each in self.roster.founders}:
                 hint = "run 'dds ledger invite' there, and 'dds ledger join TICKET' here"
                 raise ConfigError(f"{member} knows hosts that this one does not", hint=hint)
 
     async def is_left_behind(self, engine: Engine) -> bool:
+        try:
+            await self._place_replicas(engine)
+        except UnavailableError as error:
+            _log.debug("the replicas were not checked: %s", error.message)
         return isinstance(engine, NatsEngine) and isinstance(engine.fault, LeftBehind)
 
     async def resynchronize(self) -> None:
         kept = await self.ask_others(self.kept_by)
         newest = {member: reply.checkpoints[-1].height for member, reply in kept.items() if reply.checkpoints}
-        if not newest:
+        if not newest or max(newest.values()) < self.instance.first_height - 1:
             raise UnavailableError("no other host offers a checkpoint")
         source, path = max(newest, key=newest.__getitem__), self.files.root / FETCHED_NAME
         client = LedgerClient(self.peers, source.node_id, network=self.genesis.network, genesis=hash_of(self.genesis))
+        client.trust_former(self.roster.follower.all_keys)
         head = await fetch(client, path)
-        self.set_store_aside()
+        set_store_aside(self.files)
         with closing(CheckpointFile(path)) as file:
             await finished(asyncio.to_thread(begin_with, self.files.store_file, self.genesis, head, file))
         path.unlink()

@@ -6,11 +6,11 @@ import re
 import secrets
 from collections.abc import Sequence
 from dataclasses import replace
-from pathlib import Path
 
-from dds.engines.programs import require_program
 from dds.ledger.genesis import Genesis, genesis_bytes, hash_of, read_genesis
-from dds.ledger_host.cluster.membership import VERSION, Member, Ticket, checked_members
+from dds.ledger_host.cluster.membership import VERSION, Ticket
+from dds.ledger_host.engines import program_of
+from dds.ledger_host.members import Member, checked_members
 from dds.primitives.errors import ConfigError, InputError
 from dds.primitives.keys import SEED_BYTES, decrypt_with, encrypt_to
 from dds.storage.disk.fileops import write_atomic
@@ -62,7 +62,8 @@ def join(home: Home, files: LedgerHome, config: LedgerConfig, ticket: Ticket) ->
     _check_home(home, client, genesis, members)
     is_new = not files.genesis_file.exists()
     if is_new:
-        config = replace(config, engine=ticket.engine, validators=ticket.validators, keep=ticket.keep)
+        program = config.program if config.engine == ticket.engine else ""
+        config = replace(config, program=program, engine=ticket.engine, validators=ticket.validators, keep=ticket.keep)
     else:
         _check_update(files, config, genesis, members)
     files.write_config(replace(config, members=ticket.members, program=str(program_of(config))))
@@ -73,13 +74,6 @@ def join(home: Home, files: LedgerHome, config: LedgerConfig, ticket: Ticket) ->
     write_atomic(files.genesis_file, ticket.genesis)
     _connect(home, client, ticket.members, hash_of(genesis).hex())
     return own
-
-
-def program_of(config: LedgerConfig) -> Path:
-    """The path is stored because a service has another PATH than the shell that set it up."""
-    found = Path(config.program) if Path(config.program).is_file() else require_program(config.engine)
-    assert found is not None, "members are checked to be of an engine that has a program"
-    return found.absolute()
 
 
 def _check_home(home: Home, client: ClientConfig, genesis: Genesis, members: Sequence[Member]) -> None:

@@ -14,48 +14,68 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from dds.engines.port import Engine
-from dds.ledger_client.failover import READ_TIMEOUT_S
-from dds.ledger_host.cluster.membership import Member, checked_members
-from dds.ledger_host.cluster.setup import program_of
+from dds.ledger_client.checkpoints import kept_by
+from dds.ledger_host.engines import program_of
+from dds.ledger_host.members import Member
+from dds.ledger_host.roster import Roster
 from dds.primitives.errors import ConfigError, FormatError, RemoteError, UnavailableError
-from dds.primitives.keys import SigningKey
 from dds.primitives.units import MIB
 from dds.runtime import processes
 from dds.runtime.supervisor import supervise
 from dds.runtime.tasks import cancel_all, finished, gather_all, within
-from dds.storage.disk.fileops import disk_errors
-from dds.storage.ledger_state.ledger_home import LedgerConfig, LedgerHome
+from dds.storage.ledger_state.ledger_home import LedgerConfig
 from dds.transport.client import PeerClient
 from dds.transport.routes import Route
-from dds.wire.codec import decode
-from dds.wire.discovery import format_address
-from dds.wire.ledger_checkpoint import KEPT_BYTES_MAX, KeptReply
+from dds.wire.ledger_checkpoint import KeptReply
+from dds.wire.ledger_hosts import HostInfo
 
 STOP_GRACE_S: Final = 10.0
 CHECK_EVERY_S: Final = 5.0
 LINE_BYTES_MAX: Final = 16 * MIB  # CometBFT may log a whole block
 LOGGED_BYTES_MAX: Final = 1000
-REPLACED_NAME: Final = "replaced.sqlite"
 
 T = TypeVar("T")
 _log: Final = logging.getLogger("dds.ledger.cluster")
 
 
 class Sidecar(ABC):
-    def __init__(self, files: LedgerHome, key: SigningKey, peers: PeerClient) -> None:
-        self.files, self.key, self.peers = files, key, peers
-        self.config, self.genesis = files.config(), files.genesis()
-        self.members = checked_members(self.config.engine, self.config.members)
-        self.others = [member for member in self.members if member.node_id != key.public]
-        if len(self.others) == len(self.members):
+    def __init__(self, roster: Roster, peers: PeerClient) -> None:
+        self.roster, self.files, self.key, self.peers = roster, roster.files, roster.key, peers
+        self.config, self.genesis, self.instance = roster.engine_config(), roster.files.genesis(), roster.instance
+        own = next((member for member in roster.members if member.node_id == self.key.public), None)
+        if own is None:
             raise ConfigError(
-                f"the key in {files.key_file} does not belong to a member of this ledger", hint="restore it from its backup"
+                f"the key in {self.files.key_file} does not belong to a member of this ledger",
+                hint="restore it from its backup",
             )
-        (self.own,) = set(self.members) - set(self.others)
-        self.program = program_of(self.config)
-        self.listen = format_address(self.config.host, self.config.port + 1)
-        for member in self.others:
-            peers.learn(member.node_id, [(member.host, member.port)])
+        self.own, self.program = own, program_of(self.config)
+        self.port = self.config.port + own.replication_port - own.port  # the bound ports may differ from the advertised ones
+
+    @property
+    def others(self) -> list[Member]:
+        """The other hosts, and those that are joining."""
+        found = [member for member in self.roster.members if member.node_id != self.key.public]
+        for member in found:
+            self.peers.learn(member.node_id, [(member.host, member.port)])
+        return found
+
+    def directory(self, name: str) -> Path:
+        """The program's directory. Each run of the engine has its own."""
+        return self.files.root / (f"{name}-{self.instance.name}" if self.instance.name else name)
+
+    async def is_ready(self) -> bool:
+        """Whether this machine, which is in sync, can take a host's place."""
+        return True
+
+    async def info(self) -> HostInfo:
+        return HostInfo()
+
+    def forget(self) -> None:  # noqa: B027 - CometBFT's files stay: they record what the key has signed
+        """Delete what a removed host must not return with."""
+
+    @abstractmethod
+    async def until_released(self, engine: Engine) -> None:
+        """Return when the other hosts no longer need this one, which the ledger has removed."""
 
     @abstractmethod
     def running(self) -> AbstractAsyncContextManager[LedgerConfig]:
@@ -93,18 +113,7 @@ class Sidecar(ABC):
         return answers
 
     async def kept_by(self, member: Member) -> KeptReply:
-        raw = await self.peers.get(member.node_id, "/v1/ledger/kept", max_bytes=KEPT_BYTES_MAX, timeout_s=READ_TIMEOUT_S)
-        return decode(raw, KeptReply, max_bytes=KEPT_BYTES_MAX)
-
-    def set_store_aside(self) -> None:
-        """Keep the old database: it may hold history that no other host has."""
-        store = self.files.store_file
-        with disk_errors(f"moving {store} aside"):
-            for suffix in ("-shm", "-wal", "") if store.exists() else ():
-                target = store.with_name(REPLACED_NAME + suffix)
-                target.unlink(missing_ok=True)
-                with suppress(FileNotFoundError):
-                    store.with_name(store.name + suffix).rename(target)
+        return await kept_by(self.peers, member.node_id)
 
 
 @asynccontextmanager

@@ -51,7 +51,7 @@ from dds.primitives.ids import ID_BYTES, NodeID
 from dds.primitives.units import KIB, RECORD_BYTES_MAX
 from dds.wire.api import CommitRequest
 from dds.wire.codec import decode
-from dds.wire.ledger_api import EntriesReply, Head, ProvenEntry, open_head
+from dds.wire.ledger_api import EntriesReply, Head, ProvenEntry
 from dds.wire.receipts import CONTRACT_BYTES_MAX
 from dds.wire.rooms import is_blank, room_named, room_terms
 from dds.wire.segment import ENCODING_TAG, ENCODING_VERSION, EncodingRecord, decode_encoding
@@ -121,7 +121,7 @@ class Admission:
         """Whether `writer` may commit here under a reservation, or repair a segment. Raises as `check` does."""
         if is_for_repair(ticket):
             return await self._show_repair(writer, identifier, ticket)
-        head, reservation = self._open(identifier, ticket, writer)
+        head, reservation = await self._open(identifier, ticket, writer)
         number = await self._own_number()
         if number not in reservation.chosen and number not in reservation.spares:
             raise PaymentRequired("this node was not selected for the reservation")
@@ -137,7 +137,7 @@ class Admission:
         except FormatError as error:
             raise PaymentRequired(f"invalid encoding record: {error}") from None
         segment_id = record.segment_id
-        head, segment = self._open_segment(segment_id, ticket)
+        head, segment = await self._open_segment(segment_id, ticket)
         if segment.tiering is not None and segment.encoding_hash != payload_hash == segment.tiering.other.encoding_hash:
             admitted = await self._admit_move(writer, commit.contract[:ID_BYTES], head, segment)
             if decode(commit.encoding, Signed, max_bytes=len(commit.encoding)).signature != segment.tiering.other.signature:
@@ -159,8 +159,8 @@ class Admission:
     async def _show_repair(self, writer: NodeID, identifier: bytes, ticket: bytes) -> Admitted:
         """`identifier` is the ID of the segment or of its lease."""
         if (lease := _claimed_lease(ticket)) is not None and lease.identifier == identifier:
-            return await self._admit_move(writer, identifier, *self._open_segment(lease.segment_id, ticket))
-        head, segment = self._open_segment(identifier, ticket)
+            return await self._admit_move(writer, identifier, *await self._open_segment(lease.segment_id, ticket))
+        head, segment = await self._open_segment(identifier, ticket)
         return self._admitted(writer, identifier, segment, *await self._own_share(head, segment))
 
     async def _admit_move(self, writer: NodeID, identifier: bytes, head: Head, segment: Segment) -> Admitted:
@@ -196,9 +196,9 @@ class Admission:
                 return index, each
         raise PaymentRequired("the ledger assigns no part of the segment to this node")
 
-    def _open_segment(self, segment_id: bytes, ticket: bytes) -> tuple[Head, Segment]:
+    async def _open_segment(self, segment_id: bytes, ticket: bytes) -> tuple[Head, Segment]:
         try:
-            head, (entry,) = self._verify_ticket(ticket)
+            head, (entry,) = await self._verify_ticket(ticket)
             segment = _proven(entry, SEGMENTS, segment_id, head)
         except (FormatError, ValueError, msgspec.MsgspecError) as error:
             raise PaymentRequired(f"invalid ticket: {error}") from None
@@ -225,11 +225,11 @@ class Admission:
             self._without.popitem(last=False)
         return False
 
-    def _open(self, identifier: bytes, ticket: bytes, writer: NodeID) -> tuple[Head, Reservation]:
+    async def _open(self, identifier: bytes, ticket: bytes, writer: NodeID) -> tuple[Head, Reservation]:
         if not ticket:
             raise PaymentRequired("this is a paid node: a commit needs a reservation ticket")
         try:
-            head, (reserved, paying) = self._verify_ticket(ticket)
+            head, (reserved, paying) = await self._verify_ticket(ticket)
             reservation = _proven(reserved, RESERVATIONS, identifier, head)
             contract = _proven(paying, CONTRACTS, reservation.contract, head)
         except (FormatError, ValueError, msgspec.MsgspecError) as error:
@@ -240,18 +240,17 @@ class Admission:
         self._ledger.note_shown(head)
         return head, reservation
 
-    def _verify_ticket(self, ticket: bytes) -> tuple[Head, list[ProvenEntry]]:
+    async def _verify_ticket(self, ticket: bytes) -> tuple[Head, list[ProvenEntry]]:
         """Verify that this node's ledger signed the ticket, and return its entries.
 
         Raises:
             FormatError: the ticket is malformed.
         """
         reply = decode(ticket, EntriesReply, max_bytes=TICKET_BYTES_MAX)
-        head, signer = open_head(reply.head, self._ledger.network)
-        if not self._ledger.trusts(signer, head):
-            raise PaymentRequired(
-                "the ticket is not signed by this node's ledger", hint="its ledger_hosts must list every host"
-            )
+        head = await self._ledger.presented_head(reply.head)
+        if head is None:
+            hint = "compare what 'dds ledger hosts' shows here and on that node; its ledger_hosts must list every founder"
+            raise PaymentRequired("the ticket is not signed by this node's ledger", hint=hint)
         return head, reply.entries
 
     def _check_age(self, head: Head, most_ms: int) -> None:

@@ -32,7 +32,7 @@ TIMEOUT_S: Final = 10.0
 class Rendezvous(Part):
     def __init__(self, config: NodeConfig, peers: PeerHost, client: PeerClient, ledger: LedgerClient) -> None:
         self._peers, self._client, self._ledger = peers, client, ledger
-        self._hosts = [parse_node_address(text) for text in config.ledger_access.hosts]
+        self._configured = config.ledger_access.hosts
 
     def jobs(self) -> Mapping[str, Worker]:
         moved, pause_s = self._peers.has_moved, 0.0
@@ -49,7 +49,8 @@ class Rendezvous(Part):
 
     async def _visit_hosts(self) -> None:
         others = set(await registered_nodes(self._ledger)) - {self._peers.table.own_id}
-        await asyncio.gather(*(self._visit(*host, others) for host in self._hosts))
+        hosts = self._configured if self._ledger.follower is None else self._ledger.follower.hosts
+        await asyncio.gather(*(self._visit(*parse_node_address(host), others) for host in hosts))
         self._peers.registered = others
 
     async def _visit(self, host: NodeID, name: str, port: int, others: set[NodeID]) -> None:

@@ -29,6 +29,7 @@ CONFIG_FILE_BYTES_MAX: Final = MIB
 CONFIG_VERSION: Final = 1  # shared by all TOML files
 SHOWN_CHARS_MAX: Final = 60  # when a message quotes a value
 _HEAD: Final = "# Commented lines show the defaults. Remove the # to change a setting.\n"
+NOT_A_KEY: Final = {"key": False}  # the metadata of a field that is not in the file
 C = TypeVar("C")
 
 
@@ -98,7 +99,7 @@ def write_config(path: Path, config: Any, *, before: Any = None, chosen: Collect
     Raises:
         ConfigError: the existing or the new values are invalid.
     """
-    table = dataclasses.asdict(config)
+    table = {field.name: getattr(config, field.name) for field in keys_of(config)}
     _convert(path, table, type(config))  # check that the result can be loaded again
     if path.exists():
         before = before or load_config(path, type(config))
@@ -109,7 +110,7 @@ def write_config(path: Path, config: Any, *, before: Any = None, chosen: Collect
             write_atomic(path, (text.replace("\n", "\r\n") if is_windows else text).encode())
         return
     lines = [_HEAD]
-    for field in dataclasses.fields(config):
+    for field in keys_of(config):
         value = table[field.name]
         is_chosen = field.name in chosen or value != field.default
         lines.append(
@@ -146,7 +147,7 @@ def _toml_value(value: object, *, wide: bool = False) -> str:
 
 def _convert(path: Path, table: dict[str, Any], kind: type[C]) -> C:
     record = cast(Any, kind)
-    hints, fields = _hints(record), dataclasses.fields(record)
+    hints, fields = _hints(record), keys_of(record)
     if "version" not in hints:
         table = {key: value for key, value in table.items() if key != "version"} if _is_known(path, table) else table
     for key in table:
@@ -182,7 +183,13 @@ def _is_known(path: Path, table: dict[str, Any]) -> bool:
 
 @cache
 def _hints(kind: type) -> dict[str, Any]:
-    return get_type_hints(kind, include_extras=True)
+    hints = get_type_hints(kind, include_extras=True)
+    return {field.name: hints[field.name] for field in keys_of(kind)}
+
+
+def keys_of(config: Any) -> list[dataclasses.Field[Any]]:
+    """The fields of a dataclass that its file has."""
+    return [field for field in dataclasses.fields(config) if field.metadata.get("key", True)]
 
 
 def checked(value: Any, hint: Any) -> Any:

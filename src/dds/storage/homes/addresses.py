@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 
 from dds.primitives.errors import InputError
@@ -17,6 +18,8 @@ class LedgerAccess:
 
     hosts: tuple[str, ...] = ()  # NODEID@host:port, in order of preference
     genesis: bytes | None = None  # the pinned genesis hash; None: that of the first head
+    contacts: tuple[str, ...] = ()  # nodes, as NODEID@host:port, that can tell who the hosts are now
+    directory: Path | None = None  # where changes of the hosts are remembered (known_hosts.py)
 
     @classmethod
     def of(cls, first: str, further: tuple[str, ...] = (), genesis_hex: str = "") -> LedgerAccess:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import zlib
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -32,7 +33,7 @@ class BuildSecret(msgspec.Struct, frozen=True):
 
     def text(self) -> str:
         """zlib's checksum notices damage. The alphabet needs no quoting, and CI systems can mask it."""
-        packed = zlib.compress(msgspec.json.encode(self))
+        packed = zlib.compress(msgspec.json.encode(msgspec.structs.replace(self, config=replace(self.config, directory=""))))
         return PREFIX + base64.urlsafe_b64encode(packed).decode().rstrip("=")
 
     def make_home(self, directory: Path) -> Home:

@@ -41,6 +41,7 @@ from dds.primitives.errors import ConfigError, InputError
 from dds.primitives.units import GIB, MIB
 from dds.storage.disk.config_file import (
     CONFIG_FILE_BYTES_MAX,
+    NOT_A_KEY,
     BaseUnits,
     Size,
     checked,
@@ -121,10 +122,11 @@ class ClientConfig:
     cache: Literal["gateway", "all", "off"] = "gateway"  # which reads use the disk cache
     cache_bytes_max: Memory = GIB
     public_gateways: Gateways = ()  # of the network; links for readers name the first
+    directory: str = dataclasses.field(default="", compare=False, metadata=NOT_A_KEY)  # of the file
 
     @property
     def ledger_access(self) -> LedgerAccess:
-        return LedgerAccess.of(self.ledger, self.ledger_hosts, self.ledger_genesis)
+        return _ledger_access(self)
 
     def public_url(self, path: str) -> str | None:
         """The link at which a reader without DDS opens a path such as /ipns/NAME/; None if the network names no gateway."""
@@ -187,10 +189,16 @@ class NodeConfig:
     ask_price_min: BaseUnits = 0  # per MiB-epoch: the asking price when the node is empty
     ask_price_max: BaseUnits = 0  # the price when it is full; 0: the price does not follow the free space
     probe_period_s: Annotated[int, seconds(1, TIME_S_MAX)] = DAY_S  # how often a witness test-reads each node
+    directory: str = dataclasses.field(default="", compare=False, metadata=NOT_A_KEY)  # of the file
 
     @property
     def ledger_access(self) -> LedgerAccess:
-        return LedgerAccess.of(self.ledger, self.ledger_hosts, self.ledger_genesis)
+        return _ledger_access(self)
+
+
+def _ledger_access(config: ClientConfig | NodeConfig) -> LedgerAccess:
+    access = LedgerAccess.of(config.ledger, config.ledger_hosts, config.ledger_genesis)
+    return LedgerAccess(access.hosts, access.genesis, config.bootstrap, Path(config.directory) if config.directory else None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -429,7 +437,7 @@ def load_client_config(path: Path) -> ClientConfig:
 def _client_config(path: Path, text: str) -> ClientConfig:
     config = parse_config(path, text, ClientConfig)
     _check_addresses(path, config, config.dht_bootstrap)
-    return config
+    return dataclasses.replace(config, directory=str(path.parent))
 
 
 def in_region(config: ClientConfig, region: str) -> ClientConfig:
@@ -455,7 +463,9 @@ def load_node_config(path: Path) -> NodeConfig:
     if config.ask_price_min > config.ask_price_max:
         raise ConfigError(f"{path}: ask_price_min is above ask_price_max", hint="raise ask_price_max, or remove both")
     kept = kept_ports(path)
-    return dataclasses.replace(config, port=config.port or kept.port, dht_port=config.dht_port or kept.dht_port)
+    return dataclasses.replace(
+        config, port=config.port or kept.port, dht_port=config.dht_port or kept.dht_port, directory=str(path.parent)
+    )
 
 
 def write_client_config(path: Path, config: ClientConfig) -> None:

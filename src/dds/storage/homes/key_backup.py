@@ -138,7 +138,7 @@ def _comment(home: Home) -> dict[str, str]:
     except ConfigError:
         return {}
     default = ClientConfig(config.network)
-    config = dataclasses.replace(config, host=default.host, lan_host=default.lan_host)
+    config = dataclasses.replace(config, host=default.host, lan_host=default.lan_host, directory="")
     return {"comment": msgspec.json.encode(_Network(config, load_known_nodes(home.known_nodes_file))).decode()}
 
 

@@ -22,7 +22,8 @@ from dds import platforms
 from dds.ledger.genesis import GENESIS_BYTES_MAX
 from dds.primitives.errors import ConfigError, FormatError, IntegrityError
 from dds.storage.disk.fileops import FILE_MODE, FileOps, disk_errors
-from dds.wire.ledger_checkpoint import FIRST_PART, PART_BYTES_MAX, PARTS_MAX
+from dds.wire.ledger_api import open_head
+from dds.wire.ledger_checkpoint import FIRST_PART, HEAD_PART, PART_BYTES_MAX, PARTS_MAX, CheckpointOffer
 
 MAGIC: Final = b"dds ledger checkpoint\n"
 UNFINISHED: Final = ".part"  # suffix of a file that is being written
@@ -209,6 +210,18 @@ class CheckpointDirectory:
             return file.part(number) if 0 <= number < file.parts else None
         finally:
             file.close()
+
+    def offers(self, network: str) -> list[CheckpointOffer]:
+        """Return the available checkpoints, oldest first."""
+        found = []
+        for height in self.heights():
+            file = self.open(height)
+            if file is not None:
+                head, _ = open_head(file.part(HEAD_PART), network)
+                if head.height == height:  # otherwise it is named after an earlier block, and its parts cannot be fetched
+                    found.append(CheckpointOffer(height, head.time_ms, file.parts, file.size))
+                file.close()
+        return found
 
     def remove(self, heights: Iterable[int]) -> None:
         with disk_errors(f"removing old checkpoints in {self.directory}"):

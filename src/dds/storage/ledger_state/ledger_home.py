@@ -7,6 +7,7 @@
       ledger.sqlite   state, blocks and events
       checkpoints/    state snapshots, from which other hosts start
       cluster.key, nats/, cometbft/   of a replicated ledger (ledger_host/cluster)
+      ledger-hosts, standby, nomination   who the hosts are, and how this machine may become one (ledger_host/succession)
       ledger.log, state.json, ports.json
 
 Defines file names and limits. The engines interpret their own options.
@@ -115,6 +116,15 @@ class LedgerHome:
     def cluster_key_file(self) -> Path:
         """The secret that the NATS servers of one ledger share."""
         return self.root / "cluster.key"
+
+    @property
+    def standby_file(self) -> Path:
+        """Marks a machine that is no founder: its genesis alone does not make it a host. Names a run whose state it awaits."""
+        return self.root / "standby"
+
+    @property
+    def nomination_file(self) -> Path:
+        return self.root / "nomination"
 
     @property
     def store_file(self) -> Path:

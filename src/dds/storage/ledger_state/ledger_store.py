@@ -383,7 +383,7 @@ def _compact(db: sqlite3.Connection) -> None:
         db.execute("VACUUM")
 
 
-def lock_file(path: Path) -> BinaryIO:
+def lock_file(path: Path, what: str = "") -> BinaryIO:
     """Take a lock that lasts until it is closed or the process ends."""
     file = open(path, "ab", opener=_open_private)  # noqa: SIM115 - the store closes it
     try:
@@ -391,7 +391,7 @@ def lock_file(path: Path) -> BinaryIO:
     except BlockingIOError:
         file.close()
         raise ConfigError(
-            f"the ledger {path.with_suffix('')} is in use by another process", hint="stop that process first"
+            (what or f"the ledger {path.with_suffix('')}") + " is in use by another process", hint="stop that process first"
         ) from None
     except BaseException:
         file.close()

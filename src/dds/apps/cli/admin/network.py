@@ -135,7 +135,7 @@ def join(
     newer invitation to update the home's addresses.
     """
     from dds.apps.cli.admin.network_node import NodeOptions, existing_node, label, node_key, plan_node, run_node, update_node
-    from dds.client.discovery.invitations import merged, require_same_network, survey
+    from dds.client.discovery.invitations import merged, remember_hosts, require_same_network, survey
     from dds.storage.homes.home import ClientConfig, write_client_config
 
     if not node and (stray := session.given & {"advertise", "port", "capacity", "operator"}):
@@ -150,7 +150,9 @@ def join(
     planned = plan_node(session, home, invitation.network, options) if node else None
     found, own = run_async(survey(invitation), verbose=session.verbose), node_key(home).public if daemon else b""
     write_client_config(home.config_file, merged(known, found, own))
+    remember_hosts(home.client_config(), found)
     if daemon is not None and planned is None:
+        remember_hosts(merged(daemon, found, own), found)
         update_node(session, home, merged(daemon, found, own))
     data = {"network": invitation.network, "account": home.identity().public, **_tokens(session, home, found, is_needed=node)}
     data["node"] = None if planned is None else run_node(session, home, planned, yes=yes)

@@ -49,7 +49,9 @@ def verify_evidence(
 
 def _own_hosts(session: Session) -> frozenset[bytes]:
     try:
-        signers = session.open_home().client_config().ledger_access.signers
+        from dds.storage.homes.known_hosts import all_signers
+
+        signers = all_signers(session.open_home().client_config().ledger_access)
     except ConfigError:
         signers = frozenset()
     if not signers:

@@ -141,7 +141,7 @@ async def _explain_slash(desk: LedgerSession, what: str, archive: Path | None, e
         when = "" if epoch is None else f" in epoch {epoch:,}"
         raise NotFoundError(f"the ledger records no slash of {what}{when}", hint="give a node, a segment or a transaction")
     raw = await case_of(desk, heights[-1])
-    verdict = verify_case(raw, desk.client.signers)
+    verdict = verify_case(raw, desk.client.past_signers)
     if file is not None:
         write_atomic(file, raw)
     show_verdict(desk.session, verdict)

@@ -18,9 +18,9 @@ from dds.apps.cli.common.ledger_session import LedgerSession, with_ledger
 from dds.apps.cli.common.ledger_text import duration_text, facts, table
 from dds.apps.cli.common.session import Session, command, command_hint, group
 from dds.apps.cli.common.witness_health import WitnessHealth, read_witness_health
-from dds.apps.cli.ledgers import ledger_host, ledger_members, ledger_past
+from dds.apps.cli.ledgers import host_appointment, host_votes, ledger_host, ledger_members, ledger_past
 from dds.apps.cli.ledgers.ledger_blocks import block_line, block_progress, blocks_to, copy_before, copy_of_file
-from dds.apps.cli.ledgers.ledger_hosts import HostRow, host_rows, host_table, require_no_fork
+from dds.apps.cli.ledgers.ledger_hosts import HostsState, hosts_state, require_no_fork
 from dds.primitives.errors import InputError, IntegrityError
 from dds.primitives.money import format_tokens, short_tokens
 
@@ -37,7 +37,7 @@ STDOUT: Final = "-"
 
 def app() -> typer.Typer:
     """The `ledger` group."""
-    made = group("ledger", "Inspect, verify, back up or host a ledger.")
+    made = group("ledger", "Inspect, verify, back up or host a ledger, and choose its hosts.")
     for run in (status, verify, export):
         command(made)(run)
     command(made)(ledger_past.checkpoint)
@@ -48,6 +48,8 @@ def app() -> typer.Typer:
     command(made)(ledger_members.join)
     command(made)(ledger_members.invite)
     command(made, "run")(ledger_host.run)
+    for each in (host_votes.hosts, host_votes.propose, host_votes.vote, host_appointment.appoint):
+        command(made)(each)
     return made
 
 
@@ -61,24 +63,31 @@ def status(
 
     async def work(
         desk: LedgerSession,
-    ) -> tuple[Head, Chain, Upgrade, KeptReply, list[HostRow], Params, WitnessHealth, Replayed | None]:
+    ) -> tuple[Head, Chain, Upgrade, KeptReply, HostsState, Params, WitnessHealth, Replayed | None]:
         await desk.client.signed_networks()
         head, chain = await desk.client.head(), await desk.chain()
-        hosts = await host_rows(desk.client, desk.home.client_config().ledger_access)
+        hosts = await hosts_state(desk.client)
         params, kept = await desk.params(), await desk.client.kept()
         witnesses = await read_witness_health(desk.client, params, head.epoch)
         return head, chain, desk.client.upgrade, kept, hosts, params, witnesses, await _replay(desk) if where else None
 
     head, chain, upgrade, kept, hosts, params, witnesses, found = with_ledger(session, work)
     held = {} if found is None else {"held": found.held, "owed": found.owed, "holds": not found.problems}
-    lines = [describe(head, chain, upgrade, witnesses), "", host_table(hosts)] + (
-        [] if found is None else ["", held_table(found)]
-    )
+    lines = [describe(head, chain, upgrade, witnesses), "", hosts.text()] + ([] if found is None else ["", held_table(found)])
     held |= {"first_height": kept.first_height, "checkpoints": [offer.height for offer in kept.checkpoints]}
     alarm = witnesses.alarm(params)
     lines += [] if alarm is None else ["", f"ALARM: {alarm.found}", f"next: {alarm.todo}"]
-    session.result({**status_document(head, chain, upgrade), **held, "hosts": hosts, "witnesses": witnesses}, "\n".join(lines))
-    require_no_fork(hosts)
+    session.result(
+        {
+            **status_document(head, chain, upgrade),
+            **held,
+            "hosts": hosts.hosts,
+            "may_fail": hosts.may_fail,
+            "witnesses": witnesses,
+        },
+        "\n".join(lines),
+    )
+    require_no_fork(hosts.hosts)
     if kept.first_height > 1:
         session.say(
             f"the host keeps blocks from {kept.first_height:,} on; to preserve history, run regularly: dds ledger archive FILE"

@@ -58,7 +58,7 @@ async def copy_of_file(desk: LedgerSession, path: Path) -> Copy:
     from dds.wire.ledger_checkpoint import HEAD_PART, INDEX_PART
 
     file = CheckpointFile(path)
-    genesis, head = believed(file, desk.client.signers)
+    genesis, head = believed(file, desk.client.past_signers)
     desk.client.past_head(file.part(HEAD_PART))
     first = (await desk.client.kept()).first_height
     if head.height + 1 < first:
@@ -87,15 +87,15 @@ async def blocks_to(desk: LedgerSession, height: int, first_height: int = 1) -> 
 
 
 @contextmanager
-def block_progress(session: Session, height: int) -> Iterator[Callable[[int], None]]:
+def block_progress(session: Session, height: int | None) -> Iterator[Callable[[int], None]]:
     """Show the number of blocks done, on one terminal line."""
     if session.json or not sys.stderr.isatty():
         yield lambda _done: None
         return
 
     def report(done: int) -> None:
-        if done % 50 == 0 or done == height:
-            print(f"\r\033[Kblock {done:,} of {height:,}", end="", file=sys.stderr, flush=True)
+        if height is None or done % 50 == 0 or done == height:
+            print(f"\r\033[Kblock {done:,}" + (f" of {height:,}" if height else ""), end="", file=sys.stderr, flush=True)
 
     try:
         yield report

@@ -122,10 +122,12 @@ def run(
     day = [] if today is None else ["--today", _day(today)]
     made = ledger_host_home(session)
     made.config()  # fail with a hint before the daemon replaces this process
-    if not (made.genesis_file.exists() or made.store_file.exists()):
-        hint = "after 'dds ledger prepare', run 'dds ledger join TICKET'; to start from a backup, run 'dds ledger restore FILE'"
-        raise ConfigError(f"{made.genesis_file} is missing", hint=hint)
-    session.say(f"starting the ledger of {made.genesis().network}; log: {made.log_file}")
+    from dds.ledger_host.roster import home_config, no_genesis
+
+    home = None if made.genesis_file.exists() or made.store_file.exists() else home_config(made)
+    if not (home or made.genesis_file.exists() or made.store_file.exists()):
+        raise no_genesis(made)
+    session.say(f"starting the ledger of {(home or made.genesis()).network}; log: {made.log_file}")
     sys.stdout.flush()
     command = python_command(DAEMON, "--home", str(made.root), *day)
     os.execv(command[0], command)  # noqa: S606 - our own program

@@ -1,21 +1,24 @@
-"""The state of each ledger host, for `dds ledger status` and `dds doctor`."""
+"""The state of each ledger host, for `dds ledger status`, `dds ledger hosts` and `dds doctor`."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Final
 
 from dds.apps.cli.common.checks import Check
 from dds.apps.cli.common.ledger_text import table
 from dds.apps.cli.common.session import printable, run_async
-from dds.primitives.errors import DDSError
+from dds.primitives.errors import DDSError, RemoteError
 
 if TYPE_CHECKING:
     from dds.ledger_client.client import LedgerClient
     from dds.storage.homes.addresses import LedgerAccess
     from dds.storage.homes.home import ClientConfig, NodeConfig
+
+EXPELLED: Final = "it signed two blocks at one height, and no longer votes"
+DOWN_HINT: Final = "run 'dds service start' on those machines; if they are gone for good, see 'dds ledger appoint --help'"
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,21 +27,82 @@ class HostRow:
     state: str
     height: int | None
     problem: str
+    has_replica: bool | None = None  # on NATS: whether its server has the whole log
+
+    @property
+    def head_seen(self) -> bool:
+        return self.height is not None
 
 
-async def host_rows(client: LedgerClient, access: LedgerAccess) -> list[HostRow]:
+@dataclass(frozen=True, slots=True)
+class HostsState:
+    engine: str  # empty if it is not known
+    generation: int
+    hosts: list[HostRow]
+    may_fail: int  # further hosts; negative if the ledger cannot make blocks
+
+    def document(self) -> dict[str, object]:
+        return {"engine": self.engine, "generation": self.generation, "hosts": self.hosts, "may_fail": self.may_fail}
+
+    def text(self) -> str:
+        more = {0: "no further host may fail", 1: "one more host may fail"}.get(
+            self.may_fail, f"{self.may_fail} more hosts may fail"
+        )
+        if self.may_fail < 0:
+            more = f"too few hosts are running: the ledger takes no transactions\nnext: {DOWN_HINT}"
+        elif len(self.hosts) == 1:
+            more = "the ledger stops if this host fails; to add hosts, see 'dds ledger propose --help'"
+        return f"{host_table(self.hosts)}\n{more}"
+
+
+async def hosts_state(client: LedgerClient) -> HostsState:
+    """Ask every present host."""
+    from dds.ledger.host_records import Hosting, quorum_of
+    from dds.ledger.records import HOSTING
+    from dds.ledger_client.survey import host_info
+    from dds.primitives.ids import id_text
+    from dds.runtime.tasks import gather_all
+
+    follower, hosting, engine = client.follower, Hosting(), ""
+    assert follower is not None
+    rows = await host_rows(client)
+    if any(row.head_seen for row in rows):
+        with suppress(RemoteError):
+            hosting, engine = await client.find(HOSTING) or Hosting(), (await client.newest_head()).engine
+    if hosting.present not in (None, *(each.hosts for each in follower.changes)) and await follower.look():
+        rows = await host_rows(client)
+    last = follower.changes[-1].hosts if follower.changes else None
+    engine, expelled = last.engine if last else engine, tuple(map(id_text, hosting.expelled))
+    rows = [replace(row, state="expelled", problem=EXPELLED) if row.address.startswith(expelled) else row for row in rows]
+    working = [row for row in rows if row.state == "ok"]
+    may_fail = len(working) - quorum_of(engine, sum(row.state != "expelled" for row in rows))
+    infos = await gather_all([host_info(row.address, client.network) for row in working if engine == "nats"])
+    if info := next((each for each in infos if each is not None and each.may_fail is not None), None):
+        holders = tuple(map(id_text, info.replicas))
+        rows = [replace(row, has_replica=row.address.startswith(holders)) for row in rows]
+        may_fail = min(may_fail, info.may_fail or 0)
+    return HostsState(engine, last.generation if last else 0, rows, may_fail)
+
+
+async def host_rows(client: LedgerClient, access: LedgerAccess | None = None) -> list[HostRow]:
+    """`access` gives the addresses for a client that does not follow its hosts."""
     from dds.storage.homes.addresses import parse_node_address
 
-    addresses = {parse_node_address(address)[0]: address for address in reversed(access.hosts)}
+    hosts = client.follower.hosts if client.follower is not None else access.hosts if access else ()
+    addresses = {parse_node_address(address)[0]: address for address in reversed(hosts)}
     return [
         HostRow(addresses[each.host], each.state, each.head.height if each.head else None, each.problem)
         for each in await client.survey.run()
+        if each.host in addresses
     ]
 
 
 def host_table(rows: Sequence[HostRow]) -> str:
     cells = [(row.address, "" if row.height is None else f"{row.height:,}", _state(row)) for row in rows]
-    return table(("host", "height", "state"), cells, right=(1,))
+    if all(row.has_replica is None for row in rows):
+        return table(("host", "height", "state"), cells, right=(1,))
+    marked = [(*cell[:2], "yes" if row.has_replica else "no", cell[2]) for cell, row in zip(cells, rows, strict=True)]
+    return table(("host", "height", "replica", "state"), marked, right=(1,))
 
 
 def _state(row: HostRow) -> str:
@@ -57,10 +121,12 @@ def check_ledger_hosts(config: ClientConfig | NodeConfig) -> Check:
 
     async def survey() -> list[HostRow]:
         async with open_ledger(config.ledger_access, network=config.network) as client:
+            assert client.follower is not None
+            await client.follower.look()
             if config.ledger_hosts and not config.ledger_genesis:
                 with suppress(DDSError):  # the rows say why
                     await client.head()  # pins the genesis that the other hosts are held to
-            return await host_rows(client, config.ledger_access)
+            return await host_rows(client)
 
     return graded(run_async(survey()))
 
@@ -73,5 +139,6 @@ def graded(rows: Sequence[HostRow]) -> Check:
     if not bad:
         return Check("hosts", "ok", found, detail=rows)
     is_failed = len(bad) == len(rows) or any(row.state == "forked" for row in bad)
-    todo = "run 'dds service start' on those machines, or correct ledger and ledger_hosts in the configuration"
+    way_out = "appoint" if len(bad) == len(rows) else "propose"
+    todo = f"run 'dds service start' on those machines; to replace one that is gone for good, see 'dds ledger {way_out} --help'"
     return Check("hosts", "fail" if is_failed else "warn", found, todo, rows)

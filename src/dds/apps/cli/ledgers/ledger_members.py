@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
@@ -30,19 +30,32 @@ def prepare(
     port: Annotated[
         int, typer.Option(min=0, max=65_534, help="TCP port; the next port is also used. 0 takes the port of --advertise.")
     ] = 0,
+    engine: Annotated[
+        Literal["nats", "abci"] | None, typer.Option(help="Find the engine's program now, and remember its path for a service.")
+    ] = None,
 ) -> None:
-    """Prepare this machine to host a replicated ledger.
+    """Prepare this machine to host a ledger.
 
-    Creates its host key and prints the address to pass as --peer.
+    Creates its host key, and prints the address for 'dds ledger propose --add' or 'dds ledger init --peer'.
     """
     from dds.ledger_host.endpoint import choose_endpoint
+    from dds.ledger_host.engines import program_of
+    from dds.ledger_host.roster import home_config
     from dds.storage.ledger_state.ledger_home import LedgerConfig
 
     endpoint, files = choose_endpoint(host, port, advertise), _files(session.open_home(create=True))
     address = _new_address(files, endpoint.advertised)
     config = files.config() if files.config_file.exists() else LedgerConfig()
+    if engine is not None:
+        config = replace(config, engine=engine, program=str(program_of(replace(config, engine=engine, program=""))))
     files.write_config(replace(config, host=endpoint.host, port=endpoint.port))
     session.result({"ledger": address, "home": str(files.root)}, address)
+    if home_config(files) is not None:
+        session.say(
+            f"open TCP ports {endpoint.port} and {endpoint.port + 1}, and run: {command_hint('service start', session)}"
+        )
+        session.say(f"then an operator proposes this host with: dds ledger propose --add {address}")
+        return
     session.say(
         "pass this as --peer to 'dds ledger init' or 'dds ledger invite'; then run on this machine: dds ledger join TICKET"
     )
@@ -58,7 +71,7 @@ def join(
     from dds.ledger_host.cluster.membership import parse_ticket
 
     parsed, home = parse_ticket(ticket), session.open_home()
-    files = _files(home)
+    files = _founders_files(home)
     if not (files.config_file.exists() and files.key_file.exists()):
         raise ConfigError(f"{home.root} has no ledger host", hint="first run: dds ledger prepare --advertise HOST:PORT")
     _join(session, home, files.config(), parsed, shown="ledger")
@@ -75,7 +88,7 @@ def invite(
     from dds.ledger_host.cluster.setup import make_ticket
 
     home = session.open_home()
-    files = _files(home)
+    files = _founders_files(home)
     if not (files.genesis_file.exists() and files.config().members):
         raise ConfigError(f"{home.root} hosts no replicated ledger", hint="to invite users and nodes: dds network invite")
     config = files.config()
@@ -99,9 +112,27 @@ def _files(home: Home) -> LedgerHome:
     return LedgerHome(home.root / "ledger")
 
 
+def _founders_files(home: Home) -> LedgerHome:
+    """
+    Raises:
+        ConfigError: the hosts have changed by a vote, so that tickets no longer apply.
+    """
+    from dds.storage.homes.known_hosts import load_known_hosts
+
+    files = _files(home)
+    if (
+        home.config_file.exists()
+        and load_known_hosts(replace(home.client_config().ledger_access, directory=files.root)).changes
+    ):
+        raise ConfigError(
+            "the operators choose this ledger's hosts, and tickets no longer apply", hint="see: dds ledger propose --help"
+        )
+    return files
+
+
 def _new_address(files: LedgerHome, advertised: str) -> str:
     """Keep an existing key: it may come from a backup."""
-    from dds.ledger_host.cluster.membership import Member
+    from dds.ledger_host.members import Member
     from dds.storage.homes.home import private_directory
     from dds.storage.homes.keyfile import load_or_create_key
 

@@ -35,9 +35,9 @@ def checkpoint(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="File to write.")],
     force: Annotated[bool, typer.Option("--force", "-f", help="Overwrite FILE if it exists.")] = False,
 ) -> None:
-    """Save the ledger's newest checkpoint to a file.
+    """Save the ledger's present state to a file.
 
-    A checkpoint holds the ledger's complete state. Run the command again to resume an interrupted download.
+    Run the command again to resume an interrupted download.
     """
     if file.exists() and not force:
         raise InputError(f"{file} already exists", hint="choose another path, or replace it with --force")
@@ -46,6 +46,7 @@ def checkpoint(
         from dds.ledger_client.checkpoints import fetch
 
         newest = await desk.client.head()
+        await desk.client.take_checkpoint()
         with part_progress(session) as report:
             return await fetch(desk.client, file, report), newest
 
@@ -68,7 +69,7 @@ def checkpoint(
     )
     if behind:
         age = duration_text(newest.time_ms - head.time_ms)
-        session.say(f"the last {age}, up to block {newest.height:,}, are not included: the host has no newer checkpoint yet")
+        session.say(f"the last {age}, up to block {newest.height:,}, are not included; run the command again for those")
 
 
 def restore(
@@ -157,10 +158,11 @@ def _known_hosts(home: Home, made: LedgerHome) -> set[bytes]:
         InputError: it knows none.
     """
     from dds.storage.homes.keyfile import load_key
+    from dds.storage.homes.known_hosts import all_signers
 
     known: set[bytes] = set()
     if home.config_file.exists():
-        known |= home.client_config().ledger_access.signers
+        known |= all_signers(home.client_config().ledger_access)
     if made.key_file.exists():
         known.add(load_key(made.key_file).public)
     if made.config_file.exists():

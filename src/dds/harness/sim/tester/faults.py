@@ -39,7 +39,7 @@ class Faults:
         self.out: set[Host] = set()  # temporarily down
         self.damaged: set[Host] = set()  # permanently damaged
         self.ever_struck: dict[Host, float] = {}  # since when
-        self.is_ledger_restored = False
+        self.rollbacks = 0  # restores of the ledger, and appointments of a host
         self.disturbances = 0  # faults that affect more than a few nodes
 
     @property
@@ -73,6 +73,9 @@ class Faults:
         self.out.update(hosts)
         self._blame(hosts)
         self.later(back)
+
+    def blame_all(self) -> None:
+        self._blame(self._world.nodes)
 
     def _blame(self, hosts: list[Host]) -> None:
         for host in hosts:
@@ -133,29 +136,34 @@ class Faults:
     async def ledger_restored(self) -> None:
         """Back up the ledger now and restore it later, once per run. Everybody then follows the recovery guide."""
         world = self._world
-        snapshot, nodes = world.snapshot(world.ledger), len(world.nodes)
+        ledger, snapshot, nodes = world.ledger, world.snapshot(world.ledger), len(world.nodes)
         self._note("the ledger is backed up")
 
         async def restore() -> None:
             await world.drain()
             await self.end()
             self._note("the ledger is restored from its backup")
-            self._blame(world.nodes)
-            world.restore(world.ledger, snapshot)
-            self.is_ledger_restored = True
+            self.blame_all()
+            world.restore(ledger, snapshot)
+            self.rollbacks += 1
             await world.leap(HOUR_S)
-            await world.start(world.ledger).started()
-            await world.leap(ROLLBACK_NOTICED_S)
-            await asyncio.sleep(ROLLBACK_REPORTED_S)
-            for host in world.nodes[nodes:]:
-                await world.pay(id_text(host.home.identity().public))
-                await world.dds(host, "node join", "--yes")
-            for user in self._users.all:
-                user.promises.forget_dates(world.now_ms())
-                for home in user.homes:
-                    await world.dds(home, "recover", "--yes")
+            await world.start(ledger).started()
+            await self.recover(nodes)
 
         self.later(restore)
+
+    async def recover(self, known_nodes: int) -> None:
+        """Follow the recovery guide. The ledger may have lost the nodes after the first `known_nodes`."""
+        world = self._world
+        await world.leap(ROLLBACK_NOTICED_S)
+        await asyncio.sleep(ROLLBACK_REPORTED_S)
+        for host in world.nodes[known_nodes:]:
+            await world.pay(id_text(host.home.identity().public))
+            await world.dds(host, "node join", "--yes")
+        for user in self._users.all:
+            user.promises.forget_dates(world.now_ms())
+            for home in user.homes:
+                await world.dds(home, "recover", "--yes")
 
     async def home_offline(self) -> None:
         machine = self._users.pick()[1].machine

@@ -31,7 +31,7 @@ class Invariants:
     def __init__(self, world: World, faults: Faults) -> None:
         self._world, self._faults = world, faults
         self._replica: Replica
-        self._seen, self._is_restored = 0, False
+        self._seen = self._rollbacks = 0
         self._forfeits = Counter[tuple[bytes, int]]()  # unspent forfeits, by segment and index
         self._failed: dict[tuple[bytes, int], int] = {}  # the node that forfeited it
         self._leaving: set[int] = set()
@@ -54,8 +54,10 @@ class Invariants:
 
     def _block(self, replica: Replica, outcomes: Sequence[Outcome]) -> None:
         self._replica = replica
-        if self._faults.is_ledger_restored and not self._is_restored:  # its events are counted again
-            self._is_restored, self._seen, self._forfeits, self._leaving = True, 0, Counter(), set()
+        if any(replica.store.path.parent == each.ledger_dir for each in self._world.former_ledgers):
+            raise Violation("a host that was replaced has made a block")
+        if self._rollbacks != self._faults.rollbacks:  # its events are counted again
+            self._rollbacks, self._seen, self._forfeits, self._leaving = self._faults.rollbacks, 0, Counter(), set()
         if failed := next((each for each in outcomes if each.code == "internal"), None):
             raise Violation(f"the ledger: {failed.message}")
         for stored in replica.events(after=self._seen, limit=EVENTS_AT_ONCE):

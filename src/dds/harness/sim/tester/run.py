@@ -23,6 +23,7 @@ from dds.harness.sim.tester.crowds import Crowds
 from dds.harness.sim.tester.expiry import Expiry
 from dds.harness.sim.tester.faults import Faults
 from dds.harness.sim.tester.history import History
+from dds.harness.sim.tester.hosts import HostChanges
 from dds.harness.sim.tester.invariants import Invariants
 from dds.harness.sim.tester.objects import Objects
 from dds.harness.sim.tester.quotes import Quotes
@@ -46,7 +47,7 @@ Step = Callable[[], Coroutine[Any, Any, None]]
 FEATURES: Final = ("objects", "posts", "sites", "bucket", "daemon", "uploads")
 FAULTS: Final = (
     "outages", "links", "bad-nodes", "node-disks", "departures", "homes", "reverts", "growth", "money", "time",
-    "ledger-restore", "expiry", "crowds", "subnets",
+    "ledger-restore", "expiry", "crowds", "subnets", "hosts",
 )  # fmt: skip
 NODES: Final = {3: 30, 4: 30, 5: 12, 6: 8, 8: 12, 11: 4, 17: 3, 34: 1, 26: 1, 38: 1}  # initial network size -> its weight
 DISTANCES_S: Final = (0.001, 0.02, 0.1, 0.25)  # between regions, one way
@@ -144,7 +145,7 @@ class Run:
         if self._faults.damaged and len(world.nodes) <= AUDITED_DAY_NODES_MAX and random.random() < AUDITED_DAY_CHANCE:
             await self._changes.audited_day()
         # A recovery leaves out nodes that are exiting, or that never saw the lost blocks.
-        self._reading.is_all_sound = not self._faults.damaged and not (self._faults.is_ledger_restored and self._is_mixed)
+        self._reading.is_all_sound = not self._faults.damaged and not (self._faults.rollbacks and self._is_mixed)
         for user in users.all:
             await self._reading.check(user, must_succeed=True)
         invariants.check_sums()
@@ -212,6 +213,7 @@ class Run:
         has_bucket = "bucket" in features
         growth = partial(self._growth, objects, buckets if has_bucket else None)
         crowd = Crowds(self._users, objects, faults, changes).gather
+        hosts = HostChanges(self._users, faults, objects.put)
         rack = Subnets(self._users, faults).crowd
         by_kind: dict[str, Sequence[Step]] = {
             "outages": (faults.outage, self._outage_and_reading),
@@ -227,6 +229,7 @@ class Run:
             "ledger-restore": (faults.ledger_restored,),
             "expiry": (),
             "crowds": (crowd,),
+            "hosts": (hosts.vote, hosts.appointment),
             "subnets": (rack,),
         }
         kinds = self._options.faults or random.sample(FAULTS, random.choice((1, 2, 2, 3)))
@@ -249,7 +252,7 @@ class Run:
             changes.prices,
             faults.ledger_restored,
         )
-        stories = changes.grow_unattended, crowd, rack
+        stories = changes.grow_unattended, crowd, rack, hosts.vote, hosts.appointment
         self._alone, self._once = (*self._alone, *stories), (*self._once, *stories)
         weights = [each for table in (upkeep, *(by_feature[name] for name in features)) for each in table.items()]
         self._world.history.note(f"features: {', '.join(features)}; faults: {', '.join(kinds)}")

@@ -122,6 +122,7 @@ class Host:
 
     machine: Machine
     daemon: Program | None = None
+    ledger_dir: Path | None = None  # if its daemon is a ledger host
     disk: object = field(default_factory=object)  # an identity that changes whenever the disk is restored
 
     @property
@@ -143,6 +144,8 @@ class World:
         self.root, self.network, self.history, self.random = root, network, history, random
         self.scheduler, self.kernel = network.scheduler, network.kernel
         self.ledger = self.new_host("ledger")
+        self.ledger.ledger_dir = self.ledger.machine.disk
+        self.former_ledgers: list[Host] = []
         self.founder = self.new_host("founder")  # has the supply, and the keys of the first operators
         self.nodes: list[Host] = []  # in the order of their creation
         self.founding_nodes = 0
@@ -241,11 +244,9 @@ class World:
     def start(self, host: Host) -> Program:
         """Start the host's daemon, unless it is running."""
         if host.daemon is None or not host.daemon.is_alive:
-            if host is self.ledger:
+            if (root := host.ledger_dir) is not None:
                 today = datetime.fromtimestamp(self.now_ms() / 1000, UTC).date()
-                host.daemon = self.spawn(
-                    host, host.name, lambda ready: ledger_daemon.serve(host.machine.disk, ready, today=today)
-                )
+                host.daemon = self.spawn(host, host.name, lambda ready: ledger_daemon.serve(root, ready, today=today))
             else:
                 host.daemon = self.spawn(host, host.name, lambda ready: node_daemon.serve(host.home.node.root, ready))
         return host.daemon

@@ -1,0 +1,8 @@
+"""A network founded on one host moves to 4 hosts on CometBFT, and then every one of them is replaced."""
+
+from lab.network import Lab
+from lab.succession import founders_replaced
+
+
+def run(lab: Lab) -> None:
+    founders_replaced(lab, "abci", 4)

@@ -1,0 +1,278 @@
+"""`dds ledger hosts`, `propose` and `vote`: the operators choose the ledger's hosts.
+
+Source: docs/manual/hosts.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Annotated, Final, Literal
+
+import typer
+
+from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, told, with_ledger
+from dds.apps.cli.common.session import Session, command_hint, printable
+from dds.apps.cli.ledgers.ledger_hosts import HostsState, hosts_state
+from dds.primitives.errors import InputError, NotFoundError, RemoteError, UnavailableError
+from dds.primitives.ids import id_text
+
+if TYPE_CHECKING:
+    from dds.ledger.host_records import Proposal, Voters
+    from dds.wire.ledger import HostChange, HostEntry, HostSet
+
+SHORT_CHARS: Final = 8  # of a proposal's or a host's identifier
+PREFIX_CHARS_MIN: Final = 4
+NODE_PORT: Final = 4001  # a node's default, and the port after that of the ledger of 'dds network create'
+
+
+@dataclass(frozen=True, slots=True)
+class ProposalRow:
+    proposal: str
+    engine: str
+    add: list[str]
+    remove: list[str]
+    bond: int  # base units that have voted for it
+    total_bond: int
+    stage: Literal["voting", "approved", "decided"]
+    waiting_for: dict[str, str]  # hosts that are not ready, by address, each with the reason if it gives one
+
+    def text(self) -> str:
+        stage = {"voting": "two thirds are needed", "approved": "approved", "decided": "decided, and taking effect"}[self.stage]
+        lines = [f"proposal {self.proposal[:SHORT_CHARS]} on {self.engine}: {bond_share(self.bond, self.total_bond)}; {stage}"]
+        lines += [f"  add     {address}" for address in self.add] + [f"  remove  {address}" for address in self.remove]
+        lines += [f"  waiting for {at.partition('@')[2]}: {printable(why)}" for at, why in self.waiting_for.items()]
+        return "\n".join(lines)
+
+
+def bond_share(bond: int, total: int) -> str:
+    return f"{100 * bond // max(1, total)} % of the bond"
+
+
+def hosts(session: Session) -> None:
+    """Show the ledger's hosts, how many may fail, and proposed changes."""
+
+    async def work(desk: LedgerSession) -> tuple[HostsState, list[ProposalRow]]:
+        assert desk.client.follower is not None
+        await desk.client.follower.look()
+        found, rows = await hosts_state(desk.client), list[ProposalRow]()
+        with suppress(RemoteError):  # the table says why
+            if any(row.head_seen for row in found.hosts):
+                proposals, voters = await _ballot(desk)
+                rows = [await _row(desk, each, voters) for each in proposals]
+        return found, rows
+
+    found, proposals = with_ledger(session, work)
+    session.result(
+        {**found.document(), "proposals": proposals}, "\n\n".join([found.text(), *(each.text() for each in proposals)])
+    )
+    for each in proposals:
+        if each.stage == "voting":
+            session.say(f"operators agree with: {command_hint(f'ledger vote {each.proposal[:SHORT_CHARS]}', session)}")
+
+
+def propose(
+    session: Session,
+    add: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="NODEID@host:port",
+            help="A new host, as printed by 'dds ledger prepare', or the new address of a present one. Repeatable.",
+        ),
+    ] = None,
+    remove: Annotated[
+        list[str] | None, typer.Option(metavar="HOST", help="A host to remove: its NodeID, or its address. Repeatable.")
+    ] = None,
+    engine: Annotated[
+        Literal["nats", "abci"] | None,
+        typer.Option(help="Move a ledger with one host to NATS (three or more hosts) or CometBFT (four or more)."),
+    ] = None,
+    wallet: WalletOption = None,
+) -> None:
+    """Propose to add, remove or replace ledger hosts, and vote for that.
+
+    The change takes effect when operators with two thirds of the bond have voted for it and the new hosts are running.
+    """
+    if not (add or remove):
+        raise InputError("no change was given", hint="pass --add, --remove, or both to replace a host")
+
+    async def work(desk: LedgerSession) -> None:
+        from dds.ledger.host_records import digest_of
+        from dds.wire.ledger import HostChange, ProposeHosts
+
+        before, expelled = await _present(desk)
+        proposed = _changed(before, add or (), remove or (), engine, expelled)
+        done = await desk.send(ProposeHosts(proposed, None if before.hosts.generation else before.hosts))
+        identifier = id_text(digest_of(HostChange(proposed)))
+        told(session, done, identifier[:SHORT_CHARS], proposal=identifier)
+        await _tell_progress(desk, identifier)
+
+    with_ledger(session, work, wallet=wallet)
+
+
+def vote(
+    session: Session,
+    proposal: Annotated[str | None, typer.Argument(metavar="PROPOSAL", help="As shown by 'dds ledger hosts'.")] = None,
+    withdraw: Annotated[bool, typer.Option("--withdraw", help="Take your vote back.")] = False,
+    wallet: WalletOption = None,
+) -> None:
+    """Vote for a change of the ledger's hosts, with your bond.
+
+    Each operator has one vote, so this replaces an earlier one.
+    """
+    if withdraw == (proposal is not None):
+        raise InputError(
+            "name one proposal, or pass --withdraw", hint=f"list them with: {command_hint('ledger hosts', session)}"
+        )
+
+    async def work(desk: LedgerSession) -> None:
+        from dds.wire.ledger import VoteHosts
+
+        if proposal is None:
+            told(session, await desk.send(VoteHosts(b"")), "your vote is withdrawn", proposal=None)
+            return
+        wanted = proposal.strip().lower()
+        found = [each.identifier for each in (await _ballot(desk))[0] if id_text(each.identifier).startswith(wanted)]
+        if len(found) != 1 or len(wanted) < SHORT_CHARS:
+            hint = f"it may have taken effect already; see: {command_hint('ledger hosts', session)}"
+            raise NotFoundError(f"{proposal[:64]!r} does not name one open proposal", hint=hint)
+        told(session, await desk.send(VoteHosts(found[0])), f"voted for {wanted[:SHORT_CHARS]}", proposal=id_text(found[0]))
+        await _tell_progress(desk, id_text(found[0]))
+
+    with_ledger(session, work, wallet=wallet)
+
+
+async def _tell_progress(desk: LedgerSession, identifier: str) -> None:
+    session = desk.session
+    with suppress(RemoteError):  # the ledger may be moving already
+        proposals, voters = await _ballot(desk)
+        for each in [each for each in proposals if id_text(each.identifier) == identifier]:
+            row = await _row(desk, each, voters)
+            for line in row.text().splitlines():
+                session.say(line)
+            if row.stage == "voting":
+                session.say(f"other operators agree with: dds ledger vote {identifier[:SHORT_CHARS]}")
+                return
+    session.say(f"keep the present hosts running until the change shows in: {command_hint('ledger hosts', session)}")
+
+
+async def _ballot(desk: LedgerSession) -> tuple[list[Proposal], Voters]:
+    from dds.ledger.host_records import Ballot, Voters
+    from dds.ledger.records import BALLOT, CHAIN, VOTERS
+
+    chain, ballot, voters = await desk.client.find_many([(CHAIN, b""), (BALLOT, b""), (VOTERS, b"")])
+    return (ballot or Ballot()).open_in(chain.epoch), voters or Voters()
+
+
+async def _row(desk: LedgerSession, proposal: Proposal, voters: Voters) -> ProposalRow:
+    from dds.ledger_client.survey import host_info
+    from dds.runtime.tasks import gather_all
+    from dds.storage.homes.known_hosts import addresses_of
+
+    is_approved = voters.are_majority(proposal.votes)
+    old, new = addresses_of(proposal.before), addresses_of(proposal.hosts)
+    late = [
+        at for at, each in zip(new, proposal.hosts.hosts, strict=True) if each.key in proposal.newcomers - set(proposal.ready)
+    ]
+    waiting = {}
+    for address, info in zip(late, await gather_all([host_info(at, desk.client.network) for at in late]), strict=True):
+        if info is None:
+            waiting[address] = "it does not answer; run 'dds service start' on that machine, and open its port"
+        elif is_approved:
+            waiting[address] = info.problem or "it is getting ready"
+    return ProposalRow(
+        id_text(proposal.identifier),
+        proposal.hosts.engine,
+        [each for each in new if each not in old],
+        [at for at, each in zip(old, proposal.before.hosts, strict=True) if each.key not in proposal.hosts.keys],
+        voters.bond_of(proposal.votes),
+        voters.total,
+        "decided" if proposal.is_decided else "approved" if is_approved else "voting",
+        waiting,
+    )
+
+
+async def _present(desk: LedgerSession) -> tuple[HostChange, Sequence[bytes]]:
+    """The last change, or the founders as they describe themselves; and the expelled hosts."""
+    from collections import Counter
+
+    from dds.ledger.host_records import Hosting
+    from dds.ledger.records import HOST_CHANGES, HOSTING, UPGRADE, Upgrade, number_key
+    from dds.ledger.versions import Rules
+    from dds.ledger_client.survey import host_info
+    from dds.runtime.tasks import gather_all
+    from dds.wire.ledger import HostChange, HostSet
+
+    client = desk.client
+    found, upgrade = await client.find_many([(HOSTING, b""), (UPGRADE, b"")])
+    if (upgrade or Upgrade()).version < Rules.V8:
+        hint = "upgrade dds on all nodes and hosts; 'dds ledger status' then shows when rules 8 take effect"
+        raise UnavailableError("hosts can be changed by a vote only from ledger rules 8 on", hint=hint)
+    hosting = found or Hosting()
+    if hosting.present is not None and (last := await client.find(HOST_CHANGES, number_key(hosting.present.generation))):
+        return last, hosting.expelled
+    assert client.follower is not None
+    head, addresses = await client.head(), client.follower.hosts
+    if head.engine == "embedded":
+        own = next(at for at in addresses if at.startswith(id_text(client.host)))
+        return HostChange(HostSet(head.genesis_hash, 0, 0, b"", "embedded", (_entry(own),))), ()
+    described = Counter(info.hosts for info in await gather_all([host_info(at, client.network) for at in addresses]) if info)
+    founders = next((each for each, _ in described.most_common() if each is not None), None)
+    if founders is None:
+        hint = "add and remove servers with the engine's own tools, or see 'dds ledger appoint --help'"
+        raise UnavailableError("these hosts use a NATS cluster or CometBFT nodes that dds does not manage", hint=hint)
+    return HostChange(founders), hosting.expelled
+
+
+def _changed(
+    before: HostChange, add: Sequence[str], remove: Sequence[str], engine: str | None, expelled: Sequence[bytes]
+) -> HostSet:
+    """
+    Raises:
+        InputError: these hosts cannot follow.
+    """
+    from msgspec.structs import replace
+
+    from dds.ledger.host_records import digest_of, problem_after
+    from dds.ledger_host.roster import member_of
+    from dds.wire.ledger import HOSTS_MAX
+
+    old = before.hosts
+    gone = {_host_named(old, text).key for text in remove}.union(expelled)
+    entries = {each.key: each for each in old.hosts if each.key not in gone} | {each.key: each for each in map(_entry, add)}
+    if not 0 < len(entries) <= HOSTS_MAX:
+        raise InputError(
+            f"a ledger has 1 to {HOSTS_MAX} hosts, not {len(entries)}", hint="pass --add as well, to replace a host"
+        )
+    listed = tuple(entries[key] for key in sorted(entries))
+    hosts = replace(old, generation=old.generation + 1, previous=digest_of(before), engine=engine or old.engine, hosts=listed)
+    if problem := problem_after(before, hosts, is_appointment=False):
+        hint = "pass --engine nats or --engine abci, or --remove the present host" if hosts.engine == "embedded" else None
+        raise InputError(problem, hint=hint or "see the present hosts with: dds ledger hosts")
+    if len({member_of(each).is_loopback for each in listed}) > 1:
+        raise InputError("other machines cannot reach a host on loopback", hint="pass its public address with --add")
+    return hosts
+
+
+def _entry(address: str) -> HostEntry:
+    from dataclasses import replace
+
+    from dds.ledger_host.members import Member
+    from dds.ledger_host.roster import entry_of
+
+    member = Member.parse(address.strip())
+    return entry_of(replace(member, other_port=NODE_PORT + 1) if member.replication_port == NODE_PORT else member)
+
+
+def _host_named(present: HostSet, text: str) -> HostEntry:
+    name = text.strip().lower().partition("@")[0]
+    found = [
+        each
+        for each in present.hosts
+        if name in (each.address, each.address.rpartition(":")[0])
+        or (len(name) >= PREFIX_CHARS_MIN and id_text(each.key).startswith(name))
+    ]
+    if len(found) != 1:
+        raise InputError(f"{text[:80]!r} does not name one of the present hosts", hint="list them with: dds ledger hosts")
+    return found[0]
