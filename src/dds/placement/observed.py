@@ -1,4 +1,4 @@
-"""Node selection where subnets are observed (rules 8): the limit per subnet is relaxed only if there are too few subnets.
+"""Node selection where subnets are observed (rules 8): the limit per subnet is relaxed last.
 
 selection.py relaxes that limit first, which is right while all labels are equally unproven. Here it would let one rack with
 invented regions take most of a segment. Source: docs/spec/placement.md, "With observed subnets".
@@ -42,12 +42,17 @@ def draw_observed(
         yield from (by_id[each] for each in first)
         yield from _in_seeded_order([by_id[each] for each in by_id.keys() - {*first, *without}], seed)
 
+    def most_of_an_operator(drawn: Draw) -> int:
+        return max(Counter(each.operator for each in (*held, *(by_id[node] for node in drawn.chosen))).values(), default=0)
+
     if len({each.subnet for each in counted}) == 1:  # as on a LAN; the limit would only hinder the search
         found = ignoring_subnets(pool)
     else:
         found = draw(pool, n, rules, seed, spares=spares, held=held, regions=regions)
         if len(list(_within(limit, held, (by_id[each] for each in found.chosen)))) < n:
-            found = ignoring_subnets(list(_within(limit, held, preferring(found.chosen))))
+            spread = ignoring_subnets(list(_within(limit, held, preferring(found.chosen))))
+            # Many subnets are easier to come by than many bonds: spreading must not hand one operator the segment.
+            found = spread if most_of_an_operator(spread) <= max(most_of_an_operator(found), rules.per_region + 1) else found
     holders = [*held, *(by_id[each] for each in found.chosen)]
     fitting = [each.node_id for each in islice(_within(limit, holders, preferring(found.spares, found.chosen)), spares)]
     others = (each.node_id for each in preferring(found.spares, found.chosen) if each.node_id not in fitting)

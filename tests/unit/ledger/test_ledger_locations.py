@@ -66,6 +66,17 @@ def test_16_nodes_on_one_subnet_with_false_labels_get_one_fragment_of_a_segment(
     assert most_in_rack() == 1
 
 
+def test_one_operator_with_many_subnets_does_not_get_a_segment_that_a_lan_of_many_operators_could_hold() -> None:
+    ledger = network(32)
+    lan, scattered = ledger.storing[:16], ledger.storing[16:]
+    for number in scattered:
+        ledger.state.put_node(replace(ledger.node(number), operator=ledger.node(scattered[0]).operator))
+    ledger.state.keep()
+    see(ledger, MAJORITY, dict.fromkeys(lan, "lan") | apart(scattered))
+    draws, theirs = Draws(ledger.state, Wanted("ssn", 1, PRICE_MAX, 1)), {ledger.nodes[number].public for number in scattered}
+    assert max(len(theirs.intersection(draws.draw(16, 6, bytes([seed])).found.chosen)) for seed in range(4)) <= 6
+
+
 def test_a_minority_changes_nothing_and_only_dissent_is_stored() -> None:
     ledger = network()
     see(ledger, MINORITY * 2, {NODE: "lie"})

@@ -100,3 +100,7 @@ def require_spread(state: State, segment: Segment, indices: Collection[int]) -> 
     used, limit = Counter(subnets.values()), subnet_limit(survey_of(state), segment.role, len(subnets))
     is_better = all(subnets[index] != UNOBSERVED and used[subnets[index]] <= limit for index in indices)
     require(is_better, "not-enough-nodes", "too few nodes in other subnets can take these fragments")
+    after = coming_holders(segment)
+    before = after | {index: segment.assignments[index].node for index in indices}
+    was, now = (max(Counter(state.node(number).operator for number in each.values()).values()) for each in (before, after))
+    require(now <= max(was, segment.loss_tolerance), "not-enough-nodes", "one operator would hold too many fragments")

@@ -80,7 +80,8 @@ class Locator(Part):
             vote = LocationVote(own.number, subnet or UNOBSERVED, region or "")
             if is_news(subject.before, vote, subject.standing, record.committee):
                 news.append(Sighting(subject.number, subnet, region))
-            self._schedule.note(subject.number, is_open=subject.before.subnet == UNOBSERVED)
+            is_settled = vote.subnet == subject.before.subnet != UNOBSERVED  # or one failed dial would count for a day
+            self._schedule.note(subject.number, is_open=not is_settled)
         self._reported = {each.node for each in news}
         has_other_database = survey is not None and with_database(survey, own.number, digest, record.committee) != survey
         for at in range(0, max(len(news), has_other_database), SIGHTINGS_MAX):
