@@ -46,6 +46,7 @@ class Blobs:
     ) -> None:
         self._network, self._contents, self._refused, self._own = network, contents, refused, own
         self._verified: dict[bytes, CID] = {}  # oldest first
+        self._digests: dict[CID, bytes] = {}
         self._searches: dict[bytes, asyncio.Task[CID | None]] = {}  # they outlive a request that times out
         self._hashing = asyncio.Semaphore(HASHED_AT_ONCE)
 
@@ -113,7 +114,11 @@ class Blobs:
 
         async def check(_id: CID, value: bytes) -> CID:
             content = cid_from_bytes(value)
-            if await self._hash(content) != digest:
+            if content not in self._digests:  # also of false labels, which would have one large file hashed again and again
+                self._digests[content] = await self._hash(content)
+                if len(self._digests) > VERIFIED_KEPT_MAX:
+                    del self._digests[next(iter(self._digests))]
+            if self._digests[content] != digest:
                 raise IntegrityError("it names a file with another SHA-256")
             self._verified[digest] = content
             if len(self._verified) > VERIFIED_KEPT_MAX:

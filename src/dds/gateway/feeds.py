@@ -80,10 +80,28 @@ class Feeds:
         if record.ends_ms <= self._clock_ms():
             raise Refusal(400, "the record has expired", "sign it with a longer validity")
         with self._writes.one(name, size), as_refusals():
-            await (await self._keeper.writer()).publish(key, record)
-        self._cache.keep(name, record, self._clock_ms())
+            uploads = await self._keeper.writer()
+            uploads.owners.check_access(uploads.policy, name)
+            is_news = await self._is_news(name, record)
+            await uploads.publish(key, record)
+        if is_news:
+            self._cache.keep(name, record, self._clock_ms())
         if name in self._watches:
             self._watches[name].wake()
+
+    async def _is_news(self, name: str, record: Record) -> bool:
+        """Whether it is known to be newer than the network's. Anybody can send a name's old records, a site's too.
+
+        Raises:
+            Refusal: it is older.
+        """
+        try:
+            known = await self._cache.record(name)
+        except DDSError:
+            return False
+        if known is not None and record_rank(known) > record_rank(record):
+            raise Refusal(409, "this name has a newer record", f"use a sequence above {known.sequence}")
+        return known is None or record_rank(known) < record_rank(record)
 
     async def wait(self, name: str, after: int, wait_s: int) -> None:
         """Wait until the name has a record with a sequence above `after`, or for `wait_s`. Raises Refusal if too many wait."""
@@ -118,9 +136,10 @@ class Feeds:
         seen = b""
         try:
             while True:
-                await asyncio.sleep(max(POLL_S, len(self._watches) / POLLS_PER_S_MAX))
-                if not watch.waiters:
-                    return
+                for _ in range(max(1, len(self._watches) // POLLS_PER_S_MAX)):
+                    await asyncio.sleep(POLL_S)
+                    if not watch.waiters:
+                        return
                 with suppress(DDSError):
                     if (record := await self._cache.record(name, is_fresh=True)) is not None and record.raw != seen:
                         seen = record.raw

@@ -28,7 +28,8 @@ from dds.primitives.ipns_names import read_key
 from dds.primitives.money import TOKEN
 from dds.primitives.units import KIB, MIB
 from dds.protocol.uploads import Policy
-from dds.wire.labels import RANK_BYTES, Label, blob_label, labelled_id, name_label
+from dds.wire.ipns import open_record
+from dds.wire.labels import RANK_BYTES, Label, blob_label, labelled_id, name_label, record_id
 from dds.wire.ledger import Transfer
 from tests.e2e.devnet_cli import Program
 from tests.support.ledger.ledger_desk import CREATOR, STRANGER
@@ -162,6 +163,8 @@ async def test_blobs_and_their_owners_outlive_the_gateway_that_took_them(tmp_pat
             names = {row.content: row.name for row in (await second.client.contents(health=False)).contents}
             assert cid_of(photo) in names and parse_cid(json.loads(answers[2].body)["cid"]) not in names
             assert names[cid_of(own)] == "own.txt"
+            await second.client.remove([cid_of(photo)])
+            assert (await second.upload(FIRST, photo)).status == 201 and second.client.catalog.content(cid_of(photo))
             async with gateway(paid, "third", ANYONE):
                 assert (await second.upload(SECOND, page)).status == 503
                 with pytest.raises(UnavailableError, match="taken over"):
@@ -192,6 +195,9 @@ async def test_a_name_follows_its_owners_records_on_every_gateway(tmp_path: Path
             if sequence < 2:
                 await own.client.pack()
         assert await own.publish(FIRST, records[1]) == 409
+        site = [SECOND.record(content, sequence) for sequence, content in enumerate(contents)]
+        await other_publishes(paid, site[1])
+        assert await own.publish(SECOND, site[0]) == 409, "a record that this gateway has never seen is newer"
         assert (await own.get(f"{path}?after=2&wait=0", **RECORD)).body == records[2]
         for value in SECOND.record(contents[0], 7), records[0]:  # forged, and replayed
             await lie(paid, name_label(read_key(FIRST.name) or b""), value)
@@ -202,6 +208,16 @@ async def test_a_name_follows_its_owners_records_on_every_gateway(tmp_path: Path
         await own.client.compact(only_home=True)
         async with gateway(paid, "later") as later:
             assert (await later.get(f"/ipns/{FIRST.name}")).body == b"version 2"
+
+
+async def other_publishes(paid: PaidNetwork, record: bytes) -> None:
+    key = read_key(SECOND.name) or b""
+    await paid.ledger.submit(CREATOR, Transfer(STRANGER.public, TOKEN))
+    home = home_of(paid.directory / "elsewhere", paid.nodes, STRANGER, paid.desk.home.client_config().ledger)
+    async with open_client(home) as client:
+        await client.storing.put_blocks(
+            "record", _Labelled(record_id(key, open_record(key, record)), record), len(record), OPTIONS
+        )
 
 
 async def next_record(at: Gateway, path: str, expected: bytes) -> None:

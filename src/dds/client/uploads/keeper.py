@@ -9,7 +9,7 @@ from typing import Final, NoReturn
 
 from dds.client.session import ClientSession
 from dds.client.uploads.access import Decisions
-from dds.client.uploads.store import Uploads, open_uploads
+from dds.client.uploads.store import RELEASED_MAX, Uploads, open_uploads
 from dds.primitives.errors import DDSError, RemoteError, UnavailableError
 from dds.protocol.buckets.errors import Fenced, Outdated
 from dds.protocol.uploads import Policy
@@ -99,7 +99,8 @@ async def _keep_sweeping(uploads: Uploads) -> NoReturn:
     while True:
         await asyncio.sleep(SWEEP_EVERY_S)
         try:
-            if uploads.needs_sweep:
-                await uploads.sweep()
+            is_behind = uploads.needs_sweep
+            while is_behind:
+                is_behind = await uploads.sweep() >= RELEASED_MAX // 2
         except DDSError as error:
             _log.warning("deleted uploads are still paid for: %s", error.message)

@@ -14,7 +14,7 @@ import asyncio
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Hashable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -113,8 +113,8 @@ class Uploads:
     def _check_growth(self, key: str, size: int) -> None:
         if size > 0:
             self.owners.check_room(self.policy, key, self._reserved[key] + size, self._reserved_bytes + size)
-            if self.store.money_warning:
-                raise GatewayFull("this gateway cannot pay for more uploads", hint="use another gateway, or tell its operator")
+        if self.store.money_warning:  # a record that replaces another is paid for too
+            raise GatewayFull("this gateway cannot pay for more uploads", hint="use another gateway, or tell its operator")
 
     @contextmanager
     def admit(self, key: str, size: int, digest: str = "") -> Iterator[None]:
@@ -139,7 +139,7 @@ class Uploads:
         async with self._storing(received.digest):
             check(content := await _content_of(received))
             blob = self.owners.blob(received.digest)
-            if blob is None or not blob.owners:
+            if blob is None or not blob.owners or not await self._name(content, ""):  # the operator may have removed it
                 await self._put_blob(received, content)
                 blob = Blob(content, received.size, received.type)
             return await self.commit(lambda rows: rows.add(self.policy, key, received.digest, blob))
@@ -244,7 +244,10 @@ class Uploads:
         try:
             contents = await self.commit(lambda rows: [each for each, what in idle.items() if not _is_used(rows, each, what)])
             if contents:
-                await self._remove(contents)
+                async with AsyncExitStack() as stack:  # a large put could reuse a segment whose rent is about to end
+                    for _ in range(LARGE_PUTS_MAX):
+                        await stack.enter_async_context(self._large)
+                    await self._remove(contents)
         finally:
             for each in held:
                 del self._busy[each]
