@@ -31,6 +31,7 @@ _FREE: Final = frozenset(
         *(tx.RequestWithdrawal, tx.Withdraw, tx.RedeemVouchers, tx.ClaimReads, tx.StopReads, tx.RefundReads, tx.SpendEndowment),
         *(tx.WitnessReport, tx.SubmitEvidence, tx.Heartbeat, tx.ReportRefusals, tx.ReportLocations, tx.AcceptRules),
         *(tx.AllowMoves, tx.AllowWidening, tx.BoostSegment, tx.ForbidMoves, tx.VoteMoves, tx.BeginMove, tx.FinishMove),
+        *(tx.ProposeHosts, tx.VoteHosts, tx.HostReady, tx.HandOverHosts, tx.AppointHost, tx.ExpelHost),
     }
 )
 
