@@ -28,6 +28,8 @@ NAMES: Final[dict[str, str]] = {
     "node-registered": "the node was registered",
     "node-retiring": "the node accepts no new data",
     "node-roles": "the node changed its roles",
+    "node-located": "witnesses observed the node in another subnet or region",
+    "database-named": "witnesses agreed on the address database for regions",
     "node-back": "the node accepts assignments again",
     "node-offline": "the node is not selected until it shows that it is running",
     "node-online": "the node is running again",

@@ -33,12 +33,12 @@ class Nobody:
 class FaultyReplica(Replica):
     fault, fault_height = "", 0
 
-    def apply(self, height: int, time_ms: int, txs: Sequence[bytes]) -> BlockResult:
+    def apply(self, height: int, time_ms: int, txs: Sequence[bytes], *, own=()) -> BlockResult:
         if (self.fault, height) == ("diverge", self.fault_height):
             chain = self._state.chain
             self._state.set_chain(treasury=chain.treasury + 1)
             self._state.keep()
-        return super().apply(height, time_ms, txs)
+        return super().apply(height, time_ms, txs, own=own)
 
     def commit(self) -> None:
         record = self._pending and self._pending.record

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from dds.primitives.errors import ConfigError, InputError
 from dds.primitives.ids import id_text
-from dds.storage.disk.config_file import load_config
+from dds.storage.disk.config_file import keys_of, load_config
 from dds.storage.disk.fileops import FileOps, write_atomic
 from dds.storage.homes.home import (
     ClientConfig,
@@ -221,7 +221,7 @@ def test_an_encoding_that_cannot_be_known_is_refused_and_named(tmp_path: Path, r
 @pytest.mark.parametrize("kind", [ClientConfig, NodeConfig, LedgerConfig])
 def test_no_value_is_refused_with_a_regular_expression(tmp_path: Path, kind: type) -> None:
     path, good = tmp_path / "file.toml", {"name": '"a"', "network": '"n"'}
-    names = [field.name for field in dataclasses.fields(kind)]
+    names = [field.name for field in keys_of(kind)]
     for name in names:
         for bad in ('"a b\\u0007"', '["a b\\u0007"]', "-1", "1.5", "1979-05-27"):
             lines = {key: value for key, value in good.items() if key in names} | {name: bad}

@@ -69,7 +69,7 @@ def admit(
     keys: Keys,
     quota: Annotated[str, typer.Option(metavar="SIZE", help="What each may store, in place of --key-quota.")] = "",
 ) -> None:
-    """Let keys upload to a gateway with '--uploads listed', unblock them, or change their quota."""
+    """Admit or unblock keys at a gateway, or change their quota."""
     _decide(session, keys, "admitted", parse_size(quota) if quota else None, deletes=False)
 
 
