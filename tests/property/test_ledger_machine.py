@@ -48,7 +48,7 @@ from tests.support.ledger.ledger_moves import (
 from tests.support.ledger.ledger_moves_locations import LIE
 from tests.support.ledger.ledger_world import EPOCH_MS, World, root_of
 
-SEEDS = (0, 1, 2, 3, 5, 15, 17)  # 5 and 15 recover from a rollback, 15 observes locations, and 17 has anchors
+SEEDS = (0, 1, 2, 3, 5, 11, 15, 17)  # 5 and 15 recover from a rollback, 15 observes locations, and 17 has anchors
 STEPS = 1_200
 seeds = st.integers(0, 2**32 - 1)
 names = st.sampled_from(sorted(MOVES))
