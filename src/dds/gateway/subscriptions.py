@@ -85,7 +85,7 @@ class Subscriptions:
         if (copy := self._copy(source)).exists() and _read(copy) == text:
             return False
         if (ignored := (rules := DenyRules()).add_list(text)) and not rules.count:  # such as an error page
-            raise FormatError("none of its lines is a rule")
+            raise FormatError("none of its lines is a rule, such as /ipfs/CONTENTID")
         if ignored:
             _log.warning("%s: ignoring %s, first line %d", _shown(source), counted(len(ignored), "invalid rule"), ignored[0])
         private_directory(self._directory)

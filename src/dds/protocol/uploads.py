@@ -183,7 +183,9 @@ class Owners:
             )
             raise OverQuota(message, hint="delete some uploads")
         if total_bytes > 0 and self.total().used_bytes + total_bytes > policy.total_bytes_max:
-            raise GatewayFull("this gateway's quota for all users is used up", hint="use another gateway, or tell its operator")
+            raise GatewayFull(
+                "this would exceed the gateway's quota for all users", hint="use another gateway, or tell its operator"
+            )
 
     def _get(self, kind: type[R], name: str) -> R | None:
         raw = self._view.setting(name)

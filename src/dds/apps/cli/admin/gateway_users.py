@@ -90,7 +90,7 @@ def _decide(session: Session, words: list[str], access: str, bytes_max: int | No
     home.client_config()  # fails with its hint if this is not a home
     Decisions(home).add(Decision(keys, Access(access), bytes_max, deletes))
     session.result({"keys": keys, "access": access}, [f"{access}: {key}" for key in keys])
-    session.say("this home's gateway applies that before its next upload, and saves it on the network")
+    session.say(f"this applies only to a gateway that runs in {home.root} with --uploads, from its next upload")
 
 
 def users(session: Session) -> None:

@@ -47,7 +47,7 @@ class ProposalRow:
 
 
 def bond_share(bond: int, total: int) -> str:
-    return f"{100 * bond // max(1, total)} % of the bond"
+    return f"{100 * bond / max(1, total):.1f} % of the bond"
 
 
 def hosts(session: Session) -> None:

@@ -15,7 +15,10 @@ from dds.primitives.errors import ConfigError
 from dds.primitives.units import human_bytes
 
 NEXT_STEPS: Final = "ask publishers to run 'dds recover', then clear the alarm: dds node rollback --accept"
-KINDS: Final = {"restored": "was restored from a backup", "replaced": "was replaced by one with a different genesis"}
+KINDS: Final = {
+    "restored": "was restored from a backup or a node's copy",
+    "replaced": "was replaced by one with a different genesis",
+}
 
 
 def rollback(
