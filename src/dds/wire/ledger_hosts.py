@@ -51,6 +51,7 @@ class HostInfo(Message, frozen=True):
     problem: Text = ""  # why it cannot become a host, or agree to a change
     replicas: Annotated[tuple[ID, ...], Meta(max_length=HOSTS_MAX)] = ()  # NATS: the hosts that have the whole log
     may_fail: int | None = None  # NATS: how many more servers may
+    validators: Annotated[tuple[ID, ...], Meta(max_length=HOSTS_MAX)] = ()  # CometBFT: the hosts that vote on the next block
 
 
 class Nomination(Message, frozen=True):

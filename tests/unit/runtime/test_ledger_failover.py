@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from dds.apps.cli.ledgers.ledger_hosts import graded, host_rows
+from dds.apps.cli.ledgers.ledger_hosts import HostRow, HostsState, as_engine_counts, graded, host_rows
 from dds.engines.embedded import EmbeddedEngine
 from dds.engines.outcome import BAD_NONCE, Outcome
 from dds.engines.replica import Replica, outcomes
@@ -28,6 +28,7 @@ from dds.storage.homes.addresses import LedgerAccess
 from dds.transport.dialling import Dialler
 from dds.wire.ledger import Transfer
 from dds.wire.ledger_api import open_head
+from dds.wire.ledger_hosts import HostInfo
 from tests.support.ledger.ledger_kit import ANNA, BERT, FUNDS, NETWORK, small_genesis
 
 PAY = Transfer(BERT.public, 5)
@@ -238,3 +239,21 @@ async def test_a_put_waits_for_its_link_but_not_for_a_host_that_refuses(
     with surviving_outages():
         (result,) = await asyncio.gather(client.submit(ANNA, PAY), return_exceptions=True)
     assert isinstance(result, Exception) == (fault.errno == errno.ECONNREFUSED)
+
+
+@pytest.mark.parametrize(
+    ("validators", "states", "may_fail"),
+    [
+        (["abcd"], "ok ok ok ok", 1),
+        (["abc"], "ok ok ok behind", 0),  # d replaces an expelled host
+        (["abcx"], "ok ok ok behind", 0),  # d replaces x
+        (["abcd", "abc"], "ok ok ok behind", 0),  # one host lacks the last block of the earlier validators
+        (["abcdx"], "ok ok ok ok", 0),  # x was removed
+        (["abxy"], "ok ok behind behind", 0),
+    ],
+)
+def test_a_change_of_validators_counts_only_once_cometbft_has_applied_it(validators, states, may_fail):
+    listed = HostsState("abci", 2, [HostRow(f"{id_text(bytes([name]) * 32)}@h:1", "ok", 18, "") for name in b"abcd"], 1)
+    infos = [HostInfo(validators=tuple(name.encode() * 32 for name in each)) for each in validators]
+    found = as_engine_counts(listed, infos)
+    assert ([row.state for row in found.hosts], found.may_fail) == (states.split(), may_fail)

@@ -10,6 +10,7 @@ Source: docs/manual/engines.md, "CometBFT"; CometBFT v0.38, statesync/stateprovi
 from __future__ import annotations
 
 import asyncio
+import base64
 import shutil
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
@@ -37,6 +38,8 @@ from dds.storage.homes.home import private_directory
 from dds.storage.ledger_state.ledger_home import LedgerConfig
 from dds.transport.client import PeerClient
 from dds.transport.routes import Route
+from dds.wire.ledger import HOSTS_MAX
+from dds.wire.ledger_hosts import HostInfo
 
 TIMING: Final = comet_net.Timing(propose_ms=3000, vote_ms=1000, commit_ms=1000)  # CometBFT's defaults
 LOG_LEVEL: Final = "statesync:info,*:error"
@@ -134,13 +137,22 @@ discovery_time = "5s"
     def routes(self) -> Sequence[Route]:
         return [relay_route(self._rpc, lambda: {member.node_id for member in self.others})]
 
+    async def _validators(self) -> tuple[bytes, ...]:
+        """The keys that vote on the next block. A change of hosts applies only from the second block after its own."""
+        listed = (await self._rpc.ask("validators", {"per_page": str(HOSTS_MAX)}))["validators"]
+        return tuple(base64.b64decode(each["pub_key"]["value"]) for each in listed)
+
+    async def info(self) -> HostInfo:
+        with suppress(UnavailableError):
+            return HostInfo(validators=await self._validators())
+        return HostInfo()
+
     async def until_released(self, engine: Engine) -> None:
         """A validator still signs the block after the one that removes it, and its peers may need that from it."""
-        own = comet_net.peer_id(self.key.public).upper()
         while True:
             await asyncio.sleep(CHECK_EVERY_S)
             with suppress(UnavailableError):
-                if own not in {each["address"] for each in (await self._rpc.ask("validators"))["validators"]}:
+                if self.key.public not in await self._validators():
                     return
 
     async def is_left_behind(self, engine: Engine) -> bool:

@@ -16,8 +16,10 @@ if TYPE_CHECKING:
     from dds.ledger_client.client import LedgerClient
     from dds.storage.homes.addresses import LedgerAccess
     from dds.storage.homes.home import ClientConfig, NodeConfig
+    from dds.wire.ledger_hosts import HostInfo
 
 EXPELLED: Final = "it signed two blocks at one height, and no longer votes"
+NOT_VOTING: Final = "it does not vote yet; CometBFT applies a change two blocks later"
 DOWN_HINT: Final = "run 'dds service start' on those machines; if they are gone for good, see 'dds ledger appoint --help'"
 
 
@@ -76,12 +78,28 @@ async def hosts_state(client: LedgerClient) -> HostsState:
     rows = [replace(row, state="expelled", problem=EXPELLED) if row.address.startswith(expelled) else row for row in rows]
     working = [row for row in rows if row.state == "ok"]
     may_fail = len(working) - quorum_of(engine, sum(row.state != "expelled" for row in rows))
-    infos = await gather_all([host_info(row.address, client.network) for row in working if engine == "nats"])
-    if info := next((each for each in infos if each is not None and each.may_fail is not None), None):
+    infos = await gather_all([host_info(row.address, client.network) for row in working if engine != "embedded"])
+    return as_engine_counts(HostsState(engine, last.generation if last else 0, rows, may_fail), [*filter(None, infos)])
+
+
+def as_engine_counts(state: HostsState, infos: Sequence[HostInfo]) -> HostsState:
+    """Correct the ledger's list by what the running hosts say of their engine, which follows a change only later."""
+    from dds.ledger.host_records import quorum_of
+    from dds.primitives.ids import id_text
+
+    rows, may_fail = state.hosts, state.may_fail
+    if info := next((each for each in infos if each.may_fail is not None), None):
         holders = tuple(map(id_text, info.replicas))
         rows = [replace(row, has_replica=row.address.startswith(holders)) for row in rows]
         may_fail = min(may_fail, info.may_fail or 0)
-    return HostsState(engine, last.generation if last else 0, rows, may_fail)
+    # Before the first change a home may list only some of the validators, and hosts that are none.
+    for keys in {tuple(map(id_text, each.validators)) for each in infos if each.validators and state.generation}:
+        voting = [row for row in rows if row.state == "ok" and row.address.startswith(keys)]
+        rows = [
+            replace(row, state="behind", problem=NOT_VOTING) if row.state == "ok" and row not in voting else row for row in rows
+        ]
+        may_fail = min(may_fail, max(0, len(voting) - quorum_of("abci", len(keys))))  # a removed host may still run
+    return replace(state, hosts=rows, may_fail=may_fail)
 
 
 async def host_rows(client: LedgerClient, access: LedgerAccess | None = None) -> list[HostRow]:
