@@ -46,9 +46,8 @@ CREATE TABLE chunks(cid BLOB PRIMARY KEY, segment INT, entry INT) WITHOUT ROWID;
 CREATE INDEX chunks_segment ON chunks(segment);
 CREATE TABLE uploads(upload BLOB PRIMARY KEY, source BLOB, number INT, nodes BLOB, UNIQUE(source, number)) WITHOUT ROWID;
 CREATE TABLE acks(upload BLOB, root BLOB, node BLOB, PRIMARY KEY(upload, root, node)) WITHOUT ROWID;
-CREATE TABLE contents(cid BLOB PRIMARY KEY, name TEXT, size INT, class TEXT, kind TEXT, put_ms INT, holders BLOB)
-WITHOUT ROWID;
-"""
+CREATE TABLE contents(cid BLOB PRIMARY KEY, name TEXT, size INT, class TEXT, kind TEXT, put_ms INT, holders BLOB);
+"""  # rows of several hundred bytes need a rowid: WITHOUT ROWID would give each an overflow page
 _INDEXES = (
     "CREATE INDEX IF NOT EXISTS contents_versions ON contents(name, put_ms DESC)",
     "DROP INDEX IF EXISTS contents_name",
@@ -67,7 +66,7 @@ CREATE TABLE IF NOT EXISTS tiers(
 ) WITHOUT ROWID
 """
 _SYNC_TABLES = (  # used by sync_state.py, which most sessions never load
-    "CREATE TABLE IF NOT EXISTS synced(key BLOB PRIMARY KEY, value BLOB, is_removed INT) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS synced(key BLOB PRIMARY KEY, value BLOB, is_removed INT)",
     "CREATE TABLE IF NOT EXISTS sync_state(name TEXT PRIMARY KEY, value BLOB)",
     "CREATE TABLE IF NOT EXISTS unchecked(cid BLOB PRIMARY KEY) WITHOUT ROWID",
 )
@@ -401,7 +400,9 @@ class Catalog:
         """List up to `limit` objects, newest first. For the next page, pass the last one as `after`. `with_own` includes the
         objects that store the catalog on the network.
         """
-        where, values = ("1", ()) if after is None else ("(-put_ms, cid) > (?, ?)", (-after.put_ms, after.cid))
+        where, values = (
+            ("1", ()) if after is None else ("put_ms <= ?1 AND (put_ms < ?1 OR cid > ?2)", (after.put_ms, after.cid))
+        )
         where = f"WHERE {where} " + ("" if with_own else f"AND name NOT GLOB '{OWN_PREFIX}*' ")
         page = self._contents(where + "ORDER BY put_ms DESC, cid LIMIT ?", (*values, limit))
         self._db.check_intact()  # a damaged catalog must not look empty
