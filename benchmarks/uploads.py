@@ -2,8 +2,9 @@
 
     python -m benchmarks.uploads [--keys 100000] [--nodes 20] [--size 280] [--names]
 
-With --names each key also publishes an IPNS record. CPU is that of the gateway, and of the nodes and the ledger; the first and
-the last tenth of the posts are compared. Afterwards another home's gateway reads a sample.
+With --names each key also publishes an IPNS record. CPU is that of the gateway, and of the nodes and the ledger. A machine's
+speed drifts during so long a run, so the last tenth of the posts takes turns with the first tenth on a new network, and those
+two are compared. Afterwards another home's gateway reads a sample.
 """
 
 from __future__ import annotations
@@ -14,8 +15,10 @@ import json
 import random
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from dataclasses import dataclass
+from functools import partial
 from hashlib import sha256
 from typing import Final
 
@@ -31,6 +34,7 @@ from tests.support.network.blossom_kit import Person
 
 AT_ONCE: Final = 128
 PARTS: Final = 10
+TURNS: Final = 10
 SAMPLE: Final = 200
 MEMORY_MB_MAX: Final = 500
 SLOWDOWN_MAX: Final = 1.25  # CPU figures of a shared machine vary that much
@@ -82,25 +86,58 @@ def peak_mb(pid: int) -> float:
         return next(int(line.split()[1]) for line in status if line.startswith("VmHWM")) * 1024 / 1e6
 
 
-def measure(bench: Bench, keys: int, size: int, *, with_names: bool) -> Iterator[Row]:
-    others, step = [*ledger_pids(bench), *(each.pid for each in bench.devnet.status() if each.pid)], keys // PARTS
+@dataclass(frozen=True, slots=True)
+class Uploading:
+    """A gateway that accepts uploads, and the other processes of its network."""
+
+    url: str
+    pid: int
+    others: list[int]
+
+    def cpu_ms(self) -> tuple[float, float]:
+        return 1e3 * usage.cpu_s(self.pid), 1e3 * sum(map(usage.cpu_s, self.others))
+
+
+@contextmanager
+def uploading(bench: Bench, size: int, *, with_names: bool) -> Iterator[Uploading]:
     with gateway(bench.home, "--uploads", "anyone", "--total-rate", "10000000") as (url, pid):
         uvloop.run(post_all(url, range(-AT_ONCE, 0), size, with_names=with_names))  # creates the logs
-        before, costs = uvloop.run(ledger_bytes(bench)), []
+        yield Uploading(url, pid, [*ledger_pids(bench), *(each.pid for each in bench.devnet.status() if each.pid)])
+
+
+def costs_ms(targets: Sequence[Uploading], numbers: range, size: int, *, with_names: bool) -> list[tuple[float, float]]:
+    """Post to each target in turns. Returns for each the CPU for a post: the gateway's, and that of the nodes and the ledger."""
+    before = [each.cpu_ms() for each in targets]
+    for turn in range(TURNS):
+        for each in targets:
+            uvloop.run(post_all(each.url, numbers[turn::TURNS], size, with_names=with_names))
+    pairs = zip(before, [each.cpu_ms() for each in targets], strict=True)
+    return [((new[0] - old[0]) / len(numbers), (new[1] - old[1]) / len(numbers)) for old, new in pairs]
+
+
+def measure(
+    bench: Bench, new_devnet: Callable[[], AbstractContextManager[Bench]], keys: int, size: int, *, with_names: bool
+) -> Iterator[Row]:
+    step = keys // PARTS
+    with uploading(bench, size, with_names=with_names) as old:
+        before = uvloop.run(ledger_bytes(bench))
         for part in range(PARTS):
-            own_s, others_s = usage.cpu_s(pid), sum(map(usage.cpu_s, others))
-            uvloop.run(post_all(url, range(part * step, (part + 1) * step), size, with_names=with_names))
-            own_ms, others_ms = 1e3 * (usage.cpu_s(pid) - own_s) / step, 1e3 * (sum(map(usage.cpu_s, others)) - others_s) / step
-            costs.append(own_ms + others_ms)
-            yield Row(f"CPU for a post, up to {(part + 1) * step:,}: gateway", own_ms, "ms")
-            yield Row("    nodes and ledger", others_ms, "ms")
-            yield Row("    gateway, peak memory so far", peak_mb(pid), "MB", target=MEMORY_MB_MAX)
-            ledger = (uvloop.run(ledger_bytes(bench)) - before) / ((part + 1) * step)
+            numbers = range(part * step, (part + 1) * step)
+            if part < PARTS - 1:
+                (cost,) = costs_ms([old], numbers, size, with_names=with_names)
+            else:
+                with new_devnet() as other, uploading(other, size, with_names=with_names) as new:
+                    cost, first = costs_ms([old, new], numbers, size, with_names=with_names)
+            yield Row(f"CPU for a post, up to {numbers.stop:,}: gateway", cost[0], "ms")
+            yield Row("    nodes and ledger", cost[1], "ms")
+            yield Row("    gateway, peak memory so far", peak_mb(old.pid), "MB", target=MEMORY_MB_MAX)
+            ledger = (uvloop.run(ledger_bytes(bench)) - before) / numbers.stop
             yield Row("    ledger for a post so far", ledger, "B", target=LEDGER_BYTES_MAX)
-        yield Row(
-            "CPU for a post: the last tenth, and the first", costs[-1], "ms", costs[0], costs[-1] / costs[0], SLOWDOWN_MAX
-        )
-        yield Row("largest node or ledger, peak memory", max(map(peak_mb, others)), "MB")
+        yield Row("CPU for a post of a new network's first tenth: gateway", first[0], "ms")
+        yield Row("    nodes and ledger", first[1], "ms")
+        last_ms, first_ms = sum(cost), sum(first)
+        yield Row("CPU for a post: the last tenth, and that first", last_ms, "ms", first_ms, last_ms / first_ms, SLOWDOWN_MAX)
+        yield Row("largest node or ledger, peak memory", max(map(peak_mb, old.others)), "MB")
     stranger, sample = Home.open(bench.scratch / "stranger"), random.Random(0).sample(range(PARTS * step), min(SAMPLE, step))
     write_client_config(stranger.config_file, bench.home.client_config())
     with gateway(stranger) as (url, pid):
@@ -117,5 +154,6 @@ if __name__ == "__main__":
     parser.add_argument("--names", action="store_true", help="each key also publishes an IPNS record")
     args = parser.parse_args()
     print_head()
-    with running_devnet("embedded", epoch_ms=EPOCH_MS, production=True, nodes=args.nodes) as devnet:
-        print_rows(measure(devnet, args.keys, args.size, with_names=args.names))
+    start = partial(running_devnet, "embedded", epoch_ms=EPOCH_MS, production=True, nodes=args.nodes)
+    with start() as devnet:
+        print_rows(measure(devnet, start, args.keys, args.size, with_names=args.names))
