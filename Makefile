@@ -85,10 +85,10 @@ lint-layers:
 compile-tests:
 	-@$(BIN)/pytest --collect-only > /dev/null
 
-# Five at a time on two cores: tests spend much of their time waiting for epochs and timeouts.
+# Four at a time on two cores: tests spend much of their time waiting for epochs and timeouts.
 test: $(STAMP) ## lint, then every test
 	@$(MAKE) --no-print-directory -j 4 lint-style lint-types lint-layers compile-tests
-	$(BIN)/pytest -n 5 --dist loadgroup --no-loadscope-reorder --durations 10
+	$(BIN)/pytest -n 4 --dist loadgroup --no-loadscope-reorder --durations 10
 
 test-fast: $(STAMP) ## unit, property and vector tests only
 	$(BIN)/pytest -n 2 tests/unit tests/property tests/vectors

@@ -17,6 +17,8 @@ import gc
 import os
 import signal
 import sys
+from collections import defaultdict
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -24,6 +26,7 @@ from hypothesis import HealthCheck, settings
 from tests.support.effort import repeats
 
 ID_CHARS_MAX = 200
+STRETCHES = {"e2e": (0.0, 0.9), "unit": (0.9, 1.1)}  # of a parallel run
 
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
@@ -46,6 +49,22 @@ def pytest_make_parametrize_id(val: object, argname: str) -> str | None:
 def pytest_itemcollected(item: pytest.Item) -> None:
     if item.get_closest_marker("xdist_group") is None:
         item.add_marker(pytest.mark.xdist_group(f"{item.path.parent.name}-{item.path.stem}"))
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """In a parallel run, spread the files of each kind over the whole run. Networks that run side by side slow each other, and
+    their daemons work in every epoch, so each would cost more. The unit tests are short, and come last.
+    """
+    if not getattr(config.option, "loadgroup", False):
+        return
+    kinds, places = defaultdict(list), {}
+    for path in dict.fromkeys(item.path for item in items):
+        kinds[path.relative_to(Path(__file__).parent).parts[0]].append(path)
+    for kind, paths in kinds.items():
+        start, stop = STRETCHES.get(kind, (0.0, 1.0))
+        places |= {path: start + (stop - start) * number / len(paths) for number, path in enumerate(paths)}
+    items.sort(key=lambda item: places[item.path])
 
 
 def pytest_collectstart() -> None:
