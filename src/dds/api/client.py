@@ -216,7 +216,7 @@ class Client:
         """Stop paying for content and remove it from this home's list. Nodes then delete it; local files are not touched.
 
         Raises:
-            InputError: this home did not store it; or it is a site's live version or address, and `force` is not set.
+            InputError: this home did not store it; or a site, a bucket or a gateway's user needs it, and `force` is not set.
         """
         from dds.client.sites.site_parts import removal_harm
 

@@ -24,7 +24,7 @@ from dds.gateway.routing import Routing
 from dds.gateway.served import ServedContents
 from dds.gateway.server import DOMAINS, REQUESTS_MAX, STREAMS_MAX, Gateway, serving
 from dds.gateway.subscriptions import Subscriptions
-from dds.primitives.cid import CID, cid_text
+from dds.primitives.cid import CID, RAW, cid_from_digest, cid_text, codec_of
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ipns_names import ed25519_key
 from dds.primitives.keys import SigningKey
@@ -114,8 +114,12 @@ async def _assembled(
     served, listed = ServedContents(client, denylist, partial(is_indexed, client.network)), refused_by(denylist)
 
     def refused(content: CID) -> tuple[int, str] | None:
-        is_denied = subscriptions.rules.denies(content)
-        return (410, f"this gateway does not serve {cid_text(content)}") if is_denied else listed(content)
+        uploads = None if keeper is None or codec_of(content) == RAW else keeper.current
+        digest = None if uploads is None else uploads.owners.digest_of(content)
+        for each in [content] if digest is None else [content, cid_from_digest(digest, RAW)]:
+            if subscriptions.rules.denies(each) or listed(each):
+                return 410, f"this gateway does not serve {cid_text(content)}"
+        return None
 
     def own_blob(digest: str) -> Blob | None:
         return None if keeper is None or keeper.current is None else keeper.current.owners.blob(digest)

@@ -6,6 +6,7 @@ Source: docs/spec/uploads.md, "Owners".
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import StrEnum
@@ -16,7 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from dds.primitives.errors import InputError
-from dds.primitives.units import GIB, KIB, MIB, human_bytes
+from dds.primitives.units import CHUNK_BYTES, GIB, KIB, MIB, human_bytes
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.view import View
 from dds.wire.codec import decode
@@ -35,7 +36,10 @@ _OWNED: Final = "o/"  # then the key and the SHA-256
 _LISTED: Final = "l/"  # then the key, the time and the SHA-256
 _USER: Final = "u/"  # then the key
 _RECORD: Final = "r/"  # then the name
+_DIGEST: Final = "d/"  # then the ContentID of a blob whose SHA-256 is not part of it
 _TOTAL: Final = "total"
+_STORE_BYTES: Final = 8  # of the store's ID in a catalog name
+_CATALOG_NAME: Final = re.compile(rf"upload\.[0-9a-f]{{{2 * _STORE_BYTES}}}\.\w+")
 
 
 class UploadRefused(InputError):
@@ -123,6 +127,15 @@ class Upload:
     uploaded_s: int
 
 
+def name_prefix(store_id: bytes) -> str:
+    """How the catalog names of a store's uploads begin. A new store releases nothing of a lost one."""
+    return f"upload.{store_id[:_STORE_BYTES].hex()}."
+
+
+def is_upload(catalog_name: str) -> bool:
+    return _CATALOG_NAME.fullmatch(catalog_name) is not None
+
+
 def charged_bytes(size: int) -> int:
     return max(size, CHARGED_BYTES_MIN)
 
@@ -135,6 +148,10 @@ class Owners:
 
     def blob(self, digest: str) -> Blob | None:
         return self._get(Blob, _BLOB + digest)
+
+    def digest_of(self, content: bytes) -> bytes | None:
+        """The SHA-256 of a blob of several blocks."""
+        return self._view.setting(_DIGEST + content.hex())
 
     def upload(self, key: str, digest: str) -> Upload | None:
         owned, blob = self._get(Owned, f"{_OWNED}{key}/{digest}"), self.blob(digest)
@@ -208,6 +225,8 @@ class Changes(Owners):
         size, now_s, is_first = charged_bytes(blob.size), self._now_ms // 1000, not blob.owners
         self.check_room(policy, key, size, size * is_first)
         self._set(_BLOB + digest, blob := replace(blob, owners=blob.owners + 1))
+        if blob.size > CHUNK_BYTES:
+            self._transaction.set_setting(_DIGEST + blob.content.hex(), bytes.fromhex(digest))
         self._set(f"{_OWNED}{key}/{digest}", Owned(now_s))
         self._transaction.set_setting(f"{_LISTED}{key}/{_place(now_s, digest)}", b"")
         self._count(key, size, 1, in_total=is_first)
@@ -248,6 +267,8 @@ class Changes(Owners):
         for digest in digests:
             if (blob := self.blob(digest)) is not None and is_forgettable(blob, self._now_ms):
                 self._set(_BLOB + digest, None)
+                if blob.size > CHUNK_BYTES:
+                    self._set(_DIGEST + blob.content.hex(), None)
 
     def _count(self, key: str, size: int, objects: int, *, in_total: bool) -> None:
         for name, user in [(_USER + key, self.user(key)), *([(_TOTAL, self.total())] if in_total else [])]:

@@ -19,6 +19,7 @@ from python_blossom import BlossomClient
 from dds.apps.cli.main import run
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession, open_client
+from dds.client.sites.site_parts import removal_harm
 from dds.client.uploads.store import OPTIONS, Uploads, _Labelled
 from dds.gateway import bodies
 from dds.gateway.hosting import Hosted, Settings, host_gateway
@@ -126,13 +127,21 @@ async def lie(paid: PaidNetwork, label: Label, value: bytes) -> None:
 
 async def test_blobs_and_their_owners_outlive_the_gateway_that_took_them(tmp_path: Path) -> None:
     page, photo = b"<svg onload='alert(1)'></svg>", b"\x89PNG\r\n\x1a\n" + random.Random(1).randbytes(100 * KIB)
-    film, own = random.Random(2).randbytes(MIB + 5), b"the operator's own file"
+    film, own = random.Random(2).randbytes(MIB + 5), random.Random(3).randbytes(70 * KIB)
     (tmp_path / "own.txt").write_bytes(own)
     async with paid_network(tmp_path, 4) as paid:
         async with gateway(paid, "first", ANYONE) as first:
-            await first.client.put(tmp_path / "own.txt", PutOptions())
+            await first.client.put(tmp_path / "own.txt", PutOptions("custom", 1, 3))
+            note = first.client.catalog.content(cid_of(own))
             answers = [await first.upload(FIRST, each) for each in (page, photo, film, own)]
             assert [each.status for each in answers] == [201] * 4
+            assert first.client.catalog.content(cid_of(own)) == note, "the operator's file keeps its name and class"
+            harm = await removal_harm(first.client, [cid_of(page), cid_of(photo), cid_of(own)])
+            assert len(harm) == 2 and all("a user of your gateway" in each for each in harm)
+            by_content = f"/ipfs/{json.loads(answers[2].body)['cid']}"
+            assert (await first.get(by_content)).body == film
+            assert await first.dds("refuse", digest(film).upper()) == 0
+            assert [(await first.get(path)).status for path in (f"/{digest(film)}", by_content)] == [410, 410]
             height = paid.desk.replica.height
             assert [(await first.upload(who, photo)).status for who in (SECOND, SECOND)] == [201, 200]
             assert (await first.upload(SECOND, b"a post")).status == 201 and paid.desk.replica.height == height

@@ -15,7 +15,7 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Hashable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
@@ -45,9 +45,12 @@ from dds.protocol.uploads import (
     Upload,
     charged_bytes,
     is_forgettable,
+    is_upload,
+    name_prefix,
     record_growth,
 )
 from dds.storage.client_state.catalog import ContentNote
+from dds.storage.client_state.post_index import PostRow
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
 from dds.storage.trees.source import BuiltTree, compute_cid
@@ -91,7 +94,7 @@ class Uploads:
 
     def __init__(self, client: ClientSession, store: Store, policy: Policy) -> None:
         self._client, self.store, self.policy, self.owners = client, store, policy, Owners(store)
-        self._prefix = f"upload.{store.id.hex()}."  # of names in the catalog; a new store releases nothing of a lost one
+        self._prefix = name_prefix(store.id)
         self._rates, self._reserved, self._reserved_bytes = Rates(policy), Counter[str](), 0
         self._busy: dict[Hashable, asyncio.Event] = {}  # blobs and records that are being stored or released
         self._photos, self._large = asyncio.Semaphore(PHOTO_PUTS_MAX), asyncio.Semaphore(LARGE_PUTS_MAX)
@@ -139,8 +142,9 @@ class Uploads:
         async with self._storing(received.digest):
             check(content := await _content_of(received))
             blob = self.owners.blob(received.digest)
-            if blob is None or not blob.owners or not await self._name(content, ""):  # the operator may have removed it
-                await self._put_blob(received, content)
+            listed = await asyncio.to_thread(self._listed, content)
+            if blob is None or not blob.owners or listed is None:  # the operator may have removed it
+                await self._put_blob(received, content, listed)
                 blob = Blob(content, received.size, received.type)
             return await self.commit(lambda rows: rows.add(self.policy, key, received.digest, blob))
 
@@ -180,29 +184,33 @@ class Uploads:
             del self._busy[what]
             done.set()
 
-    async def _put_blob(self, received: Received, content: CID) -> None:
+    async def _put_blob(self, received: Received, content: CID, listed: ContentNote | PostRow | None) -> None:
+        """What the operator has stored is left as it is. It keeps its name in any case, so that no sweep removes it."""
         body, name, is_one_block = received.body, self._prefix + received.digest, received.size <= CHUNK_BYTES
-        listed = await self._name(content, name)
-        if isinstance(body, bytes):
-            await self._client.put_small(listed, BytesSource(body), len(body), OPTIONS)
+        kept_name = "" if listed is None or is_upload(listed.name) else listed.name
+        if kept_name != "" and await asyncio.to_thread(self._is_stored, content):
+            pass
+        elif isinstance(body, bytes):
+            await self._client.put_small(kept_name or name, BytesSource(body), len(body), OPTIONS)
         else:
             with disk_errors(f"renaming {body}"):
                 body = body.rename(body.with_name(name))
-            try:
-                async with self._photos if is_one_block else self._large:
-                    await self._client.put(body, OPTIONS)
-            finally:
-                if listed != name:
-                    await asyncio.to_thread(self._client.catalog.rename, content, listed)
+            async with self._photos if is_one_block else self._large:
+                await self._client.put(body, replace(OPTIONS, version_name=kept_name))
         if not is_one_block:
             labelled = labelled_id(blob_label(bytes.fromhex(received.digest)), content)
             await self._client.put_small(name, _Labelled(labelled, content), len(content), OPTIONS)
 
-    async def _name(self, content: CID, usual: str) -> str:
-        """What the operator has stored keeps its name, so that no user's deletion removes it."""
+    def _listed(self, content: CID) -> ContentNote | PostRow | None:
+        return self._client.catalog.content(content) or self._client.catalog.posts.get(content)
+
+    def _is_stored(self, content: CID) -> bool:
+        """Whether the catalog has it in segments: whole, findable and with a term that has not ended."""
         catalog = self._client.catalog
-        listed = await asyncio.to_thread(lambda: catalog.content(content) or catalog.posts.get(content))
-        return usual if listed is None else listed.name
+        if catalog.content(content) is None or content in catalog.care.partials() | catalog.care.unfindable():
+            return False
+        end = catalog.terms.end(content)
+        return self._client.network.configured_ledger() is None if end is None else end.ends_ms > self._client.network.now_ms()
 
     # -- releasing ----------------------------------------------------------------------------------------------------------
 
@@ -256,14 +264,10 @@ class Uploads:
 
     async def _remove(self, contents: list[CID]) -> None:
         """A removal merges the network's catalog, and may find some already gone."""
-        catalog = self._client.catalog
         try:
             await self._client.remove(contents)
         except InputError:
-            left = await asyncio.to_thread(
-                lambda: [each for each in contents if catalog.content(each) or catalog.posts.get(each)]
-            )
-            if left == contents:
+            if await asyncio.to_thread(all, map(self._listed, contents)):
                 raise
             self.needs_sweep = True
 

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
-from dds.primitives.cid import CID, cid_text
+from dds.primitives.cid import CID, RAW, cid_from_digest, cid_text
 from dds.primitives.edited import decode_lenient
 from dds.primitives.errors import ConfigError, ContentRefused, FormatError, InputError
 from dds.primitives.foreign_cid import is_kept, read_cid
@@ -42,6 +42,7 @@ HEADING: Final = """\
 """
 _SEPARATORS: Final = re.compile(r"[\s,;]+")
 _PUNCTUATION: Final = "\"'`“”‘’<>()[].-*"  # of quotes, sentences and bullet lists
+_SHA256: Final = re.compile(r"[0-9a-fA-F]{64}")
 _LINK: Final = re.compile(
     r"(?:(?:dds|ipfs)://|(?:https?://)?[^/]*/(?:ipfs|open)/|https?://(?=\w+\.ipfs\.))?"
     r"(?P<name>[\w-]+)(?:\.ipfs\.[^/]+)?/?(?P<path>(?<=/)[^?]+)?(?:\?.*)?"
@@ -81,12 +82,14 @@ def parse_refused(text: str) -> Refused:
 
 
 def parse_item(name: str) -> bytes:
-    """A segment's identifier, or a ContentID in any spelling, alone or in a link.
+    """A segment's identifier, a ContentID in any spelling, alone or in a link, or the SHA-256 of an upload.
 
     Raises:
         InputError: neither.
     """
     word = name.partition("#")[0].strip().strip(_PUNCTUATION)
+    if _SHA256.fullmatch(word):
+        return cid_from_digest(bytes.fromhex(word), RAW)
     link = _LINK.fullmatch(word)
     if link is None:
         raise InputError(f"not a ContentID or segment: {word[:80]!r}")

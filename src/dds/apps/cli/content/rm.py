@@ -30,7 +30,7 @@ def rm(
     contents: ContentsArgument = None,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
     force: Annotated[
-        bool, typer.Option("--force", help="Remove a site's live version or address, or data of buckets, too.")
+        bool, typer.Option("--force", help="Remove a site's live version or address, data of buckets, or users' uploads, too.")
     ] = False,
 ) -> None:
     """Stop paying for objects so that nodes delete them.

@@ -17,7 +17,8 @@ from dds.primitives.errors import InputError
 def refuse(
     session: Session,
     items: Annotated[
-        list[str] | None, typer.Argument(metavar="CONTENTID|SEGMENT", help="ContentIDs, links or segment IDs.")
+        list[str] | None,
+        typer.Argument(metavar="CONTENTID|SEGMENT", help="ContentIDs, links, segment IDs, or SHA-256 hashes of uploads."),
     ] = None,
     remove: Annotated[bool, typer.Option("--remove", help="Remove them from the denylist.")] = False,
     show: Annotated[bool, typer.Option("--list", help="Print the denylist.")] = False,
