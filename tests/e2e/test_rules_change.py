@@ -37,6 +37,7 @@ pytestmark = pytest.mark.e2e
 
 WRITE_EVERY_S = 1.0
 POLL_S = 1.0
+RESTARTED_AT_ONCE = 3
 ANCHORS = {"default.buckets.log", "posts.log", "site.site.head"}
 
 
@@ -98,10 +99,12 @@ async def change_rules(story: Story, devnet: Devnet, bucket: Bucket, fragments: 
         upgrade = await ledger.find(UPGRADE, b"")
         assert (upgrade.version, upgrade.next_version) == (7, 0)
 
-        for member in devnet.members():
-            accept_rules(devnet, member.name, 8)
-            await asyncio.to_thread(devnet.stop, [member.name])
-            await asyncio.to_thread(devnet.start, [member.name])
+        names = [member.name for member in devnet.members()]
+        for at in range(0, len(names), RESTARTED_AT_ONCE):
+            for name in (batch := names[at : at + RESTARTED_AT_ONCE]):
+                accept_rules(devnet, name, 8)
+            await asyncio.to_thread(devnet.stop, batch)
+            await asyncio.to_thread(devnet.start, batch)
         while (await ledger.find(UPGRADE, b"")).version < 8:
             await asyncio.sleep(POLL_S)
         await story.check(bucket)

@@ -131,6 +131,7 @@ async def test_blobs_and_their_owners_outlive_the_gateway_that_took_them(tmp_pat
     (tmp_path / "own.txt").write_bytes(own)
     async with paid_network(tmp_path, 4) as paid:
         async with gateway(paid, "first", ANYONE) as first:
+            assert first.client.posts.log.is_open, "the first post does not wait for the log"
             await first.client.put(tmp_path / "own.txt", PutOptions("custom", 1, 3))
             note = first.client.catalog.content(cid_of(own))
             answers = [await first.upload(FIRST, each) for each in (page, photo, film, own)]

@@ -14,7 +14,7 @@ import asyncio
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Hashable, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -29,7 +29,7 @@ from dds.client.write.storing import BytesSource
 from dds.content.block import Block, Built
 from dds.content.builder import Sink
 from dds.primitives.cid import CID, RAW, cid_from_digest, cid_of
-from dds.primitives.errors import ConfigError, InputError
+from dds.primitives.errors import ConfigError, DDSError, InputError
 from dds.primitives.ipns_names import key_text
 from dds.primitives.units import CHUNK_BYTES, MIB, human_bytes
 from dds.protocol.uploads import (
@@ -308,6 +308,8 @@ async def open_uploads(client: ClientSession, policy: Policy) -> AsyncIterator[U
     if mode == CatalogMode.UNSET:
         await asyncio.to_thread(set_catalog_mode, client.home, CatalogMode.RESTORING)
     async with open_store(client, STORE_NAME, room_bytes=ROOM_BYTES) as store:
+        with suppress(DDSError):  # the first upload tries again
+            await client.posting.prepare(OPTIONS)
         yield Uploads(client, store, policy)
 
 

@@ -127,6 +127,19 @@ class Posting:
             result = await self._post(KeptSource(block, name, b""), choice.options, desk, limiting, None, may_pay=may_pay)
         return result and replace(result, notes=[*choice.notes, *result.notes])
 
+    async def prepare(self, options: PutOptions) -> None:
+        """Pay for the log and open it, without a quote, so that the first post need not wait for that.
+
+        Raises:
+            DDSError: the first post will try again.
+        """
+        choice = await self._storing.choose(Facts("", "file", content_type(""), 0), options, is_one_block=True)
+        if choice.is_default and (desk := self._storing.payment(choice.options, accept)) is not None:
+            prices = await self._quoter.prices(desk)
+            if await self._term.is_paid(prices.terms.until_ms) or await self._is_worth_paying(prices, 0, accept):
+                await self._pay(prices.terms, [])
+                await self._list_anchor()
+
     async def _post(
         self,
         source: Path | KeptSource,
