@@ -106,7 +106,7 @@ def uploading(bench: Bench, size: int, *, with_names: bool) -> Iterator[Uploadin
 
 
 def costs_ms(targets: Sequence[Uploading], numbers: range, size: int, *, with_names: bool) -> list[tuple[float, float]]:
-    """Post to each target in turns. Returns for each the CPU for a post: the gateway's, and that of the nodes and the ledger."""
+    """Post to each target in turns. Returns each one's CPU for a post: the gateway's, and that of the nodes and ledger."""
     before = [each.cpu_ms() for each in targets]
     for turn in range(TURNS):
         for each in targets:
