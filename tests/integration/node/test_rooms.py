@@ -42,7 +42,7 @@ from dds.wire.log import Point, Record, sign_batch
 from dds.wire.room_audit import Replica
 from dds.wire.rooms import ROOMS_PATH, Room
 from tests.support.ledger.ledger_desk import CREATOR, NETWORK
-from tests.support.network.node_sites import Site, home_of, reader
+from tests.support.network.node_sites import Site, all_arrived, home_of, reader
 from tests.support.network.paid_network import WITNESS, PaidNetwork, paid_network
 
 ROOM = 256 * KIB
@@ -207,6 +207,7 @@ async def test_a_holder_that_lacks_batches_is_given_them_and_fails_only_if_it_dr
         assert await here.audit(here.holders(anchor)[0]) == set(), "nothing is written yet"
         log = await here.client.logs.open(key)
         await log.append(b"one")
+        await all_arrived(here.client.network)
         without, first, second = sorted(here.holders(anchor), key=lambda site: len(site.logs.listing(anchor)))
         without.logs.delete(anchor)
         while not without.logs.listing(anchor):
@@ -214,6 +215,7 @@ async def test_a_holder_that_lacks_batches_is_given_them_and_fails_only_if_it_dr
         assert without.emptied and await here.audit(first) == set()
 
         await log.truncate(await log.append(b"two"))  # what they have shown is gone, by the writer's word
+        await all_arrived(here.client.network)
         assert [await here.audit(site) for site in (without, first)] == [set(), set()]
 
         first.logs.delete(anchor)
@@ -228,6 +230,7 @@ async def test_a_head_must_be_kept_and_a_holder_that_gives_no_answer_only_loses_
         anchor = key.anchor.segment
         await here.client.heads.keep(key, THREE)
         record = await here.client.heads.update(key, None, PATH)
+        await all_arrived(here.client.network)
         lagging, dropping, busy = here.holders(anchor)
         assert await here.audit(dropping) == set()
         lagging.heads.delete(anchor)

@@ -7,6 +7,7 @@ A site may be stopped like a killed node, and any of its routes may be replaced 
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -204,6 +205,12 @@ async def reader(nodes: Sequence[Site], key: SigningKey = PUBLISHER) -> AsyncIte
             yield network
         finally:
             await network.stop()
+
+
+async def all_arrived(network: Network) -> None:
+    """A write returns with a quorum, and reaches the other holders later. Wait for that before a test changes their disks."""
+    while pending := network.connections._detached:
+        await asyncio.wait(pending)
 
 
 async def put(
