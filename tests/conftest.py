@@ -22,6 +22,7 @@ from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 from tests.support.effort import repeats
 
@@ -39,6 +40,12 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:  # under nohup; children inherit that, but no handler
     signal.signal(signal.SIGHUP, lambda *_: None)
+
+
+def pytest_sessionstart() -> None:
+    """Hypothesis parses every loaded module for constants to try, so its examples would depend on which tests ran before."""
+    if settings().derandomize:
+        pytest.MonkeyPatch().setattr(providers, "_get_local_constants", providers.Constants)
 
 
 def pytest_make_parametrize_id(val: object, argname: str) -> str | None:

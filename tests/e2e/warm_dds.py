@@ -61,7 +61,8 @@ def _nursery() -> socket.socket:
     ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
     with theirs:
         ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2 * REQUEST_BYTES_MAX)
-        subprocess.Popen([sys.executable, "-m", __name__, str(theirs.fileno())], pass_fds=[theirs.fileno()], cwd=ROOT)
+        command = [sys.executable, "-m", __name__, str(theirs.fileno())]
+        subprocess.Popen(command, pass_fds=[theirs.fileno()], cwd=ROOT, start_new_session=True)  # Linux shares cores by session
     return ours
 
 
