@@ -26,8 +26,9 @@ import msgspec
 
 from dds import node
 from dds.node import daemon
+from dds.runtime import generated_code
 from dds.runtime.processes import python_command, spawn
-from dds.runtime.ready import READY_FD
+from dds.runtime.ready import READY_FD, announce
 
 NURSERY: Final = "dds.devnet.fork_server"
 NODE_PROGRAM: Final = (
@@ -105,14 +106,14 @@ def main() -> int:
     for request in requests:
         if os.fork() == 0:
             _become_node(request, [each.ready for each in requests])
-            code = daemon.main(["--home", request.home, "--ready-fd", str(READY_FD)])
+            code = daemon.serve(Path(request.home).absolute(), lambda: announce(READY_FD))
             os._exit(code)  # interpreter cleanup would copy every shared page
     return 0
 
 
 def _load() -> None:
     """Preload everything that a node would import or initialize."""
-    with daemon.loading():
+    with generated_code.cached_in(f"{generated_code.FILE}.node"), daemon.loading():
         parts = (each.name for each in pkgutil.walk_packages(node.__path__, f"{node.__name__}."))
         for name in (*NODE_PROGRAM, *(name for name in parts if not name.startswith(UNUSED_PARTS))):
             import_module(name)

@@ -16,18 +16,21 @@ import sys
 from collections.abc import Callable, Sequence
 from datetime import date
 from functools import cache
+from importlib import import_module
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from dds.ledger_host.lifecycle import Lifecycle
 from dds.primitives.errors import ConfigError, DDSError, InputError
 from dds.primitives.text import printable
+from dds.runtime.generated_code import cached_until_ready
+from dds.runtime.loading import loading_modules
 from dds.runtime.logs import event, log_to_file, stop_logging
 from dds.runtime.ready import announce
 from dds.runtime.signals import stop_requests
 from dds.runtime.tasks import cancel_all
-from dds.storage.homes.home import private_directory
-from dds.storage.ledger_state.ledger_home import LedgerHome
+
+if TYPE_CHECKING:
+    from dds.storage.ledger_state.ledger_home import LedgerHome
 
 _log: Final = logging.getLogger("dds.ledger")
 
@@ -43,11 +46,17 @@ def main(argv: Sequence[str] | None = None) -> int:
         help="confirm today's date when the clock is far ahead of the ledger",
     )
     arguments = parser.parse_args(argv)
-    return serve(arguments.home.absolute(), lambda: announce(arguments.ready_fd), today=arguments.today)
+    with cached_until_ready("ledger", lambda: announce(arguments.ready_fd)) as ready:
+        with loading_modules():
+            import_module("dds.ledger_host.lifecycle")
+        return serve(arguments.home.absolute(), ready, today=arguments.today)
 
 
 def serve(root: Path, ready: Callable[[], None], *, today: date | None = None) -> int:
     """Run the host in `root` until SIGTERM or SIGINT."""
+    from dds.storage.homes.home import private_directory
+    from dds.storage.ledger_state.ledger_home import LedgerHome
+
     try:
         home = LedgerHome(private_directory(root))
         home.config()
@@ -82,6 +91,8 @@ async def run_ledger(home: LedgerHome, *, ready: Callable[[], None], today: date
 
 
 async def _run_until(asked: asyncio.Event, home: LedgerHome, ready: Callable[[], None], today: date | None) -> None:
+    from dds.ledger_host.lifecycle import Lifecycle
+
     life = asyncio.create_task(Lifecycle(home, ready, today).run())
     life.add_done_callback(lambda _: asked.set())
     try:

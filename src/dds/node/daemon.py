@@ -15,9 +15,9 @@ from pathlib import Path
 
 from dds.primitives.errors import ConfigError, DDSError, InputError
 from dds.primitives.text import printable
+from dds.runtime.generated_code import cached_until_ready
 from dds.runtime.loading import loading_modules
 from dds.runtime.ready import announce
-from dds.storage.homes.home import NodeHome, load_node_config
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -25,7 +25,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--home", type=Path, required=True, help="the node's directory: node.toml, node.key, store/")
     parser.add_argument("--ready-fd", type=int, help="write one byte to this descriptor when the node is ready")
     arguments = parser.parse_args(argv)
-    return serve(arguments.home.absolute(), lambda: announce(arguments.ready_fd))
+    with cached_until_ready("node", lambda: announce(arguments.ready_fd)) as ready:
+        return serve(arguments.home.absolute(), ready)
 
 
 def loading() -> AbstractContextManager[None]:
@@ -37,6 +38,8 @@ def loading() -> AbstractContextManager[None]:
 def serve(root: Path, ready: Callable[[], None]) -> int:
     """Run the node in `root` until SIGTERM or SIGINT."""
     try:
+        from dds.storage.homes.home import NodeHome, load_node_config
+
         config = load_node_config(NodeHome(root).config_file)
         os.chdir(root)  # so that the node keeps no other directory open
         with loading():

@@ -10,9 +10,10 @@ from typing import Any
 
 import pytest
 
-from dds.apps.cli.common import generated_code, shortcut
+from dds.apps.cli.common import shortcut
 from dds.apps.cli.common.session import Command, Session
 from dds.apps.cli.main import COMMANDS, GROUPS, declared, prepared
+from dds.runtime import generated_code
 from tests.support.patience import HANG_S
 
 VALUES = ("7", "0", "70000", "-1", "-", "", "a b", "hot")

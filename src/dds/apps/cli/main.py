@@ -235,5 +235,8 @@ def main() -> None:
     sys.exit(code)
 
 
-if __name__ == "__main__":
-    main()
+if __name__ == "__main__":  # as in service files
+    from dds.runtime import generated_code
+
+    with generated_code.cached_in(generated_code.FILE):
+        main()

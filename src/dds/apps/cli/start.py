@@ -47,7 +47,7 @@ def main() -> None:
 
 def _run_here() -> None:
     gc.disable()  # until main.py sets its threshold: loading leaves no garbage
-    from dds.apps.cli.common import generated_code
+    from dds.runtime import generated_code
 
     status: list[int] = []
     atexit.register(_exit_at_once, status)  # registered first, so it runs last

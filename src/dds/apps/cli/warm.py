@@ -42,6 +42,7 @@ from dds.apps.cli.start import (
     socket_path,
 )
 from dds.primitives.errors import DDSError
+from dds.runtime import generated_code
 from dds.runtime.pidfds import open_pidfd
 from dds.runtime.ready import READY_FD, announce
 from dds.storage.homes.home import Home
@@ -252,7 +253,8 @@ def main() -> None:
         announce(READY_FD)
         return
     daemon = open_pidfd(arguments.with_pid)
-    load(WARM_COMMANDS)
+    with generated_code.cached_in(generated_code.FILE):
+        load(WARM_COMMANDS)
     Session.is_warm = True
     os.chdir("/")
     listener = CommandListener(lock, daemon)

@@ -3,7 +3,7 @@
 Methods of dataclasses and named tuples, annotations and regular expressions are compiled from text at every start, which is a
 third of a small command's time. The result depends only on the text and the interpreter, so an entry is never stale. Without a
 usable file, or in a Python that compiles them in another way, commands only start more slowly.
-Only the `dds` command uses this, never the library.
+Only our own programs use this, never the library.
 """
 
 from __future__ import annotations
@@ -17,21 +17,24 @@ import re
 import sys
 import typing
 import zlib
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from importlib.util import cache_from_source
 from typing import Any, Final
 
 from dds import platforms
 
-FILE: Final = cache_from_source(__file__) + ".generated"
+FILE: Final = cache_from_source(__file__) + ".generated"  # of commands; a daemon adds its name
 FILE_BYTES_MAX: Final = 8 << 20  # a larger cache is reset; all commands together need under half of this
 CHECKSUM_BYTES: Final = 4
 
 
 @contextmanager
 def cached_in(path: str) -> Iterator[None]:
-    """Use the cache file for imports inside the block, and add any missing entries to it."""
+    """Use the cache file for imports inside the block, and add any missing entries to it. An outer block takes precedence."""
+    if "exec" in vars(dataclasses):
+        yield
+        return
     cache = _Cache(_read(path))
     count, compile_pattern = len(cache.known), re.compile
     shadows = [  # a module's own names are found before the built-ins
@@ -51,6 +54,19 @@ def cached_in(path: str) -> Iterator[None]:
             del names[name]
         if len(cache.known) > count and not sys.dont_write_bytecode:
             _write(path, cache.known)
+
+
+@contextmanager
+def cached_until_ready(daemon: str, ready: Callable[[], None]) -> Iterator[Callable[[], None]]:
+    """Use a daemon's own cache file while it starts. Yields what it calls in place of `ready`."""
+    with ExitStack() as starting:
+        starting.enter_context(cached_in(f"{FILE}.{daemon}"))
+
+        def started() -> None:
+            starting.close()
+            ready()
+
+        yield started
 
 
 class _Cache:
