@@ -1,6 +1,7 @@
 """The fault tester: a seed passes and replays, and no command that changes data or money is overlooked."""
 
 import ast
+import os
 import re
 import subprocess
 import sys
@@ -51,8 +52,10 @@ def driven():
     return {each.args[1].value for each in calls if isinstance(each.args[1], ast.Constant)}
 
 
-def sim(*words):
-    return subprocess.run([sys.executable, "-m", "dds.harness.simulate", *words], capture_output=True, text=True, check=False)
+def sim(*words, hash_seed="0"):
+    """With any other hash seed the tester restarts itself."""
+    command, environment = [sys.executable, "-m", "dds.harness.simulate", *words], os.environ | {"PYTHONHASHSEED": hash_seed}
+    return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
 
 def test_every_command_is_in_the_tester_or_changes_nothing_or_has_a_reason():
@@ -68,7 +71,7 @@ def test_every_command_is_in_the_tester_or_changes_nothing_or_has_a_reason():
 def test_a_seed_keeps_every_promise_and_replays_exactly():
     """`make sim RUNS=10` plays more."""
     features = [f"--feature={each}" for each in ("objects", "bucket", "posts", "sites")]
-    done, again = (sim("--seed", "1", "--nodes", "5", "--log", "info", *features) for _ in range(2))
+    done, again = (sim("--seed", "1", "--nodes", "5", "--log", "info", *features, hash_seed=each) for each in "01")
     assert done.returncode == exits.OK and "1 of 1 seeds kept every" in done.stdout, done.stdout + done.stderr
     assert all(f"{what} read back" in done.stdout for what in ("objects", "sites", "buckets"))
     first, second = (re.sub(r"dds-sim-\w+", "", each.stdout.partition("seed 1: ")[0]) for each in (done, again))
