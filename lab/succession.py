@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import time
 from collections.abc import Sequence
 from typing import Any, Final
@@ -24,7 +25,8 @@ def candidate(community: Community, name: str, engine: str) -> tuple[Host, str]:
 
 
 def shown(host: Host) -> dict[str, Any]:
-    return dict(host.json("ledger", "hosts"))
+    """Also while no host answers, as during a move to another engine."""
+    return dict(json.loads(host.run("dds", "--json", "ledger", "hosts", check=False).stdout))
 
 
 def change(voters: Sequence[Host], *options: str) -> dict[str, Any]:

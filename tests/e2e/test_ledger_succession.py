@@ -84,8 +84,8 @@ class Network:
     def settled(self, generation):
         def is_settled():
             now = self.dds("ledger", "hosts")
-            is_whole = now["may_fail"] == 1 and all(row["state"] == "ok" for row in now["hosts"])
-            return now["hosts"] if now["generation"] == generation and is_whole else None
+            is_whole = now.get("may_fail") == 1 and all(row["state"] == "ok" for row in now["hosts"])
+            return now["hosts"] if is_whole and now["generation"] == generation else None
 
         return [row["address"] for row in until(f"generation {generation}", is_settled)]
 
@@ -108,7 +108,9 @@ def test_a_ledger_grows_out_of_one_host_and_replaces_a_failed_one(tmp_path, caps
             sign_twice(network.hosts[failed].root / "ledger")
             until(
                 "the expulsion",
-                lambda: network.pays() and "expelled" in [row["state"] for row in network.dds("ledger", "hosts")["hosts"]],
+                lambda: (
+                    network.pays() and "expelled" in [row["state"] for row in network.dds("ledger", "hosts").get("hosts", ())]
+                ),
             )
         ledger_service(network.hosts[failed]).stop()
         new = network.candidate()

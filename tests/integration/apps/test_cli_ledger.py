@@ -64,6 +64,7 @@ from dds.primitives.hashing import sha256
 from dds.primitives.ids import id_text
 from dds.primitives.money import TOKEN, short_tokens
 from dds.primitives.units import GIB, MIB
+from dds.runtime.ports import free_ports
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.home import ClientConfig, Home, load_node_config, write_client_config
 from dds.storage.homes.keyfile import create_key
@@ -503,6 +504,13 @@ def test_a_refusal_tells_the_rules_reason_and_what_to_do(desk: LedgerDesk, capsy
 
 ASKING = [["wallet", "show"], ["contract", "list"], ["stake", "show"], ["market", "asks"], ["market", "quote", "1GiB"]]
 ASKING += [["endow", "--show"], ["ledger", "status"], ["ledger", "verify"], ["explain", TO]]
+
+
+def test_the_hosts_of_a_dead_ledger_are_shown_and_the_command_fails(tmp_path: Path, capsys: Capture) -> None:
+    home, (port,) = Home.open(tmp_path / "home"), free_ports(1)
+    write_client_config(home.config_file, ClientConfig("n", ledger=f"{TO}@127.0.0.1:{port}"))
+    assert run(["--home", str(home.root), "ledger", "hosts"]) == exits.UNAVAILABLE
+    assert "dds ledger appoint" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("argv", ASKING)

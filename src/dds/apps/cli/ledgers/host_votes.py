@@ -51,7 +51,10 @@ def bond_share(bond: int, total: int) -> str:
 
 
 def hosts(session: Session) -> None:
-    """Show the ledger's hosts, how many may fail, and proposed changes."""
+    """Show the ledger's hosts, how many may fail, and proposed changes.
+
+    Exits with status 4 if none of them answers.
+    """
 
     async def work(desk: LedgerSession) -> tuple[HostsState, list[ProposalRow]]:
         assert desk.client.follower is not None
@@ -70,6 +73,8 @@ def hosts(session: Session) -> None:
     for each in proposals:
         if each.stage == "voting":
             session.say(f"operators agree with: {command_hint(f'ledger vote {each.proposal[:SHORT_CHARS]}', session)}")
+    if not any(row.head_seen for row in found.hosts):
+        raise UnavailableError("no ledger host answers")
 
 
 def propose(
