@@ -219,10 +219,11 @@ class Client:
             InputError: this home did not store it; or a site, a bucket or a gateway's user needs it, and `force` is not set.
         """
         from dds.client.sites.site_parts import removal_harm
+        from dds.client.uploads.removal import harm_to_uploads
 
         client, _ = self._opened()
         chosen = [content_id(text) for text in contents]
-        if not force and (harm := await removal_harm(client, chosen)):
+        if not force and (harm := await removal_harm(client, chosen) + await harm_to_uploads(client, chosen)):
             raise InputError(f"{'; '.join(harm)}; nothing was removed", hint="to remove it anyway, pass force=True")
         await client.remove(chosen)
 

@@ -7,6 +7,7 @@ Source: docs/spec/uploads.md, "Owners".
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import StrEnum
@@ -16,6 +17,7 @@ from typing import Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from dds.primitives.cid import CID
 from dds.primitives.errors import InputError
 from dds.primitives.units import CHUNK_BYTES, GIB, KIB, MIB, human_bytes
 from dds.protocol.buckets.changes import Transaction
@@ -24,6 +26,7 @@ from dds.wire.codec import decode
 from dds.wire.labels import CHECK_BYTES
 
 R = TypeVar("R", bound=msgspec.Struct)
+STORE_NAME: Final = "uploads"
 BLOB_BYTES_MAX: Final = GIB  # on any gateway: one that did not take a blob hashes all of it before it serves a byte
 CHARGED_BYTES_MIN: Final = KIB  # for the rows and the manifest of a tiny blob
 DELETION_KEPT_MS: Final = 90 * 24 * 3_600_000
@@ -38,8 +41,10 @@ _USER: Final = "u/"  # then the key
 _RECORD: Final = "r/"  # then the name
 _DIGEST: Final = "d/"  # then the ContentID of a blob whose SHA-256 is not part of it
 _TOTAL: Final = "total"
-_STORE_BYTES: Final = 8  # of the store's ID in a catalog name
-_CATALOG_NAME: Final = re.compile(rf"upload\.[0-9a-f]{{{2 * _STORE_BYTES}}}\.\w+")
+_TAG: Final = "tag"  # since the last repair
+TAG_BYTES: Final = 8  # in a catalog name: of that row, or else of the store's ID
+_DIGEST_BYTES: Final = 32
+_CATALOG_NAME: Final = re.compile(rf"upload\.[0-9a-f]{{{2 * TAG_BYTES}}}\.\w+")
 
 
 class UploadRefused(InputError):
@@ -127,13 +132,13 @@ class Upload:
     uploaded_s: int
 
 
-def name_prefix(store_id: bytes) -> str:
-    """How the catalog names of a store's uploads begin. A new store releases nothing of a lost one."""
-    return f"upload.{store_id[:_STORE_BYTES].hex()}."
-
-
 def is_upload(catalog_name: str) -> bool:
     return _CATALOG_NAME.fullmatch(catalog_name) is not None
+
+
+def subject_of(catalog_name: str) -> str:
+    """The SHA-256 or the IPNS name that an upload is stored for."""
+    return catalog_name.rpartition(".")[2]
 
 
 def charged_bytes(size: int) -> int:
@@ -152,6 +157,20 @@ class Owners:
     def digest_of(self, content: bytes) -> bytes | None:
         """The SHA-256 of a blob of several blocks."""
         return self._view.setting(_DIGEST + content.hex())
+
+    def is_owned(self, content: CID) -> bool:
+        blob = self.blob((self.digest_of(content) or content[-_DIGEST_BYTES:]).hex())
+        return blob is not None and blob.content == content and blob.owners > 0
+
+    def name_prefix(self, store_id: bytes) -> str:
+        """How the catalog names of new uploads begin."""
+        return f"upload.{(self._view.setting(_TAG) or store_id)[:TAG_BYTES].hex()}."
+
+    def is_unused(self, content: CID, catalog_name: str, prefix: str) -> bool:
+        """Whether an upload may be released. Under an earlier prefix its row may be lost, so only a deletion counts."""
+        if (blob := self.blob(what := subject_of(catalog_name))) is not None:
+            return not blob.owners
+        return catalog_name.startswith(prefix) and ((record := self.record(what)) is None or record.id != content)
 
     def upload(self, key: str, digest: str) -> Upload | None:
         owned, blob = self._get(Owned, f"{_OWNED}{key}/{digest}"), self.blob(digest)
@@ -269,6 +288,31 @@ class Changes(Owners):
                 self._set(_BLOB + digest, None)
                 if blob.size > CHUNK_BYTES:
                     self._set(_DIGEST + blob.content.hex(), None)
+
+    def recount(self, tag: bytes) -> None:
+        """After a loss of rows, derive all counts from the owners and records that are left, and begin a new prefix.
+
+        A blob without a known owner loses its row: a lost change may have added one, so it must not count as deleted.
+        """
+        owners, rows = Counter[str](), self._transaction
+        self._set(_TOTAL, None)
+        for key, user in list(self.users()):
+            self._set_user(_USER + key, replace(user, used_bytes=0, objects=0))
+        for name in rows.settings(_LISTED):
+            self._set(name, None)
+        for name in rows.settings(_OWNED):
+            key, digest = name.removeprefix(_OWNED).split("/")
+            if (found := self.upload(key, digest)) is None:
+                self._set(name, None)
+                continue
+            rows.set_setting(f"{_LISTED}{key}/{_place(found.uploaded_s, digest)}", b"")
+            self._count(key, charged_bytes(found.blob.size), 1, in_total=not owners[digest])
+            owners[digest] += 1
+        for name, raw in rows.settings(_RECORD).items():
+            self._count(name.removeprefix(_RECORD), charged_bytes(len(decode(raw, KeptRecord).raw)), 1, in_total=True)
+        for digest, blob in list(self.blobs()):
+            self._set(_BLOB + digest, replace(blob, owners=owners[digest], deleted_ms=0) if owners[digest] else None)
+        rows.set_setting(_TAG, tag)
 
     def _count(self, key: str, size: int, objects: int, *, in_total: bool) -> None:
         for name, user in [(_USER + key, self.user(key)), *([(_TOTAL, self.total())] if in_total else [])]:

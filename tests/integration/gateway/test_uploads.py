@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import io
 import json
 import random
 from collections.abc import AsyncIterator
@@ -16,10 +17,11 @@ import aiohttp
 import pytest
 from python_blossom import BlossomClient
 
+from dds.apps.cli.content.listing import describe
 from dds.apps.cli.main import run
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession, open_client
-from dds.client.sites.site_parts import removal_harm
+from dds.client.uploads.removal import harm_to_uploads
 from dds.client.uploads.store import OPTIONS, Uploads, _Labelled
 from dds.gateway import bodies
 from dds.gateway.hosting import Hosted, Settings, host_gateway
@@ -36,7 +38,7 @@ from tests.e2e.devnet_cli import Program
 from tests.support.ledger.ledger_desk import CREATOR, STRANGER
 from tests.support.network.blossom_kit import Person
 from tests.support.network.gateway_kit import Got
-from tests.support.network.node_sites import home_of
+from tests.support.network.node_sites import all_arrived, home_of
 from tests.support.network.paid_network import PaidNetwork, paid_network
 from tests.support.patience import HANG_S
 
@@ -137,8 +139,11 @@ async def test_blobs_and_their_owners_outlive_the_gateway_that_took_them(tmp_pat
             answers = [await first.upload(FIRST, each) for each in (page, photo, film, own)]
             assert [each.status for each in answers] == [201] * 4
             assert first.client.catalog.content(cid_of(own)) == note, "the operator's file keeps its name and class"
-            harm = await removal_harm(first.client, [cid_of(page), cid_of(photo), cid_of(own)])
-            assert len(harm) == 2 and all("a user of your gateway" in each for each in harm)
+            private = (await first.client.put(io.BytesIO(b"only the operator's"), PutOptions("custom", 1, 2))).content
+            harm = await harm_to_uploads(first.client, [cid_of(page), cid_of(photo), cid_of(own), private])
+            assert [each.split()[0] for each in harm] == [cid_text(cid_of(each)) for each in (page, photo, own)]
+            listing = describe(await first.client.contents(health=False))
+            assert "gateway uploads" in listing and "own.txt" in listing and "S3" not in listing and "upload." not in listing
             by_content = f"/ipfs/{json.loads(answers[2].body)['cid']}"
             assert (await first.get(by_content)).body == film
             assert await first.dds("refuse", digest(film).upper()) == 0
@@ -188,6 +193,59 @@ def use_python_blossom(url: str) -> None:
         assert client.get_blob(url, told["sha256"]).content == b"from Python"
         client.delete_blob(url, told["sha256"])
         assert client.list_blobs(url) == []
+
+
+async def test_a_repair_of_the_owners_removes_no_upload_whose_record_is_lost(tmp_path: Path) -> None:
+    async def repair(*options: str, code: int = 0) -> str:
+        done = await asyncio.to_thread(Program(tmp_path / "repair").run, "gateway", "repair", *options, code=code)
+        return done.stdout.decode()
+
+    kept, again, unknown = b"kept", b"deleted, and uploaded again", b"its record is lost"
+    async with paid_network(tmp_path, 4) as paid:
+        async with gateway(paid, "first", ANYONE) as first:
+            assert [(await first.upload(FIRST, each)).status for each in (kept, again)] == [201, 201]
+            assert await first.delete(FIRST, again) == 200
+            journal = first.uploads.store._journal
+            anchor, gap = first.uploads.store._key.anchor.segment, journal.end
+            assert [(await first.upload(FIRST, each)).status for each in (again, unknown)] == [201, 201]
+            assert await first.publish(FIRST, FIRST.record(cid_text(cid_of(unknown)), 1)) == 200
+            gap = gap, journal.end
+            assert (await first.upload(SECOND, kept)).status == 201
+            await all_arrived(first.client.network)
+        for node in paid.nodes:
+            for batch in [each for each in node.logs.listing(anchor) if each.first in range(*gap)]:
+                node.logs.discard(anchor, batch)
+        async with gateway(paid, "second", ANYONE) as second:
+            assert (await second.upload(FIRST, b"refused")).status == 503
+            assert "dds gateway repair --dry-run" in second.hosted.keeper._warnings[0]
+
+        home_of(tmp_path / "repair", paid.nodes, CREATOR, paid.desk.home.client_config().ledger)
+        assert "damaged\nmissing: 3 records of the log" in await repair("--dry-run")
+        await repair(code=2)
+        assert "repaired" in await repair("--yes") and "healthy" in await repair()
+
+        async with gateway(paid, "third", ANYONE) as third:
+            assert await third.uploads.sweep() == 0
+            assert [(await third.get(f"/{digest(each)}")).body for each in (kept, again, unknown)] == [kept, again, unknown]
+            assert (await third.get(f"/ipns/{FIRST.name}")).body == unknown
+            assert await third.listed(FIRST) == await third.listed(SECOND) == [digest(kept)]
+            assert third.uploads.owners.total().objects == third.uploads.owners.user(FIRST.key).objects == 1
+            assert await third.delete(FIRST, kept) == 200 and await third.uploads.sweep() == 0
+            assert await third.delete(SECOND, kept) == 200 and await third.uploads.sweep() == 1
+            assert (await third.upload(FIRST, unknown)).status == 201
+
+
+async def test_an_upload_of_the_operators_expired_file_is_stored_again(tmp_path: Path) -> None:
+    data = random.Random(4).randbytes(70 * KIB)
+    (tmp_path / "own.txt").write_bytes(data)
+    async with paid_network(tmp_path, 4) as paid, gateway(paid, "own", ANYONE) as own:
+        content = (await own.client.put(tmp_path / "own.txt", PutOptions("custom", 1, 3, term="2"))).content
+        ended = own.client.catalog.terms.end(content).ends_ms
+        await paid.pass_epochs(4)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(own.client.network, "now_ms", lambda: max(ended + 1, paid.desk.now_ms[0]))
+            assert (await own.upload(FIRST, data)).status == 201
+        assert own.client.catalog.terms.end(content).ends_ms > ended and own.client.catalog.content(content).name == "own.txt"
 
 
 async def test_a_name_follows_its_owners_records_on_every_gateway(tmp_path: Path) -> None:

@@ -63,8 +63,10 @@ async def repair_store(
     *,
     confirm: Callable[[RepairReport], bool] = lambda report: True,
     room_bytes: int = ROOM_BYTES,
+    amend: Callable[[Transaction], None] = lambda change: None,
 ) -> RepairReport:
     """Check the log, the index and every pack. If they are damaged and `confirm` agrees, give up the missing data.
+    What `amend` changes is published together with the repair.
 
     Raises:
         NotFoundError: there is no such store. OutOfMoney. UnavailableError, RemoteError: nodes or the ledger are unreachable,
@@ -77,7 +79,7 @@ async def repair_store(
             report = await repair.examine()
             if not report.is_damaged or not confirm(report):
                 return report
-            await repair.publish()
+            await repair.publish(amend)
             return replace(report, is_repaired=True)
 
 
@@ -207,7 +209,7 @@ class _Repair:
 
     # -- storing it -------------------------------------------------------------------------------------------------------
 
-    async def publish(self) -> None:
+    async def publish(self, amend: Callable[[Transaction], None]) -> None:
         """Store the repaired index. New packs are named after the next turn, so a running writer does not release them."""
         index, before = self._index, self._found.stretch.root
         logged = [(each, piece) for each, piece in self._view.pieces() if not piece.pack]
@@ -215,6 +217,7 @@ class _Repair:
         until_ms = await Terms(self._client, self._key, self._packs.options).log_end_ms()
         async for change in self._bodies.move([*logged, *unpaid], pack_pieces_max(self._key.room_bytes), until_ms):
             self._change(change)
+        self._change(amend)
         self._change(lambda change: change.retire_layers(before.layers))
         with self._packs.draft() as draft:
             _, count = await self._layers.write(draft, Root(), index.stamp, merge_all=True)

@@ -14,7 +14,6 @@ from dds.client.sites.site_head import SiteHead, anchors_of, find_site, label_of
 from dds.client.sites.sites import CATALOG_PREFIX, site_names
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError
-from dds.protocol.uploads import is_upload
 from dds.wire import buckets
 
 
@@ -59,7 +58,7 @@ async def _head(client: ClientSession, name: str, *, ask: bool) -> tuple[SiteHea
 
 
 async def removal_harm(client: ClientSession, contents: Sequence[CID]) -> list[str]:
-    """Describe how removing these objects would harm sites, buckets and uploads, in one sentence each."""
+    """Describe how removing these objects would harm sites and buckets, in one sentence each."""
     effects = {
         "address": "{content} is the address of the site {site}: without it the address stops working",
         "live": "{content} is the live version of the site {site}: without it the site goes offline",
@@ -73,18 +72,11 @@ async def removal_harm(client: ClientSession, contents: Sequence[CID]) -> list[s
 
 
 def harm_to_buckets(client: ClientSession, contents: Sequence[CID]) -> list[str]:
-    """Also covers what a gateway stores for its users."""
-    harm, catalog = [], client.catalog
-    for content in contents:
-        name = listed.name if (listed := catalog.content(content) or catalog.posts.get(content)) else ""
-        if is_of_buckets(name):
-            effect = "holds data of your buckets, which are damaged without it (delete objects through S3 instead)"
-        elif is_upload(name):
-            effect = "was uploaded by a user of your gateway, who loses it (see 'dds gateway block' and 'refuse' instead)"
-        else:
-            continue
-        harm.append(f"{cid_text(content)} {effect}")
-    return harm
+    return [
+        f"{cid_text(note.cid)} holds data of your buckets, which are damaged without it (delete objects through S3 instead)"
+        for note in filter(None, map(client.catalog.content, contents))
+        if is_of_buckets(note.name)
+    ]
 
 
 def is_of_buckets(name: str) -> bool:

@@ -62,7 +62,7 @@ class Keeper:
                 raise UnavailableError(message, hint="run only one with --uploads; any number can serve reads") from None
             except (Outdated, RemoteError, UnavailableError) as error:
                 self._obstacle = "it cannot reach its records"
-                self._warn([f"cannot accept uploads yet: {error.message}"])
+                self._warn([f"cannot accept uploads yet: {error.message}" + (f"; {error.hint}" if error.hint else "")])
             finally:
                 self._uploads = None
                 self.tried.set()

@@ -11,6 +11,7 @@ A change returns once it is durable on the network: the content first, then its 
 from __future__ import annotations
 
 import asyncio
+import os
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Hashable, Iterator
@@ -21,6 +22,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from dds.client.buckets.packs import paying
+from dds.client.buckets.repair import RepairReport, repair_store
 from dds.client.buckets.store import Store, open_store
 from dds.client.payment.renewal_budget import is_supported
 from dds.client.results import PutOptions
@@ -32,7 +34,10 @@ from dds.primitives.cid import CID, RAW, cid_from_digest, cid_of
 from dds.primitives.errors import ConfigError, DDSError, InputError
 from dds.primitives.ipns_names import key_text
 from dds.primitives.units import CHUNK_BYTES, MIB, human_bytes
+from dds.protocol.buckets.changes import Transaction
 from dds.protocol.uploads import (
+    STORE_NAME,
+    TAG_BYTES,
     Blob,
     Changes,
     GatewayFull,
@@ -46,8 +51,8 @@ from dds.protocol.uploads import (
     charged_bytes,
     is_forgettable,
     is_upload,
-    name_prefix,
     record_growth,
+    subject_of,
 )
 from dds.storage.client_state.catalog import ContentNote
 from dds.storage.client_state.post_index import PostRow
@@ -58,7 +63,6 @@ from dds.wire.ipns import Record
 from dds.wire.labels import blob_label, labelled_id, record_id
 
 T = TypeVar("T")
-STORE_NAME: Final = "uploads"
 ROOM_BYTES: Final = 2 * MIB  # of the store's log, and part of its identity
 OPTIONS: Final = PutOptions(log=True, dedup="home", private=False)
 PHOTO_PUTS_MAX: Final = 32  # at once, which bounds memory; they share packs
@@ -94,7 +98,7 @@ class Uploads:
 
     def __init__(self, client: ClientSession, store: Store, policy: Policy) -> None:
         self._client, self.store, self.policy, self.owners = client, store, policy, Owners(store)
-        self._prefix = name_prefix(store.id)
+        self._prefix = self.owners.name_prefix(store.id)
         self._rates, self._reserved, self._reserved_bytes = Rates(policy), Counter[str](), 0
         self._busy: dict[Hashable, asyncio.Event] = {}  # blobs and records that are being stored or released
         self._photos, self._large = asyncio.Semaphore(PHOTO_PUTS_MAX), asyncio.Semaphore(LARGE_PUTS_MAX)
@@ -231,13 +235,12 @@ class Uploads:
         return count
 
     async def _unused(self) -> dict[CID, str]:
-        """Return the listed uploads that have no row, each with the SHA-256 or the name that it is stored for."""
+        """Return the listed uploads that have no row, each with its name in the catalog."""
         catalog, unused = self._client.catalog, dict[CID, str]()
         page = [(row.cid, row.name) for row in await asyncio.to_thread(catalog.posts.unpacked)]
         last: ContentNote | None = None
         while len(unused) < RELEASED_MAX:
-            own = ((content, name.removeprefix(self._prefix)) for content, name in page if name.startswith(self._prefix))
-            unused |= {content: what for content, what in own if not _is_used(self.owners, content, what)}
+            unused |= {each: name for each, name in page if is_upload(name) and self.owners.is_unused(each, name, self._prefix)}
             if not (notes := await asyncio.to_thread(catalog.contents, after=last, limit=ROWS_AT_ONCE)):
                 return unused
             page, last = [(note.cid, note.name) for note in notes], notes[-1]
@@ -246,11 +249,11 @@ class Uploads:
 
     async def _release(self, unused: dict[CID, str]) -> int:
         """The commit proves that no later gateway has taken over, whose uploads this one would not know."""
-        idle = {content: what for content, what in unused.items() if not {content, what} & self._busy.keys()}
-        done, held = asyncio.Event(), {*idle, *idle.values()}
+        idle = {content: name for content, name in unused.items() if not {content, subject_of(name)} & self._busy.keys()}
+        done, held = asyncio.Event(), {*idle, *map(subject_of, idle.values())}
         self._busy |= dict.fromkeys(held, done)
         try:
-            contents = await self.commit(lambda rows: [each for each, what in idle.items() if not _is_used(rows, each, what)])
+            contents = await self.commit(lambda rows: [each for each in idle if rows.is_unused(each, idle[each], self._prefix)])
             if contents:
                 async with AsyncExitStack() as stack:  # a large put could reuse a segment whose rent is about to end
                     for _ in range(LARGE_PUTS_MAX):
@@ -287,10 +290,15 @@ async def _content_of(received: Received) -> CID:
     return await asyncio.to_thread(compute_cid, received.body)
 
 
-def _is_used(owners: Owners, content: CID, what: str) -> bool:
-    if (blob := owners.blob(what)) is not None:
-        return blob.owners > 0
-    return (record := owners.record(what)) is not None and record.id == content
+@contextmanager
+def _in_own_terms() -> Iterator[None]:
+    """A bucket store's errors speak of the S3 server."""
+    try:
+        yield
+    except DDSError as error:
+        error.message = error.message.replace("any buckets", "any uploads").replace("the buckets", "the records of uploads")
+        error.hint = error.hint and error.hint.replace("dds s3 ", "dds gateway ")
+        raise
 
 
 @asynccontextmanager
@@ -307,14 +315,26 @@ async def open_uploads(client: ClientSession, policy: Policy) -> AsyncIterator[U
         raise ConfigError("uploads need this home's catalog on the network", hint="run: dds catalog sync")
     if mode == CatalogMode.UNSET:
         await asyncio.to_thread(set_catalog_mode, client.home, CatalogMode.RESTORING)
-    async with open_store(client, STORE_NAME, room_bytes=ROOM_BYTES) as store:
-        with suppress(DDSError):  # the first upload tries again
-            await client.posting.prepare(OPTIONS)
-        yield Uploads(client, store, policy)
+    with _in_own_terms():
+        async with open_store(client, STORE_NAME, room_bytes=ROOM_BYTES) as store:
+            with suppress(DDSError):  # the first upload tries again
+                await client.posting.prepare(OPTIONS)
+            yield Uploads(client, store, policy)
 
 
 @asynccontextmanager
 async def read_owners(client: ClientSession) -> AsyncIterator[Owners]:
     """Read a snapshot, without disturbing a gateway. Raises as `open_store`."""
-    async with open_store(client, STORE_NAME, read_only=True, room_bytes=ROOM_BYTES) as store:
-        yield Owners(store)
+    with _in_own_terms():
+        async with open_store(client, STORE_NAME, read_only=True, room_bytes=ROOM_BYTES) as store:
+            yield Owners(store)
+
+
+async def repair_owners(client: ClientSession, confirm: Callable[[RepairReport], bool]) -> RepairReport:
+    """Make a damaged store of owners writable again. Uploads whose rows are lost stay stored. Raises as `repair_store`."""
+
+    def recount(transaction: Transaction) -> None:
+        Changes(transaction, client.network.now_ms()).recount(os.urandom(TAG_BYTES))
+
+    with _in_own_terms():
+        return await repair_store(client, STORE_NAME, confirm=confirm, room_bytes=ROOM_BYTES, amend=recount)

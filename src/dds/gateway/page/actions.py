@@ -14,6 +14,7 @@ from dds.client.session import ClientSession
 from dds.client.sites import sites
 from dds.client.sites.site_head import LABEL_ENDING
 from dds.client.sites.site_parts import harm_to_buckets
+from dds.client.uploads.removal import harm_to_uploads
 from dds.gateway.errors import Refusal
 from dds.gateway.page.changes import Consent, Proposal
 from dds.gateway.page.sites import OwnSite, address_cost, own_sites, removal_effects, retention_effects
@@ -49,7 +50,7 @@ async def renew_site(client: ClientSession, name: str, term: str, consent: Conse
 
 
 async def remove(client: ClientSession, content: CID, consent: Consent) -> list[str]:
-    if harm := await asyncio.to_thread(harm_to_buckets, client, [content]):
+    if harm := await asyncio.to_thread(harm_to_buckets, client, [content]) + await harm_to_uploads(client, [content]):
         raise InputError(harm[0], hint="to remove it anyway, run: dds rm --force")
     return await _remove(client, [content], await own_sites(client), [], consent)
 

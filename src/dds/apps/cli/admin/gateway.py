@@ -16,6 +16,7 @@ from dds.apps.cli.admin.gateway_users import (
     UploadsOption,
     admit,
     block,
+    repair,
     upload_policy,
     users,
 )
@@ -62,6 +63,7 @@ def app() -> typer.Typer:
     command(made)(admit)
     command(made)(block)
     command(made)(users)
+    command(made)(repair)
     return made
 
 

@@ -1,12 +1,14 @@
-"""`dds gateway admit`, `block` and `users`, and the options of `dds gateway run` that limit uploads."""
+"""`dds gateway admit`, `block`, `users` and `repair`, and the options of `dds gateway run` that limit uploads."""
 
 from __future__ import annotations
 
+import sys
 from enum import StrEnum
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.session import Session, with_client
 from dds.primitives.amounts import parse_size
 from dds.primitives.errors import InputError
@@ -14,6 +16,7 @@ from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
+    from dds.client.buckets.repair import RepairReport
     from dds.client.session import ClientSession
     from dds.protocol.uploads import Policy
 
@@ -117,3 +120,32 @@ def users(session: Session) -> None:
             )
 
     with_client(session, work)
+
+
+def repair(
+    session: Session,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only report what is missing.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Give up what is missing without asking.")] = False,
+) -> None:
+    """Check the records of who owns which upload, and make damaged ones writable again.
+
+    Uploads stay stored. Lost records of owners, deletions, and admitted or blocked keys are given up for good, and records on
+    offline nodes count as lost. Stop the gateway first.
+    """
+    from dds.client.uploads.store import repair_owners
+
+    def confirm(report: RepairReport) -> bool:
+        if dry_run:
+            return False
+        for each in report.missing:
+            session.say(f"missing: {each}")
+        if not yes and (session.json or not sys.stdin.isatty()):
+            raise InputError("a repair gives up what is missing, for good", hint="pass --yes to repair, or --dry-run")
+        return yes or ask_yes("Give up what is missing, even if its nodes come back?", abort=True)
+
+    report = with_client(session, lambda client: repair_owners(client, confirm))
+    state = "repaired" if report.is_repaired else "damaged" if report.is_damaged else "healthy"
+    data = {"missing": report.missing, "damaged": report.is_damaged, "repaired": report.is_repaired, "dry_run": dry_run}
+    session.result(data, [f"the records of uploads are {state}", *(f"missing: {each}" for each in report.missing if dry_run)])
+    if report.is_repaired:
+        session.say("check which keys are admitted and blocked: dds gateway users")

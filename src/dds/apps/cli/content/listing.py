@@ -130,13 +130,19 @@ def describe(found: HomeList, parts: Sequence[SitePart] = ()) -> str:
 
 
 def _grouped(rows: Sequence[ContentRow]) -> list[list[ContentRow]]:
-    """Merge the buckets' packs and log into one row per state."""
-    from dds.client.sites.site_parts import is_of_buckets
-
+    """Merge what a server stores into one row per state."""
     groups: dict[object, list[ContentRow]] = {}
     for number, row in enumerate(rows):
-        groups.setdefault((row.health, row.term, row.in_grace) if is_of_buckets(row.name) else number, []).append(row)
+        name = _group_name(row)
+        groups.setdefault((name, row.health, row.term, row.in_grace) if name else number, []).append(row)
     return list(groups.values())
+
+
+def _group_name(row: ContentRow) -> str:
+    from dds.client.sites.site_parts import is_of_buckets
+    from dds.client.uploads.removal import is_of_uploads
+
+    return "gateway uploads" if is_of_uploads(row.name) else BUCKETS_NAME if is_of_buckets(row.name) else ""
 
 
 def _merged(group: Sequence[ContentRow]) -> ContentRow:
@@ -148,7 +154,7 @@ def _merged(group: Sequence[ContentRow]) -> ContentRow:
     worst, rents = min(group, key=lambda row: (row.live or 0) - (row.fragments or 0)), [row.rent_month for row in group]
     return replace(
         group[0],
-        name=BUCKETS_NAME,
+        name=_group_name(group[0]),
         class_name="+".join(sorted({row.class_name for row in group})),
         size_bytes=sum(row.size_bytes for row in group),
         room=None,

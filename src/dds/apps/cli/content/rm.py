@@ -52,8 +52,9 @@ def rm(
     async def work(client: ClientSession) -> RemovalPlan:
         from dds.client.objects.sponsoring import sponsorship_notes
         from dds.client.sites.site_parts import removal_harm
+        from dds.client.uploads.removal import harm_to_uploads
 
-        harm = await removal_harm(client, chosen)
+        harm = await removal_harm(client, chosen) + await harm_to_uploads(client, chosen)
         if harm and not force:
             raise InputError(f"{'; '.join(harm)}; nothing was removed", hint="to remove it anyway, pass --force")
         for line in harm:

@@ -182,7 +182,7 @@ class Run:
         random, faults, changes = self._random, self._faults, self._changes
         objects, sites = Objects(self._users), Sites(self._users)
         upkeep: dict[Step, int] = {objects.renew: 1, objects.list: 1, objects.synchronize: 1, objects.compact: 1}
-        repair = partial(self._repair_buckets, buckets)
+        repair, repair_owners = partial(self._repair_store, buckets), partial(self._repair_store, uploads)
         by_feature: dict[str, Mapping[Step, int]] = {
             "objects": {
                 objects.put: 7,
@@ -207,7 +207,7 @@ class Run:
             | dict.fromkeys((buckets.copy, buckets.upload_in_parts, buckets.publish, repair), 1),
             "daemon": {objects.put_by_daemon: 6, objects.keep_renewed: 1, objects.post: 2, objects.remove: 2},
             "uploads": {uploads.upload: 10, uploads.publish: 6, uploads.delete: 4, uploads.sweep: 4, uploads.restart: 3}
-            | {uploads.block_stranger: 1},
+            | {uploads.block_stranger: 1, repair_owners: 1},
         }
         features = self._options.features or random.sample(FEATURES, random.choice((1, 2, 2, 3)))
         has_bucket = "bucket" in features
@@ -272,9 +272,9 @@ class Run:
         await self._faults.outage()
         await self._reading.check(self._users.pick()[0], must_succeed=self._faults.is_survivable)
 
-    async def _repair_buckets(self, buckets: Buckets) -> None:
+    async def _repair_store(self, store: Buckets | Uploads) -> None:
         if self._faults.is_survivable:  # otherwise it would, as documented, drop data on offline nodes
-            await buckets.repair()
+            await store.repair()
 
     async def _growth(self, objects: Objects, buckets: Buckets | None) -> None:
         """In the next epoch, re-encode content as the daemon would, while clients keep writing."""

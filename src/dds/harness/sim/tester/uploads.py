@@ -139,6 +139,13 @@ class Uploads:
     async def sweep(self) -> None:
         await self._request("sweep", lambda uploads: uploads.sweep())
 
+    async def repair(self) -> None:
+        """Run a repair. Nothing is missing, so it must not drop anything."""
+        async with self._starting:
+            if self._gateway is not None:
+                await self._gateway.program.stop()
+                await self._users.dds(self._random.choice(self._user.homes), "gateway repair", "--yes")
+
     async def block_stranger(self) -> None:
         """The gateway's own home passes a decision on, between the users' writes."""
         home = self._random.choice(self._user.homes)
