@@ -23,6 +23,7 @@ from functools import cache
 from importlib import import_module
 from pathlib import Path
 
+from dds.storage.homes.home import NodeConfig
 from tests.support.patience import HANG_S
 
 REQUEST_BYTES_MAX = 1 << 20
@@ -79,6 +80,7 @@ def serve(requests: socket.socket) -> int:
         outer = root.make_context("dds", [], resilient_parsing=True)  # it makes its converters when it first parses
         root.commands[name].make_context(name, [], parent=outer, resilient_parsing=True)
     warm.load([*main.COMMANDS, *main.GROUPS])
+    warm.field_types(NodeConfig)
     from tests.support.network import slow_nodes
 
     with selectors.DefaultSelector() as selector:

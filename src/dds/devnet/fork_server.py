@@ -117,8 +117,13 @@ def _load() -> None:
         parts = (each.name for each in pkgutil.walk_packages(node.__path__, f"{node.__name__}."))
         for name in (*NODE_PROGRAM, *(name for name in parts if not name.startswith(UNUSED_PARTS))):
             import_module(name)
+        from dds.storage.disk.config_file import field_types
+        from dds.storage.homes.home import NodeConfig
         from dds.transport.tls import client_context
+        from dds.wire.codec import prepare_decoders
 
+        prepare_decoders()
+        field_types(NodeConfig)
         client_context(None)  # the first one makes OpenSSL load its algorithms
 
 

@@ -107,6 +107,14 @@ def newer(what: str, found: int, known: int) -> str:
     return f"{what} has a newer version ({found}) than this dds supports ({known})"
 
 
+def prepare_decoders() -> None:
+    """Build the decoders of all loaded messages. A process that forks calls this, or each child would build its own."""
+    kinds = Message.__subclasses__()
+    for kind in kinds:
+        kinds += kind.__subclasses__()
+        _new_decoder(kind)
+
+
 def _new_decoder(kind: type[T]) -> msgspec.msgpack.Decoder[T]:
     with building_lock:
         decoder = _decoders[kind] = msgspec.msgpack.Decoder(kind)

@@ -45,7 +45,9 @@ from dds.primitives.errors import DDSError
 from dds.runtime import generated_code
 from dds.runtime.pidfds import open_pidfd
 from dds.runtime.ready import READY_FD, announce
-from dds.storage.homes.home import Home
+from dds.storage.disk.config_file import field_types
+from dds.storage.homes.home import ClientConfig, Home
+from dds.wire.codec import prepare_decoders
 
 LOADED: Final = (  # modules that commands import only when they run
     "uvloop",
@@ -91,6 +93,8 @@ def load(commands: Sequence[str]) -> None:
     from dds.transport.tls_records import compiled
 
     compiled()
+    prepare_decoders()
+    field_types(ClientConfig)
     client_context(None)  # the first one makes OpenSSL load its algorithms
     gc.freeze()  # so that a command's collector does not copy what all share
 

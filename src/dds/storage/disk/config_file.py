@@ -147,7 +147,7 @@ def _toml_value(value: object, *, wide: bool = False) -> str:
 
 def _convert(path: Path, table: dict[str, Any], kind: type[C]) -> C:
     record = cast(Any, kind)
-    hints, fields = _hints(record), keys_of(record)
+    hints, fields = field_types(record), keys_of(record)
     if "version" not in hints:
         table = {key: value for key, value in table.items() if key != "version"} if _is_known(path, table) else table
     for key in table:
@@ -182,7 +182,7 @@ def _is_known(path: Path, table: dict[str, Any]) -> bool:
 
 
 @cache
-def _hints(kind: type) -> dict[str, Any]:
+def field_types(kind: type) -> dict[str, Any]:
     hints = get_type_hints(kind, include_extras=True)
     return {field.name: hints[field.name] for field in keys_of(kind)}
 
