@@ -127,7 +127,7 @@ def repair(
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only report what is missing.")] = False,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Give up what is missing without asking.")] = False,
 ) -> None:
-    """Check the records of who owns which upload, and make damaged ones writable again.
+    """Check and repair the records of who owns which upload.
 
     Uploads stay stored. Lost records of owners, deletions, and admitted or blocked keys are given up for good, and records on
     offline nodes count as lost. Stop the gateway first.
