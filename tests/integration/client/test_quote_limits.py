@@ -133,11 +133,12 @@ async def test_a_source_that_grows_after_its_quote_is_refused_also_when_the_escr
         assert (await client.put(source, options(720), confirm=Quotes())).content_bytes == 3 * MIB
 
 
-async def test_a_short_put_pays_its_own_term_although_another_restores_the_usual_one(tmp_path: Path) -> None:
+@pytest.mark.parametrize("found_term", [720, 24], ids=["usual", "left by another home's short put"])
+async def test_a_short_put_pays_its_own_term_although_another_restores_the_usual_one(tmp_path: Path, found_term: int) -> None:
     source, quotes = tmp_path / "file", Quotes()
     source.write_bytes(noise("file", 100_000))
     async with paid_network(tmp_path, 4) as paid, session(paid, "own") as client:
-        await paid.ledger.submit(CREATOR, OpenContract(CLASS, 2, 2, 720, 10**9, TOKEN))
+        await paid.ledger.submit(CREATOR, OpenContract(CLASS, 2, 2, found_term, 10**9, TOKEN))
 
         def interfere(progress: Progress) -> None:
             if progress.phase == "committing":  # it has reserved, and not registered yet

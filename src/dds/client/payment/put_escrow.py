@@ -77,11 +77,11 @@ class PutEscrow:
     ) -> list[TxDone | LedgerRefused]:
         """Send `first` and `bodies`, and return their outcomes. `costs`: the most that each of `bodies` takes from the escrow.
 
-        The ledger charges for the contract's term, and another put may have reset that term since this put shortened it. So a
+        The ledger charges for the contract's term, and another put may have reset that term since it was shortened. So a
         short term is set again directly before the first of `bodies`.
         """
         terms, body, restated = self.terms, bodies[0], list[AnyBody]()
-        if terms.drawn_epochs != terms.usual_epochs and isinstance(body, Reserve | RegisterSegments | Reencode | Sponsor):
+        if terms.may_be_reset and isinstance(body, Reserve | RegisterSegments | Reencode | Sponsor):
             restated = [SetContract(terms.contract, terms.drawn_epochs, terms.limit)]
         guard = len(first) if restated and not isinstance(body, Reserve) else None  # a reservation spends nothing
         before = [*first, *restated]

@@ -39,6 +39,12 @@ class PutTerms:
     price_now: int
     reference: int
     limit: int  # the contract's price limit
+    is_usual_doubtful: bool = False  # the ledger's term is short, and may be left from another home's put
+
+    @property
+    def may_be_reset(self) -> bool:
+        """Whether another put may set a longer term for the contract meanwhile."""
+        return self.is_usual_doubtful or self.drawn_epochs != self.usual_epochs
 
     @property
     def drawn_epochs(self) -> int:
@@ -109,9 +115,9 @@ def settle_terms(
     lane = chain.lane(storage_role(class_name))
     if price_max is None:
         price_max = lane.price * PRICE_HEADROOM if contract is None else contract.price_max
-    usual = standing_epochs
+    usual, default = standing_epochs, parse_term(TERM, params.epoch_ms)
     if usual is None:
-        usual = parse_term(TERM, params.epoch_ms) if contract is None else contract.term_epochs
+        usual = default if contract is None else contract.term_epochs
     epoch = max(chain.epoch, params.epoch_of(now_ms))  # an idle ledger reports an old epoch
     epochs = parse_term(term, params.epoch_ms) if term else usual
     # New data gets one epoch beyond its term. Ignore that epoch here, or every put would outlast the previous one.
@@ -127,4 +133,5 @@ def settle_terms(
         price_now=lane.price,
         reference=lane.reference,
         limit=price_max,
+        is_usual_doubtful=standing_epochs is None and usual < default,
     )
