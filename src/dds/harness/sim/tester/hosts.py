@@ -44,7 +44,8 @@ class HostChanges:
         await self._require_host(before, "one operator has replaced the host")
         writing = asyncio.ensure_future(self._write())
         for home, options in operators:
-            proposals = require(await world.dds(world.founder, "ledger hosts")).results[0]["proposals"]
+            shown = await world.dds(world.founder, "ledger hosts")  # no host answers while the new one takes over
+            proposals = shown.results[0]["proposals"] if shown.ok else []
             if not proposals or proposals[0]["stage"] != "voting":
                 break
             await world.dds(home, "ledger vote", require(made).results[0]["proposal"], *options)
