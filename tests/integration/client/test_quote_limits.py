@@ -13,10 +13,11 @@ from dds.client.discovery.network import Network
 from dds.client.payment.offers import Offer
 from dds.client.results import Progress, PutOptions
 from dds.client.session import ClientSession
-from dds.client.sites.sites import publish
+from dds.client.sites.sites import publish, rollback
 from dds.ledger.records import ACCOUNTS, CONTRACTS, Contract, contract_id
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.sender import AccountSender
+from dds.ledger_client.spending import counting
 from dds.node.origin.jobs import Job
 from dds.node.origin.sending import Sending
 from dds.primitives.amounts import YEAR_MS
@@ -156,6 +157,17 @@ async def test_a_publication_is_quoted_and_reported_with_its_address(tmp_path: P
         done = await publish(client, site, "blog", options(720), confirm=quotes)
         left = before - balance(paid)
         assert done.stored.payment.total == left - contract(paid).escrow and left <= quotes[0].total
+
+
+async def test_the_quote_of_a_rollback_includes_the_address(tmp_path: Path) -> None:
+    quotes = []
+    async with paid_network(tmp_path, 4) as paid, session(paid, "own") as client, session(paid, "new") as new:
+        for version in "one", "two":
+            await publish(client, tree(tmp_path / version, index=version.encode()), "blog", options(720))
+        with counting() as spent:
+            await rollback(new, "blog", confirm=lambda offer: quotes.append(offer) or True)
+        assert len(quotes) == 1 and 0 < spent.total() <= quotes[0].total
+        assert {note.name for note in new.catalog.contents()} == {"site/blog", "blog.site.head"}
 
 
 class Borrowed:

@@ -7,7 +7,7 @@ Source: docs/spec/heads.md, "Sites".
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -227,7 +227,8 @@ async def rollback(
     until_ms = None
     if client.network.configured_ledger() is not None:
         newest = await asyncio.to_thread(client.catalog.terms.end, CID(head.history.versions[0].content))
-        until_ms = await pay_for(client, name, CID(wanted.content), 0 if newest is None else newest.ends_ms, confirm)
+        newest_ms = 0 if newest is None else newest.ends_ms
+        until_ms = await pay_for(client, name, CID(wanted.content), newest_ms, confirm, anchors_of(head))
     on_ready()
 
     async def change(head: SiteHead) -> History:
@@ -275,26 +276,39 @@ async def _store(
 
 
 async def pay_for(
-    client: ClientSession, name: str, content: CID, until_ms: int, confirm: Callable[[RenewalOffer], bool]
+    client: ClientSession,
+    name: str,
+    content: CID,
+    until_ms: int,
+    confirm: Callable[[RenewalOffer], bool],
+    anchors: Sequence[CID] = (),
 ) -> int:
-    """Make this home pay for a version until `until_ms`, renewing it by at least one term if it ends earlier. Returns its new
-    end.
+    """Make this home pay for a version until `until_ms`, renewing it by at least one term if it ends earlier. The same quote
+    covers the `anchors` that would then end before it. Returns the time until which all that it has renewed is paid.
 
     Raises:
         NotFoundError: it cannot be renewed. As `ClientSession.renew`.
     """
-    end = await asyncio.to_thread(client.catalog.terms.end, content)
-    is_known = await asyncio.to_thread(client.catalog.content, content) is not None
-    if is_known and end is not None and end.ends_ms >= max(until_ms, client.network.now_ms()):
-        return end.ends_ms
-    missing_ms = until_ms - max(end.ends_ms if is_known and end is not None else 0, client.network.now_ms())
-    term = f"{-(-missing_ms // 1000)}s" if missing_ms > parse_duration_ms(TERM) else ""
-    (row,) = (await client.renew([content], term, confirm=confirm, adopt=True)).contents
-    if row.after_ms is None:
-        raise NotFoundError(f"that version of {name} cannot be renewed: {row.problem}", hint="publish its files again")
-    if not is_known:
-        await asyncio.to_thread(client.catalog.rename, content, CATALOG_PREFIX + name)
-    return row.after_ms
+    catalog, now_ms, usual_ms = client.catalog, client.network.now_ms(), parse_duration_ms(TERM)
+    known = await asyncio.to_thread(
+        lambda: {each: catalog.terms.end(each) for each in (content, *anchors) if catalog.content(each)}
+    )
+    ends = {each: end.ends_ms for each, end in known.items() if end is not None}
+    if ends.get(content, 0) >= max(until_ms, now_ms):
+        return ends[content]
+    new_end_ms = max(until_ms, max(ends.get(content, 0), now_ms) + usual_ms)
+    short = [each for each in anchors if ends.get(each, 0) < new_end_ms and not await client.heads.anchors.was_removed(each)]
+    missing_ms = until_ms - max(min(ends.get(each, 0) for each in (content, *short)), now_ms)
+    term = f"{-(-missing_ms // 1000)}s" if missing_ms > usual_ms else ""
+    rows = {row.content: row for row in (await client.renew([content, *short], term, confirm=confirm, adopt=True)).contents}
+    if rows[content].after_ms is None:
+        raise NotFoundError(
+            f"that version of {name} cannot be renewed: {rows[content].problem}", hint="publish its files again"
+        )
+    for each, row in rows.items():
+        if each not in known and row.after_ms is not None:
+            await asyncio.to_thread(catalog.rename, each, catalog_names(name)[each != content])
+    return min(row.after_ms for row in rows.values() if row.after_ms is not None)
 
 
 async def keep_anchors(client: ClientSession, head: SiteHead, like: PutOptions, until_ms: int | None) -> None:
