@@ -305,9 +305,10 @@ async def pay_for(
         raise NotFoundError(
             f"that version of {name} cannot be renewed: {rows[content].problem}", hint="publish its files again"
         )
+    version_name, address_name = catalog_names(name)
     for each, row in rows.items():
         if each not in known and row.after_ms is not None:
-            await asyncio.to_thread(catalog.rename, each, catalog_names(name)[each != content])
+            await asyncio.to_thread(catalog.rename, each, version_name if each == content else address_name)
     return min(row.after_ms for row in rows.values() if row.after_ms is not None)
 
 

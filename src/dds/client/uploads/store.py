@@ -235,7 +235,7 @@ class Uploads:
         return count
 
     async def _unused(self) -> dict[CID, str]:
-        """Return the listed uploads that have no row, each with its name in the catalog."""
+        """Return the listed uploads that may be released, each with its name in the catalog."""
         catalog, unused = self._client.catalog, dict[CID, str]()
         page = [(row.cid, row.name) for row in await asyncio.to_thread(catalog.posts.unpacked)]
         last: ContentNote | None = None
