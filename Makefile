@@ -5,8 +5,9 @@ CAN_BUILD := import ensurepip, os, sys, sysconfig; assert sys.version_info >= (3
 PYTHON ?= $(shell { ! python3 -c '$(IS_OPTIMIZED)' && /usr/bin/python3 -c '$(CAN_BUILD)'; } 2>/dev/null && echo /usr/bin/python3 || echo python3)
 VENV := .venv
 BIN := $(VENV)/bin
+CREATED := $(VENV)/.created
 RUNTIME := $(VENV)/.runs
-STAMP := $(VENV)/.ready
+STAMP := $(RUNTIME) $(VENV)/.tests
 # The locks name all that is needed: nothing is left to resolve. The few modules that are used are compiled on first use.
 PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --no-compile
 SEED ?= 1
@@ -37,18 +38,23 @@ unexport PYTHONDONTWRITEBYTECODE # a network of twenty processes would compile t
 help: ## show this
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
 
-$(RUNTIME): requirements/runtime.txt requirements/build.txt pyproject.toml $(wildcard src/dds/*/*.c)
+$(CREATED): requirements/runtime.txt requirements/build.txt pyproject.toml $(wildcard src/dds/*/*.c)
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "DDS needs Python 3.11 or newer; try: make PYTHON=python3.12 $(MAKECMDGOALS)" >&2; exit 2; }
 	@$(PYTHON) -c 'import sys, sysconfig; sys.exit(sysconfig.get_config_var("Py_GIL_DISABLED"))' || { echo "DDS does not run on a free-threaded Python; name an ordinary one: make PYTHON=python3.13 $(MAKECMDGOALS)" >&2; exit 2; }
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || { echo "Python's venv module is missing; on Debian: apt-get install python3-venv" >&2; exit 2; }
 	$(PYTHON) -m venv --clear $(VENV)
 	$(PIP) --require-hashes -r requirements/build.txt
-	$(PIP) --require-hashes -r requirements/runtime.txt
 	$(PIP) --no-build-isolation -e .
 	@touch $@
 
-$(STAMP): $(RUNTIME) requirements/dev.txt
-	$(PIP) --require-hashes -r requirements/dev.txt
+$(RUNTIME): $(CREATED)
+	$(PIP) --require-hashes -r requirements/runtime.txt
+	@touch $@
+
+# Only the packages that the runtime lacks, so that both can be installed at once.
+$(VENV)/.tests: $(CREATED) requirements/dev.txt
+	awk '/^[a-z]/ { is_new = !seen[$$1]++ } FILENAME ~ /dev/ && is_new' requirements/runtime.txt requirements/dev.txt > $@.txt
+	$(PIP) --require-hashes -r $@.txt
 	@touch $@
 
 venv: $(STAMP) ## set up .venv from the hash-locked requirements
@@ -86,7 +92,8 @@ compile-tests:
 	-@$(BIN)/pytest --collect-only > /dev/null
 
 # Four at a time on two cores: tests spend much of their time waiting for epochs and timeouts.
-test: $(STAMP) ## lint, then every test
+test: ## lint, then every test
+	@$(MAKE) --no-print-directory -j 2 venv
 	@$(MAKE) --no-print-directory -j 4 lint-style lint-types lint-layers compile-tests
 	$(BIN)/pytest -n 4 --dist loadgroup --no-loadscope-reorder --durations 10
 
