@@ -7,12 +7,16 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Awaitable, Callable
-from typing import Final, cast
+from collections import deque
+from collections.abc import Callable, Coroutine
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final, cast
 
 from dds.primitives.hashing import Buffer
 from dds.primitives.ids import NodeID
 from dds.primitives.units import KIB
+from dds.runtime.tasks import cancel_all
 from dds.transport.answer import Answer
 from dds.transport.bandwidth import Bandwidth, Gate
 from dds.transport.limits import JOIN_BYTES_MAX, ClientLimits, Traffic
@@ -147,13 +151,26 @@ class PooledConnection:
         self.close()
 
 
+@dataclass(slots=True)
+class _Queue:
+    """Requests that found all connections to a node busy. There are at least as many dials as requests."""
+
+    requests: deque[asyncio.Future[PooledConnection]] = field(default_factory=deque)
+    dials: set[asyncio.Task[PooledConnection]] = field(default_factory=set)
+
+    def waiting(self) -> deque[asyncio.Future[PooledConnection]]:
+        self.requests = deque(each for each in self.requests if not each.done())
+        return self.requests
+
+
 class ConnectionPool:
     """One client's connections. Pair `take` with `give_back`."""
 
-    def __init__(self, dial: Callable[[NodeID], Awaitable[PooledConnection]], limits: ClientLimits) -> None:
+    def __init__(self, dial: Callable[[NodeID], Coroutine[Any, Any, PooledConnection]], limits: ClientLimits) -> None:
         self._dial, self._limits = dial, limits
         self._idle: dict[NodeID, list[PooledConnection]] = {}  # the latest last
-        self._taken: set[PooledConnection] = set()
+        self._taken: dict[NodeID, set[PooledConnection]] = {}
+        self._queues: dict[NodeID, _Queue] = {}
         self._sweeping: asyncio.TimerHandle | None = None
         self._is_closed = False
 
@@ -163,21 +180,53 @@ class ConnectionPool:
         while idle and not fresh and (line is None or not line.is_open):
             line = idle.pop()
         if (line is None or not line.is_open) and not self._is_closed:
-            line = await self._dial(node)
+            line = await (self._freed_or_new(node) if node in self._taken and not fresh else self._dial(node))
         if line is None or self._is_closed:
             if line is not None:
                 line.close()
             raise ConnectionError("this client is closed")
-        self._taken.add(line)
+        self._taken.setdefault(node, set()).add(line)
         return line
+
+    async def _freed_or_new(self, node: NodeID) -> PooledConnection:
+        """Dial, but take a busy connection if it is free first: a small request lasts one round trip, and a dial two."""
+        queue, request = self._queues.setdefault(node, _Queue()), asyncio.get_running_loop().create_future()
+        queue.waiting().append(request)
+        if len(queue.dials) < len(queue.requests):
+            queue.dials.add(dial := asyncio.create_task(self._dial(node)))
+            dial.add_done_callback(partial(self._dialled, node))
+        try:
+            return cast("PooledConnection", await request)
+        except asyncio.CancelledError:
+            if not request.cancelled() and request.exception() is None:
+                self.give_back(node, request.result())
+            raise
+
+    def _dialled(self, node: NodeID, dial: asyncio.Task[PooledConnection]) -> None:
+        queue = self._queues[node]
+        queue.dials.remove(dial)
+        error = ConnectionError("this client is closed") if dial.cancelled() else dial.exception()
+        if error is None:
+            self.give_back(node, dial.result())
+        if len(queue.waiting()) > len(queue.dials):
+            queue.requests.pop().set_exception(error or ConnectionResetError())
+        if not queue.dials:
+            del self._queues[node]
 
     def has_idle(self, node: NodeID) -> bool:
         idle = self._idle.get(node)
         return idle[-1].is_open if idle else False
 
     def give_back(self, node: NodeID, line: PooledConnection) -> None:
-        self._taken.discard(line)
-        if line.is_open:
+        if (taken := self._taken.get(node)) is not None:
+            taken.discard(line)
+            if not taken:
+                del self._taken[node]
+        if self._is_closed:
+            line.close(at_once=True)
+        elif line.is_open and node in self._queues and (waiting := self._queues[node].waiting()):
+            waiting.popleft().set_result(line)
+        elif line.is_open:
             loop = asyncio.get_running_loop()
             line.idle_since_s = loop.time()
             self._idle[node] = [*self._idle.pop(node, ()), line]
@@ -206,6 +255,7 @@ class ConnectionPool:
         self._is_closed = True
         if self._sweeping is not None:
             self._sweeping.cancel()
-        for line in list(self._taken):
+        for line in [line for lines in self._taken.values() for line in lines]:
             line.close(at_once=True)
         self.close_idle()
+        await cancel_all([dial for queue in self._queues.values() for dial in queue.dials])

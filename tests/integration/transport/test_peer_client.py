@@ -16,6 +16,7 @@ from dds.primitives.units import KIB, MIB
 from dds.protocol.scheduling import FLOWS_PER_NODE_MAX
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.client import NEXT_CONNECTION_BYTES, ONE_CONNECTION_BYTES, PeerClient
+from dds.transport.dialling import Dialler
 from dds.transport.limits import ClientLimits
 from dds.wire.api import ErrorReply, HoldingReply, HoldingRequest
 from dds.wire.codec import encode
@@ -90,6 +91,37 @@ async def test_requests_to_one_peer_share_few_connections() -> None:
     async with serving() as served, client_of(served.port, limits=limits) as client:
         await asyncio.gather(*(client.get(SERVER, "/data", max_bytes=MIB, timeout_s=HANG_S) for _ in range(30)))
         assert served.server.counters.connections_accepted <= 3
+
+
+@pytest.mark.parametrize("outcome", ["connects", "fails", "hangs"])
+async def test_a_request_takes_a_busy_connection_that_is_free_before_its_own_dial_ends(outcome, monkeypatch) -> None:
+    may_dial, dial, dials = asyncio.Event(), Dialler.dial, []
+
+    async def late(self, node):
+        dials.append(asyncio.current_task())
+        await may_dial.wait()
+        if outcome == "fails":
+            raise ConnectionRefusedError
+        return await dial(self, node)
+
+    def ask(count):
+        return asyncio.gather(*(client.get(SERVER, "/who", max_bytes=32, timeout_s=HANG_S) for _ in range(count)))
+
+    monkeypatch.setattr(Dialler, "dial", lambda self, node: (late if is_warm else dial)(self, node))
+    async with serving() as served, client_of(served.port, limits=ClientLimits(connections_per_peer_max=3)) as client:
+        for is_warm in (False, True):
+            await ask(30 if is_warm else 1)
+        assert (served.server.counters.connections_accepted, len(dials)) == (1, 2)
+        if outcome != "hangs":
+            may_dial.set()
+            await asyncio.wait(dials)
+        if outcome == "connects":
+            await ask(3)
+            assert (served.server.counters.connections_accepted, len(dials)) == (3, 2)
+        elif outcome == "fails":
+            with pytest.raises(PeerUnreachable):
+                await ask(2)
+    assert all(each.done() for each in dials)
 
 
 async def test_an_idle_connection_is_closed_after_its_time() -> None:
