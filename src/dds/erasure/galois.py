@@ -13,6 +13,7 @@ from typing import Final
 _POLYNOMIAL: Final = 0x11D
 _POWERS: Final = list(accumulate(range(254), lambda x, _: x << 1 ^ (_POLYNOMIAL if x & 0x80 else 0), initial=1))
 _LOGS: Final = {power: exponent for exponent, power in enumerate(_POWERS)}
+_LOG_OF: Final = bytes(_LOGS.get(x, 255) for x in range(256))  # 255 stands for zero, which has none
 _NIBBLES: Final = bytes([*range(16), *range(0, 256, 16)])
 TABLES_CACHED: Final = 64
 
@@ -63,4 +64,6 @@ def _reciprocal(x: int) -> int:
 @cache
 def products(factor: int) -> bytes:
     """The products of `factor` with every byte value."""
-    return bytes(_POWERS[(_LOGS[factor] + _LOGS[x]) % 255] if factor and x else 0 for x in range(256))
+    if not factor:
+        return bytes(256)
+    return _LOG_OF.translate(bytes([*_POWERS[_LOGS[factor] :], *_POWERS[: _LOGS[factor]], 0]))

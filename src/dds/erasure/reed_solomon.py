@@ -72,7 +72,7 @@ def encode(k: int, m: int, slots: Sequence[Buffer]) -> list[bytes]:
 
 def encode_and_hash(k: int, m: int, slots: Sequence[bytes]) -> tuple[Sequence[bytes], list[bytes]]:
     """The parity fragments, and the concatenated leaf hashes of each of the k + m fragments. Raises as `encode`."""
-    if 1 < k == len(slots) and _check(k, m, slots) >= _ONE_PASS_BYTES_MIN and (coder := _sound_coder()) is not None:
+    if 1 < k == len(slots) and _check(k, m, slots) >= _ONE_PASS_BYTES_MIN and (coder := sound_coder()) is not None:
         _keep_heap()
         return in_one_pass(coder, m, slots)
     return in_two_passes(k, m, slots)
@@ -95,7 +95,7 @@ def in_one_pass(coder: Coder, m: int, slots: Sequence[bytes]) -> tuple[Sequence[
 
 
 @lru_cache(1)
-def _sound_coder() -> Coder | None:
+def sound_coder() -> Coder | None:
     """The compiled coder, if it agrees with the library on this machine."""
     slots = [shake_128(bytes([slot])).digest(5 * LEAF_BYTES + 45) for slot in range(3)]
     if KERNEL.code is None:
@@ -141,7 +141,7 @@ def _check(k: int, m: int, buffers: Sequence[Buffer]) -> int:
 
 def _rebuild(k: int, m: int, have: Mapping[int, Buffer], missing: list[int], length: int) -> dict[int, bytes]:
     chosen = sorted(have)[:k]  # data first: those need no arithmetic
-    if length >= _ONE_PASS_BYTES_MIN and (coder := _sound_coder()) is not None:
+    if length >= _ONE_PASS_BYTES_MIN and (coder := sound_coder()) is not None:
         sources = tuple(have[index] for index in chosen)
         made, _ = coder(sources, tables(k, tuple(chosen), tuple(missing)), length + 1, b"")  # wider than the data: no hashing
         return dict(zip(missing, made, strict=True))
