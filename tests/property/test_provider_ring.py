@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 
 from dds.protocol.providers import (
     ASKED_MAX,
+    PROMPT_REPLICAS,
     REFRESH_EVERY_MS,
     REPLICAS,
     RETRY_MS_MAX,
@@ -47,6 +48,20 @@ def test_a_node_is_sent_exactly_the_buckets_that_it_gains_and_all_of_them_daily(
         before = keepers(ring)
     outbox.follow(ring, REFRESH_EVERY_MS)
     assert drain(outbox) == before and not outbox
+
+
+@given(st.sets(NODE, min_size=1), BUCKET, st.integers(0, 20))
+def test_holders_that_take_turns_send_one_list_each_and_begin_with_the_keepers_that_have_no_hint(nodes, bucket, m):
+    ring, reached = Ring(nodes), []
+    for turn in range(m + 1):
+        (outbox := Outbox()).follow(ring, 0)
+        drain(outbox)
+        outbox.changed(bucket, turn)
+        ((node, _),) = drain(outbox)
+        reached.append(node)
+    kept_by = ring.nearest(bucket)
+    assert set(reached) <= set(kept_by)
+    assert len({*reached, *kept_by[:PROMPT_REPLICAS]}) == min(len(kept_by), m + 1 + PROMPT_REPLICAS)
 
 
 def test_a_change_during_a_delivery_is_sent_afterwards_and_a_failure_is_retried_later_and_later():

@@ -59,6 +59,7 @@ from dds.transport.routes import Route
 from dds.wire.annotations import annotation_of
 from dds.wire.manifest import Manifest
 from dds.wire.pack_manifest import member_contents
+from dds.wire.providers import content_key
 
 if TYPE_CHECKING:
     from dds.client.payment.channels import Purse
@@ -260,16 +261,19 @@ class Assembly:
             if keeper is not None:
                 keeper.committed(done)
         if done.manifest is not None:
-            self._published(done.manifest, manifest_now or is_unnamed)
+            self._published(done.manifest, manifest_now or is_unnamed, done.index if has_hints and not is_unnamed else None)
         elif self._manifests is not None:
             self._manifests.arrived(done.encoding.segment_id, is_repair=done.is_repair)
 
-    def _published(self, manifest: Manifest, list_now: bool = True) -> None:
+    def _published(self, manifest: Manifest, list_now: bool = True, turn: int | None = None) -> None:
+        """`turn`: the holders of a hinted put divide the index nodes among them, instead of each dialling all."""
         if manifest.members:  # after a repair or a move, which no publisher announces
             with suppress(FormatError):
                 for content in member_contents(manifest):
                     self._context.announcer.announce_content(content, "manifest")
         elif (annotation := annotation_of(manifest)) is None:
-            self._context.announcer.announce_content(manifest.content, "manifest", list_now=list_now)
+            self._context.announcer.announce_content(manifest.content, "manifest", list_now=list_now and turn is None)
+            if list_now and turn is not None and self._lists is not None:
+                self._lists.changed(content_key(manifest.content), turn)
         elif self._lists is not None:
             self._lists.annotated(annotation)

@@ -21,7 +21,7 @@ from dds.wire.providers import BUCKET_BYTES, BUCKETS, NEAREST_PER_REPLY_MAX, buc
 T = TypeVar("T")
 
 REPLICAS: Final = 5
-PROMPT_REPLICAS: Final = 2  # of those get the hint of a single put, which its holders soon list at all of them
+PROMPT_REPLICAS: Final = 2  # of those get the hint of a single put; its holders soon list it at the others
 PROMPT_HOLDERS_MIN: Final = 16  # that list a new manifest at once, and so share its first reads
 ABSENT_AFTER_MS: Final = 10 * 60_000  # a restart moves no lists; a longer outage hands the node's arc to its neighbours
 REFRESH_EVERY_MS: Final = 24 * 3_600_000  # a seventh of a list's life
@@ -152,8 +152,12 @@ class Outbox:
                 self._owe(node, 0, True)
                 self._owe(node, -1 << was, False)
 
-    def changed(self, bucket: int) -> None:
-        for node in self._ring.nearest(bucket):
+    def changed(self, bucket: int, turn: int | None = None) -> None:
+        """Queue the bucket for all its keepers, or only for the one at this `turn`. Turns begin with the farthest keeper,
+        because the nearest have the publisher's hint.
+        """
+        keepers = self._ring.nearest(bucket)
+        for node in keepers if turn is None or not keepers else [keepers[-1 - turn % len(keepers)]]:
             self._owe(node, 1 << (bucket - bucket_of(node)) % BUCKETS, True)
 
     def _owe(self, node: NodeID, more: int, is_news: bool) -> None:

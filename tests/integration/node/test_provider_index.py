@@ -154,7 +154,11 @@ def test_more_holders_list_a_manifest_at_once_than_may_be_lost(k, m, prompt):
     assert [sum(each) for each in zip(*hinted, strict=True)] == [0, m + 1]  # one manifest's holder outlives m losses
 
 
-async def test_the_later_holders_of_a_put_list_its_manifest_only_with_their_next_refresh(tmp_path, monkeypatch):
+@pytest.mark.parametrize(("has_hints", "turns"), [(False, [None, None]), (True, [0, 1])])
+async def test_the_later_holders_of_a_put_list_its_manifest_only_with_their_next_refresh(
+    tmp_path, monkeypatch, has_hints, turns
+):
+    monkeypatch.setattr(ListSender, "changed", lambda _, key, turn=None: news.append((key, turn)))
     monkeypatch.setattr("dds.protocol.providers.PROMPT_HOLDERS_MIN", 1)
     async with AsyncExitStack() as stack:
         nodes, news = [], []
@@ -163,11 +167,11 @@ async def test_the_later_holders_of_a_put_list_its_manifest_only_with_their_next
             config = NodeConfig("node", NETWORK, capacity_bytes=GIB, operator=f"operator-{number}", subnet=f"net-{number}")
             write_node_config(home.config_file, config)
             nodes.append(await stack.enter_async_context(open_node(config, home)))
-            nodes[-1].announcer.on_stored = news.append
+            nodes[-1].announcer.omits_holdings = lambda: has_hints
         async with stranger(*(node.peers.own_record() for node in nodes)) as network:
             done = await put(network, tmp_path / "home", a_file(tmp_path, size=100_000), replace(COPIES, k=2))
         key = content_key(done.content)
-        assert news.count(key) == 2
+        assert sorted((turn for each, turn in news if each == key), key=str) == turns
         for node in nodes:
             lists, _ = read_lists(node.store, [range(bucket_of(key), bucket_of(key) + 1)])
             assert entry(key, MANIFEST) in lists[0].entries

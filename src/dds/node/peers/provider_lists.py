@@ -102,9 +102,9 @@ class ListSender(Part):
         wait = Wait(self._pace.poll_s, self._news, self._pace.gather_s)
         return {"provider-lists": Worker(self.send_due, wait, first=Wait(self._pace.gather_s))}
 
-    def changed(self, key: ProviderKey) -> None:
-        """Note that the store has new data under this key."""
-        self._outbox.changed(bucket_of(key))
+    def changed(self, key: ProviderKey, turn: int | None = None) -> None:
+        """Note that the store has new data under this key. `turn`: see `Outbox.changed`."""
+        self._outbox.changed(bucket_of(key), turn)
         self._news.set()
 
     def logged(self, content: CID) -> None:
