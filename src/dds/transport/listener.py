@@ -40,7 +40,8 @@ class Listener:
         is_pressed: Callable[[], bool],
     ) -> None:
         self.table = ConnectionTable(limits, counters)
-        self.is_busy = asyncio.Event()  # to be set when a connection stops being idle: until then nothing is swept
+        self._next_sweep: asyncio.TimerHandle | None = None  # none while all connections are idle
+        self._has_newcomers = False  # connections that may not have sent a request yet
         self._context = context
         self._limits = limits
         self._counters = counters
@@ -62,12 +63,13 @@ class Listener:
             self._socket = _listen(family, kind, protocol, address)
         except OSError as error:
             raise ConfigError(f"cannot listen on {host} port {port}: {error.strerror or error}") from None
-        self._tasks = [loop.create_task(self._accept(self._socket)), loop.create_task(self._sweep())]
+        self._tasks = [loop.create_task(self._accept(self._socket))]
         return int(self._socket.getsockname()[1])
 
     async def close(self) -> None:
         """Stop accepting and abandon unfinished handshakes; finished connections stay."""
-        tasks = [*self._tasks, *self._handshakes]
+        tasks, self._tasks, self._has_newcomers = [*self._tasks, *self._handshakes], [], False
+        self.rest()
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -88,7 +90,8 @@ class Listener:
             if not self.table.admit(connection, loop.time()):
                 accepted.close()
                 continue
-            self.is_busy.set()
+            self._has_newcomers = True
+            self.watch()
             task = loop.create_task(self._handshake(accepted, connection))
             connection.abort = _canceller(task)
             self._handshakes.add(task)
@@ -104,14 +107,24 @@ class Listener:
             self.table.remove(connection)
             _log.debug("no handshake with %s: %s", connection.address, error)
 
-    async def _sweep(self) -> None:
-        loop = asyncio.get_running_loop()
-        while True:
-            if all(connection.phase is Phase.IDLE for connection in self.table):
-                self.is_busy.clear()
-                await self.is_busy.wait()
-            await asyncio.sleep(SWEEP_S)
-            self.table.cut_overdue(loop.time(), pressed=self._is_pressed())
+    def watch(self) -> None:
+        """Call when a connection stops being idle."""
+        if self._next_sweep is None and self._tasks:
+            self._next_sweep = asyncio.get_running_loop().call_later(SWEEP_S, self._sweep)
+
+    def rest(self) -> None:
+        """Call when the last request has ended: waking an idle process for a sweep costs a fifth as much as a request."""
+        if self._next_sweep is not None and not self._has_newcomers:
+            self._next_sweep.cancel()
+            self._next_sweep = None
+
+    def _sweep(self) -> None:
+        self._next_sweep = None
+        self.table.cut_overdue(asyncio.get_running_loop().time(), pressed=self._is_pressed())
+        phases = {connection.phase for connection in self.table}
+        self._has_newcomers = Phase.HANDSHAKE in phases or Phase.FRESH in phases
+        if phases - {Phase.IDLE}:
+            self.watch()
 
 
 def _canceller(task: asyncio.Task[None]) -> Callable[[], None]:

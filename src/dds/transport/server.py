@@ -131,7 +131,7 @@ class PeerServer:
 
     def _begin(self, incoming: Incoming) -> None:
         incoming.connection.enter(Phase.WAITING, self._now())
-        self._listener.is_busy.set()
+        self._listener.watch()
         task = self._loop.create_task(self._serve(incoming))
         self._requests.add(task)
         task.add_done_callback(self._ended)
@@ -139,6 +139,8 @@ class PeerServer:
 
     def _ended(self, task: asyncio.Task[object]) -> None:
         self._requests.discard(task)
+        if not self._requests:
+            self._listener.rest()
         self.counters.requests_now = len(self._requests)
 
     async def _serve(self, incoming: Incoming) -> None:
