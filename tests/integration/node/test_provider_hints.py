@@ -121,6 +121,27 @@ async def test_a_busy_session_sends_second_copies_later_but_not_after_a_pack(tmp
             assert [site.index._fresh_hint(content_key(each)) for each in (POST, packed)] == [node_id(1), node_id(2)]
 
 
+async def test_second_copies_wait_their_whole_time_when_a_pack_has_replaced_the_older_ones(tmp_path, monkeypatch):
+    monkeypatch.setattr(hints, "BUSY_GAP_S", HANG_S)
+    waits = asyncio.Queue()
+
+    async def wait(closing, seconds):
+        await waits.put((seconds, is_over := asyncio.Event()))
+        await is_over.wait()
+
+    monkeypatch.setattr(hints, "wait_for_event", wait)
+    async with indexed(tmp_path, 2) as nodes, reader(nodes) as network:
+        for content, deferred_s in ((cid_of(b"first"), 0), (packed := cid_of(b"packed"), HANG_S), (POST, 3 * HANG_S)):
+            monkeypatch.setattr(hints, "DEFERRED_S", deferred_s)
+            await network.announce(content, [node_id(1)])
+        await network.announce_all({packed: [node_id(2)]})
+        (await waits.get())[1].set()
+        seconds, is_over = await asyncio.wait_for(waits.get(), HANG_S)
+        assert seconds > 2 * HANG_S and sum(bool(site.index._fresh_hint(content_key(POST))) for site in nodes) == 1
+        network._hints.closing.set()
+        is_over.set()
+
+
 async def test_a_fresh_hint_does_not_hide_the_lists_of_the_only_index_node(tmp_path):
     async with indexed(tmp_path, 1) as (site,), reader([site]) as network:
         site.index._index.put(node_id(1), b"", one_list(), wall_clock_ms(), is_proven=True)

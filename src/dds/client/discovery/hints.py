@@ -32,7 +32,7 @@ class HintSender:
 
     def __init__(self, index: IndexClient, in_background: Callable[[Coroutine[Any, Any, None]], None]) -> None:
         self._index, self._in_background = index, in_background
-        self._deferred: _Planned = {}
+        self._deferred: dict[ProviderKey, tuple[float, _Planned]] = {}  # with the time when each is due, earliest first
         self._is_scheduled = False
         self._sent_s = -inf
         self._sending_deferred = asyncio.Lock()  # so that no older hint overtakes a pack's
@@ -46,7 +46,7 @@ class HintSender:
         if not await self._deliver(planned):
             return {key}
         if is_busy:
-            self._deferred |= planned
+            self._deferred[key] = asyncio.get_running_loop().time() + DEFERRED_S, planned
             if not self._is_scheduled:
                 self._is_scheduled = True
                 self._in_background(self._send_deferred())
@@ -59,9 +59,13 @@ class HintSender:
         return holders.keys() - await self._deliver(self._plan(holders, REPLICAS))
 
     async def _send_deferred(self) -> None:
-        await wait_for_event(self.closing, DEFERRED_S)
+        """Send all when the oldest is due. A session that packs sooner sends none."""
+        now_s = asyncio.get_running_loop().time
+        while self._deferred and not self.closing.is_set() and (left_s := next(iter(self._deferred.values()))[0] - now_s()) > 0:
+            await wait_for_event(self.closing, left_s)
         async with self._sending_deferred:
-            planned, self._deferred, self._is_scheduled = self._deferred, {}, False
+            planned = {key: plan[key] for key, (_, plan) in self._deferred.items()}
+            self._deferred, self._is_scheduled = {}, False
             for _, lookup in planned.values():
                 lookup.widen(PROMPT_REPLICAS)
             await self._deliver(planned)
