@@ -3,8 +3,9 @@
     MINIO=/path/to/minio python -m benchmarks.social [--nodes 20 60] [--posts 2000] [--size 2000] [--others 1000000]
 
 DDS is a paid devnet with production parameters, and its catalog is on the network. CPU covers all processes, clients included,
-and bytes all of loopback. A put includes packing and the 15 s that follow. "net" subtracts what the same network uses when idle
-for as long. A stranger then reads every post in random order, in one session; a cold get is one that knows nothing of its pack.
+and bytes all of loopback. A put includes packing and the 15 s that follow. A stranger then reads every post in random order,
+in one session; a cold get is one that knows nothing of its pack. "net" subtracts what the same network uses when idle for as
+long. That comes in bursts, so it is measured before and after the puts, and in pauses between the gets.
 """
 
 from __future__ import annotations
@@ -43,6 +44,7 @@ from dds.storage.homes.home import Home, write_client_config
 T = TypeVar("T")
 WARM_UP_POSTS: Final = 16
 COLD_GETS: Final = 300
+PAUSES: Final = 20  # between the gets
 IDLE_S: Final = 30.0  # the period of a node's pings
 SETTLING_S: Final = 10.0
 SETTLED_CORES_A_NODE: Final = 0.005  # new nodes use more while they join
@@ -53,6 +55,10 @@ class Usage(NamedTuple):
     cpu_s: float
     moved_bytes: float
     seconds: float
+
+
+def total(parts: Iterable[Usage], count: int = 1) -> Usage:
+    return Usage(*(sum(column) / count for column in zip(*parts, strict=True)))
 
 
 async def measured(pids: Sequence[int], work: Awaitable[object], count: int = 1) -> Usage:
@@ -120,7 +126,8 @@ def add_others(catalog: Catalog, count: int) -> None:
     catalog.database.batch("adding other posts", add)
 
 
-async def dds_usage(bench: Bench, posts: Sequence[bytes], others: int) -> dict[str, Usage]:
+async def dds_usage(bench: Bench, posts: Sequence[bytes], others: int) -> dict[str, tuple[Usage, Usage]]:
+    """For each operation, the usage of one, and that of the idle network around it."""
     pids, stored = [*ledger_pids(bench), *(each.pid for each in bench.devnet.status() if each.pid)], dict[str, bytes]()
     for _ in range(SETTLING_ROUNDS_MAX):
         if (await measured(pids, asyncio.sleep(SETTLING_S))).cpu_s < SETTLING_S * SETTLED_CORES_A_NODE * len(pids):
@@ -141,11 +148,12 @@ async def dds_usage(bench: Bench, posts: Sequence[bytes], others: int) -> dict[s
 
         await put_all([os.urandom(len(posts[0])) for _ in range(WARM_UP_POSTS)], others)
         stored.clear()
-        found = {"idle": await measured(pids, asyncio.sleep(IDLE_S)), "put": await measured(pids, put_all(posts), len(posts))}
+        before, puts = await measured(pids, asyncio.sleep(IDLE_S)), await measured(pids, put_all(posts), len(posts))
+        found = {"put": (puts, total([before, await measured(pids, asyncio.sleep(IDLE_S))]))}
     home = Home.open(bench.scratch / "stranger")
     write_client_config(home.config_file, bench.home.client_config())
 
-    async def get_all(count: int, *, is_cold: bool) -> Usage:
+    async def get_all(count: int, *, is_cold: bool) -> tuple[Usage, Usage]:
         async with Client(home.root) as reader:
             if is_cold:
                 handles = session_of(reader)._contents
@@ -154,7 +162,11 @@ async def dds_usage(bench: Bench, posts: Sequence[bytes], others: int) -> dict[s
             async def get(content: str) -> None:
                 assert await reader.read(content) == stored[content]
 
-            return await measured(pids, each_of(random.Random(0).sample(list(stored), count), get), count)
+            order, reads, pauses = random.Random(0).sample(list(stored), count), list[Usage](), list[Usage]()
+            for part in range(PAUSES):
+                reads.append(await measured(pids, each_of(order[part::PAUSES], get)))
+                pauses.append(await measured(pids, asyncio.sleep(reads[-1].seconds)))
+            return total(reads, count), total(pauses)
 
     found["get"] = await get_all(len(posts), is_cold=False)
     return found | {"cold get": await get_all(min(COLD_GETS, len(posts)), is_cold=True)}
@@ -166,8 +178,7 @@ def run(sizes: Sequence[int] = (20,), count: int = 2000, post_bytes: int = 2000,
     for nodes in sizes:
         with running_devnet("embedded", epoch_ms=EPOCH_MS, production=True, nodes=nodes) as bench:
             found = uvloop.run(dds_usage(bench, posts, others))
-        idle = found.pop("idle")
-        for what, used in found.items():
+        for what, (used, idle) in found.items():
             for name, unit, field, scale in (("CPU", "ms", 0, 1e3), ("moved", "KB", 1, 1e-3)):
                 value, base = scale * used[field], scale * baselines[what][field] if baselines else None
                 yield Row(f"{nodes} nodes, {what}: {name}", value, unit, base, base and value / base)
