@@ -16,7 +16,6 @@ from typing import Any, Final, cast
 from dds.primitives.hashing import Buffer
 from dds.primitives.ids import NodeID
 from dds.primitives.units import KIB
-from dds.runtime.tasks import cancel_all
 from dds.transport.answer import Answer
 from dds.transport.bandwidth import Bandwidth, Gate
 from dds.transport.limits import JOIN_BYTES_MAX, ClientLimits, Traffic
@@ -258,4 +257,7 @@ class ConnectionPool:
         for line in [line for lines in self._taken.values() for line in lines]:
             line.close(at_once=True)
         self.close_idle()
-        await cancel_all([dial for queue in self._queues.values() for dial in queue.dials])
+        dials = [dial for queue in self._queues.values() for dial in queue.dials]
+        for dial in dials:
+            dial.cancel()
+        await asyncio.gather(*dials, return_exceptions=True)

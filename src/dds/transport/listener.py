@@ -113,7 +113,7 @@ class Listener:
             self._next_sweep = asyncio.get_running_loop().call_later(SWEEP_S, self._sweep)
 
     def rest(self) -> None:
-        """Call when the last request has ended: waking an idle process for a sweep costs a fifth as much as a request."""
+        """Call when the last request has ended, so that an idle process is not woken for a sweep."""
         if self._next_sweep is not None and not self._has_newcomers:
             self._next_sweep.cancel()
             self._next_sweep = None
