@@ -36,6 +36,7 @@ UNPROVEN_PER_SOURCE_MAX: Final = 256
 UNPROVEN_FROM_DHT_MAX: Final = 1024
 REFRESH_MS_MIN: Final = 2_000  # a peer's record may change this often; faster changes are ignored
 STALE_AFTER_MS: Final = 8 * 60_000  # records are renewed every 5 minutes and expire after 15
+SLOW_ROUND_MS: Final = 3 * 3_600_000  # see `PeerTable._round_ms`
 SUSPECT_AFTER: Final = 2
 HEALTHY_AFTER: Final = 2
 LATENCY_WEIGHT: Final = 0.25  # of the newest sample in the moving average
@@ -368,8 +369,7 @@ class PeerTable:
 
         Every real request postpones it, so a busy node sends no probes.
         """
-        policy = self.policy
-        relaxed = max(policy.probe_every_ms, policy.probe_spacing_ms * len(self._peers))
+        policy, relaxed = self.policy, self._round_ms()
         if peer.health is Health.LOST:
             pause = max(policy.retry_ms_max, relaxed)
         elif peer.failures:
@@ -379,9 +379,19 @@ class PeerTable:
         elif peer.proven:
             pause = policy.retry_ms_min
         else:
-            pause = policy.probe_spacing_ms * len(self._unproven.get(peer.source, ()))
+            spacing_ms = relaxed // len(self._peers) if relaxed > policy.probe_every_ms else policy.probe_spacing_ms
+            pause = spacing_ms * len(self._unproven.get(peer.source, ()))
         drawn = tagged_hash(b"dds/probe-jitter/v1", self._seed, now_ms.to_bytes(8, "big"), peer.node_id)
         self._set_probe(peer, now_ms + pause * 3 // 4 + int.from_bytes(drawn[:8], "big") % (pause // 2 + 1))
+
+    def _round_ms(self) -> int:
+        """The time in which every healthy peer is probed once.
+
+        Where the spacing makes a round longer than `probe_every_ms`, a dead peer's record goes stale (`stalest`) before its
+        turn. Probes then only confirm that peers are reachable, so the round grows quadratically, up to SLOW_ROUND_MS.
+        """
+        every_ms, spaced_ms = self.policy.probe_every_ms, self.policy.probe_spacing_ms * len(self._peers)
+        return max(every_ms, spaced_ms, min(spaced_ms**2 // every_ms, SLOW_ROUND_MS))
 
     def _set_probe(self, peer: Peer, at_ms: int) -> None:
         peer.next_probe_ms = at_ms

@@ -21,6 +21,8 @@ from dds.transport.race import first_of
 
 PINGED_MAX: Final = 12  # addresses in one round
 PING_EVERY_S: Final = 30.0
+ROUTINE_PINGS: Final = 3  # a node that is in contact pings the others only if these stay silent for ANSWER_S
+ANSWER_S: Final = 0.5
 RETRY_S_MIN: Final = 1.0  # doubles up to PING_EVERY_S
 RESOLVE_TIMEOUT_S: Final = 2.0
 
@@ -63,8 +65,9 @@ class DhtContact:
         if is_loopback(self._dht.host):
             targets = [each for each in found if is_loopback(each[0])]
         if targets:
+            pauses_s = [ANSWER_S if at == ROUTINE_PINGS and self.connected.is_set() else 0.0 for at in range(len(targets))]
             with suppress(UnavailableError):
-                await first_of([partial(self._dht.ping, *each) for each in targets], [0.0] * len(targets), lambda _: None)
+                await first_of([partial(self._dht.ping, *each) for each in targets], pauses_s, lambda _: None)
                 return True
         return False
 

@@ -7,11 +7,13 @@ import struct
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 
 import msgspec
 import psutil
 import pytest
 
+from dds.node.peers.cache import PeerCache
 from dds.node.peers.host import (
     BootstrapPeer,
     PeerHost,
@@ -19,10 +21,12 @@ from dds.node.peers.host import (
     format_bootstrap,
     parse_bootstrap,
 )
-from dds.primitives.errors import InputError, PeerUnreachable
+from dds.primitives.errors import InputError, PeerUnreachable, UnavailableError
 from dds.primitives.ids import NodeID, id_text
 from dds.protocol.peers import FROM_DHT, Health, PeerPolicy, PeerTable, Verdict
 from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.homes.known_nodes import NODES_KEPT_MAX, load_known_nodes
+from dds.transport import dht_contact
 from dds.transport.dht import DHTNode, ValueType
 from dds.wire.discovery import (
     NODE,
@@ -298,6 +302,17 @@ async def test_own_record_is_renewed_before_it_gets_old() -> None:
         assert open_record(host.own_record(), NODE, NETWORK).seq == now[0]
 
 
+@pytest.mark.parametrize(("peers", "follows_news"), [(NODES_KEPT_MAX, True), (NODES_KEPT_MAX + 1, False)])
+async def test_a_full_cache_of_peers_is_saved_only_at_intervals(tmp_path, peers, follows_news):
+    site = Site(1)
+    async with running(site):
+        for number in range(peers):
+            site.table.offer(signed_node(signing_key(100 + number), seq=wall_clock_ms()), FROM_DHT, wall_clock_ms())
+        wait = await PeerCache(site.host, tmp_path / "known-nodes").jobs()["peer-cache"]._step()
+        assert len(load_known_nodes(tmp_path / "known-nodes")) == NODES_KEPT_MAX
+        assert (wait is None) == follows_news
+
+
 async def test_twenty_idle_nodes_cost_next_to_nothing() -> None:
     """Lesson: every node polling every other once a second burned half a machine at 20 nodes."""
     idle = PeerHostConfig(publish_gap_s=0.05)
@@ -323,3 +338,21 @@ async def test_twenty_idle_nodes_cost_next_to_nothing() -> None:
 def cpu_s() -> float:
     times = psutil.Process().cpu_times()
     return times.user + times.system
+
+
+async def test_a_node_in_contact_pings_further_dht_nodes_only_if_the_first_are_silent(monkeypatch):
+    monkeypatch.setattr(dht_contact, "ANSWER_S", HANG_S)
+    pinged, dead = [], set()
+
+    async def ping(_ip, port):
+        pinged.append(port)
+        await asyncio.sleep(0)
+        if port in dead:
+            raise UnavailableError("no answer")
+
+    contact = dht_contact.DhtContact(SimpleNamespace(host="127.0.0.1", ping=ping), list)
+    addresses = [("127.0.0.1", port) for port in range(1, dht_contact.PINGED_MAX + 1)]
+    contact.connected.set()
+    assert await contact._any_answers(addresses) and len(pinged) == dht_contact.ROUTINE_PINGS
+    dead.update(range(1, dht_contact.PINGED_MAX))
+    assert await contact._any_answers(addresses)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from dds.primitives.ids import NodeID
 from dds.protocol.peers import (
     FROM_DHT,
@@ -206,17 +208,19 @@ def test_idle_node_probes_each_of_twenty_peers_once_in_five_minutes() -> None:
     assert 12 * 20 * 0.75 <= probes <= 12 * 20 * 1.4
 
 
-def test_node_with_many_peers_keeps_its_pace_of_one_probe_in_ten_seconds() -> None:
-    peers = proven(400)
-    probes = simulate(peers, {node_id(number) for number in range(1, 401)}, 3 * 3_600_000)
-    assert 3 * 360 * 0.7 <= probes <= 3 * 360 * 1.4
+@pytest.mark.parametrize(("count", "spacing_s"), [(60, 20), (200, 54), (1200, 10)])
+def test_a_round_of_probes_slows_to_three_hours_and_never_exceeds_one_probe_in_ten_seconds(count, spacing_s) -> None:
+    probes = simulate(proven(count), {node_id(number) for number in range(1, count + 1)}, 4 * count * spacing_s * 1000)
+    assert 4 * count * 0.8 <= probes <= 4 * count * 1.2
 
 
 def test_a_new_node_probes_the_peers_that_it_hears_of_at_that_pace_too() -> None:
     peers, numbers = table(), range(1, 201)
     for number in numbers:
         peers.offer(signed_node(signing_key(number)), FROM_DHT, NOW_MS)
-    assert 72 * 0.7 <= simulate(peers, set(map(node_id, numbers)), 720_000) <= 72 * 1.4
+    assert simulate(peers, set(map(node_id, numbers)), 720_000) <= 50
+    simulate(peers, set(map(node_id, numbers)), 4 * 3_600_000)
+    assert all(peer.proven for peer in peers)
 
 
 def test_dead_peer_is_probed_ever_less() -> None:

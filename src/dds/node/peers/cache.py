@@ -45,7 +45,12 @@ class PeerCache(Part):
                 await self._save()
 
     def jobs(self) -> Mapping[str, Worker]:
-        return {"peer-cache": Worker(self._save, Wait(SAVE_EVERY_S, self._peers.has_news, SETTLE_S))}
+        async def step() -> Wait | None:
+            """Among so many peers that the file is full, some change all the time, and no single one matters."""
+            await self._save()
+            return Wait(SAVE_EVERY_S) if len(self._peers.table) > NODES_KEPT_MAX else None
+
+        return {"peer-cache": Worker(step, Wait(SAVE_EVERY_S, self._peers.has_news, SETTLE_S))}
 
     async def _save(self) -> None:
         """Keep earlier entries while there is room, since this machine may be offline."""

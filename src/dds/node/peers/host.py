@@ -39,7 +39,7 @@ from dds.protocol.addresses import (
 from dds.protocol.connectivity import Connectivity
 from dds.protocol.peers import FROM_CALLER, FROM_DHT, REFRESH_MS_MIN, Health, PeerTable, Verdict
 from dds.runtime.tasks import cancel_all, wait_for_event
-from dds.runtime.workers import Wait, Worker, start_workers
+from dds.runtime.workers import NOW, Wait, Worker, start_workers
 from dds.storage.disk.clock import wall_clock_ms
 from dds.transport.dht import DHTNode, ValueType
 from dds.transport.dht_contact import PINGED_MAX, DhtContact
@@ -72,6 +72,7 @@ INBOX_MAX = 1024  # unprocessed records from the DHT; more are dropped
 INBOX_BATCH = 32
 JOIN_CONTACTS_MAX = 4  # known peers asked besides the bootstrap nodes
 FREE_SPACE_STEP_PART = 4  # a change of free space by more than 1/N is published at once
+EXPIRE_EVERY_MS = 60_000  # each time walks the whole table
 INTRODUCTIONS_MAX = 64  # peers told directly that we joined or moved; the others hear it from them
 
 
@@ -157,8 +158,10 @@ class PeerHost(Part):
         self.has_news = asyncio.Event()  # a peer is new, has moved or changed its state; cleared by cache.py
         self._joining: set[NodeID] = set()  # being asked now; a probe would only cost another handshake
         self._inbox: asyncio.Queue[bytes] = asyncio.Queue(INBOX_MAX)
+        self._unpaused = 0  # records read from it since the last pause
         self._changed = asyncio.Event()
-        self._planned = asyncio.Event()
+        self._planned = asyncio.Event()  # a probe is due before `_waking_ms`
+        self._waking_ms = 0  # of the probe loop
         self._learned = asyncio.Event()
         self._workers: dict[str, Worker] = {}
         self._tasks: list[asyncio.Task[None]] = []
@@ -233,7 +236,7 @@ class PeerHost(Part):
         if health is not was:
             log.info("peer %s: %s -> %s", id_text(node_id), was, health)
             self._on_news()
-        self._planned.set()
+        self._note_plan()
         return health
 
     def offer(self, raw: bytes, source: NodeID | bytes) -> Verdict:
@@ -241,11 +244,15 @@ class PeerHost(Part):
         before = self.table.address_changes
         verdict = self.table.offer(raw, source, self._clock_ms())
         if verdict in (Verdict.ADDED, Verdict.REFRESHED):
-            self._planned.set()
+            self._note_plan()
             self._learned.set()
             if self.table.address_changes != before:
                 self._on_news()
         return verdict
+
+    def _note_plan(self) -> None:
+        if (next_ms := self.table.next_probe_ms()) is not None and next_ms < self._waking_ms:
+            self._planned.set()
 
     def _on_news(self) -> None:
         self.has_news.set()
@@ -327,7 +334,9 @@ class PeerHost(Part):
             batch.append(self._inbox.get_nowait())
         for raw in batch:
             self.offer(raw, FROM_DHT)
-        return Wait(self._config.inbox_pause_s)
+        self._unpaused += len(batch)
+        pauses, self._unpaused = divmod(self._unpaused, INBOX_BATCH)
+        return Wait(self._config.inbox_pause_s) if pauses else NOW
 
     def _last_seq(self) -> int:
         """A record that was signed while the clock was far ahead does not count: every peer has refused it."""
@@ -363,7 +372,7 @@ class PeerHost(Part):
         return Worker(publish)
 
     async def _probe_loop(self) -> None:
-        slots = asyncio.Semaphore(self._config.probes_at_once)
+        slots, expired_ms = asyncio.Semaphore(self._config.probes_at_once), 0
         async with asyncio.TaskGroup() as group:
             while True:
                 self._planned.clear()
@@ -371,9 +380,11 @@ class PeerHost(Part):
                 for node_id in self.table.due_probes(now_ms, self._config.probes_at_once):
                     await slots.acquire()
                     group.create_task(self._probe_one(node_id, slots))
-                self.table.expire(now_ms)
-                next_ms = self.table.next_probe_ms()
-                pause_s = 60.0 if next_ms is None else min(max(next_ms - self._clock_ms(), 0) / 1000, 60.0)
+                if abs(now_ms - expired_ms) >= EXPIRE_EVERY_MS:
+                    self.table.expire(expired_ms := now_ms)
+                next_ms, expiry_ms = self.table.next_probe_ms(), expired_ms + EXPIRE_EVERY_MS
+                self._waking_ms = expiry_ms if next_ms is None else min(next_ms, expiry_ms)
+                pause_s = max(self._waking_ms - self._clock_ms(), 0) / 1000
                 with self._workers["peer-probes"].idle(pause_s):
                     await wait_for_event(self._planned, pause_s)
 
