@@ -1,13 +1,14 @@
 """Publishers' hints over real servers: what a put and a read cost, counted in requests, and what a flood can displace."""
 
 import asyncio
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, closing
 from types import SimpleNamespace
 
 import msgspec
 import pytest
 
 from dds.client.discovery import hints, manifest_search, providers
+from dds.client.discovery.resolver import Resolver
 from dds.client.read import sources
 from dds.node.peers.index_node import source_of
 from dds.node.peers.provider_lists import LIST_LOGGED_AFTER_MS
@@ -18,6 +19,7 @@ from dds.protocol.providers import PROMPT_REPLICAS, REPLICAS, Ring
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.node_state.provider_hints import ReceivedHint
 from dds.storage.node_state.provider_index import ProviderIndex
+from dds.wire.discovery import NODE, sign_record
 from dds.wire.providers import (
     HINTED_KEYS_MAX,
     HINTS_PER_KEY_MAX,
@@ -30,7 +32,7 @@ from dds.wire.providers import (
 )
 from tests.integration.client.test_mend import read
 from tests.integration.node.test_provider_index import COPIES, KEY, STRANGER, a_file, add_index, announce, one_list, stranger
-from tests.support.network.discovery_samples import node_id, signing_key
+from tests.support.network.discovery_samples import node_id, node_record, signing_key
 from tests.support.network.node_sites import holders_of, put, reader, sites
 from tests.support.patience import HANG_S
 
@@ -81,6 +83,32 @@ async def test_a_stranger_reads_a_fresh_put_in_two_requests_and_false_hints_only
         await network.announce(content, wrong)  # now only the farther keepers know better
         assert await read(other, content, tmp_path / "out") == a_file(tmp_path).read_bytes()
         assert other._guest._task is None
+
+
+async def test_concurrent_reads_share_an_index_request_and_ask_different_holders(tmp_path):
+    async with indexed(tmp_path, 4) as nodes, reader(nodes) as network, reader(nodes, STRANGER) as other:
+        content = (await put(network, tmp_path / "home", a_file(tmp_path), COPIES)).content
+        ring = sorted(site.node_id for site in nodes)
+        await asyncio.gather(*(other.client.get(node, "/v1/node", max_bytes=MIB, timeout_s=HANG_S) for node in ring))
+        searches, before = [other.search_providers(node[:8]) for node in ring[1:3]], other.client.total().requests
+        await asyncio.gather(*(search.keepers(None) for search in searches))  # the first is the second's other choice
+        assert other.client.total().requests == before + 1
+
+        async def source():
+            async with aclosing(Resolver(other).manifests(content)) as found:
+                return (await anext(found)).source
+
+        holders = {site.node_id for site in holders_of(nodes, content)}
+        for _ in range(8):
+            assert set(await asyncio.gather(*(source() for _ in holders))) == holders
+
+
+async def test_a_session_follows_a_change_of_roles(tmp_path):
+    async with reader([]) as network:
+        key, now_ms = signing_key(7), wall_clock_ms()
+        for at, (role, storing, edges) in enumerate([("ssn", [node_id(7)], []), ("ecn", [], [node_id(7)])]):
+            network.learn([sign_record(key, NODE, msgspec.structs.replace(node_record(key, seq=now_ms + at), roles=[role]))])
+            assert (network.storing_nodes(), [node for node, _ in network.edges()]) == (storing, edges)
 
 
 async def test_a_pack_takes_one_request_for_each_node_replaces_earlier_hints_and_survives_restarts(tmp_path):

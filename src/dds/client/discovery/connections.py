@@ -42,6 +42,7 @@ class Connections:
         self._pinging: asyncio.Task[None] | None = None
         self._rounds_left = 0
         self._detached: set[asyncio.Task[Any]] = set()
+        self._claims: dict[NodeID, asyncio.Task[Any]] = {}  # the latest
         self._avoided_until_s: dict[NodeID, float] = {}
 
     def avoid(self, nodes: Iterable[NodeID]) -> None:
@@ -56,7 +57,15 @@ class Connections:
 
     def cost(self, node: NodeID) -> tuple[bool, bool, bool]:
         """A sort key for nodes that can all answer a small request."""
-        return self.is_avoided(node), not self._client.has_idle_connection(node), not self._client.known(node)
+        is_idle = self._client.has_idle_connection(node) and node not in self._claims
+        return self.is_avoided(node), not is_idle, not self._client.known(node)
+
+    def claim(self, node: NodeID, request: asyncio.Task[Any]) -> None:
+        """Count the node as busy until the request ends. A task takes its connection only once it runs, and concurrent
+        searches would choose the same one meanwhile.
+        """
+        self._claims[node] = request
+        request.add_done_callback(lambda done: self._claims.get(node) is done and self._claims.pop(node))
 
     @property
     def is_distant(self) -> bool:

@@ -46,6 +46,13 @@ class Directory:
         self._latest: dict[NodeID, tuple[NodeRecord, bytes]] = {}  # includes expired records
         self._saved: list[bytes] = []
         self._saving = asyncio.Lock()
+        self._by_roles: dict[frozenset[str], list[NodeID]] = {}  # emptied when `records` changes
+
+    def with_role(self, roles: frozenset[str]) -> Sequence[NodeID]:
+        """Return the nodes in `records` that have one of these roles. Every put and read asks, so the answer is cached."""
+        if roles not in self._by_roles:
+            self._by_roles[roles] = [node for node, record in self.records.items() if not roles.isdisjoint(record.roles)]
+        return self._by_roles[roles]
 
     def load(self, remembered: Sequence[bytes]) -> None:
         """Load the configured nodes and those of an earlier session."""
@@ -80,6 +87,7 @@ class Directory:
         self._latest[node] = record, raw
         if is_current(record, NODE, now_ms):
             self.records[node] = record
+            self._by_roles.clear()
             self._enter_ring(node)
         self.dial_at(node, [])
 
@@ -91,6 +99,7 @@ class Directory:
             del self._latest[node]
             self.records.pop(node, None)
             self._leave_ring(node)
+        self._by_roles.clear()
 
     def _enter_ring(self, node: NodeID) -> None:
         record = self._latest[node][0]

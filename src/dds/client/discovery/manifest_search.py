@@ -136,10 +136,10 @@ class ManifestSearch:
 
     def _ask(self, node: NodeID, path: str, max_bytes: int) -> asyncio.Task[ContentReply]:
         self.asked.add(node)
-        timeout_s = self._wait_s(ASK_TIMEOUT_S)
-        return asyncio.create_task(
-            self._network.fetch(node, marked(path), ContentReply, max_bytes=max_bytes, timeout_s=timeout_s)
-        )
+        network, timeout_s = self._network, self._wait_s(ASK_TIMEOUT_S)
+        request = asyncio.create_task(network.fetch(node, marked(path), ContentReply, max_bytes=max_bytes, timeout_s=timeout_s))
+        network.connections.claim(node, request)
+        return request
 
     async def _wait(self) -> None:
         """Wait until a reply arrives or the next step is due."""

@@ -280,7 +280,8 @@ class Network:
 
     def storing_nodes(self) -> list[NodeID]:
         """Return the known nodes, except those whose records show no storage role."""
-        return [node for node in self.known_nodes() if node not in self._nodes or STORAGE_ROLES & set(self._nodes[node].roles)]
+        directory = self._directory
+        return [*directory.with_role(STORAGE_ROLES), *(node for node in directory.bootstrap if node not in self._nodes)]
 
     @property
     def is_small(self) -> bool:
@@ -319,12 +320,9 @@ class Network:
 
     def edges(self) -> list[tuple[NodeID, bool]]:
         """Return the edges, and whether each is in our region."""
-        now = self.now_ms()
-        return [
-            (node, record.region == self._config.region)
-            for node, record in self._nodes.items()
-            if EDGE_ROLE in record.roles and is_current(record, NODE, now)
-        ]
+        now, edges = self.now_ms(), self._directory.with_role(frozenset((EDGE_ROLE,)))
+        records = ((node, self._nodes[node]) for node in edges)
+        return [(node, record.region == self._config.region) for node, record in records if is_current(record, NODE, now)]
 
     def lied(self, node: NodeID) -> None:
         """Record that a node sent corrupt data: it is ranked lower and not paid."""

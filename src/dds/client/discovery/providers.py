@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence
+from functools import cached_property
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -67,9 +68,11 @@ class IndexClient:
         return self._directory.ring.nearest(bucket_of(key), NEAREST_PER_REPLY_MAX)
 
     def lookup(self, key: ProviderKey, width: int, among: int = 0) -> Lookup:
-        """Plan a narrow lookup. It avoids nodes that were slow lately, and a handshake if it may choose `among` so many."""
+        """Plan a narrow lookup. It avoids nodes that were slow lately. If it may choose `among` so many, it also avoids a
+        handshake, and joins a request that is about to leave.
+        """
         known = self._directory.ring.nearest(bucket_of(key), ASKED_MAX)
-        spared = sorted(known[:among], key=self.connections.cost)[width:]
+        spared = sorted(known[:among], key=lambda node: (self.connections.cost(node), not self._queues.get(node)))[width:]
         return Lookup(bucket_of(key), known, width, {*spared, *filter(self.connections.is_avoided, known[:REPLICAS])})
 
     async def tell(self, node: NodeID, hints: list[Hint]) -> list[NodeID] | None:
@@ -155,11 +158,16 @@ class ProviderSearch:
 
     def __init__(self, key: ProviderKey, index: IndexClient) -> None:
         self._key, self._index = key, index
-        self._lookup = index.lookup(key, 1, among=PROMPT_REPLICAS)
-        self._may_widen = True
+        self._is_planned, self._may_widen = False, True
         self._asked_briefly: set[NodeID] = set()  # these may answer with a fresh hint alone
         self._requests: dict[asyncio.Future[Answer | None], NodeID] = {}
         self._answers: list[KeyHolders] = []
+
+    @cached_property
+    def _lookup(self) -> Lookup:
+        """Planned just before the first request, when those of concurrent lookups are known."""
+        self._is_planned = True
+        return self._index.lookup(self._key, 1, among=PROMPT_REPLICAS)
 
     def be_quick(self) -> None:
         """Ask only the nearest index node that answers. Call before the lookup starts."""
@@ -167,7 +175,7 @@ class ProviderSearch:
 
     @property
     def is_over(self) -> bool:
-        return self._lookup.is_over
+        return self._is_planned and self._lookup.is_over
 
     async def keepers(self, without: NodeID | None) -> list[NodeID]:
         """Run the lookup only for the key's nearest nodes."""
@@ -204,7 +212,7 @@ class ProviderSearch:
         await self.until(lambda: len(self._answers) > answers)
 
     async def until(self, is_enough: Callable[[], object]) -> None:
-        while not is_enough() and not self.is_over:
+        while not is_enough() and not self._lookup.is_over:
             for node in self._lookup.next_requests():
                 if self._may_widen:
                     self._asked_briefly.add(node)

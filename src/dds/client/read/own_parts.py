@@ -29,9 +29,12 @@ class OwnParts:
         self._catalog = catalog
         self._segments: dict[SegmentID, Segment] = {}  # most recently used last
 
-    async def has(self, cid: CID) -> bool:
+    def is_part(self, cid: CID) -> bool:
         """Whether the home has stored this block as a part, and not as an object of its own."""
-        return await asyncio.to_thread(lambda: self._catalog.content(cid) is None and bool(self._catalog.lookup([cid])))
+        return bool(self._catalog.lookup([cid])) and self._catalog.content(cid) is None
+
+    async def has(self, cid: CID) -> bool:
+        return await asyncio.to_thread(self.is_part, cid)
 
     async def stored(self, cids: Sequence[CID]) -> list[CID]:
         """Return the CIDs that the home has stored, as objects or as parts."""

@@ -73,7 +73,7 @@ class Sources:
         if inline_block(self._content) is not None:
             yield OriginBlocks(self._network, self._content, (), self._fetcher.culprits)  # the root needs no request
             return
-        if own is not None and await own.has(self._content):
+        if own is not None and own.is_part(self._content):  # in a thread, it would keep concurrent lookups apart
             yield OwnPart(own, self._content, self._fetcher)
         async with contextlib.aclosing(self._ordinary()) as ordinary:
             self._edges = open_edges(self._network, self._content, self._fetcher.culprits)
