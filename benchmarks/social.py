@@ -1,11 +1,12 @@
 """Posts through the Python client, eight at a time, beside MinIO 10+6 without TLS.
 
-    MINIO=/path/to/minio python -m benchmarks.social [--nodes 20 60] [--posts 2000] [--size 2000] [--others 1000000]
+    MINIO=PROGRAM python -m benchmarks.social [--nodes 20 60] [--posts 2000] [--size 2000] [--others 1000000] [--rounds 3]
 
 DDS is a paid devnet with production parameters, and its catalog is on the network. CPU covers all processes, clients included,
 and bytes all of loopback. A put includes packing and the 15 s that follow. A stranger then reads every post in random order,
 in one session; a cold get is one that knows nothing of its pack. "net" subtracts what the same network uses when idle for as
-long. That comes in bursts, so it is measured before and after the puts, and in pauses between the gets.
+long. That comes in bursts, so it is measured before and after the puts, and in pauses between the gets. `--rounds` repeats the
+puts with new posts on the same network, and gives their mean.
 """
 
 from __future__ import annotations
@@ -126,7 +127,7 @@ def add_others(catalog: Catalog, count: int) -> None:
     catalog.database.batch("adding other posts", add)
 
 
-async def dds_usage(bench: Bench, posts: Sequence[bytes], others: int) -> dict[str, tuple[Usage, Usage]]:
+async def dds_usage(bench: Bench, posts: Sequence[bytes], others: int, rounds: int) -> dict[str, tuple[Usage, Usage]]:
     """For each operation, the usage of one, and that of the idle network around it."""
     pids, stored = [*ledger_pids(bench), *(each.pid for each in bench.devnet.status() if each.pid)], dict[str, bytes]()
     for _ in range(SETTLING_ROUNDS_MAX):
@@ -147,9 +148,12 @@ async def dds_usage(bench: Bench, posts: Sequence[bytes], others: int) -> dict[s
             await asyncio.sleep(AFTER_PUTS_S)
 
         await put_all([os.urandom(len(posts[0])) for _ in range(WARM_UP_POSTS)], others)
-        stored.clear()
-        before, puts = await measured(pids, asyncio.sleep(IDLE_S)), await measured(pids, put_all(posts), len(posts))
-        found = {"put": (puts, total([before, await measured(pids, asyncio.sleep(IDLE_S))]))}
+        puts, idle = list[Usage](), [await measured(pids, asyncio.sleep(IDLE_S))]
+        for _ in range(rounds):
+            stored.clear()
+            puts.append(await measured(pids, put_all([os.urandom(len(post)) for post in posts]), len(posts)))
+            idle.append(await measured(pids, asyncio.sleep(IDLE_S)))
+        found = {"put": (total(puts, rounds), total(idle))}
     home = Home.open(bench.scratch / "stranger")
     write_client_config(home.config_file, bench.home.client_config())
 
@@ -172,12 +176,14 @@ async def dds_usage(bench: Bench, posts: Sequence[bytes], others: int) -> dict[s
     return found | {"cold get": await get_all(min(COLD_GETS, len(posts)), is_cold=True)}
 
 
-def run(sizes: Sequence[int] = (20,), count: int = 2000, post_bytes: int = 2000, others: int = 0) -> Iterator[Row]:
+def run(
+    sizes: Sequence[int] = (20,), count: int = 2000, post_bytes: int = 2000, others: int = 0, rounds: int = 1
+) -> Iterator[Row]:
     posts = [os.urandom(post_bytes) for _ in range(count)]
     baselines = run_minio(posts) if minio.PROGRAM.is_file() else {}
     for nodes in sizes:
         with running_devnet("embedded", epoch_ms=EPOCH_MS, production=True, nodes=nodes) as bench:
-            found = uvloop.run(dds_usage(bench, posts, others))
+            found = uvloop.run(dds_usage(bench, posts, others, rounds))
         for what, (used, idle) in found.items():
             for name, unit, field, scale in (("CPU", "ms", 0, 1e3), ("moved", "KB", 1, 1e-3)):
                 value, base = scale * used[field], scale * baselines[what][field] if baselines else None
@@ -192,6 +198,7 @@ if __name__ == "__main__":
     parser.add_argument("--posts", type=int, default=2000)
     parser.add_argument("--size", type=int, default=2000, help="bytes of a post")
     parser.add_argument("--others", type=int, default=0, help="entries that the author's catalog has beforehand")
+    parser.add_argument("--rounds", type=int, default=1, help="how often the posts are put")
     args = parser.parse_args()
     print_head()
-    print_rows(run(args.nodes, args.posts, args.size, args.others))
+    print_rows(run(args.nodes, args.posts, args.size, args.others, args.rounds))
