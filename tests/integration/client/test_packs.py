@@ -9,6 +9,7 @@ from dds import Client
 from dds.api import incoming
 from dds.client.read.fetcher import Fetcher
 from dds.client.read.handles import ContentHandles
+from dds.client.replicated.log.writer import Log
 from dds.client.transfer.manifest import takes_manifest
 from dds.node.keep.manifest_exchange import file_all
 from dds.node.keep.manifest_keeper import ManifestKeeper
@@ -111,6 +112,19 @@ async def test_members_follow_their_pack_and_yield_to_a_later_manifest(tmp_path)
         keeper = ManifestKeeper(node.store, None)
         assert [await keeper.look_through() for _ in range(2)] == [0, 0]
         assert node.service.content(compacted).manifests[0] == later
+
+
+async def test_puts_that_find_the_log_full_wait_for_one_packing_and_share_the_next_batch(tmp_path, monkeypatch):
+    async with world(tmp_path) as here, Client(here.client.home.root) as client:
+        await here.put("pays for the log")
+        await client.put(b"opens it", max_cost="1")
+        batches, write = [], Log._write_batch
+        monkeypatch.setattr(Log, "_write_batch", lambda log, records: batches.append(len(records)) or write(log, records))
+        posts = [data_of(str(number), 60_000) for number in range(24)]
+        stored = await asyncio.gather(*(client.put(post, max_cost="1") for post in posts))
+        assert batches == [17, 7]
+        assert sum("the log was full" in note for each in stored for note in each.notes) == 1
+        assert [await here.read(parse_cid(each.content)) for each in stored[15:19]] == posts[15:19]
 
 
 async def test_bytes_reach_an_open_log_without_a_file_under_the_same_checks(tmp_path, monkeypatch):

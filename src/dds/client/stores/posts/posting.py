@@ -74,7 +74,9 @@ class Posting:
         self._log, self._term = posts.log, posts.term
         self._quoter = Quoter(network.now_ms, TERMS_MS, self._recheck_anchor)
         self._failed_ms = self._packs = 0
-        self._paying, self._packing = asyncio.Lock(), asyncio.Lock()
+        self._paying = asyncio.Lock()
+        self._packed = asyncio.Event()  # clear while a put packs; a lock would release the others singly, into separate batches
+        self._packed.set()
         own = network.connections.detach  # concurrent puts stay in step through these, and so share their batch in the log
         self._checking = Coalescer[Callable[[], bool], bool](in_one_thread, own)
         self._making = Coalescer[Callable[[], NewPost | None], NewPost | None](in_one_thread, own)
@@ -213,11 +215,16 @@ class Posting:
             packs = self._packs
             with suppress(LogFull):
                 return await self._log.append(new.manifest.content, entry, new.post, check)
-            async with self._packing:
-                if packs == self._packs:  # else another put of this session has made room
+            if not self._packed.is_set():
+                await self._packed.wait()
+            elif packs == self._packs:  # else another put of this session has made room
+                self._packed.clear()
+                try:
                     spent, self._packs = await self._posts.pack(), packs + 1
-                    notes.append(f"the log was full, and its objects were packed into a segment for {format_tokens(spent)}")
-                    break
+                finally:
+                    self._packed.set()
+                notes.append(f"the log was full, and its objects were packed into a segment for {format_tokens(spent)}")
+                break
         return await self._log.append(new.manifest.content, entry, new.post, check)
 
     def _result(self, new: NewPost, taken: Log, seconds: float) -> PutResult:
