@@ -51,10 +51,11 @@ from tests.support.network.discovery_samples import (
     signed_segment,
     signing_key,
 )
+from tests.support.patience import HANG_S
 
 DAY_MS = 24 * 3_600_000
 ORIGIN = 99
-ASKED_MAX = 20
+POLL_S = 0.05
 T = TypeVar("T")
 
 
@@ -81,11 +82,14 @@ async def asker(node: DHTNode) -> AsyncIterator[Network]:
 
 
 async def find(ask: Callable[[], Awaitable[T]], is_whole: Callable[[T], bool]) -> T:
-    """Ask until the answer is whole: a busy machine loses packets of the DHT, and what hides holders hides them for good."""
-    for _ in range(ASKED_MAX):
-        found = await ask()
-        if is_whole(found):
-            break
+    """Ask until the answer is whole: a busy machine loses packets of the DHT, and what hides holders hides them for good.
+
+    The bound is a time, because after a loss OpenDHT can give many incomplete answers at once.
+    """
+    now_s = asyncio.get_running_loop().time
+    until_s = now_s() + HANG_S
+    while not is_whole(found := await ask()) and now_s() < until_s:
+        await asyncio.sleep(POLL_S)
     return found
 
 
