@@ -1,6 +1,6 @@
 """What peer discovery costs an idle node on a large network: `python -m benchmarks.idle_peer [NODES]`.
 
-One real `PeerTable` gets signed records for a simulated day, in which 15 % of the nodes are replaced; the second half is
+One real `PeerTable` gets signed records for a simulated day under ledger rules 8, in which 15 % of the nodes are replaced; the second half is
 measured. The timers of the peer host and the ring walk are modelled here. The node is assumed to answer as many requests as it
 sends, each on a new connection, and to get each record from the DHT once. Provider lists and OpenDHT's upkeep are not counted.
 """
@@ -21,7 +21,7 @@ from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import GIB, KIB, MIB
 from dds.protocol.landmarks import NEIGHBOURS, landmark_buckets
-from dds.protocol.peers import FROM_CALLER, FROM_DHT, FROM_RING, PeerTable, Verdict
+from dds.protocol.peers import FROM_CALLER, FROM_DHT, FROM_RING, PeerTable, Verdict, long_lifetime_ms
 from dds.protocol.providers import Ring
 from dds.wire.api import PEERS_MAX
 from dds.wire.discovery import NODE, NODE_LIFETIME_MS, RECORD_VERSION, NodeRecord, sign_record
@@ -42,6 +42,7 @@ class _IdleNode:
         for _ in range(count):
             self.join()
         self.table = PeerTable(NETWORK, NodeID(self.draw.randbytes(32)), bytes(32))
+        self._lifetime_ms = long_lifetime_ms(count)
         self.now_s = self.requests = self.moved_bytes = 0
         self._config, self._pause_s, self._exchanged_s = PeerHostConfig(), 0.0, 0
 
@@ -57,7 +58,7 @@ class _IdleNode:
     def _record(self, node: NodeID) -> bytes:
         address, now_ms = "192.0.2.100:4433", self.now_s * 1000
         fields = [address], ["ssn"], "region", "operator", "subnet", GIB, GIB, 0, INDEX_FEATURE, address, []
-        record = NodeRecord(RECORD_VERSION, NETWORK, node, *fields, now_ms, now_ms + NODE_LIFETIME_MS)
+        record = NodeRecord(RECORD_VERSION, NETWORK, node, *fields, now_ms, now_ms + self._lifetime_ms)
         return sign_record(self.keys[node], NODE, record)
 
     def _receive(self, node: NodeID, source: bytes) -> bool:
@@ -86,7 +87,7 @@ class _IdleNode:
         table, config, now_ms = self.table, self._config, self.now_s * 1000
         if self.now_s % PAUSE_S_MAX == 0:
             self._walk()
-        if self.now_s % config.publish_every_s == 0 and not table.is_partial:
+        if self.now_s % (config.publish_every_s * self._lifetime_ms // NODE_LIFETIME_MS) == 0 and not table.is_partial:
             for node in self.keys:
                 self._receive(node, FROM_DHT)
         if (stalest := table.stalest(now_ms)) or self.now_s - self._exchanged_s >= self._pause_s:

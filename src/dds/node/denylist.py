@@ -32,7 +32,6 @@ from dds.storage.fragments.pack_members import all_manifests
 from dds.storage.node_state.denylist import DenylistFile, Refused
 
 SEGMENTS_AT_ONCE: Final = 16
-LOOK_S: Final = 1.0  # between checks of the list
 AGAIN_S: Final = 15.0  # before retrying a failed handover; doubled each time
 AGAIN_S_MAX: Final = 3600.0  # the interval of full checks, since a repair may bring more shares
 
@@ -57,7 +56,11 @@ class Denylist(Part):
 
     @cached_property
     def run(self) -> Worker:
-        return Worker(self._poll, Wait(LOOK_S, aligned=True), first=NOW)
+        return Worker(self._poll, Wait(until=self._is_due), first=NOW)
+
+    def _is_due(self) -> bool:
+        listed = self._refused.look()
+        return listed != self._listed or (bool(listed) and asyncio.get_running_loop().time() >= self._retry_at_s)
 
     async def _poll(self) -> None:
         now, listed = asyncio.get_running_loop().time, self._refused.look()

@@ -16,6 +16,7 @@ from dds.node.peers.dialback import DialbackHost, DialbackParts
 from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.keys import SigningKey
+from dds.protocol.providers import is_index_enough
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes import known_nodes
 from dds.storage.homes.home import ClientConfig, Home, NodeConfig, NodeHome, parse_host_port
@@ -89,6 +90,8 @@ def make_rendezvous(node: NodeContext, audits: NodeAudits | None) -> Part | None
         return None
     from dds.node.peers.rendezvous import Rendezvous
 
+    if node.stores:  # it has posted collateral, and stays; a home's daemon comes and goes
+        node.peers.may_live_long = lambda: is_index_enough(audits.ledger.upgrade.version)
     return Rendezvous(node.config, node.peers, node.client, audits.ledger)
 
 

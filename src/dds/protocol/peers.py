@@ -22,20 +22,31 @@ import heapq
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from enum import StrEnum
+from math import inf
 from typing import Final
 
 from dds.primitives.errors import FormatError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID
 from dds.protocol.landmarks import COMPLETE_BELOW_NODES, PARTIAL_ABOVE_NODES, estimated_nodes, is_landmark
-from dds.wire.discovery import NODE, Claim, NodeRecord, is_current, is_signed, parse_record
+from dds.wire.discovery import (
+    NODE,
+    NODE_LIFETIME_MS,
+    NODE_LIFETIME_MS_MAX,
+    Claim,
+    NodeRecord,
+    is_current,
+    is_signed,
+    parse_record,
+)
 from dds.wire.providers import is_index_node
 
 PEERS_MAX: Final = 4096
 UNPROVEN_PER_SOURCE_MAX: Final = 256
 UNPROVEN_FROM_DHT_MAX: Final = 1024
 REFRESH_MS_MIN: Final = 2_000  # a peer's record may change this often; faster changes are ignored
-STALE_AFTER_MS: Final = 8 * 60_000  # records are renewed every 5 minutes and expire after 15
+STALE_AFTER_MS: Final = 8 * 60_000  # a record of 15 minutes is renewed after 5; longer ones in proportion
+LIFETIME_PER_PEER_MS: Final = 30_000  # then a node receives a renewal every 10 s
 SLOW_ROUND_MS: Final = 3 * 3_600_000  # see `PeerTable._round_ms`
 SUSPECT_AFTER: Final = 2
 HEALTHY_AFTER: Final = 2
@@ -110,6 +121,13 @@ class Peer:
     @property
     def seq(self) -> int:
         return -1 if self.record is None else self.record.seq
+
+    @property
+    def stale_ms(self) -> float:
+        """When its record is overdue for renewal."""
+        if (record := self.record) is None:
+            return inf
+        return record.seq + STALE_AFTER_MS * max(1.0, (record.expires_ms - record.seq) / NODE_LIFETIME_MS)
 
 
 class PeerTable:
@@ -346,8 +364,8 @@ class PeerTable:
         """The peer whose record is most overdue for renewal, if any: the DHT is not delivering it."""
         if self.is_partial:  # then only probes and exchanges renew records
             return None
-        stale = [peer for peer in self._peers.values() if not peer.failures and 0 <= peer.seq < now_ms - STALE_AFTER_MS]
-        return min(stale, key=lambda peer: (not peer.proven, peer.seq)).node_id if stale else None
+        stale = [peer for peer in self._peers.values() if peer.stale_ms < now_ms and not peer.failures]
+        return min(stale, key=lambda peer: (not peer.proven, peer.stale_ms)).node_id if stale else None
 
     def next_probe_ms(self) -> int | None:
         while self._probes:
@@ -379,7 +397,8 @@ class PeerTable:
         elif peer.proven:
             pause = policy.retry_ms_min
         else:
-            spacing_ms = relaxed // len(self._peers) if relaxed > policy.probe_every_ms else policy.probe_spacing_ms
+            is_slow = relaxed > policy.probe_every_ms  # then the sources share the pace, in equal parts
+            spacing_ms = relaxed * len(self._unproven) // len(self._peers) if is_slow else policy.probe_spacing_ms
             pause = spacing_ms * len(self._unproven.get(peer.source, ()))
         drawn = tagged_hash(b"dds/probe-jitter/v1", self._seed, now_ms.to_bytes(8, "big"), peer.node_id)
         self._set_probe(peer, now_ms + pause * 3 // 4 + int.from_bytes(drawn[:8], "big") % (pause // 2 + 1))
@@ -432,6 +451,11 @@ class PeerTable:
         members.discard(peer.node_id)
         if not members:
             del self._unproven[peer.source]
+
+
+def long_lifetime_ms(peers: int) -> int:
+    """The lifetime of a record that every one of so many peers receives and verifies."""
+    return min(max(NODE_LIFETIME_MS, peers * LIFETIME_PER_PEER_MS), NODE_LIFETIME_MS_MAX)
 
 
 def _addresses(peer: Peer) -> tuple[str, ...]:

@@ -57,4 +57,8 @@ async def every(interval_s: float, step: Callable[[], Awaitable[object]], *, fir
 
 async def next_beat(interval_s: float) -> None:
     """Sleep until the next multiple of `interval_s`, so that pollers wake together: waking is what costs an idle node."""
-    await asyncio.sleep(interval_s - (asyncio.get_running_loop().time() + TIMER_SLACK_S) % interval_s + TIMER_SLACK_S)
+    await asyncio.sleep(seconds_to_beat(interval_s))
+
+
+def seconds_to_beat(interval_s: float) -> float:
+    return interval_s - (asyncio.get_running_loop().time() + TIMER_SLACK_S) % interval_s + TIMER_SLACK_S

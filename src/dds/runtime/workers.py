@@ -8,13 +8,14 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 from typing import Final
 
 from dds.primitives.errors import DDSError
 from dds.runtime.logs import FIELD_CHARS_MAX, event
-from dds.runtime.supervisor import next_beat, supervise
+from dds.runtime.polling import Condition, polled
+from dds.runtime.supervisor import supervise
 from dds.runtime.tasks import wait_for_event
 from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.workers import WorkerStatus
@@ -26,24 +27,26 @@ _log: Final = logging.getLogger("dds.workers")
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """The pause before a step. It ends after `seconds` or when `event` is set, whichever comes first."""
+    """The pause before a step. It ends after `seconds`, when `event` is set or when `until` is true, whichever comes first."""
 
     seconds: float | None = None
     event: asyncio.Event | None = None
     debounce_s: float = 0.0  # after the event, so that one step handles a burst
     clears: bool = True  # False if the step clears the event itself
-    aligned: bool = False  # may end early, to wake together with other workers (`next_beat`)
+    until: Condition | None = None  # checked every few seconds (polling.py)
 
     async def sleep(self) -> None:
-        if self.event is None:
+        if self.event is None and self.until is None:
             assert self.seconds is not None
-            await (next_beat if self.aligned else asyncio.sleep)(self.seconds)
+            await asyncio.sleep(self.seconds)
             return
-        await wait_for_event(self.event, self.seconds)
-        if self.debounce_s and self.event.is_set():
+        wake = self.event or asyncio.Event()
+        with nullcontext() if self.until is None else polled(self.until, wake):
+            await wait_for_event(wake, self.seconds)
+        if self.debounce_s and wake.is_set():
             await asyncio.sleep(self.debounce_s)
         if self.clears:
-            self.event.clear()
+            wake.clear()
 
 
 NOW: Final = Wait(0.0)

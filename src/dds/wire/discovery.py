@@ -55,6 +55,7 @@ HOLDERS_MAX: Final = 16
 INTEGER_MAX: Final = (1 << 63) - 1
 
 NODE_LIFETIME_MS: Final = 15 * 60_000
+NODE_LIFETIME_MS_MAX: Final = 90 * 60_000  # on a large network under ledger rules 8; older releases refuse such a record
 PROVIDER_LIFETIME_MS: Final = 24 * 3_600_000
 PROVIDER_LIFETIME_MS_MAX: Final = 7 * 24 * 3_600_000  # for a node with so many announcements that it repeats them less often
 HOOK_LIFETIME_MS: Final = 7 * 24 * 3_600_000  # a stale fingerprint costs one request, an expired one a whole upload
@@ -259,7 +260,7 @@ def _hook_is_sound(record: SegmentHook) -> bool:
 
 
 NODE: Final = Kind(
-    1, b"dds/node-record/v1", NodeRecord, NODE_LIFETIME_MS, lambda r: r.node_id, lambda r: r.node_id, _node_is_sound
+    1, b"dds/node-record/v1", NodeRecord, NODE_LIFETIME_MS_MAX, lambda r: r.node_id, lambda r: r.node_id, _node_is_sound
 )
 CONTENT_PROVIDER: Final = Kind(
     2,

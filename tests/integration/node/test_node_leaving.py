@@ -27,6 +27,7 @@ from dds.node.repair.own_losses import OwnLosses, is_sure
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
+from dds.runtime import polling
 from dds.runtime.metrics import Registry
 from dds.storage.fragments.image import HEAD_BYTES, layout_of
 from dds.storage.fragments.upkeep import Upkeep
@@ -404,7 +405,7 @@ async def test_a_flipped_bit_anywhere_in_an_unread_parity_fragment_is_found_and_
 async def test_damage_that_is_found_while_the_ledger_is_silent_is_put_right_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(own_losses, "LOOK_S", 0.01)
+    monkeypatch.setattr(polling, "POLL_S_MIN", 0.01)
     monkeypatch.setattr(own_losses, "FAILED_S", 0.0)
     async with paid_network(tmp_path, 4) as paid:
         _, segment = await stored(paid)

@@ -17,6 +17,7 @@ from dds.wire.discovery import (
     NODE,
     NODE_BUCKETS,
     NODE_LIFETIME_MS,
+    NODE_LIFETIME_MS_MAX,
     RECORD_VERSION,
     SEGMENT_PROVIDER,
     content_place,
@@ -139,7 +140,7 @@ def test_record_is_current_until_its_expiry_and_never_for_longer_than_its_kind_a
     assert is_current(record, NODE, NOW_MS + NODE_LIFETIME_MS - 1)
     assert not is_current(record, NODE, NOW_MS + NODE_LIFETIME_MS)
     assert not is_current(record, NODE, NOW_MS - CLOCK_SKEW_MS_MAX - 1)
-    greedy = msgspec.structs.replace(record, expires_ms=NOW_MS + NODE_LIFETIME_MS + 1)
+    greedy = msgspec.structs.replace(record, expires_ms=NOW_MS + NODE_LIFETIME_MS_MAX + 1)
     assert not is_current(greedy, NODE, NOW_MS)
 
 

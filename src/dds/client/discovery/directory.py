@@ -25,7 +25,7 @@ from dds.storage.homes.home import ClientConfig, parse_host_port, parse_node_add
 from dds.storage.homes.known_hosts import present_hosts
 from dds.storage.homes.known_nodes import NODES_KEPT_MAX, save_known_nodes
 from dds.transport.client import PeerClient
-from dds.wire.discovery import CLOCK_SKEW_MS_MAX, NODE, NodeRecord, is_current, open_record
+from dds.wire.discovery import CLOCK_SKEW_MS_MAX, NODE, NODE_LIFETIME_MS, NodeRecord, is_current, open_record
 from dds.wire.providers import TAGS_MAX, is_index_node, record_tag, takes_hints
 
 log = logging.getLogger(__name__)
@@ -111,8 +111,8 @@ class Directory:
         self.ring.update(node, is_member=False)
 
     def failed(self, node: NodeID) -> None:
-        """A node with an expired record has probably left. A new record or a referral brings it back."""
-        if node in self._latest and self._latest[node][0].expires_ms <= self._clock_ms():
+        """A node with an old record has probably left. A new record or a referral brings it back."""
+        if node in self._latest and self._latest[node][0].seq + NODE_LIFETIME_MS <= self._clock_ms():
             self._leave_ring(node)
 
     def takes_hints(self, node: NodeID) -> bool:

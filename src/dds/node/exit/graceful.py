@@ -28,7 +28,7 @@ from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.node_state.exit_state import NOTES_VERSION, REASONS_MAX, ExitFiles, ExitProgress
 
 SEGMENTS_AT_ONCE: Final = 16  # per batch
-LOOK_S: Final = 1.0  # between checks of the exit request
+LOOK_S: Final = 1.0  # between checks of the exit request, while there is one
 FAILED_S: Final = 10.0  # before retrying after an error
 
 _log: Final = logging.getLogger("dds.leave")
@@ -62,9 +62,9 @@ class GracefulExit(Part):
 
     @cached_property
     def run(self) -> Worker:
-        return Worker(self._poll, Wait(LOOK_S, aligned=True), first=NOW)
+        return Worker(self._poll, Wait(LOOK_S), first=NOW)
 
-    async def _poll(self) -> None:
+    async def _poll(self) -> Wait | None:
         now = asyncio.get_running_loop().time
         if not self.files.is_wished():
             self._retry_at_s = now()
@@ -73,8 +73,10 @@ class GracefulExit(Part):
                 self.files.forget()
                 self.notes = None
                 event(_log, logging.INFO, "staying after all: what is new is taken again")
-        elif now() >= self._retry_at_s:
+            return Wait(until=self.files.is_wished)
+        if now() >= self._retry_at_s:
             self._retry_at_s = now() + await self._try_pass()
+        return None
 
     async def _try_pass(self) -> float:
         """Returns the seconds until the next pass."""

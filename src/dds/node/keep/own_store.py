@@ -18,7 +18,8 @@ from dds.storage.fragments.fragment_store import FragmentStore, StoreConfig
 from dds.storage.fragments.store_identity import HINT, check_store, note_store
 from dds.storage.homes.home import NodeConfig, NodeHome
 
-CHECK_EVERY_S: Final = 5.0
+CHECK_EVERY_S: Final = 5.0  # at first; doubled each time
+CHECK_EVERY_S_MAX: Final = 40.0  # meanwhile the store refuses every use by itself
 
 
 def open_own_store(config: NodeConfig, files: NodeHome, ops: FileOps | None = None) -> FragmentStore:
@@ -48,8 +49,10 @@ async def serve_until(asked: asyncio.Event, store: FragmentStore) -> None:
     """
 
     async def gone() -> None:
+        pause_s = CHECK_EVERY_S
         while await asyncio.to_thread(store.home.is_in_place):
-            await next_beat(CHECK_EVERY_S)
+            await next_beat(pause_s)
+            pause_s = min(2 * pause_s, CHECK_EVERY_S_MAX)
 
     waits = [asyncio.create_task(asked.wait()), asyncio.create_task(gone())]
     try:

@@ -37,7 +37,7 @@ from dds.protocol.addresses import (
     is_public,
 )
 from dds.protocol.connectivity import Connectivity
-from dds.protocol.peers import FROM_CALLER, FROM_DHT, REFRESH_MS_MIN, Health, PeerTable, Verdict
+from dds.protocol.peers import FROM_CALLER, FROM_DHT, REFRESH_MS_MIN, Health, PeerTable, Verdict, long_lifetime_ms
 from dds.runtime.tasks import cancel_all, wait_for_event
 from dds.runtime.workers import NOW, Wait, Worker, start_workers
 from dds.storage.disk.clock import wall_clock_ms
@@ -50,6 +50,7 @@ from dds.wire.discovery import (
     NODE,
     NODE_BUCKETS,
     NODE_LIFETIME_MS,
+    NODE_LIFETIME_MS_MAX,
     NODE_PATH,
     SIGNED_RECORD_BYTES_MAX,
     NodeRecord,
@@ -85,7 +86,7 @@ class BootstrapPeer:
 
 @dataclass(frozen=True)
 class PeerHostConfig:
-    publish_every_s: float = 300.0  # a third of a node record's lifetime
+    publish_every_s: float = 300.0  # a third of a node record's lifetime; in proportion for a longer one
     publish_again_s: float = 15.0  # after the first put, when our DHT node knew few nodes near the key
     publish_gap_s: float = 3.0  # the minimum time between two records
     exchange_every_s: float = 120.0
@@ -153,6 +154,7 @@ class PeerHost(Part):
         self._own: tuple[NodeRecord, bytes] | None = None
         self._contact = None if dht is None else DhtContact(dht, self._dht_addresses, self.changed)
         self._dialled_ms: int | None = None  # when a peer last reached us at our present addresses
+        self.may_live_long: Callable[[], bool] = lambda: False  # its record may; set by roles.py
         self.registered: set[NodeID] = set()  # other nodes on the ledger; kept by rendezvous.py
         self.has_moved = asyncio.Event()  # cleared by rendezvous.py
         self.has_news = asyncio.Event()  # a peer is new, has moved or changed its state; cleared by cache.py
@@ -268,7 +270,7 @@ class PeerHost(Part):
         if self._describe is None:
             raise InputError("a client has no node record")
         now_ms = self._clock_ms()
-        if now_ms - self._last_seq() >= NODE_LIFETIME_MS // 3:
+        if now_ms - self._last_seq() >= self._lifetime_ms() // 3:
             self._renew(now_ms)
         assert self._own is not None
         return self._own[1]
@@ -341,30 +343,36 @@ class PeerHost(Part):
     def _last_seq(self) -> int:
         """A record that was signed while the clock was far ahead does not count: every peer has refused it."""
         if self._own is None or self._own[0].seq > self._clock_ms() + CLOCK_SKEW_MS_MAX:
-            return -NODE_LIFETIME_MS
+            return -NODE_LIFETIME_MS_MAX
         return self._own[0].seq
+
+    def _lifetime_ms(self) -> int:
+        return NODE_LIFETIME_MS if self._own is None else self._own[0].expires_ms - self._own[0].seq
 
     def _renew(self, now_ms: int) -> None:
         assert self._describe is not None
         seq = max(now_ms, self._last_seq() + 1)
-        record = msgspec.structs.replace(self._describe(), seq=seq, expires_ms=seq + NODE_LIFETIME_MS)
+        lifetime_ms = long_lifetime_ms(len(self.table)) if self.may_live_long() else NODE_LIFETIME_MS
+        record = msgspec.structs.replace(self._describe(), seq=seq, expires_ms=seq + lifetime_ms)
         self._own = record, sign_record(self._key, NODE, record)
 
     def _publisher(self) -> Worker:
         place = node_place(self.table.network, node_bucket(NodeID(self._key.public)))
-        retry_s, pause_s = self._config.publish_gap_s, self._config.publish_again_s
+        retry_s, is_first = self._config.publish_gap_s, True
 
         async def publish() -> Wait:
-            nonlocal retry_s, pause_s
+            nonlocal retry_s, is_first
             assert self._dht is not None
             self._changed.clear()
             self._renew(self._clock_ms())
+            every_s = self._config.publish_every_s * self._lifetime_ms() / NODE_LIFETIME_MS
             if self.table.is_partial:  # the DHT sends every record to every node
-                return Wait(self._config.publish_every_s, self._changed, self._config.publish_gap_s)
+                return Wait(every_s, self._changed, self._config.publish_gap_s)
             ok = await self._dht.put(place.key, seal(place, NODE, self.own_record()), ValueType.NODE)
             await asyncio.sleep(self._config.publish_gap_s)
             if ok or not len(self.table):  # a network's first node has no peers; OpenDHT keeps the record for the next node
-                wait_s, retry_s, pause_s = pause_s, self._config.publish_gap_s, self._config.publish_every_s
+                wait_s = self._config.publish_again_s if is_first else every_s
+                retry_s, is_first = self._config.publish_gap_s, False
             else:
                 wait_s, retry_s = retry_s, min(retry_s * 2, self._config.publish_every_s)
             return Wait(wait_s * _jitter(), self._changed)
@@ -437,6 +445,9 @@ class PeerHost(Part):
 
     def _sample(self, count: int) -> list[NodeID]:
         """Return random peers, responsive ones first."""
+        peers = [peer for peer in self.table if peer.answers and peer.health is Health.HEALTHY]
+        if len(peers) >= count:
+            return [peer.node_id for peer in random.SystemRandom().sample(peers, count)]
         peers = self.table.candidates(self._clock_ms())
         random.SystemRandom().shuffle(peers)
         return [peer.node_id for peer in sorted(peers, key=lambda peer: (not peer.answers, peer.failures))[:count]]

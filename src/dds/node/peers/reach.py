@@ -13,7 +13,7 @@ import logging
 import os
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from dds.node.part import Part
 from dds.primitives.errors import ConfigError, DDSError, FormatError, PeerUnreachable
@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from dds.transport.iroh_link import IrohLink
 
 log = logging.getLogger("dds.peers")
-
-WATCH_EVERY_S: Final = 5.0
 
 
 def checked_addresses(advertised: Sequence[str]) -> list[str]:
@@ -126,7 +124,7 @@ class NodeReach(Part):
             await self._link.stop()
 
     def jobs(self) -> Mapping[str, Worker]:
-        workers = {"addresses": Worker(self._check, Wait(WATCH_EVERY_S, aligned=True))}
+        workers = {"addresses": Worker(self._check, Wait(until=self._has_changed))}
         if self._config.nat == "off":
             return workers
         from dds.node.peers.port_keeper import Port, PortKeeper, default_routers
@@ -134,6 +132,9 @@ class NodeReach(Part):
         port, dht_port = self._ports()
         ports = (Port("TCP", port), Port("UDP", dht_port))
         return workers | {"ports": Worker(lambda: PortKeeper(ports, self._mapped, default_routers()).run())}
+
+    def _has_changed(self) -> bool:
+        return _modified_ns(self._config_file) != self._config_ns or self._interfaces() not in ([], self._hosts)
 
     async def _check(self) -> None:
         self.check_addresses()

@@ -85,6 +85,7 @@ class PaidMeter(Part):
         self._book = ReaderAccountStore(home / BOOK_FILE)
         self._accounts = ReaderAccounts(policy)
         self._accounts.restore(self._book.accounts())
+        self._has_changes = asyncio.Event()
         self._backings = Backings(ledger, self._node, now_ms)
         self.redeemer = Redeemer(key, network, self._book, ledger, self._backings, self._accounts.cover, pool, redeem_epochs)
 
@@ -113,6 +114,7 @@ class PaidMeter(Part):
             return
         reader = request.peer or address_block(request.address)
         self._accounts.charge(reader, byte_count, self._now_ms(), anonymous=request.peer is None)
+        self._has_changes.set()
 
     def _refusal(self, reader: bytes, *, anonymous: bool) -> PaymentRequired:
         price = f"{self._policy.price:,} base units per KiB"
@@ -197,6 +199,7 @@ class PaidMeter(Part):
         covered = backing.covered if backing else known.covered if known else 0
         base = known.base if known else backing.paid if backing else 0
         now = self._now_ms()
+        self._has_changes.set()
         if not self._accounts.promise(reader, payer, voucher.cumulative, now, covered=covered, base=base):
             return
         paid = backing.paid if backing else 0
@@ -207,7 +210,8 @@ class PaidMeter(Part):
     # ---- persistence
 
     def jobs(self) -> Mapping[str, Worker]:
-        workers = {"reading-accounts": Worker(self.save, Wait(SAVE_EVERY_S, aligned=True)), "redeemer": self.redeemer.run}
+        saving = Worker(self.save, Wait(event=self._has_changes, debounce_s=SAVE_EVERY_S))
+        workers = {"reading-accounts": saving, "redeemer": self.redeemer.run}
         return workers if self._sponsored is None else {**workers, "sponsored-reads": self._sponsored.run}
 
     async def save(self) -> None:

@@ -35,7 +35,6 @@ from dds.wire.ledger import BATCH_MAX, Loss, ReportLoss, SetAsk, Settle, TakeUp
 
 FEW: Final = 16  # missing shares that need no confirmation, even if they exceed a tenth
 SURE_PART: Final = 10  # or at most 1/N of all shares
-LOOK_S: Final = 1.0  # between checks for the operator's decision and for damaged shares
 EPOCH_S_MAX: Final = 3600.0  # the longest time between attempts for missing shares; usually an epoch
 FAILED_S: Final = 60.0  # until the ledger is asked again; it may not know this node yet
 ALL_S: Final = 86_400.0  # between full checks; the scrub reports damage in between
@@ -58,7 +57,7 @@ class OwnLosses(Part):
         self.is_sure = True  # that they are really lost, and the disk is not just unmounted
         self._given_up: dict[Share, None] = {}  # no longer assigned here, but perhaps still on the disk
         self._damaged: set[Share] = set()
-        self._is_urgent = False  # new damage was reported
+        self._has_damage = asyncio.Event()
         self._failed: dict[Share, int] = {}  # the epoch since which rebuilding has failed
         self._number: int | None = None
         self._has_checked = False
@@ -86,27 +85,28 @@ class OwnLosses(Part):
 
     def damaged(self, shares: Iterable[Share]) -> None:
         """Report damaged shares. A quick rebuild finishes before a witness checks twice."""
-        new = set(shares) - self._damaged
-        self._damaged |= new
-        self._is_urgent = self._is_urgent or bool(new)
+        if new := set(shares) - self._damaged:
+            self._damaged |= new
+            self._has_damage.set()
 
     @cached_property
     def run(self) -> Worker:
         now = asyncio.get_running_loop().time
         all_at, again_at, decision = now(), now(), None
 
-        async def poll() -> None:
-            nonlocal all_at, again_at, decision
-            before, decision = decision, read_loss_decision(self._root)
-            has_work = self.missing or self._damaged or self._given_up or self._unlisted_in is not None
-            began_s, is_all = now(), now() >= all_at
-            if decision != before or self._is_urgent or (began_s >= again_at and (has_work or is_all)):
-                self._is_urgent, again_at = False, began_s + FAILED_S
-                epoch_s = await self.look(is_all=is_all)
-                again_at = began_s + min(epoch_s, EPOCH_S_MAX if self._unlisted_in is None else UNLISTED_S)
-                all_at = now() + ALL_S if is_all else all_at
+        def is_due() -> bool:
+            has_work = self.missing or self._damaged or self._given_up or self._unlisted_in is not None or now() >= all_at
+            return (bool(has_work) and now() >= again_at) or read_loss_decision(self._root) != decision
 
-        return Worker(poll, Wait(LOOK_S, aligned=True), first=NOW, tolerate=logging.INFO)
+        async def step() -> None:
+            nonlocal all_at, again_at, decision
+            began_s, is_all = now(), now() >= all_at
+            decision, again_at = read_loss_decision(self._root), began_s + FAILED_S
+            epoch_s = await self.look(is_all=is_all)
+            again_at = began_s + min(epoch_s, EPOCH_S_MAX if self._unlisted_in is None else UNLISTED_S)
+            all_at = now() + ALL_S if is_all else all_at
+
+        return Worker(step, Wait(event=self._has_damage, until=is_due), first=NOW, tolerate=logging.INFO)
 
     async def look(self, *, is_all: bool = True) -> float:
         """Check all shares, or only those known to be wrong. Returns the length of an epoch in seconds.
