@@ -302,6 +302,23 @@ async def test_own_record_is_renewed_before_it_gets_old() -> None:
         assert open_record(host.own_record(), NODE, NETWORK).seq == now[0]
 
 
+@pytest.mark.parametrize(("peers", "may", "minutes"), [(20, True, 15), (60, True, 30), (200, True, 90), (200, False, 15)])
+async def test_among_many_peers_a_record_lives_longer_if_all_releases_accept_it(peers, may, minutes) -> None:
+    now, site = [wall_clock_ms()], Site(1)
+    host = PeerHost(
+        site.key, site.table, probe=site._probe, fetch_peers=site._fetch, describe=site._describe, clock_ms=lambda: now[0]
+    )
+    site.port, host.may_live_long = 1, lambda: may
+    for number in range(peers):
+        host.offer(signed_node(signing_key(1000 + number), seq=now[0]), FROM_DHT)
+    first = open_record(raw := host.own_record(), NODE, NETWORK)
+    assert first.expires_ms - first.seq == minutes * 60_000
+    now[0] += minutes * 20_000 - 1
+    assert host.own_record() == raw
+    now[0] += 1
+    assert host.own_record() != raw
+
+
 @pytest.mark.parametrize(("peers", "follows_news"), [(NODES_KEPT_MAX, True), (NODES_KEPT_MAX + 1, False)])
 async def test_a_full_cache_of_peers_is_saved_only_at_intervals(tmp_path, peers, follows_news):
     site = Site(1)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from dds.primitives.cid import CID, cid_of
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.keys import SigningKey
@@ -58,8 +60,9 @@ def node_record(key: SigningKey, *, seq: int = NOW_MS, network: str = NETWORK, d
     )
 
 
-def signed_node(key: SigningKey, *, seq: int = NOW_MS, network: str = NETWORK, dht: str = "") -> bytes:
-    return sign_record(key, NODE, node_record(key, seq=seq, network=network, dht=dht))
+def signed_node(key: SigningKey, *, seq=NOW_MS, network=NETWORK, dht="", lifetime_ms=NODE_LIFETIME_MS) -> bytes:
+    record = node_record(key, seq=seq, network=network, dht=dht)
+    return sign_record(key, NODE, msgspec.structs.replace(record, expires_ms=seq + lifetime_ms))
 
 
 def content_provider(

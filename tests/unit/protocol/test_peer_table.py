@@ -15,7 +15,7 @@ from dds.protocol.peers import (
     Verdict,
 )
 from dds.wire.codec import decode, encode
-from dds.wire.discovery import NODE_LIFETIME_MS
+from dds.wire.discovery import NODE_LIFETIME_MS, NODE_LIFETIME_MS_MAX
 from dds.wire.signed import Signed
 from tests.support.network.discovery_samples import NETWORK, NOW_MS, node_id, signed_node, signing_key
 
@@ -214,10 +214,11 @@ def test_a_round_of_probes_slows_to_three_hours_and_never_exceeds_one_probe_in_t
     assert 4 * count * 0.8 <= probes <= 4 * count * 1.2
 
 
-def test_a_new_node_probes_the_peers_that_it_hears_of_at_that_pace_too() -> None:
+@pytest.mark.parametrize("sources", [1, 8])
+def test_a_new_node_probes_the_peers_that_it_hears_of_at_that_pace_too(sources) -> None:
     peers, numbers = table(), range(1, 201)
     for number in numbers:
-        peers.offer(signed_node(signing_key(number)), FROM_DHT, NOW_MS)
+        peers.offer(signed_node(signing_key(number)), bytes([number % sources]), NOW_MS)
     assert simulate(peers, set(map(node_id, numbers)), 720_000) <= 50
     simulate(peers, set(map(node_id, numbers)), 4 * 3_600_000)
     assert all(peer.proven for peer in peers)
@@ -257,10 +258,12 @@ def test_failures_are_forgotten_only_if_nobody_answered_meanwhile() -> None:
         assert peers.is_in_contact(node_id(2)) != link_was_up
 
 
-def test_a_peer_is_asked_for_its_record_before_that_expires() -> None:
-    peers = proven(1)
-    assert peers.stalest(NOW_MS + NODE_LIFETIME_MS // 2) is None
-    assert peers.stalest(NOW_MS + NODE_LIFETIME_MS * 2 // 3) == node_id(1)
+@pytest.mark.parametrize("lifetime_ms", [NODE_LIFETIME_MS, NODE_LIFETIME_MS_MAX])
+def test_a_peer_is_asked_for_its_record_before_that_expires(lifetime_ms) -> None:
+    peers = table()
+    assert peers.offer(signed_node(signing_key(1), lifetime_ms=lifetime_ms), FROM_DHT, NOW_MS) is Verdict.ADDED
+    assert peers.stalest(NOW_MS + lifetime_ms // 2) is None
+    assert peers.stalest(NOW_MS + lifetime_ms * 2 // 3) == node_id(1)
 
 
 def test_a_configured_name_is_still_dialled_after_a_record_names_an_address() -> None:

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
 from dds.primitives.errors import UnavailableError
+from dds.runtime import polling
 from dds.runtime.tasks import cancel_all
 from dds.runtime.workers import NOW, Wait, Worker, start_workers
 from tests.support.patience import HANG_S
@@ -50,6 +51,24 @@ async def test_an_event_runs_one_step_and_the_worker_is_busy_meanwhile() -> None
         finish.set()
         await until(lambda: worker.status.state == "idle")
     assert steps == ["busy"] and not news.is_set()
+
+
+async def test_conditions_share_a_timer_and_a_failing_one_wakes_only_its_own_worker(monkeypatch) -> None:
+    monkeypatch.setattr(polling, "POLL_S_MIN", 0.001)
+    wishes, steps = list[str](), list[str]()
+
+    async def obey() -> None:
+        steps.append(wishes.pop())
+
+    async def fail() -> Wait:
+        steps.append("failed")
+        return Wait(DAY_S)
+
+    async with running(Worker(obey, Wait(until=lambda: wishes))), running(Worker(fail, Wait(until=lambda: 1 / 0))):
+        await until(lambda: steps)
+        wishes.append("wished")
+        await until(lambda: not wishes)
+    assert steps == ["failed", "wished"] and asyncio.get_running_loop() not in polling._pollers
 
 
 async def test_tolerated_errors_are_retried_and_others_restart_the_worker() -> None:

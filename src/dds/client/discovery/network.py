@@ -60,7 +60,7 @@ log = logging.getLogger(__name__)
 M = TypeVar("M", bound=Message)
 T = TypeVar("T")
 
-NODES_KNOWN_MS: Final = 5 * 60_000  # then peers are queried again; node records are valid for 15 minutes
+NODES_KNOWN_MS: Final = 5 * 60_000  # then peers are queried again; node records are valid for 15 minutes or more
 RECHECK_MS: Final = 15_000  # minimum time between exchanges triggered by unreachable nodes
 LAN_WAIT_S: Final = 5.0  # for the first LAN node, if no bootstrap node answers
 ANNOUNCING_ENDS_S: Final = 6.0  # how long `stop` waits for pending announcements

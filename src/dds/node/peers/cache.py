@@ -20,7 +20,7 @@ from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.known_nodes import NODES_KEPT_MAX, load_known_nodes, save_known_nodes
 from dds.wire.discovery import NODE, open_record
 
-SAVE_EVERY_S: Final = 300.0  # a third of a node record's lifetime
+SAVE_EVERY_S: Final = 300.0  # a third of a node record's shortest lifetime
 SETTLE_S: Final = 3.0  # after a change, to batch further ones
 
 

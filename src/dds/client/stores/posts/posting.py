@@ -185,8 +185,9 @@ class Posting:
         notes += await self._finishing((LoggedPost(position, new.manifest.content, entry, new.post), taken.holders.preferred))
         terms = prices.terms
         payment = payment or Payment(terms.contract, terms.price_now, terms.epochs, 0, 0, 0, 0, 0, ends_ms)
-        copies = taken.holders.copies
-        nines = stated_nines([(Geometry(1, copies - 1), copies)], terms.params, len(self._network.storing_nodes()))
+        copies, width = taken.holders.copies, taken.holders.group.width
+        needed = [(Geometry(1, copies - 1), copies), (Geometry(width - copies + 1, copies - 1), width)]  # the post, its anchor
+        nines = stated_nines(needed, terms.params, len(self._network.storing_nodes()))
         return replace(self._result(new, taken, time.monotonic() - started), notes=notes, payment=payment, nines=nines)
 
     async def _finish(self, posts: list[tuple[LoggedPost, Sequence[NodeID]]]) -> list[list[str]]:
