@@ -18,6 +18,7 @@ from dds.primitives.errors import FormatError
 
 _UNSIGNED, _NEGATIVE, _BYTES, _TEXT, _LIST, _MAP = range(6)  # major types
 _SIMPLE = {None: b"\xf6", True: b"\xf5", False: b"\xf4"}
+_BYTE = [bytes((value,)) for value in range(256)]
 _WIDTHS = ((0x100, 24, 1), (0x1_0000, 25, 2), (0x1_0000_0000, 26, 4))  # bound, additional information, bytes
 
 
@@ -80,18 +81,18 @@ def _write(value: Any, out: list[bytes]) -> None:
 
 
 def _write_map(value: dict[str, Any], out: list[bytes]) -> None:
-    """dag-cbor sorts keys by length, then bytewise."""
+    """dag-cbor sorts keys by length, then bytewise: the order of their encodings."""
     out.append(_head(_MAP, len(value)))
-    for key, item in sorted(((key.encode(), item) for key, item in value.items()), key=lambda pair: (len(pair[0]), pair[0])):
-        out += (_head(_TEXT, len(key)), key)
+    for head, key, item in sorted([(_head(_TEXT, len(raw := key.encode())), raw, item) for key, item in value.items()]):
+        out += (head, key)
         _write(item, out)
 
 
 def _head(major: int, number: int) -> bytes:
     """Major type and number, in the shortest form."""
     if number < 24:
-        return bytes((major << 5 | number,))
+        return _BYTE[major << 5 | number]
     for bound, info, width in _WIDTHS:
         if number < bound:
-            return bytes((major << 5 | info,)) + number.to_bytes(width, "big")
-    return bytes((major << 5 | 27,)) + number.to_bytes(8, "big")
+            return _BYTE[major << 5 | info] + number.to_bytes(width, "big")
+    return _BYTE[major << 5 | 27] + number.to_bytes(8, "big")

@@ -47,6 +47,7 @@ async def test_on_70_nodes_every_put_has_nine_nines_and_a_large_one_survives_20_
             stats = [await client.stat(each.content) for each in (put, *others)]
             assert all((each.nines or 0) >= 9 for each in (put, *others, *stats))
             assert stats[0].nines == put.nines and stats[-1].class_name == "wide"
+            assert abs(others[2].nines - others[1].nines) <= 0.1  # a post is no safer than its anchor of 10+10
 
             part = await client.put(io.BytesIO(large.read_bytes()[: 256 * KIB]))
             assert (await client.put(large)).sent_bytes == 0, part.notes

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from functools import lru_cache
 
 from dds.erasure.layout import Layout
 from dds.primitives.cid import CID
 from dds.primitives.errors import FormatError
 from dds.primitives.ids import FragmentRoot, NodeID, SegmentID
-from dds.primitives.units import RECORD_BYTES_MAX
+from dds.primitives.units import KIB, RECORD_BYTES_MAX
 from dds.wire.rooms import Room
 from dds.wire.segment import (
     ENCODING_TAG,
@@ -24,6 +25,8 @@ from dds.wire.segment import (
 from dds.wire.signed import open_signed
 
 HOLDERS_PER_INDEX_MAX = 4
+KEPT_RECORDS_MAX = 32
+KEPT_RECORD_BYTES_MAX = 8 * KIB
 
 
 @dataclass(slots=True)
@@ -98,9 +101,16 @@ def read_segment(encoding: bytes, segment_id: SegmentID, network: str) -> Segmen
     Raises:
         FormatError, IntegrityError, UnsupportedVersion
     """
+    record, signer = (_verified_once if len(encoding) <= KEPT_RECORD_BYTES_MAX else _verified)(bytes(encoding), network)
+    return Segment(segment_id, record, encoding, signer) if record.segment_id == segment_id else None
+
+
+def _verified(encoding: bytes, network: str) -> tuple[EncodingRecord, bytes]:
     envelope = open_signed(encoding, ENCODING_TAG, network, max_bytes=RECORD_BYTES_MAX, known=ENCODING_VERSION)
-    record = decode_encoding(envelope.payload)
-    return Segment(segment_id, record, encoding, envelope.key) if record.segment_id == segment_id else None
+    return decode_encoding(envelope.payload), envelope.key
+
+
+_verified_once = lru_cache(KEPT_RECORDS_MAX)(_verified)  # each post of a pack comes with the same record
 
 
 def stripes_of(segment: Segment, entries: set[int]) -> set[int]:

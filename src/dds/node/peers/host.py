@@ -183,7 +183,9 @@ class PeerHost(Part):
 
     def _has_peers_beyond(self, host: str) -> bool:
         """Whether the network is wider than the machine or private network that `host` is in."""
-        hosts = (parse_address(peer.addresses[0])[0] for peer in self.table if peer.addresses and (peer.proven or peer.pinned))
+        addresses = [peer.addresses[0] for peer in self.table if peer.addresses and (peer.proven or peer.pinned)]
+        by_host = {address.rpartition(":")[0]: address for address in addresses}  # parsing is slow
+        hosts = (parse_address(address)[0] for address in by_host.values())
         return any(not is_loopback(other) if is_loopback(host) else is_public(other) for other in hosts)
 
     def health(self) -> Mapping[str, object]:
@@ -358,10 +360,10 @@ class PeerHost(Part):
 
     def _publisher(self) -> Worker:
         place = node_place(self.table.network, node_bucket(NodeID(self._key.public)))
-        retry_s, is_first = self._config.publish_gap_s, True
+        retry_s, again_ms = self._config.publish_gap_s, 0
 
         async def publish() -> Wait:
-            nonlocal retry_s, is_first
+            nonlocal retry_s, again_ms
             assert self._dht is not None
             self._changed.clear()
             self._renew(self._clock_ms())
@@ -371,8 +373,9 @@ class PeerHost(Part):
             ok = await self._dht.put(place.key, seal(place, NODE, self.own_record()), ValueType.NODE)
             await asyncio.sleep(self._config.publish_gap_s)
             if ok or not len(self.table):  # a network's first node has no peers; OpenDHT keeps the record for the next node
-                wait_s = self._config.publish_again_s if is_first else every_s
-                retry_s, is_first = self._config.publish_gap_s, False
+                again_ms = again_ms or self._clock_ms() + int(self._config.publish_again_s * 1000)
+                is_early = self._last_seq() < again_ms - self._config.publish_again_s * 500  # signed in the first half
+                retry_s, wait_s = self._config.publish_gap_s, self._config.publish_again_s if is_early else every_s
             else:
                 wait_s, retry_s = retry_s, min(retry_s * 2, self._config.publish_every_s)
             return Wait(wait_s * _jitter(), self._changed)
