@@ -50,6 +50,8 @@ IDLE_S: Final = 30.0  # the period of a node's pings
 SETTLING_S: Final = 10.0
 SETTLED_CORES_A_NODE: Final = 0.005  # new nodes use more while they join
 SETTLING_ROUNDS_MAX: Final = 12
+LARGE_NODES: Final = 100  # a larger network is measured after FIRST_RENEWAL_S
+FIRST_RENEWAL_S: Final = 380.0  # all new nodes renew their first, short-lived records at about the same time
 
 
 class Usage(NamedTuple):
@@ -130,6 +132,7 @@ def add_others(catalog: Catalog, count: int) -> None:
 async def dds_usage(bench: Bench, posts: Sequence[bytes], others: int, rounds: int) -> dict[str, tuple[Usage, Usage]]:
     """For each operation, the usage of one, and that of the idle network around it."""
     pids, stored = [*ledger_pids(bench), *(each.pid for each in bench.devnet.status() if each.pid)], dict[str, bytes]()
+    await asyncio.sleep(FIRST_RENEWAL_S if len(pids) > LARGE_NODES else 0)
     for _ in range(SETTLING_ROUNDS_MAX):
         if (await measured(pids, asyncio.sleep(SETTLING_S))).cpu_s < SETTLING_S * SETTLED_CORES_A_NODE * len(pids):
             break

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
-from dds.ledger_client.registered_nodes import SAMPLE_MAX
+from dds.ledger_client.registered_nodes import SAMPLE_MAX, registered_nodes
 from dds.node.peers import rendezvous
 from dds.protocol import peers as peer_table
 from dds.protocol.peers import FROM_DHT, PeerTable
@@ -18,7 +18,9 @@ async def test_the_sample_is_kept_for_an_hour_among_many_peers_and_dropped_by_a_
         paid_network(tmp_path, 2) as paid,
         PeerClient(signing_key(0), network=paid.desk.home.client_config().network) as client,
     ):
-        peers, registered = SimpleNamespace(table=PeerTable(NETWORK, node_id(0), bytes(32))), {n.node_id for n in paid.nodes}
+        peers = SimpleNamespace(table=PeerTable(NETWORK, node_id(0), bytes(32)))
+        registered = set(await registered_nodes(paid.ledger))
+        assert registered >= {node.node_id for node in paid.nodes}
         peers.offer, peers.own_record = lambda raw, source: None, lambda: signed_node(signing_key(0))
         part = rendezvous.Rendezvous(paid.desk.home.client_config(), peers, client, paid.ledger)
 
