@@ -77,11 +77,22 @@ def decompress(codec: int, stored: Buffer, raw_bytes: int) -> Buffer:
     return block
 
 
-def _decompress_frame(frame: Buffer, raw_bytes: int) -> bytes:
+def frame_bytes(frame: Buffer) -> int:
+    """The raw length that a zstd frame states; 2**64 - 1 if it states none.
+
+    Raises:
+        FormatError
+    """
     try:
-        stated = zstandard.get_frame_parameters(frame).content_size
-        if stated != raw_bytes:
-            raise IntegrityError("the length of a zstd frame does not match its index entry", actual=stated, expected=raw_bytes)
+        return zstandard.get_frame_parameters(frame).content_size
+    except zstandard.ZstdError as error:
+        raise FormatError(f"not a zstd frame: {error}") from None
+
+
+def _decompress_frame(frame: Buffer, raw_bytes: int) -> bytes:
+    if (stated := frame_bytes(frame)) != raw_bytes:
+        raise IntegrityError("the length of a zstd frame does not match its index entry", actual=stated, expected=raw_bytes)
+    try:
         return zstandard.ZstdDecompressor().decompress(frame, max_output_size=raw_bytes, allow_extra_data=False)
     except zstandard.ZstdError as error:
         raise FormatError(f"not a zstd frame: {error}") from None

@@ -38,6 +38,7 @@ from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.group import FIRST, Group, is_handed_over
 from dds.protocol.log import Marks, Progress, Replica, highest_fence, marks_of, may_join, outvoted, survey_quorum
 from dds.protocol.log_anchor import anchor_of, room_of
+from dds.protocol.log_compression import expanded
 from dds.runtime.tasks import finished
 from dds.runtime.workers import Worker
 from dds.storage.disk.clock import wall_clock_ms
@@ -291,7 +292,7 @@ class LogKeeper(AnchorKeeper):
         if key != held.key and (held.key or anchor_of(key, shape.room_bytes).segment != anchor):
             raise InputError("the key does not belong to this anchor")
         marks = [verified(key, network, raw, Mark) for raw in asked.marks if raw not in held.marks.raw]
-        return Offer(key, fence, marks, [] if asked.batch is None else [verify_batch(key, network, asked.batch)])
+        return Offer(key, fence, marks, [] if asked.batch is None else [verify_batch(key, network, expanded(asked.batch))])
 
     def _posts_in(self, batches: Sequence[VerifiedBatch]) -> list[CID]:
         """

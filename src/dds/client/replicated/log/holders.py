@@ -24,6 +24,7 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import (
     ContentRefused,
     DDSError,
+    FormatError,
     IntegrityError,
     LogBehind,
     LogFenced,
@@ -38,6 +39,7 @@ from dds.protocol.heads import Replica as HeadReplica
 from dds.protocol.heads import write_quorum
 from dds.protocol.log import NO_FENCE, Marks, Progress, Replica, copies_on, is_behind, is_renewal, survey_quorum, votes
 from dds.protocol.log_anchor import anchor_of
+from dds.protocol.log_compression import compressed
 from dds.runtime.tasks import gather_all
 from dds.wire.api import FOR_UPKEEP
 from dds.wire.log import (
@@ -160,6 +162,8 @@ class Holders:
         self._late: set[NodeID] = set()  # missed a thorough survey, and have not answered since
         self._marked: dict[NodeID, Marks] = {}
         self._verified = lru_cache(VERIFIED_MAX)(verified)
+        self._compressed = lru_cache(1)(compressed)
+        self._plain_only: set[NodeID] = set()  # these have refused a compressed batch, as older releases do
 
     @property
     def preferred(self) -> list[NodeID]:
@@ -429,10 +433,15 @@ class Holders:
 
     async def _call(self, node: NodeID, request: LogRequest, query: Query) -> FullLogReply | None:
         timeout_s = self._network.connections.wait_s(TIMEOUT_S)
+        smaller = None if request.batch is None or node in self._plain_only else self._compressed(request.batch)
+        sent = request if smaller is None else replace(request, batch=smaller)
         try:
             return await self._network.client.call(
-                node, LOG_PATH + query.text, request, FullLogReply, max_bytes=MESSAGE_BYTES_MAX, timeout_s=timeout_s
+                node, LOG_PATH + query.text, sent, FullLogReply, max_bytes=MESSAGE_BYTES_MAX, timeout_s=timeout_s
             )
         except DDSError as error:
+            if smaller is not None and isinstance(error, PeerRefused) and error.remote_code == FormatError.code:
+                self._plain_only.add(node)
+                return await self._call(node, request, query)
             log.debug("node %s does not serve a log: %s", id_text(node), error.message)
             return None
