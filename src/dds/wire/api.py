@@ -1,7 +1,7 @@
 """The peer-to-peer HTTP interface, version 1: paths, messages and their limits (docs/spec/wire.md).
 
     GET  /v1/node                          a signed node record
-    GET  /v1/peers                         PeersReply
+    GET  /v1/peers                         PeersReply; with `?known=` without the records that the caller has
     PUT  /v1/uploads/{upload}/{root}       raw fragment bytes, staged durably under (upload id, fragment root)
     POST /v1/uploads/{upload}              several fragments in one frame list -> StageManyReply
     GET  /v1/uploads/{upload}              StagedReply: what a broken put need not send again
@@ -28,7 +28,7 @@ A frame list is: count u32, then for each frame its length u32 (0xffffffff: abse
 from __future__ import annotations
 
 import struct
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from dds.primitives.errors import FormatError
 from dds.primitives.units import KIB, MIB, RECORD_BYTES_MAX, SLOT_BYTES_MAX
@@ -52,6 +52,8 @@ SEGMENTS_PER_QUERY_MAX = 256
 LEAVES_MAX = 300  # a full 1 MiB fragment has 265
 PEERS_MAX = 256
 PEERS_REPLY_BYTES_MAX = 512 * KIB
+KNOWN_PEERS_MAX = 480  # records named in a query, which must fit a request line
+_KNOWN_TAG_BYTES = 4  # the end of a record, which is that of its signature
 SMALL_REQUEST_BYTES_MAX = 64 * KIB
 FULL_ANSWER = "?answer=full"  # appended to the path of a commit
 PROBE = "?probe"  # appended to a content path to keep the reply small; older nodes ignore it
@@ -61,6 +63,18 @@ FOR_REPAIR = "?for=repair"  # appended to a fragment path; older nodes ignore it
 FOR_UPKEEP = "for=upkeep"  # query field for a read that does not count toward popularity; older nodes ignore it
 READ_PATH = "/v1/read"
 REPAIR_READ_PATH = "/v1/read/repair"  # a path, not a query: an older node must refuse it rather than charge for it
+
+
+def peers_query(known: Sequence[bytes]) -> str:
+    """The query that names these signed node records; empty if they do not fit."""
+    return "?known=" + b"".join(raw[-_KNOWN_TAG_BYTES:] for raw in known).hex() if 0 < len(known) <= KNOWN_PEERS_MAX else ""
+
+
+def without_known(records: Iterable[bytes], known: str) -> list[bytes]:
+    """Omit the records that the value of `known` in such a query names."""
+    digits = 2 * _KNOWN_TAG_BYTES
+    tags = {known[at : at + digits] for at in range(0, len(known), digits)}
+    return [raw for raw in records if raw[-_KNOWN_TAG_BYTES:].hex() not in tags]
 
 
 def is_probe(query: str) -> bool:

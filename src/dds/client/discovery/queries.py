@@ -23,6 +23,7 @@ from dds.wire.api import (
     LeavesReply,
     LeavesRequest,
     PeersReply,
+    peers_query,
 )
 from dds.wire.codec import decode
 from dds.wire.segment import FragmentRecord
@@ -34,13 +35,13 @@ LEAF_REPLY_BYTES_MAX: Final = LEAF_BYTES + 16 * (ID_BYTES + 2)  # including its 
 REPLY_FRAME_BYTES: Final = 4 * KIB
 
 
-async def peers_of(client: PeerClient, node: NodeID, *, timeout_s: float) -> list[bytes]:
-    """Fetch the signed, unverified records of the nodes that `node` knows.
+async def peers_of(client: PeerClient, node: NodeID, *, timeout_s: float, known: Sequence[bytes] = ()) -> list[bytes]:
+    """Fetch the signed, unverified records of the nodes that `node` knows. It may omit the `known` ones.
 
     Raises:
         RemoteError: the node is unreachable, or its reply is malformed.
     """
-    raw = await client.get(node, "/v1/peers", max_bytes=PEERS_REPLY_BYTES_MAX, timeout_s=timeout_s)
+    raw = await client.get(node, "/v1/peers" + peers_query(known), max_bytes=PEERS_REPLY_BYTES_MAX, timeout_s=timeout_s)
     try:
         return decode(raw, PeersReply, max_bytes=PEERS_REPLY_BYTES_MAX).records
     except FormatError as error:

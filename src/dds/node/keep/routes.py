@@ -67,6 +67,7 @@ from dds.wire.api import (
     frames_head,
     is_probe,
     is_upkeep,
+    without_known,
 )
 from dds.wire.codec import decode
 from dds.wire.manifest import SIGNED_MANIFEST_BYTES_MAX, Manifest
@@ -213,9 +214,9 @@ class NodeRoutes:
     async def _get_node(self, _request: Request) -> Response:
         return Response(200, self._faces.record())
 
-    async def _get_peers(self, _request: Request) -> Response:
+    async def _get_peers(self, request: Request) -> Response:
         records, room = [], PEERS_REPLY_BYTES_MAX
-        for record in self._faces.peers()[:PEERS_MAX]:
+        for record in without_known(self._faces.peers()[:PEERS_MAX], request.query().get("known", "")):
             room -= len(record) + 8
             if room < KIB:
                 break

@@ -48,13 +48,14 @@ class PeerRequests:
         return loop.time() - began
 
     async def fetch_peers(self, node: NodeID) -> list[bytes]:
-        """Return the peer's signed node records, unverified. Ours is sent first, so two nodes joining at once find each other.
+        """Return the peer's new node records, unverified. Ours is sent first, so two nodes joining at once find each other.
 
         Raises:
             RemoteError
         """
         await self.probe(node)
-        return await peers_of(self._client, node, timeout_s=TIMEOUT_S)
+        known = [peer.raw for peer in self._table if peer.raw]
+        return await peers_of(self._client, node, timeout_s=TIMEOUT_S, known=known)
 
     async def send_lists(self, node: NodeID, lists: ProviderLists) -> None:
         """
