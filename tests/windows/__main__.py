@@ -147,6 +147,13 @@ def stay_inside(content: str) -> None:
     assert b"Windows cannot use" in windows("get", f"dds://{content}/index.html?filename={quote(name)}", status=2)
 
 
+def region_with_data(content: str) -> str:
+    """A region may hold only parity, and a read without it would decode nothing."""
+    segments = json.loads(linux("stat", content, "--json"))["segments"]
+    regions = [{holder["region"] for holder in each["holders"] if holder["index"] < each["k"]} for each in segments]
+    return min(set.intersection(*regions) - {"region-0"})
+
+
 def get(content: str) -> None:
     assert linux("devnet", "status").count(b"stopped") == 4
     got = json.loads(windows("--home", "restored", "get", content, "-o", "Köpie", "--json"))
@@ -202,7 +209,7 @@ if __name__ == "__main__":
         manage(content)
         python.result()
         step("get and the gateway, with four nodes down")
-        linux("devnet", "outage", "--region", "region-1")
+        linux("devnet", "outage", "--region", region_with_data(content))
         gateway = pool.submit(serve, content, address)
         stay_inside(content)
         get(content)
