@@ -13,8 +13,10 @@ from dds.client.payment.put_payment import open_payment
 from dds.client.read import sources
 from dds.client.results import PutOptions
 from dds.primitives.units import MIB
+from dds.protocol.scheduling import FLOWS_MAX, Scheduler
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.term_records import ends_soon
+from dds.transport.link import Link
 from tests.integration.client.test_mend import read
 from tests.integration.transport.kit import DATA, SERVER, client_of, serving
 from tests.support.ledger.ledger_desk import CREATOR
@@ -86,15 +88,24 @@ async def test_neither_home_nor_node_nor_ledger_goes_through_a_table_for_a_post(
     assert len({path for path, _ in queries}) >= 5 and not scans
 
 
-async def test_further_connections_are_made_only_to_a_node_that_much_is_read_from():
+async def test_further_connections_are_made_only_to_a_node_that_much_is_read_from(monkeypatch):
+    """Counts concurrent requests, because a dial may finish rounds after its request took a freed connection."""
+    monkeypatch.setattr(Link, "measured", lambda *_: None)  # the node is nearby, however busy the machine is
+    monkeypatch.setattr(Scheduler, "flows_max", FLOWS_MAX)  # and the link is fast
     async with serving() as served, client_of(served.port) as client:
+        running, counts = set(), []
 
-        def read(flow):
-            return client.get(SERVER, "/data", range=(0, MIB), max_bytes=MIB, timeout_s=HANG_S, flow=flow)
+        async def read(flow):
+            running.add(flow)
+            counts[-1] = max(counts[-1], len(running))
+            try:
+                return await client.get(SERVER, "/data", range=(0, MIB), max_bytes=MIB, timeout_s=HANG_S, flow=flow)
+            finally:
+                running.remove(flow)
 
-        counts = []
         for _ in range(33):
+            counts.append(0)
             reads = [client.link.run(client.download(SERVER, MIB), read) for _ in range(4)]
             assert await asyncio.gather(*reads) == [DATA] * 4
-            counts.append(served.server.counters.connections_accepted)
+            assert served.server.counters.connections_accepted <= counts[-1]
         assert counts == 3 * [1] + 13 * [2] + 16 * [3] + [4]
