@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from dds.api.results import (
         Audited,
         AuditProblem,
+        Compacted,
         Endowed,
         Entry,
         HomeContent,
@@ -61,8 +62,8 @@ if TYPE_CHECKING:
 __version__ = "0.2.0"
 
 __all__ = [
-    "AuditProblem", "Audited", "Client", "ConfigError", "CorruptError", "DDSError", "DiskFullError", "Endowed", "Entry",
-    "File", "FormatError", "HomeContent", "InputError", "IntegrityError", "LedgerRefused", "LimitError", "LinkDown",
+    "AuditProblem", "Audited", "Client", "Compacted", "ConfigError", "CorruptError", "DDSError", "DiskFullError", "Endowed",
+    "Entry", "File", "FormatError", "HomeContent", "InputError", "IntegrityError", "LedgerRefused", "LimitError", "LinkDown",
     "LocalError", "Moved", "NoEntryError", "NotEnoughFragments", "NotEnoughNodes", "NotFoundError", "PaymentRequired",
     "PrivateError", "Progress", "Published", "Quote", "RemoteError", "Renewed", "Repaired", "SourceChangedError", "Sponsorship",
     "Stat", "StorageError", "Stored", "SyncClient", "SyncFile", "UnavailableError", "UnsupportedVersion", "__version__",

@@ -26,6 +26,7 @@ from dds.api.file import File
 from dds.api.incoming import Source, as_path, file_name, local_path
 from dds.api.results import (
     Audited,
+    Compacted,
     Endowed,
     Entry,
     HomeContent,
@@ -213,7 +214,8 @@ class Client:
         return [renewed_of(row) for row in result.contents]
 
     async def remove(self, *contents: str, force: bool = False) -> None:
-        """Stop paying for content and remove it from this home's list. Nodes then delete it; local files are not touched.
+        """Stop paying for content and remove it from this home's list. Local files are not touched. Nodes then delete it,
+        unless it shares a segment with other objects: see `compact`.
 
         Raises:
             InputError: this home did not store it; or a site, a bucket or a gateway's user needs it, and `force` is not set.
@@ -226,6 +228,19 @@ class Client:
         if not force and (harm := await removal_harm(client, chosen) + await harm_to_uploads(client, chosen)):
             raise InputError(f"{'; '.join(harm)}; nothing was removed", hint="to remove it anyway, pass force=True")
         await client.remove(chosen)
+
+    async def compact(self, *, purge: bool = False, max_cost: str | int | None = None) -> Compacted:
+        """Pack the append log, and repack segments where that saves rent. With `purge`, also repack every segment that holds
+        removed data, so that nodes delete it. ContentIDs do not change. `max_cost` limits the repacking, as in `put`.
+
+        Raises:
+            InputError: the network is unpaid, or the price is not accepted.
+            UnavailableError: the home is busy, or another home may rely on its segments. Repeating the call is safe.
+        """
+        client, home = self._opened()
+        with accepting(home, max_cost, "compacting") as confirm:
+            done = await client.compact(purge=purge, confirm=confirm)
+        return Compacted(done.segments_before, done.cost, done.saving, done.unpurged, done.problems)
 
     # -- paying for anybody's content -------------------------------------------------------------------------------------
 

@@ -61,7 +61,12 @@ async def as_path(source: Source, directory: Path, name: str) -> AsyncIterator[P
             raise InputError("name= cannot be used with a path", hint="it is only for bytes and streams")
         if source == "":
             raise InputError("the path is empty", hint='use "." for the current directory')
-        yield local_path(source)
+        try:
+            yield local_path(source)
+        except InputError as error:
+            if isinstance(source, str) and not os.path.lexists(local_path(source)):
+                error.hint = error.hint or "a string is a path; to store text, pass text.encode()"
+            raise
         return
     name, read = file_name(name), _reader_of(source)
     made = await asyncio.to_thread(make_scratch, directory)

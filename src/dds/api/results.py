@@ -211,6 +211,17 @@ class Moved:
     notes: list[str] = field(default_factory=list)
 
 
+@dataclass(frozen=True, slots=True)
+class Compacted:
+    """The result of a compaction."""
+
+    segments: int  # that were repacked
+    cost: int  # the new segments' rent and fees
+    saving: int  # the old segments' rent that is refunded or no longer due
+    unpurged: int  # after a purge: segments that may still hold removed data
+    problems: list[str]  # why a segment was not repacked; repeat the call to try again
+
+
 def moment(time_ms: int | None) -> datetime | None:
     """0 and None mean unknown."""
     return datetime.fromtimestamp(min(time_ms, LAST_MS) / 1000, UTC) if time_ms else None

@@ -23,6 +23,7 @@ from dds import platforms
 from dds.api.client import Client, Options
 from dds.api.results import (
     Audited,
+    Compacted,
     Endowed,
     Entry,
     HomeContent,
@@ -248,6 +249,10 @@ class SyncClient:
     def remove(self, *contents: str, force: bool = False) -> None:
         """As `Client.remove`."""
         self._run(self._client.remove(*contents, force=force))
+
+    def compact(self, *, purge: bool = False, max_cost: str | int | None = None) -> Compacted:
+        """As `Client.compact`."""
+        return self._run(self._client.compact(purge=purge, max_cost=max_cost))
 
     # -- paying for anybody's content -------------------------------------------------------------------------------------
 

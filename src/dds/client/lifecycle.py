@@ -11,7 +11,7 @@ from dds.client.discovery.network import Network
 from dds.client.maintenance.compaction.compaction import AFTER_REMOVAL_BYTES_MAX, Compaction
 from dds.client.objects.adoption import Adoption, find_adopted
 from dds.client.objects.dependencies import Dependencies
-from dds.client.objects.home_terms import all_contents, contents_beside, load_terms
+from dds.client.objects.home_terms import all_contents, contents_beside, count_sharing, load_terms
 from dds.client.objects.recovery import Recovering, RecoveryResult
 from dds.client.objects.removal import Removal, RemovalPlan
 from dds.client.objects.renewal import Renewal, RenewalOffer, RenewalResult
@@ -57,6 +57,7 @@ class Lifecycle:
         others = await find_adopted(self.network, self._catalog, ledger, foreign, replace(found, notes=notes)) if adopt else []
         one = Renewal(ledger, self.network.key, self._catalog, found, term, confirm)
         one.dependents, one.implied = {note.cid: each for note, each in needed.items()}, {note.cid for note in implied}
+        one.sharing = await asyncio.to_thread(count_sharing, self._catalog, found)
         if not others:
             return await one.run()
         adoption = Adoption(self.network, self._catalog, ledger, others)
@@ -137,9 +138,10 @@ class Lifecycle:
         *,
         dry_run: bool,
         only_home: bool,
+        purge: bool = False,
     ) -> CompactionResult:
         compaction = self._compaction(progress)
-        compaction.only_home = only_home
+        compaction.only_home, compaction.purge = only_home, purge
         with quoted(confirm, may_pay_for_reads=True) as limiting:
             return await compaction.plan() if dry_run else await compaction.run(confirm=limiting)
 
@@ -170,5 +172,5 @@ class Lifecycle:
         for content, note in found.items():
             if note is None:
                 hint = hint_of(self._home, content) or "list this home's content with: dds list"
-                raise InputError(f"{cid_text(content)} was not put from this home", hint=hint)
+                raise InputError(f"{cid_text(content)} was not put from this home, or was removed", hint=hint)
         return [note for note in found.values() if note is not None]

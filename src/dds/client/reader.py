@@ -203,15 +203,24 @@ class Reader:
         from dds.erasure.geometry import Geometry
         from dds.ledger.records import PARAMS, SURVEY
         from dds.protocol.nines import stated_nines
+        from dds.wire.log import LOGGED_CLASS
 
         params, stat = None, with_declared(stat, self.network)
         if not stat.findings and (ledger := self._paying_ledger()) is not None:  # a finding may mean that it is down
             with suppress(DDSError):
                 params, survey = await ledger.find_many([(PARAMS, b""), (SURVEY, b"")])
                 stat = stat if survey is None else await with_observed(stat, self.network, ledger, survey)
-        segments = [(Geometry(each.k, max(0, each.n - each.k)), each.live) for each in stat.segments]
-        nodes, subnets = len(self.network.storing_nodes()), map(live_by_subnet, stat.segments)
+        needed = stat.segments
+        if stat.class_name == LOGGED_CLASS:  # a post is lost with its log's anchor
+            anchor = await self._anchor_stat(stat.content)
+            needed = [] if anchor is None else [*needed, *anchor.segments]
+        segments = [(Geometry(each.k, max(0, each.n - each.k)), each.live) for each in needed]
+        nodes, subnets = len(self.network.storing_nodes()), map(live_by_subnet, needed)
         return replace(stat, nines=stated_nines(segments, params, nodes, subnets))
+
+    async def _anchor_stat(self, post: CID) -> ContentStat | None:
+        """The anchor of the log that has this post. Only the post's owner knows it."""
+        return None
 
     @upkeep
     async def audit(self, content: CID, *, read: bool = False, progress: Callable[[Progress], None] = silent) -> AuditResult:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager, nullcontext
+from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -30,7 +30,7 @@ from dds.client.writer import ContentWriter
 from dds.erasure.geometry import class_geometry
 from dds.ledger_client.spending import quoted
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import InputError
+from dds.primitives.errors import DDSError, InputError
 from dds.primitives.ids import NodeID, SegmentID, parse_id
 from dds.primitives.text import counted
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
@@ -125,6 +125,12 @@ class ClientSession(ContentWriter):
         """With `as_listed`, this home's objects get the dates that `contents` shows, which needs the terms of all objects."""
         found = await self._log.with_term(await super().stat(content))
         return await self.with_listed_dates(found) if as_listed else found
+
+    async def _anchor_stat(self, post: CID) -> ContentStat | None:
+        if await self._log.logged([post]):
+            with suppress(DDSError):
+                return await super().stat(await self.posts.anchor())
+        return None
 
     async def with_listed_dates(self, stat: ContentStat) -> ContentStat:
         """Add the dates from the listing. Only the owner knows an object's dependencies, and what else its funds pay for."""
@@ -266,11 +272,12 @@ class ClientSession(ContentWriter):
         *,
         dry_run: bool = False,
         only_home: bool = False,
+        purge: bool = False,
         confirm: Callable[[CompactionResult], bool] = lambda plan: True,
         progress: Callable[[Progress], None] = silent,
     ) -> CompactionResult:
         """Repack small and partly unused segments where that saves more than it costs. ContentIDs do not change. `only_home`:
-        the caller knows that no other home stores with this key.
+        the caller knows that no other home stores with this key. `purge`: also repack every segment with removed data.
 
         Raises:
             InputError: the plan was declined, or the network has no ledger. RemoteError: the ledger is unreachable.
@@ -282,7 +289,7 @@ class ClientSession(ContentWriter):
             await self.refresh_catalog()
         packed = len(await self._log.logged()) if dry_run else await self._log.pack_to_compact()
         async with nullcontext() if dry_run else self.catalog_sync.releasing():
-            result = await self._own_terms().compact(confirm, progress, dry_run=dry_run, only_home=only_home)
+            result = await self._own_terms().compact(confirm, progress, dry_run=dry_run, only_home=only_home, purge=purge)
         return replace(result, packed=packed)
 
     async def fund_renewals(self, limit: int) -> Funded:

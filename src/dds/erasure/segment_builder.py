@@ -33,6 +33,7 @@ from dds.wire.segment import (
 )
 
 MARK_BYTES: Final = 32  # the extra block that distinguishes two segments with the same blocks
+MARKS_TRIED_MAX: Final = 64  # segments with the same blocks that `ends_with_mark` considers
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +115,7 @@ class SegmentBuilder:
         This replaces the last stripes that `close` returned; earlier stripes stay valid.
         """
         assert self._end is not None
-        end, mark = self._end, tagged_hash(b"dds/segment-mark/v1", other)
+        end, mark = self._end, _mark_beside(other)
         self._pending, self._pending_bytes = list(end.pending), end.pending_bytes
         del self._shapes[end.stripes :], self._records[end.stripes :]
         entries = [*self._entries, IndexEntry(cid_of(mark), self._offset, MARK_BYTES, MARK_BYTES, CODEC_PLAIN)]
@@ -173,3 +174,20 @@ def _split(piece: Buffer, at: int) -> tuple[Buffer, Buffer]:
         return piece, b""
     view = memoryview(piece)
     return view[:at], view[at:]
+
+
+def ends_with_mark(entries: Sequence[IndexEntry]) -> bool:
+    """Whether the last entry is a mark of `close_beside`, and not a block that happens to have its size."""
+    *blocks, last = entries
+    if not blocks or last.raw_bytes != MARK_BYTES:
+        return False
+    twin = blocks
+    for _ in range(MARKS_TRIED_MAX):
+        if (cid := cid_of(_mark_beside(segment_id_of(encode_index(twin))))) == last.cid:
+            return True
+        twin = [*blocks, IndexEntry(cid, last.offset, MARK_BYTES, MARK_BYTES, CODEC_PLAIN)]
+    return False
+
+
+def _mark_beside(other: SegmentID) -> bytes:
+    return tagged_hash(b"dds/segment-mark/v1", other)

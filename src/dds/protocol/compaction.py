@@ -38,6 +38,7 @@ class Candidate:
     paid_bytes: int  # fragments, parity included
     price: int  # per MiB-epoch, as it was paid
     epochs_left: int
+    is_purged: bool = False  # it holds removed data, and is repacked even if that saves nothing
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +87,7 @@ class CompactionResult:
     problems: list[str] = field(default_factory=list)
     packed: int = 0  # small objects that were first moved from the append log into a segment
     cost_max: int = 0  # the quote: with the repair reserve, new manifests and a slightly higher price
+    unpurged: int = 0  # after a purge: segments that may still hold removed data
 
     @property
     def total(self) -> int:
@@ -97,18 +99,20 @@ def plan_repacks(candidates: Sequence[Candidate], terms: Terms, bytes_max: int) 
     bytes_max = min(bytes_max, terms.geometry.segment_bytes - SEGMENT_FRAME_BYTES)
     bands: dict[int, list[Candidate]] = {}  # segments paid for years are not mixed with those paid for weeks
     for each in candidates:
-        if 2 * each.epochs_left >= terms.term_epochs:
+        if 2 * each.epochs_left >= terms.term_epochs or (each.is_purged and each.epochs_left > 0):
             bands.setdefault((each.epochs_left // (2 * terms.term_epochs)).bit_length(), []).append(each)
     groups = [group for band in bands.values() for group in _groups(_choose(band, terms, bytes_max), bytes_max)]
-    return [repack for group in groups if _pays(repack := _priced(group, terms), terms)]
+    repacks = (_priced(group, terms) for group in groups)
+    return [repack for repack in repacks if _pays(repack, terms) or any(each.is_purged for each in repack.sources)]
 
 
 def _choose(candidates: Sequence[Candidate], terms: Terms, bytes_max: int) -> list[Candidate]:
-    """Choose the wasteful segments, then add small ones.
+    """Choose the purged and the wasteful segments, then add small ones.
 
     Unless there are too many, a small segment only joins at least as much data, so a byte is copied O(log n) times.
     """
-    chosen = _wasteful(candidates, terms, bytes_max)
+    chosen = [each for each in candidates if each.is_purged and each.live_bytes <= bytes_max]
+    chosen += _wasteful([each for each in candidates if not each.is_purged], terms, bytes_max)
     taken, size = set(chosen), sum(each.live_bytes for each in chosen)
     small = [each for each in candidates if each not in taken and _is_small(each, bytes_max)]
     small.sort(key=lambda each: (each.live_bytes, each.segment_id))

@@ -77,31 +77,32 @@ class Blog:
         await self.client.remove([first])
         return kept
 
-    def collect_garbage(self) -> set[SegmentID]:
-        """What stays."""
-        kept = set()
-        for node in self.paid.nodes:
-            for segment in node.store.segments_within(b"", b"\xff" * 32, 1000):
-                entry = self.paid.desk.replica.find(SEGMENTS, segment)
-                if entry is not None and any(each.course != Course.LEAVING for each in entry.sponsors):
-                    kept.add(segment)
-                else:
-                    for index in range(3):
-                        node.store.release(segment, index)
-            node.store.config = replace(node.store.config, trash_window_ms=0)
-            Upkeep(node.store).sweep_step()
-            assert set(node.store.known(node.store.segments_within(b"", b"\xff" * 32, 1000))) <= kept
-        return kept
-
     async def check(self, *contents: CID) -> set[SegmentID]:
         """A stranger reads them; the segments that are paid for."""
-        kept, copy = self.collect_garbage(), self.paid.directory / "copy"
+        kept, copy = collect_garbage(self.paid), self.paid.directory / "copy"
         async with reader(self.paid.nodes) as network:
             for content in contents:
                 await Reading(network, content).to_path(copy, "", None, overwrite=False)
                 assert files(copy) == self.versions[content]
                 shutil.rmtree(copy)
         return kept
+
+
+def collect_garbage(paid: PaidNetwork) -> set[SegmentID]:
+    """What stays."""
+    kept = set()
+    for node in paid.nodes:
+        for segment in node.store.segments_within(b"", b"\xff" * 32, 1000):
+            entry = paid.desk.replica.find(SEGMENTS, segment)
+            if entry is not None and any(each.course != Course.LEAVING for each in entry.sponsors):
+                kept.add(segment)
+            else:
+                for index in range(4):
+                    node.store.release(segment, index)
+        node.store.config = replace(node.store.config, trash_window_ms=0)
+        Upkeep(node.store).sweep_step()
+        assert set(node.store.known(node.store.segments_within(b"", b"\xff" * 32, 1000))) <= kept
+    return kept
 
 
 def files(directory: Path) -> dict[str, bytes]:
@@ -252,7 +253,7 @@ async def test_a_node_that_missed_the_new_manifest_misleads_no_reader(tmp_path: 
         node = next(each for each in blog.paid.nodes if each.store.known([*open_ids(stale)]))
         node.store.drop_manifests(kept[0])
         assert node.service.keep_manifest(stale)[1]
-        blog.collect_garbage()
+        collect_garbage(blog.paid)
         async with reader(blog.paid.nodes) as network:
             await Reading(network, kept[0], [node.node_id]).to_path(tmp_path / "read", "", None, overwrite=False)
         assert files(tmp_path / "read") == blog.versions[kept[0]]

@@ -5,8 +5,9 @@ from dataclasses import replace
 
 import pytest
 
-from dds import Client
+from dds import Client, Compacted
 from dds.api import incoming
+from dds.apps.cli.content.renew import quote_lines
 from dds.client.read.fetcher import Fetcher
 from dds.client.read.handles import ContentHandles
 from dds.client.replicated.log.writer import Log
@@ -16,7 +17,7 @@ from dds.node.keep.manifest_keeper import ManifestKeeper
 from dds.node.keep.service import NodeService
 from dds.node.node import open_node
 from dds.primitives.cid import cid_text, parse_cid
-from dds.primitives.errors import ContentRefused, InputError, NotFoundError
+from dds.primitives.errors import ContentRefused, InputError, NotFoundError, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import GIB
@@ -29,6 +30,7 @@ from dds.wire.pack_manifest import pack_manifest
 from dds.wire.providers import content_key
 from tests.e2e.sample_share import CREATOR as AUTHOR
 from tests.e2e.sample_share import make_share
+from tests.integration.client.test_compaction import collect_garbage
 from tests.integration.client.test_posts import data_of, world
 from tests.support.ledger.ledger_desk import CREATOR
 from tests.support.network.discovery_samples import NETWORK
@@ -70,6 +72,33 @@ async def test_a_pack_has_one_manifest_and_its_other_posts_cost_a_reader_one_req
         known = here.stranger._contents.kept.packs._packs[segment]
         known.shunned.update(node.node_id for node in here.paid.nodes)  # as when its former holders have deleted it
         assert await requests_to_read(last) > 1
+
+
+async def test_a_purge_takes_a_removed_post_off_the_nodes_and_keeps_the_rest_of_its_pack(tmp_path):
+    async with world(tmp_path) as here, Client(here.client.home.root) as client:
+        posts, segment, _ = await packed_posts(here, 9)
+        removed, *kept = posts
+        assert await client.compact(purge=True) == Compacted(0, 0, 0, 0, [])
+        offers = []
+        await here.client.renew([removed], "60d", confirm=lambda offer: offers.append(offer) or True)
+        assert "also hold data of 8 other objects" in quote_lines(offers[0])[-1]
+
+        await client.remove(cid_text(removed))
+        assert not (await client.compact()).segments
+        with pytest.raises(InputError, match="compacting it costs"):
+            await client.compact(purge=True, max_cost=1)
+        done = await client.compact(purge=True, max_cost="1")
+        assert (done.segments, done.unpurged, done.problems) == (1, 0, [])
+        assert await client.compact(purge=True) == Compacted(0, 0, 0, 0, [])
+
+        assert segment not in collect_garbage(here.paid)
+        assert [await here.read(each) for each in kept] == [posts[each] for each in kept]
+        with pytest.raises(UnavailableError):
+            await here.read(removed)
+
+        await client.remove(cid_text(kept[0]))
+        here.client.catalog.care.note_manifest(kept[1], b"")  # as for an object that another home has packed
+        assert await client.compact(purge=True) == Compacted(0, 0, 0, 1, [])
 
 
 async def test_a_moved_pack_gives_way_to_the_manifest_behind_an_edge_too(tmp_path):
@@ -130,6 +159,9 @@ async def test_puts_that_find_the_log_full_wait_for_one_packing_and_share_the_ne
 async def test_bytes_reach_an_open_log_without_a_file_under_the_same_checks(tmp_path, monkeypatch):
     async with world(tmp_path) as here, Client(here.client.home.root) as client:
         await here.put("opens the log")
+        with pytest.raises(InputError) as refused:
+            await client.put("Hello, world", max_cost="1")
+        assert "text.encode()" in refused.value.hint
         await client.put(b"secret", name="diary", private=True, max_cost="1")
         with pytest.raises(InputError, match="was private"):
             await client.put(b"public", name="diary", max_cost="1")

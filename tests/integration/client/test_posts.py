@@ -385,6 +385,8 @@ def test_commands_say_what_they_do_with_the_log(
         assert "already stored as caf\\xe9; 'dds list' shows it once, now as copy" in dds("put", str(copy), "-y")
         assert "already stored as copy" in dds(*put, "-y") and "already stored as" not in dds(*put, "-y")
         assert "copies in the append log" in dds("stat", name)
+        post, anchor = (json.loads(dds("stat", each, "--json")) for each in (name, "posts.log"))
+        assert post["nines"] <= anchor["nines"] and wait(here.stranger.stat(parse_cid(post["content"]))).nines is None
         assert "packed 1 small object from the append log" in dds("compact", "-y")
         assert "now as copy" in dds("put", str(copy), "-y") and "copy" in wait(classes(here.client))
         assert "--append-log was not used" in dds(*put, "-y")
@@ -404,6 +406,7 @@ def test_commands_say_what_they_do_with_the_log(
         tiered = json.loads(dds("tier", "auto", post.link, "--budget", "0.1", "--after", "30d", "-y", "--json"))
         assert [each["content"] for each in tiered["left"]] == [post.link] and not tiered["failed"]  # too small to archive
         assert wait(classes(here.client)) == {"caf\\xe9": "small", "-": "small", "post": "small", "posts.log": "small"}
+        assert "no segment that you pay for holds removed data" in dds("compact", "--purge")
         wait(here.put("the only one"))
         assert "stay readable" not in dds("rm", "the only one", "-y")  # the log is emptied
 

@@ -102,6 +102,9 @@ async def test_a_segment_on_one_lan_is_reported_and_spread_once_there_are_other_
             assert "1, as witnesses observe them; 4 fragments share one, and its loss" in str(describe(stat, verbose=False))
             assert put.nines == stat.nines and (stat.nines or 9) <= 2 and not stat.is_crowded
             assert "the loss of one subnet would destroy" in str((await client.contents()).notes)
+            if repairer == "user":
+                post = await client.put(io.BytesIO(b"a post"), PutOptions(log=True))
+                assert post.class_name == "log" and post.nines == (await client.stat(post.content)).nines <= 2
         (segment,) = stat.segments
         for site in [each for each in paid.nodes if each.node_id not in {holder.node for holder in segment.holders}]:
             await watched.move(site)

@@ -6,11 +6,11 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from dds.erasure.compression import StoredBlock, decompress
+from dds.erasure.compression import StoredBlock, decompress, store_block
 from dds.erasure.fragment_tree import matches_record
 from dds.erasure.geometry import Geometry, stripe_shapes
 from dds.erasure.layout import Layout, SlotRange, assemble
-from dds.erasure.segment_builder import ClosedSegment, SegmentBuilder
+from dds.erasure.segment_builder import MARK_BYTES, ClosedSegment, SegmentBuilder, ends_with_mark
 from dds.erasure.stripes import EncodedStripe, cut_slots, decode_stripe, encode_stripe, rebuild_fragment
 from dds.primitives.cid import CID, cid_of
 from dds.primitives.errors import FormatError, IntegrityError, LimitError, NotEnoughFragments
@@ -185,3 +185,14 @@ def test_a_stripe_of_another_length_than_its_shape_is_refused() -> None:
     for size in (69, 71):
         with pytest.raises(FormatError):
             encode_stripe(StripeShape(3, 1, 64, 70), bytes(size))
+
+
+def test_a_mark_is_told_from_a_block_of_its_size() -> None:
+    builder = SegmentBuilder(2, 1, "custom")
+    for data in (b"first", bytes(MARK_BYTES)):
+        builder.add_stored(store_block(cid_of(data), data))
+    closed = builder.close()
+    assert not ends_with_mark(closed.entries)
+    for _ in range(3):
+        closed = builder.close_beside(closed.record.segment_id)
+        assert ends_with_mark(closed.entries)

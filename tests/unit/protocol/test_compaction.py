@@ -77,3 +77,9 @@ def test_runs_follow_their_blocks_and_are_split_and_joined() -> None:
     moved = {a.segment_id: {5: (3, 10), 6: (0, 20), 9: (2, 5)}, b.segment_id: {0: (1, 10)}}
     runs = Run(0, 3, 1, 0), Run(0, 0, 1, 10), Run(1, 7, 3, 30), Run(0, 1, 2, 60)
     assert moved_body([first, second], moved, new) == Body((new, kept), runs)
+
+
+def test_a_purged_segment_is_repacked_at_a_loss_and_late_in_its_term_but_not_after_it() -> None:
+    purged = [replace(segment(1, 80 * MIB, KIB, left=left), is_purged=True) for left in (TERM, 1, 0)]
+    assert [planned(each, segment(2, 80 * MIB, KIB)) for each in purged] == [[{1}], [{1}], []]
+    assert not planned(purged[0], bytes_max=MIB)

@@ -82,6 +82,12 @@ def contents_beside(catalog: Catalog, contents: Collection[CID]) -> list[Content
     return _newest_first(catalog, {*chosen, *unknown, *chain(*others)})
 
 
+def count_sharing(catalog: Catalog, found: HomeTerms) -> int:
+    """Count the home's other objects that need one of the segments of these."""
+    users, _ = catalog.terms.users({segment for each in found.needs.values() for segment in each})
+    return len(set(chain(*users.values())) - found.needs.keys())
+
+
 def _newest_first(catalog: Catalog, contents: Collection[CID]) -> list[ContentNote]:
     return sorted(filter(None, map(catalog.content, sorted(contents))), key=lambda note: -note.put_ms)
 

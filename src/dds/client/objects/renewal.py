@@ -78,6 +78,7 @@ class RenewalOffer:
     reserve: int  # for repairs; refunded if unused
     deposit: int  # from the account; the rest is in escrow
     balance: int
+    sharing: int = 0  # the home's other objects that use the same segments
 
     @property
     def total(self) -> int:
@@ -114,6 +115,7 @@ class Renewal:
     until: Mapping[CID, int] = field(default_factory=dict)  # fixed end epochs, which override `term`
     dependents: Mapping[CID, Collection[CID]] = field(default_factory=dict)  # each key lasts as long as these do
     implied: Collection[CID] = ()  # objects in `found` that are included only as dependencies
+    sharing: int = 0  # for the quote
     _spent: dict[str, int] = field(default_factory=lambda: {"rent": 0, "fee": 0, "repair-reserve": 0})
     _problems: dict[SegmentID, DDSError] = field(default_factory=dict)  # why segments could not be renewed
     _begun: Mapping[CID, int] = field(default_factory=dict)  # target end epochs of identical, interrupted renewals
@@ -255,6 +257,7 @@ class Renewal:
             sum(cost.reserve for cost in costs),
             deposit,
             balance,
+            self.sharing,
         )
 
     # -- paying -----------------------------------------------------------------------------------------------------------

@@ -6,7 +6,7 @@ Source: docs/spec/locations.md, "What users are told".
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from dds.client.discovery.network import Network
@@ -33,11 +33,11 @@ async def with_observed(stat: ContentStat, network: Network, ledger: LedgerClien
         limit = subnet_limit(survey, storage_role(stat.class_name), segment.n)
         return not stat.room and bool(beyond_limit([each.subnet for each in segment.holders], limit))
 
-    stat = _with_locations(stat, await _locations(ledger, stat))
+    stat = _with_locations(stat, await locations_of(ledger, _holders(stat)))
     if any(map(is_crowded, stat.segments)):
         segments = [await _with_successors(each, network, ledger) if is_crowded(each) else each for each in stat.segments]
         stat = replace(stat, segments=segments)
-        stat = _with_locations(stat, await _locations(ledger, stat))
+        stat = _with_locations(stat, await locations_of(ledger, _holders(stat)))
     return replace(stat, subnets_observed=True, is_crowded=any(map(is_crowded, stat.segments)))
 
 
@@ -52,8 +52,8 @@ async def _with_successors(segment: SegmentStat, network: Network, ledger: Ledge
     return replace(segment, holders=[moved.get(each.index, each) if each.live else each for each in segment.holders])
 
 
-async def _locations(ledger: LedgerPort, stat: ContentStat) -> Locations:
-    nodes = _holders(stat)
+async def locations_of(ledger: LedgerPort, nodes: Sequence[NodeID]) -> Locations:
+    """The ledger's locations of the registered ones among these nodes. Raises DDSError if it is unreachable."""
     numbers = await ledger.find_many([(NUMBERS, node) for node in nodes]) if nodes else []
     keys = [(NODES, number_key(each.number)) for each in numbers if each is not None]
     entries = await ledger.find_many(keys) if keys else []

@@ -34,6 +34,9 @@ def compact(
             "--only-home", help="Go ahead although this key pays for unknown segments. Can destroy another home's content."
         ),
     ] = False,
+    purge: Annotated[
+        bool, typer.Option("--purge", help="Repack every segment that holds removed data, even if that saves nothing.")
+    ] = False,
 ) -> None:
     """Repack segments to lower the rent and speed up reads.
 
@@ -53,19 +56,30 @@ def compact(
         if client.catalog.named(f"{CATALOG_PREFIX}*"):
             session.say("note: objects deleted from buckets are freed by 'dds s3 run' while it runs, not by this command")
         with progress_on(session) as report:
-            return await client.compact(dry_run=dry_run, only_home=only_home, confirm=confirm, progress=report)
+            return await client.compact(dry_run=dry_run, only_home=only_home, purge=purge, confirm=confirm, progress=report)
 
     result = with_client(session, work)
     if result.segments_before:
         text = f"{summary(result, 'would repack')}\n{_money(result)}" if dry_run else summary(result, "repacked")
     elif result.released:
         text = f"stopped paying for {counted(result.released, 'segment')} that nothing needs"
+    elif result.problems or result.unpurged:
+        text = "nothing was repacked"
+    elif purge:
+        text = "no segment that you pay for holds removed data"
     else:
-        text = "nothing was repacked" if result.problems else f"nothing {'else ' if result.packed else ''}is worth repacking"
+        text = f"nothing {'else ' if result.packed else ''}is worth repacking"
     if result.packed:
         packed = f"{counted(result.packed, 'small object')} from the append log into a segment"
         text = f"{'would pack' if dry_run else 'packed'} {packed}\n{text}"
     session.result({**compaction_json(result), "dry_run": dry_run}, text)
+    if purge and result.segments_before and not dry_run:
+        session.say("note: nodes keep and serve the old segments until their grace period ends, usually in 7 days")
+    if result.unpurged:
+        session.say(
+            f"note: {counted(result.unpurged, 'segment')} may still hold removed data. This home cannot repack a segment that "
+            "others pay for or rely on, that another home stored, or that is sealed or archived"
+        )
     for problem in result.problems:
         session.say(f"not finished: {problem}")
     if result.problems:

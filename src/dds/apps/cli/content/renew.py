@@ -14,6 +14,7 @@ from dds.apps.cli.content.own_contents import ContentsArgument, foreign_contents
 from dds.client.named_links import find_address, find_name
 from dds.primitives.errors import InputError
 from dds.primitives.money import short_tokens
+from dds.primitives.text import counted
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -156,6 +157,7 @@ def quote_lines(offer: RenewalOffer) -> list[str]:
 
     count = sum(row.problem is None for row in offer.contents)
     shares = any(row.beside for row in offer.contents if row.problem is None)
+    whole = f"the price is for whole segments, which also hold data of {counted(offer.sharing, 'other object')}"
     return [
         f"quote: at most {short_tokens(offer.total, up=True)} to extend {contents_text(count)} by "
         f"{duration_text(offer.term_ms)}",
@@ -163,6 +165,7 @@ def quote_lines(offer: RenewalOffer) -> list[str]:
         f"{short_tokens(offer.reserve)} (refunded if unused)",
         f"       {short_tokens(offer.total - offer.deposit)} from escrow, {short_tokens(offer.deposit)} from your account",
         *([f"       {SHARED}"] * shares),
+        *([f"       {whole}"] if offer.sharing else []),
     ]
 
 

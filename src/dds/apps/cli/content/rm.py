@@ -81,6 +81,9 @@ def rm(
             f"note: {contents_text(plan.in_log)} will stay readable by ContentID until the append log is packed; "
             f"to pack it now, run: {command_hint('compact', session)}"
         )
+    if plan.shared:
+        purge = command_hint("compact --purge", session)
+        session.say(f"note: shared segments may still hold removed data; to have nodes delete it, run: {purge}")
     if plan.compaction is not None:
         if plan.compaction.segments_before:
             session.say(summary(plan.compaction, "repacked"))

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
@@ -18,7 +18,7 @@ from dds.client.discovery.annotations import indexed_keys, own_annotations
 from dds.client.discovery.holders import find_addresses
 from dds.client.discovery.network import Network
 from dds.client.maintenance.compaction.repack import Repacked, Repacking, changed
-from dds.client.maintenance.compaction.usage import Job, plan_jobs, survey
+from dds.client.maintenance.compaction.usage import Job, may_hold_dead, plan_jobs, survey
 from dds.client.objects.home_terms import MANIFESTS_PATIENCE_S, HomeTerms, all_contents, contents_near, load_terms
 from dds.client.objects.removal import end_rent, needed_segments, sponsorships
 from dds.client.objects.segment_lock import changing_segments, only_compaction
@@ -65,14 +65,16 @@ class Compaction:
     pay: Confirm = accept  # confirms the quote for each new segment
     progress: Callable[[Progress], None] = lambda progress: None
     inline_body_bytes_max: int = INLINE_BODY_BYTES_MAX
+    purge: bool = False  # repack every segment with dead blocks, even if that saves nothing
     _problems: list[str] = field(default_factory=list)
+    _to_purge: set[SegmentID] = field(default_factory=set)
 
     async def plan(self) -> CompactionResult:
         """Return what `run` would do, without changing anything on the network. Raises as `run`."""
         found, jobs = await self._jobs(None)
         if jobs:
             await self._require_only_home(found)
-        return _result(jobs, 0, self._problems)
+        return self._result(jobs)
 
     async def run(
         self, near: Collection[SegmentID] | None = None, confirm: Callable[[CompactionResult], bool] = lambda plan: True
@@ -88,13 +90,17 @@ class Compaction:
                 await self._publish_pending()
                 found, jobs = await self._jobs(near)
                 if not jobs and not await asyncio.to_thread(self.catalog.compaction.retiring):
-                    return _result([], 0, self._problems)
+                    return self._result([])
                 async with changing_segments(self.catalog, 0):
                     await self._require_only_home(found)
-                if jobs and not confirm(_result(jobs)):
+                if jobs and not confirm(_totals(jobs)):
                     raise InputError("nothing was compacted", hint="confirm with --yes")
                 done = [job for job in jobs if await self._try(job, found)]
-                return _result(done, await self._release(), self._problems)
+                return self._result(done, await self._release())
+
+    def _result(self, jobs: Sequence[Job], released: int = 0) -> CompactionResult:
+        left = self._to_purge.difference(each.segment_id for job in jobs for each in job.repack.sources)
+        return replace(_totals(jobs), released=released, problems=list(dict.fromkeys(self._problems)), unpurged=len(left))
 
     # -- planning ---------------------------------------------------------------------------------------------------------
 
@@ -116,14 +122,16 @@ class Compaction:
         only = None if near is None else await asyncio.to_thread(self._around, near)
         found = await self._read_terms(only)
         seen = await survey(self.network, self.catalog, found, MANIFESTS_PATIENCE_S, only)
-        jobs = await asyncio.to_thread(plan_jobs, found, seen, self.bytes_max)
+        if self.purge and found.books is not None:
+            self._to_purge = may_hold_dead(found.books, seen)
+        jobs = await asyncio.to_thread(plan_jobs, found, seen, self.bytes_max, self._to_purge)
         checked: set[SegmentID] = set()
         while unchecked := {each.segment_id for job in jobs for each in job.repack.sources} - checked:
             assert found.books is not None
             checked |= unchecked
             if claimed := await self._claimed(found.books, unchecked):
                 seen.live = {each: live for each, live in seen.live.items() if each not in claimed}
-                jobs = await asyncio.to_thread(plan_jobs, found, seen, self.bytes_max)
+                jobs = await asyncio.to_thread(plan_jobs, found, seen, self.bytes_max, self._to_purge)
         if jobs:
             self._needed(found)  # fail before anything is paid
         return found, jobs
@@ -321,7 +329,7 @@ def _anchors(manifest: Manifest) -> list[SegmentID]:
     return [body.segments[at].segment_id for at in (body.runs[-1].segment, 0, -1)]
 
 
-def _result(jobs: Sequence[Job], released: int = 0, problems: Sequence[str] = ()) -> CompactionResult:
+def _totals(jobs: Sequence[Job]) -> CompactionResult:
     repacks = [job.repack for job in jobs]
     return CompactionResult(
         contents=list(dict.fromkeys(note.cid for job in jobs for note in job.contents)),
@@ -333,6 +341,4 @@ def _result(jobs: Sequence[Job], released: int = 0, problems: Sequence[str] = ()
         cost=sum(each.cost for each in repacks),
         saving=sum(each.saving for each in repacks),
         cost_max=sum(job.cost_max for job in jobs),
-        released=released,
-        problems=list(dict.fromkeys(problems)),
     )

@@ -23,6 +23,7 @@ from dds.client.read.fetcher import Fetcher
 from dds.client.replicated.heads.anchors import is_anchor
 from dds.erasure.geometry import ARCHIVE_CLASS, Geometry
 from dds.erasure.savings import rows_of
+from dds.erasure.segment_builder import ends_with_mark
 from dds.ledger import rent
 from dds.ledger.records import Course
 from dds.placement.roles import storage_role
@@ -49,6 +50,7 @@ class Live:
     size_bytes: int  # blocks as stored, with their index rows
     blocks: int
     root: bytes  # of the encoding in the catalog
+    has_dead: bool  # some of its blocks are not live
 
 
 @dataclass(slots=True)
@@ -57,6 +59,7 @@ class Survey:
     live: dict[SegmentID, Live] = field(default_factory=dict)  # only segments whose users' manifests were all read
     contracts: dict[CID, bytes] = field(default_factory=dict)  # the contract that each object was put under
     manifest_bytes: dict[CID, int] = field(default_factory=dict)  # body sizes of the manifests that were read
+    meta: set[SegmentID] = field(default_factory=set)  # segments of manifest sections, replaced with their manifests
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,7 +123,7 @@ async def survey(
             for manifest in large:
                 with suppress(DDSError):
                     add(manifest, await bodies_of(network, manifest))
-    meta = {row.segment_id for manifest in large for row in manifest.meta.segments}  # replaced with their manifests
+    meta = result.meta = {row.segment_id for manifest in large for row in manifest.meta.segments}
     known = {each: bits[each] for each, users in result.users.items() if each not in meta and all(n.cid in read for n in users)}
     result.live = await asyncio.to_thread(lambda: dict(_measure(catalog, network.name, known)))
     return result
@@ -131,7 +134,22 @@ def _measure(catalog: Catalog, network: str, bits: Mapping[SegmentID, int]) -> I
         segment, rows = remembered_segment(catalog, segment_id, network), rows_of(used)
         if segment is not None and segment.entries is not None and used.bit_length() <= len(segment.entries):
             size = sum(segment.entries[row].stored_bytes + INDEX_ROW_BYTES for row in rows)
-            yield segment_id, Live(size, len(rows), segment.record.root())
+            dead = len(segment.entries) - len(rows)
+            if dead == 1 and used.bit_length() < len(segment.entries) and ends_with_mark(segment.entries):
+                dead = 0
+            yield segment_id, Live(size, len(rows), segment.record.root(), dead > 0)
+
+
+def may_hold_dead(books: LedgerSnapshot, seen: Survey) -> set[SegmentID]:
+    """Return the registered segments that have dead blocks, or whose live blocks are unknown."""
+    return {
+        each
+        for each, users in seen.users.items()
+        if books.segments.get(each) is not None
+        and each not in seen.meta
+        and not all(map(is_anchor, users))
+        and (each not in seen.live or seen.live[each].has_dead)
+    }
 
 
 def _live_and_paid(books: LedgerSnapshot, seen: Survey) -> dict[SegmentID, tuple[int, int]]:
@@ -164,13 +182,16 @@ async def with_sizes(network: Network, catalog: Catalog, found: HomeTerms, liste
     return replace(listed, contents=rows, live_bytes=live, paid_bytes=paid)
 
 
-def plan_jobs(found: HomeTerms, seen: Survey, bytes_max: int) -> list[Job]:
-    """Plan jobs that copy at most `bytes_max` in total. A segment is merged only with others of its newest object."""
+def plan_jobs(found: HomeTerms, seen: Survey, bytes_max: int, purged: Collection[SegmentID] = ()) -> list[Job]:
+    """Plan jobs that copy at most `bytes_max` in total. A segment is merged only with others of its newest object. The
+    `purged` ones are repacked even if that saves nothing.
+    """
     books = found.books
     assert books is not None, "somebody pays"
     families: dict[tuple[CID, bytes], list[Candidate]] = {}
     for segment_id, users in seen.users.items():
         if (candidate := _candidate(books, seen, segment_id)) is not None:
+            candidate = replace(candidate, is_purged=segment_id in purged)
             families.setdefault((users[0].cid, seen.contracts[users[0].cid]), []).append(candidate)
     jobs, order = [], {note.cid: at for at, note in enumerate(found.notes)}
     for (_, identifier), candidates in families.items():

@@ -31,13 +31,14 @@ from dds.client.stores.catalog.schedule import SyncScheduler
 from dds.client.stores.posts.choice import ANCHOR_NAME, ROOM_BYTES, may_share, noted_anchor
 from dds.client.stores.posts.post_format import NewPost, make_post
 from dds.client.stores.posts.post_log import LoggedPost
+from dds.client.stores.posts.post_nines import PostNines
 from dds.client.stores.posts.posts import Posts
 from dds.client.write.class_choice import Choice, Explanation
 from dds.client.write.put import Blocks, KeptSource, Source
 from dds.client.write.renaming import renaming_notes
 from dds.client.write.stoppable_input import read_ahead
 from dds.client.write.storing import BytesSource, Storing, limited
-from dds.erasure.geometry import Geometry, class_geometry
+from dds.erasure.geometry import class_geometry
 from dds.ledger_client.outage import surviving_outages
 from dds.placement.content_type import content_type
 from dds.placement.policy import Facts
@@ -46,7 +47,6 @@ from dds.primitives.ids import NodeID
 from dds.primitives.money import format_tokens
 from dds.primitives.text import valid_name
 from dds.protocol.log_anchor import anchor_bytes
-from dds.protocol.nines import stated_nines
 from dds.protocol.quote import packed_bytes_max
 from dds.runtime.coalescing import Coalescer, in_one_thread
 from dds.runtime.tasks import gather_all
@@ -73,6 +73,7 @@ class Posting:
         self._network, self._catalog, self._posts, self._storing, self._batching = network, catalog, posts, storing, batching
         self._log, self._term = posts.log, posts.term
         self._quoter = Quoter(network.now_ms, TERMS_MS, self._recheck_anchor)
+        self._nines = PostNines(network)
         self._failed_ms = self._packs = 0
         self._paying = asyncio.Lock()
         self._packed = asyncio.Event()  # clear while a put packs; a lock would release the others singly, into separate batches
@@ -185,9 +186,7 @@ class Posting:
         notes += await self._finishing((LoggedPost(position, new.manifest.content, entry, new.post), taken.holders.preferred))
         terms = prices.terms
         payment = payment or Payment(terms.contract, terms.price_now, terms.epochs, 0, 0, 0, 0, 0, ends_ms)
-        copies, width = taken.holders.copies, taken.holders.group.width
-        needed = [(Geometry(1, copies - 1), copies), (Geometry(width - copies + 1, copies - 1), width)]  # the post, its anchor
-        nines = stated_nines(needed, terms.params, len(self._network.storing_nodes()))
+        nines = self._nines.of(taken, terms.params)
         return replace(self._result(new, taken, time.monotonic() - started), notes=notes, payment=payment, nines=nines)
 
     async def _finish(self, posts: list[tuple[LoggedPost, Sequence[NodeID]]]) -> list[list[str]]:
@@ -211,7 +210,10 @@ class Posting:
         return None if new is None or self._catalog.content(new.manifest.content) else new
 
     async def _append(self, new: NewPost, entry: Entry, notes: list[str]) -> tuple[int, Log]:
-        check = partial(self._term.check_paid, entry.ends_ms)
+        async def check(opened: Log) -> None:
+            paid = self._term.check_paid(entry.ends_ms, opened)
+            await (paid if opened is self._nines.located else gather_all([paid, self._nines.locate(opened)]))
+
         for _ in range(PACKINGS_MAX):
             packs = self._packs
             with suppress(LogFull):

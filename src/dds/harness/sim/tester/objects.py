@@ -188,10 +188,22 @@ class Objects:
     async def compact(self) -> None:
         await self._users.dds(self._users.pick()[1], "compact", "--yes")
 
+    async def purge(self) -> None:
+        """Remove one post of a new pack, and repack every segment that holds removed data."""
+        user, home = self._users.pick()
+        for _ in range(3):
+            await self._put(user, home, {"": self._users.data(SMALL_BYTES)}, "--append-log")
+        await self._users.dds(home, "compact", "--yes")
+        if (newest := [*user.promises.objects.values()][-1]).content:
+            await self._remove(user, home, newest)
+        await self._users.dds(self._random.choice(user.homes), "compact", "--purge", "--yes")
+
     async def remove(self) -> None:
         user, home = self._users.pick()
-        if (chosen := await self._of(user)) is None:
-            return
+        if (chosen := await self._of(user)) is not None:
+            await self._remove(user, home, chosen)
+
+    async def _remove(self, user: User, home: Host, chosen: Object) -> None:
         same = [each for each in user.promises.objects.values() if each.files == chosen.files]
         writes = [each.is_stored.begin(False) for each in same]
         answer = await self._users.dds(home, "rm", chosen.content, "--yes")

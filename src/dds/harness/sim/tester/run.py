@@ -194,7 +194,7 @@ class Run:
             }
             | dict.fromkeys((objects.endow, objects.sponsor, objects.index, objects.tier, objects.export_and_import), 1),
             "posts": {objects.post: 8, objects.pack_posts: 3, objects.put_photos: 4, objects.put_again: 2, objects.remove: 4}
-            | dict.fromkeys((objects.compact, objects.endow, objects.move), 1),
+            | dict.fromkeys((objects.compact, objects.purge, objects.endow, objects.move), 1),
             "sites": {
                 sites.publish: 12,
                 sites.roll_back: 2,

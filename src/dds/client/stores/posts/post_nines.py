@@ -1,0 +1,50 @@
+"""The durability that a put states for a post in the log. Source: docs/manual/classes.md, "Nines"."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import suppress
+
+from dds.client.discovery.network import Network
+from dds.client.read.locations import locations_of
+from dds.client.replicated.log.writer import Log
+from dds.erasure.geometry import Geometry
+from dds.ledger.params import Params
+from dds.placement.subnet import UNOBSERVED, counted_subnets
+from dds.primitives.errors import DDSError
+from dds.primitives.ids import NodeID
+from dds.protocol.nines import stated_nines
+
+
+class PostNines:
+    """A post needs one of its copies, and the log's anchor."""
+
+    def __init__(self, network: Network) -> None:
+        self._network = network
+        self.located: Log | None = None  # the opening for which the subnets were read
+        self._locating = asyncio.Lock()
+        self._subnets: dict[NodeID, str] = {}
+
+    async def locate(self, opened: Log) -> None:
+        """Read the holders' subnets from the ledger, once for each opening of the log."""
+        async with self._locating:
+            if opened is not self.located and (ledger := self._network.configured_ledger()) is not None:
+                with suppress(DDSError):  # then the subnets that the nodes declare count
+                    found = await locations_of(ledger, opened.holders.group.nodes)
+                    self._subnets = {node: subnet for node, (_, subnet) in found.items()}
+            self.located = opened
+
+    def of(self, log: Log, params: Params) -> float | None:
+        """The nines of the post that was appended last."""
+        holders = log.holders
+        copies, width = holders.copies, holders.group.width
+        needed = [(Geometry(1, copies - 1), copies), (Geometry(width - copies + 1, copies - 1), width)]
+        subnets = map(self._by_subnet, (holders.preferred, holders.group.nodes))
+        return stated_nines(needed, params, len(self._network.storing_nodes()), subnets)
+
+    def _by_subnet(self, nodes: Sequence[NodeID]) -> Counter[str]:
+        known = self._subnets
+        declared = {each.node_id: each.subnet for each in self._network.places(node for node in nodes if node not in known)}
+        return Counter(counted_subnets([known.get(node) or declared.get(node, UNOBSERVED) for node in nodes]))
