@@ -229,7 +229,9 @@ class Client:
             raise InputError(f"{'; '.join(harm)}; nothing was removed", hint="to remove it anyway, pass force=True")
         await client.remove(chosen)
 
-    async def compact(self, *, purge: bool = False, max_cost: str | int | None = None) -> Compacted:
+    async def compact(
+        self, *, purge: bool = False, max_cost: str | int | None = None, progress: Callable[[Progress], None] = _silent
+    ) -> Compacted:
         """Pack the append log, and repack segments where that saves rent. With `purge`, also repack every segment that holds
         removed data, so that nodes delete it. ContentIDs do not change. `max_cost` limits the repacking, as in `put`.
 
@@ -239,8 +241,8 @@ class Client:
         """
         client, home = self._opened()
         with accepting(home, max_cost, "compacting") as confirm:
-            done = await client.compact(purge=purge, confirm=confirm)
-        return Compacted(done.segments_before, done.cost, done.saving, done.unpurged, done.problems)
+            done = await client.compact(purge=purge, confirm=confirm, progress=progress)
+        return Compacted(done.segments_before, done.released, done.cost, done.saving, done.unpurged, done.notes, done.problems)
 
     # -- paying for anybody's content -------------------------------------------------------------------------------------
 

@@ -216,10 +216,12 @@ class Compacted:
     """The result of a compaction."""
 
     segments: int  # that were repacked
+    released: int  # segments no longer paid for, including those of an interrupted call
     cost: int  # the new segments' rent and fees
     saving: int  # the old segments' rent that is refunded or no longer due
     unpurged: int  # after a purge: segments that may still hold removed data
-    problems: list[str]  # why a segment was not repacked; repeat the call to try again
+    notes: list[str]  # why those were left
+    problems: list[str]  # what failed; repeat the call to try again
 
 
 def moment(time_ms: int | None) -> datetime | None:

@@ -250,9 +250,11 @@ class SyncClient:
         """As `Client.remove`."""
         self._run(self._client.remove(*contents, force=force))
 
-    def compact(self, *, purge: bool = False, max_cost: str | int | None = None) -> Compacted:
-        """As `Client.compact`."""
-        return self._run(self._client.compact(purge=purge, max_cost=max_cost))
+    def compact(
+        self, *, purge: bool = False, max_cost: str | int | None = None, progress: Callable[[Progress], None] = lambda _: None
+    ) -> Compacted:
+        """As `Client.compact`; `progress` is called in another thread."""
+        return self._run(self._client.compact(purge=purge, max_cost=max_cost, progress=progress))
 
     # -- paying for anybody's content -------------------------------------------------------------------------------------
 

@@ -88,6 +88,7 @@ class CompactionResult:
     packed: int = 0  # small objects that were first moved from the append log into a segment
     cost_max: int = 0  # the quote: with the repair reserve, new manifests and a slightly higher price
     unpurged: int = 0  # after a purge: segments that may still hold removed data
+    notes: list[str] = field(default_factory=list)  # why they were left
 
     @property
     def total(self) -> int:

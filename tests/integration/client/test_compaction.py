@@ -271,7 +271,10 @@ async def test_what_another_publisher_or_another_home_relies_on_is_left_alone(tm
             assert not (await stranger.put(blog.site, OPTIONS)).sent_bytes
             second = await blog.publish()
             await blog.client.remove([first])
-            assert not (await blog.client.compact()).segments_before
+            left = await blog.client.compact(purge=True)
+            assert not left.segments_before and left.notes == [
+                "1 segment may still hold removed data: others also pay for the data"
+            ]
             await blog.check(first, second)
             await stranger.remove([first])
         async with open_client(other_home(blog, "laptop")) as laptop:
@@ -291,7 +294,8 @@ async def test_a_second_home_that_has_only_deduplicated_data_keeps_it(tmp_path: 
             second = await blog.publish()
             await blog.client.remove([first])
             await blog.check(first, second)
-            assert not (await blog.client.compact()).segments_before
+            left = await blog.client.compact(purge=True)
+            assert not left.segments_before and "another home of this key" in left.notes[0]
         assert (await blog.client.compact(only_home=True)).released
         await blog.check(second)
 

@@ -8,6 +8,7 @@ import pytest
 from dds import Client, Compacted
 from dds.api import incoming
 from dds.apps.cli.content.renew import quote_lines
+from dds.client.maintenance.compaction import compaction
 from dds.client.read.fetcher import Fetcher
 from dds.client.read.handles import ContentHandles
 from dds.client.replicated.log.writer import Log
@@ -74,11 +75,11 @@ async def test_a_pack_has_one_manifest_and_its_other_posts_cost_a_reader_one_req
         assert await requests_to_read(last) > 1
 
 
-async def test_a_purge_takes_a_removed_post_off_the_nodes_and_keeps_the_rest_of_its_pack(tmp_path):
+async def test_a_purge_takes_a_removed_post_off_the_nodes_and_keeps_the_rest_of_its_pack(tmp_path, monkeypatch):
     async with world(tmp_path) as here, Client(here.client.home.root) as client:
         posts, segment, _ = await packed_posts(here, 9)
         removed, *kept = posts
-        assert await client.compact(purge=True) == Compacted(0, 0, 0, 0, [])
+        assert await client.compact(purge=True) == Compacted(0, 0, 0, 0, 0, [], [])
         offers = []
         await here.client.renew([removed], "60d", confirm=lambda offer: offers.append(offer) or True)
         assert "also hold data of 8 other objects" in quote_lines(offers[0])[-1]
@@ -87,9 +88,12 @@ async def test_a_purge_takes_a_removed_post_off_the_nodes_and_keeps_the_rest_of_
         assert not (await client.compact()).segments
         with pytest.raises(InputError, match="compacting it costs"):
             await client.compact(purge=True, max_cost=1)
-        done = await client.compact(purge=True, max_cost="1")
-        assert (done.segments, done.unpurged, done.problems) == (1, 0, [])
-        assert await client.compact(purge=True) == Compacted(0, 0, 0, 0, [])
+        with monkeypatch.context() as patch:
+            patch.setattr(compaction, "takes_manifest", lambda *_: asyncio.sleep(0, False))
+            assert (await client.compact(purge=True, max_cost="1")).problems
+        assert "not finished" in (await here.client.compact(purge=True, dry_run=True)).notes[0]
+        assert await client.compact(purge=True) == Compacted(0, 1, 0, 0, 0, [], [])
+        assert await client.compact(purge=True) == Compacted(0, 0, 0, 0, 0, [], [])
 
         assert segment not in collect_garbage(here.paid)
         assert [await here.read(each) for each in kept] == [posts[each] for each in kept]
@@ -98,7 +102,8 @@ async def test_a_purge_takes_a_removed_post_off_the_nodes_and_keeps_the_rest_of_
 
         await client.remove(cid_text(kept[0]))
         here.client.catalog.care.note_manifest(kept[1], b"")  # as for an object that another home has packed
-        assert await client.compact(purge=True) == Compacted(0, 0, 0, 1, [])
+        (note,) = (await client.compact(purge=True)).notes
+        assert note == "1 segment may still hold removed data: only the home that stored the data can check and repack it"
 
 
 async def test_a_moved_pack_gives_way_to_the_manifest_behind_an_edge_too(tmp_path):

@@ -64,7 +64,7 @@ def compact(
     elif result.released:
         text = f"stopped paying for {counted(result.released, 'segment')} that nothing needs"
     elif result.problems or result.unpurged:
-        text = "nothing was repacked"
+        text = f"nothing {'would be' if dry_run else 'was'} repacked"
     elif purge:
         text = "no segment that you pay for holds removed data"
     else:
@@ -73,13 +73,10 @@ def compact(
         packed = f"{counted(result.packed, 'small object')} from the append log into a segment"
         text = f"{'would pack' if dry_run else 'packed'} {packed}\n{text}"
     session.result({**compaction_json(result), "dry_run": dry_run}, text)
-    if purge and result.segments_before and not dry_run:
+    if purge and result.released:
         session.say("note: nodes keep and serve the old segments until their grace period ends, usually in 7 days")
-    if result.unpurged:
-        session.say(
-            f"note: {counted(result.unpurged, 'segment')} may still hold removed data. This home cannot repack a segment that "
-            "others pay for or rely on, that another home stored, or that is sealed or archived"
-        )
+    for note in result.notes:
+        session.say(f"note: {note}")
     for problem in result.problems:
         session.say(f"not finished: {problem}")
     if result.problems:

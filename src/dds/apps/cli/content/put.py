@@ -392,7 +392,7 @@ def _details(result: PutResult) -> list[str]:
     compressed = max(0, result.unique_bytes - result.reused_stored_bytes - result.stored_bytes)
     if repeated or compressed:
         lines.append(f"saved {human_bytes(repeated)} by deduplication, {human_bytes(compressed)} by compression")
-    if payment := result.payment:
+    if (payment := result.payment) and result.class_name != "log":  # a post has no contract until it is packed
         segments = f"{counted(payment.segments, 'new segment')}, {payment.sponsored:,} reused"
         lines.append(f"contract {id_text(payment.contract)} pays for {segments}")
     return lines

@@ -9,6 +9,7 @@ Every intermediate state is readable and paid for, and the next run resumes from
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -18,7 +19,7 @@ from dds.client.discovery.annotations import indexed_keys, own_annotations
 from dds.client.discovery.holders import find_addresses
 from dds.client.discovery.network import Network
 from dds.client.maintenance.compaction.repack import Repacked, Repacking, changed
-from dds.client.maintenance.compaction.usage import Job, may_hold_dead, plan_jobs, survey
+from dds.client.maintenance.compaction.usage import UNFINISHED, Job, may_hold_dead, plan_jobs, survey
 from dds.client.objects.home_terms import MANIFESTS_PATIENCE_S, HomeTerms, all_contents, contents_near, load_terms
 from dds.client.objects.removal import end_rent, needed_segments, sponsorships
 from dds.client.objects.segment_lock import changing_segments, only_compaction
@@ -48,6 +49,7 @@ AFTER_REMOVAL_BYTES_MAX: Final = 64 * MIB  # copied while the user waits for a r
 NEAR_OBJECTS_MAX: Final = 4000  # examined after a removal; the daemon examines all
 DAEMON_BYTES_MAX: Final = GIB  # copied per round: within the nodes' default free allowance
 UNLIMITED_BYTES: Final = 1 << 62
+MANIFESTS_AT_ONCE: Final = 8  # a pack has hundreds of objects
 LOCK_WAIT_S: Final = 30.0  # for puts that started during the copy
 UNREGISTERED_KEPT_MS: Final = DAY_MS  # kept in the journal, since a registration sent before a crash may still reach the ledger
 
@@ -67,7 +69,7 @@ class Compaction:
     inline_body_bytes_max: int = INLINE_BODY_BYTES_MAX
     purge: bool = False  # repack every segment with dead blocks, even if that saves nothing
     _problems: list[str] = field(default_factory=list)
-    _to_purge: set[SegmentID] = field(default_factory=set)
+    _to_purge: dict[SegmentID, str] = field(default_factory=dict)  # with the reason to give if one is left
 
     async def plan(self) -> CompactionResult:
         """Return what `run` would do, without changing anything on the network. Raises as `run`."""
@@ -99,8 +101,11 @@ class Compaction:
                 return self._result(done, await self._release())
 
     def _result(self, jobs: Sequence[Job], released: int = 0) -> CompactionResult:
-        left = self._to_purge.difference(each.segment_id for job in jobs for each in job.repack.sources)
-        return replace(_totals(jobs), released=released, problems=list(dict.fromkeys(self._problems)), unpurged=len(left))
+        done = {each.segment_id for job in jobs for each in job.repack.sources}
+        left = Counter(why for segment, why in self._to_purge.items() if segment not in done)
+        notes = [f"{counted(count, 'segment')} may still hold removed data: {why}" for why, count in left.items()]
+        problems = list(dict.fromkeys(self._problems))
+        return replace(_totals(jobs), released=released, problems=problems, unpurged=left.total(), notes=notes)
 
     # -- planning ---------------------------------------------------------------------------------------------------------
 
@@ -124,17 +129,23 @@ class Compaction:
         seen = await survey(self.network, self.catalog, found, MANIFESTS_PATIENCE_S, only)
         if self.purge and found.books is not None:
             self._to_purge = may_hold_dead(found.books, seen)
+            for cid in await asyncio.to_thread(self.catalog.compaction.switching):
+                self._leave(found.needs.get(cid, ()), UNFINISHED)
         jobs = await asyncio.to_thread(plan_jobs, found, seen, self.bytes_max, self._to_purge)
         checked: set[SegmentID] = set()
         while unchecked := {each.segment_id for job in jobs for each in job.repack.sources} - checked:
             assert found.books is not None
             checked |= unchecked
             if claimed := await self._claimed(found.books, unchecked):
+                self._leave(claimed, "another home of this key may rely on the data")
                 seen.live = {each: live for each, live in seen.live.items() if each not in claimed}
                 jobs = await asyncio.to_thread(plan_jobs, found, seen, self.bytes_max, self._to_purge)
         if jobs:
             self._needed(found)  # fail before anything is paid
         return found, jobs
+
+    def _leave(self, segments: Iterable[SegmentID], why: str) -> None:
+        self._to_purge |= dict.fromkeys(self._to_purge.keys() & set(segments), why)
 
     async def _claimed(self, books: LedgerSnapshot, segments: Collection[SegmentID]) -> set[SegmentID]:
         """Return the segments that another home of this identity relies on, or whose holders do not answer."""
@@ -253,12 +264,17 @@ class Compaction:
         segments = [segment for cid in pending for segment in needs.get(cid, ())]
         books = await read_books(self.ledger, self.network.key.public, segments, self.network.now_ms)
         holders, published = await self._holders(books, segments), []
-        for cid in pending:
-            try:
-                await self._publish(cid, needs.get(cid, {}), holders, retiring)
-                published.append(cid)
-            except NotEnoughNodes as error:
-                self._problems.append(error.message)
+        waiting = iter(pending)
+
+        async def publish_next() -> None:
+            for cid in waiting:
+                try:
+                    await self._publish(cid, needs.get(cid, {}), holders, retiring)
+                    published.append(cid)
+                except NotEnoughNodes as error:
+                    self._problems.append(error.message)
+
+        await gather_all([publish_next() for _ in range(MANIFESTS_AT_ONCE)])
         await asyncio.to_thread(self.catalog.compaction.finish, published)
         return len(published) == len(pending)
 

@@ -41,6 +41,7 @@ from dds.wire.manifest import INLINE_BODY_BYTES_MAX, Body, Manifest, encode_body
 from dds.wire.segment import INDEX_ROW_BYTES
 
 MANIFEST_GROWTH_MAX: Final = 2  # the factor that a quote allows for, since moving blocks may split runs
+UNFINISHED: Final = "the purge is not finished; run it again"
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,16 +141,30 @@ def _measure(catalog: Catalog, network: str, bits: Mapping[SegmentID, int]) -> I
             yield segment_id, Live(size, len(rows), segment.record.root(), dead > 0)
 
 
-def may_hold_dead(books: LedgerSnapshot, seen: Survey) -> set[SegmentID]:
-    """Return the registered segments that have dead blocks, or whose live blocks are unknown."""
+def may_hold_dead(books: LedgerSnapshot, seen: Survey) -> dict[SegmentID, str]:
+    """Return the registered segments that have dead blocks, or whose live blocks are unknown, each with the reason to give if
+    it is not repacked.
+    """
     return {
-        each
+        each: _obstacle(books, seen, each)
         for each, users in seen.users.items()
         if books.segments.get(each) is not None
         and each not in seen.meta
         and not all(map(is_anchor, users))
         and (each not in seen.live or seen.live[each].has_dead)
     }
+
+
+def _obstacle(books: LedgerSnapshot, seen: Survey, segment_id: SegmentID) -> str:
+    entry = books.segments[segment_id]
+    assert entry is not None
+    if any(each.course != Course.LEAVING and each.contract not in books.contracts for each in entry.sponsors):
+        return "others also pay for the data"
+    if segment_id not in seen.live:
+        return "only the home that stored the data can check and repack it"
+    if _candidate(books, seen, segment_id) is None:
+        return "the data is sealed, archived, expired or paid from several contracts"
+    return UNFINISHED
 
 
 def _live_and_paid(books: LedgerSnapshot, seen: Survey) -> dict[SegmentID, tuple[int, int]]:

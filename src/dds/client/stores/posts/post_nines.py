@@ -23,12 +23,12 @@ class PostNines:
 
     def __init__(self, network: Network) -> None:
         self._network = network
-        self.located: Log | None = None  # the opening for which the subnets were read
+        self.located: Log | None = None  # the opening for which the subnets were read; None: read them again
         self._locating = asyncio.Lock()
         self._subnets: dict[NodeID, str] = {}
 
     async def locate(self, opened: Log) -> None:
-        """Read the holders' subnets from the ledger, once for each opening of the log."""
+        """Read the holders' subnets from the ledger, unless that was done for this opening of the log."""
         async with self._locating:
             if opened is not self.located and (ledger := self._network.configured_ledger()) is not None:
                 with suppress(DDSError):  # then the subnets that the nodes declare count

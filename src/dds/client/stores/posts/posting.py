@@ -258,6 +258,7 @@ class Posting:
 
     def _recheck_anchor(self) -> None:
         self._term.paid_until_ms = 0  # another process may have removed it
+        self._nines.located = None  # and witnesses may have observed its holders
 
     async def explain(self, source: Path | BinaryIO, options: PutOptions, *, may_pay: bool) -> Explanation:
         """As `Storing.explain`, with what `put` would do about the log."""
