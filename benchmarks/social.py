@@ -7,6 +7,9 @@ and bytes all of loopback. A put includes packing and the 15 s that follow. A st
 in one session; a cold get is one that knows nothing of its pack. "net" subtracts what the same network uses when idle for as
 long. That comes in bursts, so it is measured before and after the puts, and in pauses between the gets. `--rounds` repeats the
 puts with new posts on the same network, and gives their mean.
+
+A shared machine's speed drifts between one network and the next. So `--paired` compares CPU with the first network kept running:
+each further one takes turns with it, round by round. Brackets give the range of the rounds' ratios.
 """
 
 from __future__ import annotations
@@ -17,10 +20,11 @@ import os
 import random
 import tempfile
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
+from statistics import fmean
 from typing import Final, NamedTuple, TypeVar
 
 import aiohttp
@@ -129,54 +133,111 @@ def add_others(catalog: Catalog, count: int) -> None:
     catalog.database.batch("adding other posts", add)
 
 
-async def dds_usage(bench: Bench, posts: Sequence[bytes], others: int, rounds: int) -> dict[str, tuple[Usage, Usage]]:
-    """For each operation, the usage of one, and that of the idle network around it."""
-    pids, stored = [*ledger_pids(bench), *(each.pid for each in bench.devnet.status() if each.pid)], dict[str, bytes]()
+class Workload:
+    """An author and a stranger on one network."""
+
+    def __init__(self, bench: Bench, author: Client) -> None:
+        self._author, self._stored = author, dict[str, bytes]()
+        self.pids, self._stranger = network_pids(bench), Home.open(bench.scratch / "stranger")
+        write_client_config(self._stranger.config_file, bench.home.client_config())
+
+    async def put_all(self, count: int, post_bytes: int, others: int = 0) -> Usage:
+        """The usage of one of these new posts, which later gets read."""
+        posts, session = [os.urandom(post_bytes) for _ in range(count)], session_of(self._author)
+
+        async def put(post: bytes) -> None:
+            self._stored[(await self._author.put(post, max_cost="1")).content] = post
+
+        async def work() -> None:
+            await each_of(posts, put)
+            await session.pack()
+            if others:
+                await asyncio.to_thread(add_others, session.catalog, others)
+            await session.catalog_sync.sync()
+            await asyncio.sleep(AFTER_PUTS_S)
+
+        self._stored.clear()
+        return await measured(self.pids, work(), count)
+
+    async def get_all(self, count: int, *, is_cold: bool = False) -> tuple[Usage, Usage]:
+        """The usage of one get, and that of the pauses between them."""
+        async with Client(self._stranger.root) as reader:
+            if is_cold:
+                handles = session_of(reader)._contents
+                handles.kept = handles.kept._replace(packs=None)
+
+            async def get(content: str) -> None:
+                assert await reader.read(content) == self._stored[content]
+
+            order, reads, pauses = random.Random(0).sample(list(self._stored), count), list[Usage](), list[Usage]()
+            for part in range(PAUSES):
+                reads.append(await measured(self.pids, each_of(order[part::PAUSES], get)))
+                pauses.append(await measured(self.pids, asyncio.sleep(reads[-1].seconds)))
+            return total(reads, count), total(pauses)
+
+    async def idle(self) -> Usage:
+        return await measured(self.pids, asyncio.sleep(IDLE_S))
+
+
+def network_pids(bench: Bench) -> list[int]:
+    return [*ledger_pids(bench), *(each.pid for each in bench.devnet.status() if each.pid)]
+
+
+@asynccontextmanager
+async def warmed_up(bench: Bench, post_bytes: int, others: int = 0) -> AsyncIterator[Workload]:
+    pids = network_pids(bench)
     await asyncio.sleep(FIRST_RENEWAL_S if len(pids) > LARGE_NODES else 0)
     for _ in range(SETTLING_ROUNDS_MAX):
         if (await measured(pids, asyncio.sleep(SETTLING_S))).cpu_s < SETTLING_S * SETTLED_CORES_A_NODE * len(pids):
             break
     set_catalog_mode(bench.home, CatalogMode.ON)
     async with Client(bench.home.root) as author:
+        load = Workload(bench, author)
+        await load.put_all(WARM_UP_POSTS, post_bytes, others)
+        yield load
 
-        async def put(post: bytes) -> None:
-            stored[(await author.put(post, max_cost="1")).content] = post
 
-        async def put_all(some: Sequence[bytes], others: int = 0) -> None:
-            await each_of(some, put)
-            await session_of(author).pack()
-            if others:
-                await asyncio.to_thread(add_others, session_of(author).catalog, others)
-            await session_of(author).catalog_sync.sync()
-            await asyncio.sleep(AFTER_PUTS_S)
-
-        await put_all([os.urandom(len(posts[0])) for _ in range(WARM_UP_POSTS)], others)
-        puts, idle = list[Usage](), [await measured(pids, asyncio.sleep(IDLE_S))]
+async def dds_usage(bench: Bench, count: int, post_bytes: int, others: int, rounds: int) -> dict[str, tuple[Usage, Usage]]:
+    """For each operation, the usage of one, and that of the idle network around it."""
+    async with warmed_up(bench, post_bytes, others) as load:
+        puts, idle = list[Usage](), [await load.idle()]
         for _ in range(rounds):
-            stored.clear()
-            puts.append(await measured(pids, put_all([os.urandom(len(post)) for post in posts]), len(posts)))
-            idle.append(await measured(pids, asyncio.sleep(IDLE_S)))
-        found = {"put": (total(puts, rounds), total(idle))}
-    home = Home.open(bench.scratch / "stranger")
-    write_client_config(home.config_file, bench.home.client_config())
+            puts.append(await load.put_all(count, post_bytes))
+            idle.append(await load.idle())
+    found = {"put": (total(puts, rounds), total(idle)), "get": await load.get_all(count)}
+    return found | {"cold get": await load.get_all(min(COLD_GETS, count), is_cold=True)}
 
-    async def get_all(count: int, *, is_cold: bool) -> tuple[Usage, Usage]:
-        async with Client(home.root) as reader:
-            if is_cold:
-                handles = session_of(reader)._contents
-                handles.kept = handles.kept._replace(packs=None)
 
-            async def get(content: str) -> None:
-                assert await reader.read(content) == stored[content]
+def net(used: Usage, idle: Usage) -> Usage:
+    return Usage(*(value - spare * used.seconds / idle.seconds for value, spare in zip(used, idle, strict=True)))
 
-            order, reads, pauses = random.Random(0).sample(list(stored), count), list[Usage](), list[Usage]()
-            for part in range(PAUSES):
-                reads.append(await measured(pids, each_of(order[part::PAUSES], get)))
-                pauses.append(await measured(pids, asyncio.sleep(reads[-1].seconds)))
-            return total(reads, count), total(pauses)
 
-    found["get"] = await get_all(len(posts), is_cold=False)
-    return found | {"cold get": await get_all(min(COLD_GETS, len(posts)), is_cold=True)}
+async def paired_usage(benches: Sequence[Bench], count: int, post_bytes: int, rounds: int) -> dict[str, list[list[float]]]:
+    """For each operation and network, the CPU seconds of one operation in each round."""
+    found = {name: [list[float]() for _ in benches] for name in ("put", "put, net", "get", "get, net")}
+    async with AsyncExitStack() as stack:
+        loads = [await stack.enter_async_context(warmed_up(each, post_bytes)) for each in benches]
+        for number in range(rounds):
+            order = list(enumerate(loads))[:: -1 if number % 2 else 1]
+            puts = [await load.put_all(count, post_bytes) for _, load in order]
+            idle = await asyncio.gather(*(load.idle() for _, load in order))
+            gets = [await load.get_all(count) for _, load in order]
+            for (at, _), put, spare, (get, pauses) in zip(order, puts, idle, gets, strict=True):
+                for values, used in zip(found.values(), (put, net(put, spare), get, net(get, pauses)), strict=True):
+                    values[at].append(used.cpu_s)
+    return found
+
+
+def run_paired(sizes: Sequence[int], count: int, post_bytes: int, rounds: int) -> Iterator[Row]:
+    first, *larger = sizes
+    with running_devnet("embedded", epoch_ms=EPOCH_MS, production=True, nodes=first) as small:
+        for nodes in larger:
+            with running_devnet("embedded", epoch_ms=EPOCH_MS, production=True, nodes=nodes) as large:
+                found = uvloop.run(paired_usage([small, large], count, post_bytes, rounds))
+            for what, (bases, values) in found.items():
+                ratios = [value / base for value, base in zip(values, bases, strict=True)]
+                name = f"{nodes} nodes to {first}, {what}: CPU ({min(ratios):.2f} to {max(ratios):.2f})"
+                yield Row(name, 1e3 * fmean(values), "ms", 1e3 * fmean(bases), sum(values) / sum(bases))
 
 
 def run(
@@ -186,12 +247,12 @@ def run(
     baselines = run_minio(posts) if minio.PROGRAM.is_file() else {}
     for nodes in sizes:
         with running_devnet("embedded", epoch_ms=EPOCH_MS, production=True, nodes=nodes) as bench:
-            found = uvloop.run(dds_usage(bench, posts, others, rounds))
+            found = uvloop.run(dds_usage(bench, count, post_bytes, others, rounds))
         for what, (used, idle) in found.items():
             for name, unit, field, scale in (("CPU", "ms", 0, 1e3), ("moved", "KB", 1, 1e-3)):
                 value, base = scale * used[field], scale * baselines[what][field] if baselines else None
                 yield Row(f"{nodes} nodes, {what}: {name}", value, unit, base, base and value / base)
-                yield Row("    net", value - scale * idle[field] * used.seconds / idle.seconds, unit)
+                yield Row("    net", scale * net(used, idle)[field], unit)
 
 
 if __name__ == "__main__":
@@ -202,6 +263,10 @@ if __name__ == "__main__":
     parser.add_argument("--size", type=int, default=2000, help="bytes of a post")
     parser.add_argument("--others", type=int, default=0, help="entries that the author's catalog has beforehand")
     parser.add_argument("--rounds", type=int, default=1, help="how often the posts are put")
+    parser.add_argument("--paired", action="store_true", help="compare the CPU of each network with that of the first")
     args = parser.parse_args()
     print_head()
-    print_rows(run(args.nodes, args.posts, args.size, args.others, args.rounds))
+    if args.paired:
+        print_rows(run_paired(args.nodes, args.posts, args.size, args.rounds))
+    else:
+        print_rows(run(args.nodes, args.posts, args.size, args.others, args.rounds))
