@@ -8,7 +8,7 @@ in one session; a cold get is one that knows nothing of its pack. "net" subtract
 long. That comes in bursts, so it is measured before and after the puts, and in pauses between the gets. `--rounds` repeats the
 puts with new posts on the same network, and gives their mean.
 
-A shared machine's speed drifts between one network and the next. So `--paired` compares CPU with the first network kept running:
+A shared machine's speed drifts from one network to the next. So `--paired` compares CPU with the first network kept running:
 each further one takes turns with it, round by round. Brackets give the range of the rounds' ratios.
 """
 
