@@ -26,6 +26,7 @@ class PostNines:
         self.located: Log | None = None  # the opening for which the subnets were read; None: read them again
         self._locating = asyncio.Lock()
         self._subnets: dict[NodeID, str] = {}
+        self._last: tuple[object, float | None] = None, None  # what it was computed from, and the result
 
     async def locate(self, opened: Log) -> None:
         """Read the holders' subnets from the ledger, unless that was done for this opening of the log."""
@@ -40,9 +41,13 @@ class PostNines:
         """The nines of the post that was appended last."""
         holders = log.holders
         copies, width = holders.copies, holders.group.width
+        inputs = set(holders.preferred), holders.group, self._subnets, params
+        if inputs == self._last[0]:
+            return self._last[1]
         needed = [(Geometry(1, copies - 1), copies), (Geometry(width - copies + 1, copies - 1), width)]
         subnets = map(self._by_subnet, (holders.preferred, holders.group.nodes))
-        return stated_nines(needed, params, len(self._network.storing_nodes()), subnets)
+        self._last = inputs, stated_nines(needed, params, len(self._network.storing_nodes()), subnets)
+        return self._last[1]
 
     def _by_subnet(self, nodes: Sequence[NodeID]) -> Counter[str]:
         known = self._subnets
