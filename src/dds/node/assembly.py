@@ -100,7 +100,8 @@ class Assembly:
     def _make_parts(self, context: NodeContext, purse: Purse | None, reach: NodeReach) -> list[Part]:
         """Build all parts, in start order."""
         config, store = context.config, context.store
-        audits = make_audits(context)
+        lookup = context.address_lookup()
+        audits, reach.looked_up = make_audits(context, lookup), lookup.found
         self._is_paid = audits is not None  # then every holder of a segment can name the others
         self._committee = Committee() if audits is None or audits.auditor is None else audits.auditor.committee
         self._manifests = make_manifest_sync(context, audits, self._service, self._published)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from dds.node.context import NodeContext
 from dds.node.part import Part
+from dds.node.peers.address_lookup import AddressLookup
 from dds.node.peers.cache import PeerCache
 from dds.node.peers.dialback import DialbackHost, DialbackParts
 from dds.placement.roles import STORAGE_ROLES
@@ -179,7 +180,7 @@ def make_edge(node: NodeContext, meter: PaidMeter | None) -> EdgePart | None:
     return EdgePart(edge, meter)
 
 
-def make_audits(node: NodeContext) -> NodeAudits | None:
+def make_audits(node: NodeContext, lookup: AddressLookup | None = None) -> NodeAudits | None:
     """Only for a node with a ledger."""
     config = node.config
     if not config.ledger:
@@ -187,7 +188,7 @@ def make_audits(node: NodeContext) -> NodeAudits | None:
     from dds.ledger_client.client import ledger_at
     from dds.node.audit.audits import AuditParts, NodeAudits
 
-    lookup = node.address_lookup()
+    lookup = lookup or node.address_lookup()
 
     def learn(other: NodeID) -> Awaitable[None] | None:
         """A witness that stores data also audits itself."""

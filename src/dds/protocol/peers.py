@@ -196,6 +196,12 @@ class PeerTable:
         peer = self._peers.get(node_id)
         return peer is not None and peer.failures < SUSPECT_AFTER
 
+    def is_up_to_date(self, node_id: NodeID, now_ms: int) -> bool:
+        """Whether the table can be trusted for the node's address. A partial one does not hear of most moves."""
+        if (peer := self._peers.get(node_id)) is None:
+            return False
+        return not self.is_partial or (not peer.failures and now_ms - peer.seq < NODE_LIFETIME_MS)
+
     def offer(self, raw: bytes, source: bytes, now_ms: int) -> Verdict:
         """Consider a signed node record from `source`: FROM_DHT, or the NodeID of the peer that sent it.
 
@@ -359,6 +365,11 @@ class PeerTable:
         """Probe the best `limit` peers at once, including offline ones: this node has just joined or moved."""
         for peer in sorted(filter(only, self._peers.values()), key=_preference)[:limit]:
             self._set_probe(peer, now_ms)
+
+    def probe_landmarks(self, now_ms: int) -> None:
+        """After a move. On a large network, others learn this node's address only from them."""
+        if self.is_partial:
+            self.probe_now(now_ms, PEERS_MAX, lambda peer: self._is_landmark(peer.record))
 
     def stalest(self, now_ms: int) -> NodeID | None:
         """The peer whose record is most overdue for renewal, if any: the DHT is not delivering it."""

@@ -18,7 +18,7 @@ import re
 import socket
 import ssl
 from bisect import bisect_right
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import accumulate
@@ -149,6 +149,10 @@ class PeerClient:
     def watch_unreachable(self, callback: Callable[[NodeID], None]) -> None:
         """Call back when dialling a node fails or is overdue: its addresses may be stale."""
         self._book.on_unreachable = callback
+
+    def find_addresses_with(self, find: Callable[[NodeID], Awaitable[None]]) -> None:
+        """Await `find` before a request to a node without an address. The request's timeout begins afterwards."""
+        self._book.find = find
 
     def add_way(self, way_to: WayTo) -> None:
         """Add a fallback transport, for nodes whose addresses all fail or that have none."""
@@ -286,6 +290,7 @@ class PeerClient:
         cuts: Sequence[int] = (),
     ) -> Received:
         """Call `_attempt`, and retry once after paying if the node demands payment."""
+        await self._book.complete(peer.node_id)
         payer = self._payer
         if payer is None:
             return await self._attempt(peer, method, path, headers, body, max_bytes, timeout_s, flow, cuts)
@@ -376,6 +381,7 @@ class PeerClient:
         await self._attempt(self._peer(node_id), "GET", PROBE_PATH, None, None, ERROR_BODY_BYTES_MAX, timeout_s, None)
 
     async def _connect(self, node_id: NodeID) -> None:
+        await self._book.complete(node_id)
         with suppress(OSError, UnicodeError):  # the request that follows reports it
             self._lines.give_back(node_id, await self._lines.take(node_id))
 

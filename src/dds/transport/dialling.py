@@ -41,6 +41,7 @@ class AddressBook:
         self._limits = limits
         self.way_to: WayTo | None = None
         self.on_unreachable: Callable[[NodeID], None] = lambda node: None  # its addresses may be stale
+        self.find: Callable[[NodeID], Awaitable[None]] | None = None  # may `learn` a node without an address
         self._addresses: dict[NodeID, tuple[Address, ...]] = {}
 
     def learn(self, node_id: NodeID, addresses: Sequence[Address]) -> None:
@@ -52,6 +53,11 @@ class AddressBook:
         self._addresses[node_id] = tuple(addresses[: self._limits.addresses_per_peer_max])
         if len(self._addresses) > self._limits.peers_max:
             del self._addresses[next(iter(self._addresses))]
+
+    async def complete(self, node_id: NodeID) -> None:
+        """Look the node up if it has no address."""
+        if self.find is not None and node_id not in self._addresses:
+            await self.find(node_id)
 
     def nodes(self) -> Collection[NodeID]:
         return self._addresses.keys()

@@ -58,6 +58,8 @@ def test_a_full_table_takes_in_its_landmarks_but_only_proven_ones_displace_peers
     kept = {peer.node_id for peer in table}
     assert len(kept) == 100 and kept >= landmarks_among(table.own_id, Ring(map(node_id, range(1, 601))))
     assert table.is_partial and table.stalest(NOW_MS + NODE_LIFETIME_MS) is None
+    table.probe_landmarks(NOW_MS)
+    assert set(table.due_probes(NOW_MS, 100)) == landmarks_among(table.own_id, Ring(kept))
     monkeypatch.setattr(peers, "UNPROVEN_PER_SOURCE_MAX", 5)
     for number in range(601, 800):
         table.offer(index_record(number), FROM_CALLER, NOW_MS)

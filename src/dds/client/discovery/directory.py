@@ -20,6 +20,7 @@ from dds.client.discovery.exchange import Exchange
 from dds.primitives.errors import ConfigError, FormatError
 from dds.primitives.ids import NodeID
 from dds.protocol.addresses import Address, all_loopback, dht_addresses, dial_addresses, is_private_daemon
+from dds.protocol.landmarks import LOOK_UP_FROM_PEERS
 from dds.protocol.providers import Ring, by_turns
 from dds.storage.homes.home import ClientConfig, parse_host_port, parse_node_address
 from dds.storage.homes.known_hosts import present_hosts
@@ -53,6 +54,15 @@ class Directory:
         if roles not in self._by_roles:
             self._by_roles[roles] = [node for node, record in self.records.items() if not roles.isdisjoint(record.roles)]
         return self._by_roles[roles]
+
+    @property
+    def is_sample(self) -> bool:
+        """Whether the network has more nodes than one peer exchange names."""
+        return len(self._latest) >= LOOK_UP_FROM_PEERS
+
+    def latest(self, node: NodeID) -> NodeRecord | None:
+        """The node's record, even if it has expired, as most records in the referrals of a large network have."""
+        return self._latest[node][0] if node in self._latest else None
 
     def load(self, remembered: Sequence[bytes]) -> None:
         """Load the configured nodes and those of an earlier session."""

@@ -124,7 +124,8 @@ async def registered_holders(network: Network, segment_id: SegmentID) -> list[tu
 
 async def find_addresses(network: Network, nodes: Sequence[NodeID]) -> None:
     """Look up the addresses of nodes that the ledger names. Sends no request if all are known."""
-    await find_newcomers(network, nodes)
+    if not network.is_sampled:
+        await find_newcomers(network, nodes)
     await gather_all([network.find_address(node) for node in nodes if not network.client.known(node)])
 
 

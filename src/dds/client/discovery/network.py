@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
+from dds.client.discovery.address_finder import AddressFinder
 from dds.client.discovery.connections import SMALL_NETWORK_NODES_MAX, WARM_NODES_MAX, Connections
 from dds.client.discovery.dht_guest import DhtGuest
 from dds.client.discovery.directory import Directory
@@ -131,6 +132,9 @@ class Network:
         self._nodes = self._directory.records
         self._index = IndexClient(client, self._directory, self.connections)
         self._hints = HintSender(self._index, self.in_background)
+        self._addresses = AddressFinder(self._directory, self._index)
+        client.find_addresses_with(self._addresses.find)
+        client.watch_unreachable(self._addresses.unreachable)
         self._remembered, self._cache, self._clock_ms = remembered, cache, clock_ms
         self._rechecking: asyncio.Task[None] | None = None
         self._was_offline = False
@@ -188,9 +192,8 @@ class Network:
         """Start the iroh link. The library is optional and 19 MB, so it is imported only here."""
         from dds.transport.iroh_link import IrohLink
 
-        self._link = IrohLink(
-            self.key, lambda node: self._nodes[node].iroh if node in self._nodes else (), relays=self._config.iroh_relays
-        )
+        latest, relays = self._directory.latest, self._config.iroh_relays
+        self._link = IrohLink(self.key, lambda node: record.iroh if (record := latest(node)) else (), relays=relays)
         await self._link.start(self._config.host)
         self.client.add_way(self._link.way_to)
 
@@ -205,8 +208,9 @@ class Network:
         if self.now_ms() - self._refreshed_ms >= (RECHECK_MS if self._was_offline else NODES_KNOWN_MS):
             await self._try_refresh()
 
-    def _recheck(self, _unreachable: NodeID) -> None:
+    def _recheck(self, unreachable: NodeID) -> None:
         """Start a peer exchange, which shows whether the node has moved or our own link is down."""
+        self._addresses.unreachable(unreachable)
         if self.now_ms() - self._refreshed_ms >= RECHECK_MS and (self._rechecking is None or self._rechecking.done()):
             self._rechecking = asyncio.create_task(self._try_refresh())
 
@@ -287,6 +291,10 @@ class Network:
     def is_small(self) -> bool:
         return len(self.storing_nodes()) <= SMALL_NETWORK_NODES_MAX
 
+    @property
+    def is_sampled(self) -> bool:
+        return self._directory.is_sample
+
     def _pings(self) -> dict[NodeID, str]:
         edges, storing = [node for node, is_near in self.edges() if is_near], self.storing_nodes()
         nodes = [*edges[:WARM_EDGES_MAX], *(storing if len(storing) <= WARM_NODES_MAX else ())]
@@ -296,26 +304,26 @@ class Network:
     def candidates(self, class_name: str) -> list[Candidate]:
         """Return the nodes that store this class and have free space, weighted by that space."""
         now, role = self.now_ms(), storage_role(class_name)
-        known = self._nodes.items()
-        return self.places([node for node, r in known if role in r.roles and r.free_bytes > 0 and is_current(r, NODE, now)])
+        known = ((node, self._nodes[node]) for node in self._directory.with_role(frozenset((role,))))
+        return self.places([node for node, r in known if r.free_bytes > 0 and is_current(r, NODE, now)])
 
     def places(self, nodes: Iterable[NodeID]) -> list[Candidate]:
         """Return the declared locations of these nodes, whether or not they accept data now. Omits unknown nodes."""
         from dds.placement.selection import WEIGHT_MAX, Candidate
 
-        records = [(node, self._nodes[node]) for node in nodes if node in self._nodes]
+        records = [(node, record) for node in nodes if (record := self._directory.latest(node))]
         return [
             Candidate(node, r.region, r.operator, r.subnet, min(max(r.free_bytes // MIB, 1), WEIGHT_MAX)) for node, r in records
         ]
 
     def labels(self, node: NodeID) -> tuple[str, str]:
         """Return the node's declared (region, operator). An unknown node counts as its own region and operator."""
-        record = self._nodes.get(node)
+        record = self._directory.latest(node)
         return (record.region, record.operator) if record else (id_text(node), id_text(node))
 
     def is_near(self, node: NodeID) -> bool:
         """Whether the node declares our region."""
-        record = self._nodes.get(node)
+        record = self._directory.latest(node)
         return record is not None and record.region == self._config.region
 
     def edges(self) -> list[tuple[NodeID, bool]]:
@@ -337,7 +345,7 @@ class Network:
 
     def describe(self, node: NodeID) -> str:
         """Describe a node for messages: the start of its NodeID and its declared location."""
-        record = self._nodes.get(node)
+        record = self._directory.latest(node)
         return id_text(node)[:12] + (f" ({record.region}, {record.addresses[0]})" if record and record.addresses else "")
 
     # -- requests ---------------------------------------------------------------------------------------------------------
@@ -349,7 +357,6 @@ class Network:
             RemoteError: the peer failed or is unreachable.
             FormatError: the reply is not a message of this kind.
         """
-        await self.find_address(node, is_quick=True)
         try:
             raw = await self.client.get(node, path, max_bytes=max_bytes, timeout_s=timeout_s)
         except DDSError as error:
@@ -378,13 +385,10 @@ class Network:
         key = ProviderKey(bucket.to_bytes(BUCKET_BYTES, "big").ljust(KEY_BYTES, b"\x00"))
         return await self.search_providers(key).keepers(without)
 
-    async def find_address(self, node: NodeID, *, is_quick: bool = False) -> None:
-        """Look a node up unless it is known. The referrals for a node's own bucket name that node."""
+    async def find_address(self, node: NodeID) -> None:
+        """Search for a node that the ledger names, more thoroughly than a request to it would."""
         if not self.is_known(node):
-            search = self.search_providers(ProviderKey(node[:KEY_BYTES]))
-            if is_quick:
-                search.be_quick()
-            await search.until(lambda: self.is_known(node))
+            await self._addresses.search(node)
 
     @property
     def _is_index_enough(self) -> bool:

@@ -86,6 +86,9 @@ class IndexClient:
             self._failed(node, error)
             return None
 
+    def is_asking(self, node: NodeID) -> bool:
+        return node in self._queues
+
     def ask(self, node: NodeID, key: ProviderKey, *, is_hint_enough: bool) -> asyncio.Future[Answer | None]:
         """Return the node's answer, or None if it fails. The future may be shared, so do not cancel it."""
         if node not in self._queues:

@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from dds.client.discovery.holders import holders_among_known
+from dds.client.discovery.holders import holders_among_known, registered_holders
 from dds.client.discovery.network import Network
 from dds.client.discovery.resolver import Found, Resolver
 from dds.client.discovery.upkeep import upkeep
@@ -201,11 +201,11 @@ async def publish_manifest(network: Network, adopted: Adopted, key: SigningKey, 
     rows = (*mine.body.segments, *mine.meta.segments)
     named = [*adopted.moved_to, *(node for row in rows for node in row.holders)]
     took = await spread_manifest(network, raw, dict.fromkeys(named), wanted)
-    if len(took) < wanted:  # some holders have been replaced
-        others = [node for row in rows for _, node in await holders_among_known(network, row.segment_id)]
-        took += await spread_manifest(
-            network, raw, dict.fromkeys(node for node in others if node not in named), wanted - len(took)
-        )
+    for holders_of in (registered_holders, holders_among_known):
+        if len(took) < wanted:  # some holders have been replaced
+            others = [node for row in rows for _, node in await holders_of(network, row.segment_id) if node not in named]
+            took += await spread_manifest(network, raw, dict.fromkeys(others), wanted - len(took))
+            named += others
     if len(took) < wanted - loss_tolerance // 3:
         raise NotEnoughNodes(
             f"only {len(took)} of {wanted} nodes accepted your manifest; nothing was paid", hint="try again later"

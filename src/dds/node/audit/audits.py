@@ -100,7 +100,7 @@ class NodeAudits(Part):
     def probing(self, reach: Reach, period_s: int) -> Prober | None:
         """Return the prober, or None unless the node is a witness."""
         p = self._parts
-        return None if self.witness is None else Prober(p.key, p.network, p.ledger, reach, period_s, p.metrics)
+        return None if self.witness is None else Prober(p.key, p.network, p.ledger, reach, period_s, p.metrics, p.learn)
 
     def locating(self, directory: Path) -> Locator | None:
         """Return the observer of locations, or None unless the node is a witness. `directory` may have an address database."""

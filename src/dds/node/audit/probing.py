@@ -25,6 +25,7 @@ from dds.ledger.versions import Rules
 from dds.ledger_client.epoch_worker import EpochWorker
 from dds.ledger_client.watch import EpochClock, LedgerPort, look_up
 from dds.node.part import Part
+from dds.node.peers.address_lookup import Learn, locate
 from dds.primitives.errors import DDSError, LocalError, PeerRefused, PeerUnreachable, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.keys import SigningKey
@@ -70,9 +71,10 @@ class Prober(Part):
         reach: Reach,
         period_s: int,
         metrics: Registry,
+        learn: Learn = lambda node: None,
     ) -> None:
         self._key, self._network, self._ledger, self._reach, self._period_s = key, network, ledger, reach, period_s
-        self._clock, self._suspects = EpochClock(ledger), Suspects()
+        self._clock, self._suspects, self._learn = EpochClock(ledger), Suspects(), learn
         self._probes: dict[int, asyncio.Task[None]] = {}
         self._first_epoch: int | None = None
         self._room = asyncio.Semaphore(PROBES_AT_ONCE)
@@ -126,6 +128,7 @@ class Prober(Part):
             if entry is None:  # the ledger was restored to before it joined
                 return Read(Outcome.UNKNOWN)
             found = await self._choose(number)
+            await locate(self._learn, entry.node_id)
             clients = [self._reach.stranger(entry.node_id) for _ in range(3)]
         except DDSError:
             return Read(Outcome.UNKNOWN)

@@ -304,6 +304,7 @@ class PeerHost(Part):
         self._renew(max(now_ms, self._last_seq() + REFRESH_MS_MIN))
         self._dialled_ms = None
         self.table.probe_now(now_ms, INTRODUCTIONS_MAX)
+        self.table.probe_landmarks(now_ms)
         for event in (self._changed, self._planned, self.has_moved):
             event.set()
         if self._contact is not None:

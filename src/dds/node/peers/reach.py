@@ -25,7 +25,7 @@ from dds.runtime.workers import Wait, Worker
 from dds.storage.homes.home import NodeConfig, load_node_config
 from dds.transport.client import PeerClient
 from dds.transport.interfaces import interface_addresses
-from dds.wire.discovery import ADDRESSES_MAX, format_address, parse_address
+from dds.wire.discovery import ADDRESSES_MAX, NodeRecord, format_address, parse_address
 
 if TYPE_CHECKING:
     from dds.node.peers.port_keeper import Mapped
@@ -77,6 +77,7 @@ class NodeReach(Part):
         self._hosts = self._interfaces() or [_own_address(config.host)]
         self._outer: list[str] = []  # addresses at the router
         self._outer_dht: list[str] = []
+        self.looked_up: Callable[[NodeID], NodeRecord | None] = lambda node: None  # as `AddressLookup.found`
         self._link = self._make_link() if config.iroh else None
 
     def _make_link(self) -> IrohLink:
@@ -87,7 +88,8 @@ class NodeReach(Part):
 
     def _hints(self, node: NodeID) -> list[str]:
         peer = self._table.get(node)
-        return [] if peer is None or peer.record is None else peer.record.iroh
+        record = self.looked_up(node) or (None if peer is None else peer.record)
+        return [] if record is None else record.iroh
 
     async def start(self) -> None:
         """Make the server reachable, and let the client reach others.
@@ -106,7 +108,7 @@ class NodeReach(Part):
         Raises:
             PeerUnreachable: no address of the node is known.
         """
-        peer = self._table.get(node)
+        peer = self.looked_up(node) or self._table.get(node)
         if peer is None or not peer.addresses:
             raise PeerUnreachable("no address of this node is known", peer=id_text(node))
         client = PeerClient(SigningKey(os.urandom(32)), network=self._config.network)
