@@ -53,6 +53,7 @@ def run(seeds: range, options: Options, workers: int, *, stop_early: bool) -> bo
     if failed:
         chosen = {"feature": options.features, "fault": options.faults}
         words = [f"--{option} {value}" for option, values in chosen.items() for value in values]
+        words += [f"--nodes {options.nodes}"] * bool(options.nodes) + ["--sampled"] * options.is_sampled
         print(f"to replay the first one: make sim SEED={min(failed)}" + (f' ARGS="{" ".join(words)}"' if words else ""))
     return not failed
 
@@ -69,6 +70,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         "--check", action="append", choices=("renewals", "quotes"), help=argparse.SUPPRESS
     )  # both are always on
     parser.add_argument("--nodes", type=int, default=0, help="begin every run with so many nodes")
+    parser.add_argument("--sampled", action="store_true", help="clients know only a few nodes, as on a large network")
     parser.add_argument("--log", choices=("debug", "info", "warning"), help="add the product's log to the history")
     arguments = parser.parse_args(argv)
     if min(arguments.runs, arguments.jobs) < 1 or not 0 <= arguments.seed <= SEED_MAX - arguments.runs:
@@ -76,7 +78,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     if arguments.nodes and not NODES_MIN <= arguments.nodes <= NODES_MAX:
         parser.error(f"--nodes must be {NODES_MIN} to {NODES_MAX}")
     level = logging.getLevelNamesMapping()[(arguments.log or "critical").upper()]
-    options = Options(tuple(arguments.feature), tuple(arguments.fault), level, arguments.nodes)
+    options = Options(tuple(arguments.feature), tuple(arguments.fault), level, arguments.nodes, arguments.sampled)
     end_like_ctrl_c()
     try:
         seeds = range(arguments.seed, arguments.seed + arguments.runs)

@@ -28,6 +28,7 @@ from dds.harness.sim.tester.invariants import Invariants
 from dds.harness.sim.tester.objects import Objects
 from dds.harness.sim.tester.quotes import Quotes
 from dds.harness.sim.tester.reading import Reading
+from dds.harness.sim.tester.sampling import know_only_samples
 from dds.harness.sim.tester.sites import Sites
 from dds.harness.sim.tester.subnets import Subnets
 from dds.harness.sim.tester.unattended import Unattended
@@ -70,6 +71,7 @@ class Options:
     faults: tuple[str, ...] = ()
     log_level: int = logging.CRITICAL  # of the product's log, in the history
     nodes: int = 0  # at the start, instead of what the seed chooses
+    is_sampled: bool = False  # see sampling.py
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +89,8 @@ def play(seed: int, root: Path, options: Options) -> Report:
     kernel = scheduler.current = Process(scheduler, Machine("tester", "", "", root), "tester")
     network = Network(scheduler, kernel, random.choice(DISTANCES_S))
     system.install(scheduler, network, seed)
+    if options.is_sampled:
+        know_only_samples()
     _raise_bugs()
     logging.getLogger().handlers = [history]
     logging.getLogger().setLevel(min(options.log_level, logging.WARNING))

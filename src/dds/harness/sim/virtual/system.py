@@ -1,7 +1,7 @@
 """Replaces the operating system under the product: clocks, randomness, threads, file locks, standard streams and sockets.
 
-This is the complete list of what is not the real thing in a simulated run; files are real. The replacement cannot be undone, so
-each run has a forked process of its own.
+Apart from tester/sampling.py, this is all that is not the real thing in a simulated run; files are real. The replacement cannot
+be undone, so each run has a forked process of its own.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ def install(scheduler: Scheduler, network: Network, seed: int) -> None:
     )
 
 
-def _patch(owner: object, **values: object) -> None:
+def patch(owner: object, **values: object) -> None:
     for name, value in values.items():
         setattr(owner, name, value)
 
@@ -93,8 +93,8 @@ def _clocks(scheduler: Scheduler) -> None:
     def sleep(seconds: float) -> None:
         scheduler.current.wait(partial(scheduler.current.call_later, seconds))
 
-    _patch(time, time=wall_s, time_ns=lambda: int(wall_s() * 1e9), sleep=sleep)
-    _patch(time, monotonic=steady_s, perf_counter=steady_s, clock_gettime=steady_s)
+    patch(time, time=wall_s, time_ns=lambda: int(wall_s() * 1e9), sleep=sleep)
+    patch(time, monotonic=steady_s, perf_counter=steady_s, clock_gettime=steady_s)
 
 
 def _randomness(scheduler: Scheduler, seed: int) -> None:
@@ -107,12 +107,12 @@ def _randomness(scheduler: Scheduler, seed: int) -> None:
         serial: int = self.__dict__.get("_serial") or self.__dict__.setdefault("_serial", next(scheduler.serials))
         return serial
 
-    _patch(os, urandom=source.randbytes)
-    _patch(random, _urandom=source.randbytes)
-    _patch(random.Random, seed=seeded)
+    patch(os, urandom=source.randbytes)
+    patch(random, _urandom=source.randbytes)
+    patch(random.Random, seed=seeded)
     for kind in (connection_pool.PooledConnection, incoming.Incoming, flow.Flow):  # kept in sets
-        _patch(kind, __hash__=by_age)
-    _patch(connections.Connection, __hash__=lambda self: hash(self.address))
+        patch(kind, __hash__=by_age)
+    patch(connections.Connection, __hash__=lambda self: hash(self.address))
 
 
 def _threads(scheduler: Scheduler) -> None:
@@ -142,7 +142,7 @@ def _threads(scheduler: Scheduler) -> None:
     def finalize(generator: AsyncGenerator[Any, Any]) -> None:
         scheduler.current.create_task(generator.aclose())
 
-    _patch(asyncio, Runner=Runner, run_coroutine_threadsafe=from_thread)
+    patch(asyncio, Runner=Runner, run_coroutine_threadsafe=from_thread)
     sys.set_asyncgen_hooks(finalizer=finalize)
 
 
@@ -173,9 +173,9 @@ def _files(scheduler: Scheduler) -> None:
         scheduler.current.ended[db] = db.close
         return db
 
-    _patch(fcntl, flock=lock)
-    _patch(sqlite3, connect=open_database)
-    _patch(os, getpid=lambda: PID, chdir=lambda path: None, fsync=lambda file: None, fdatasync=lambda file: None)
+    patch(fcntl, flock=lock)
+    patch(sqlite3, connect=open_database)
+    patch(os, getpid=lambda: PID, chdir=lambda path: None, fsync=lambda file: None, fdatasync=lambda file: None)
 
 
 def _sockets(scheduler: Scheduler, network: Network) -> None:
@@ -186,8 +186,8 @@ def _sockets(scheduler: Scheduler, network: Network) -> None:
     async def no_http(*_: object) -> AsyncIterator[int]:
         yield network.free_port()
 
-    _patch(socket.socket, __init__=refuse)
-    _patch(ConnectionLender, jobs=lambda self: {})  # over a Unix socket
+    patch(socket.socket, __init__=refuse)
+    patch(ConnectionLender, jobs=lambda self: {})  # over a Unix socket
     _substitute(
         (tls_socket.connect, network.connect),
         (tls_socket.start_tls, network.start_tls),
@@ -212,6 +212,6 @@ class _Stream(io.TextIOBase):
 
 
 def _streams(scheduler: Scheduler) -> None:
-    _patch(sys, stdin=io.StringIO(), stdout=_Stream(lambda: scheduler.current.stdout))
-    _patch(sys, stderr=_Stream(lambda: scheduler.current.stderr))
+    patch(sys, stdin=io.StringIO(), stdout=_Stream(lambda: scheduler.current.stdout))
+    patch(sys, stderr=_Stream(lambda: scheduler.current.stderr))
     _substitute((logs.log_to_file, lambda path, level: None), (logs.stop_logging, lambda handler: None))
