@@ -57,7 +57,7 @@ class Lifecycle:
         others = await find_adopted(self.network, self._catalog, ledger, foreign, replace(found, notes=notes)) if adopt else []
         one = Renewal(ledger, self.network.key, self._catalog, found, term, confirm)
         one.dependents, one.implied = {note.cid: each for note, each in needed.items()}, {note.cid for note in implied}
-        one.sharing = await asyncio.to_thread(count_sharing, self._catalog, found)
+        one.sharing = await asyncio.to_thread(count_sharing, self._catalog, found.needs)
         if not others:
             return await one.run()
         adoption = Adoption(self.network, self._catalog, ledger, others)

@@ -273,7 +273,7 @@ async def test_what_another_publisher_or_another_home_relies_on_is_left_alone(tm
             await blog.client.remove([first])
             left = await blog.client.compact(purge=True)
             assert not left.segments_before and left.notes == [
-                "1 segment may still hold removed data: others also pay for the data"
+                "1 segment may still hold removed data: an endowment or another payer keeps it"
             ]
             await blog.check(first, second)
             await stranger.remove([first])

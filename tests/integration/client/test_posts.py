@@ -407,6 +407,9 @@ def test_commands_say_what_they_do_with_the_log(
         assert [each["content"] for each in tiered["left"]] == [post.link] and not tiered["failed"]  # too small to archive
         assert wait(classes(here.client)) == {"caf\\xe9": "small", "-": "small", "post": "small", "posts.log": "small"}
         assert "no segment that you pay for holds removed data" in dds("compact", "--purge")
+        assert "which cannot be purged while the endowment lasts" in dds("endow", post.link, "1", "-y")
+        dds("rm", told["content"], "-y")
+        assert "an endowment or another payer keeps it" in dds("compact", "--purge", "-y", status=1)
         wait(here.put("the only one"))
         assert "stay readable" not in dds("rm", "the only one", "-y")  # the log is emptied
 

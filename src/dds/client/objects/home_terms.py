@@ -82,10 +82,10 @@ def contents_beside(catalog: Catalog, contents: Collection[CID]) -> list[Content
     return _newest_first(catalog, {*chosen, *unknown, *chain(*others)})
 
 
-def count_sharing(catalog: Catalog, found: HomeTerms) -> int:
+def count_sharing(catalog: Catalog, needs: Mapping[CID, Collection[SegmentID]]) -> int:
     """Count the home's other objects that need one of the segments of these."""
-    users, _ = catalog.terms.users({segment for each in found.needs.values() for segment in each})
-    return len(set(chain(*users.values())) - found.needs.keys())
+    users, _ = catalog.terms.users({segment for each in needs.values() for segment in each})
+    return len(set(chain(*users.values())) - needs.keys())
 
 
 def _newest_first(catalog: Catalog, contents: Collection[CID]) -> list[ContentNote]:

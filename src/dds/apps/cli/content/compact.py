@@ -81,6 +81,8 @@ def compact(
         session.say(f"not finished: {problem}")
     if result.problems:
         raise typer.Exit(exits.UNAVAILABLE)
+    if result.unpurged and not dry_run:
+        raise typer.Exit(exits.FAILED)
 
 
 def compaction_json(result: CompactionResult) -> dict[str, object]:

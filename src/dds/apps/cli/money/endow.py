@@ -20,12 +20,14 @@ from dds.primitives.cid import CID, cid_text, parse_cid
 from dds.primitives.errors import InputError, NotFoundError
 from dds.primitives.ids import ID_TEXT_CHARS, id_text
 from dds.primitives.money import MILLION, format_tokens, mul_div_ceil, short_tokens
+from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from dds.client.endowing import Gift
+    from dds.client.objects.adoption import Adopted
     from dds.client.session import ClientSession
     from dds.ledger.params import Params
     from dds.ledger.records import Contract, Endowment
@@ -155,6 +157,11 @@ def _for_content(session: Session, contents: Sequence[CID], units: int | None, w
             raise NotFoundError(f"{cid_text(content)} has no endowment", hint="create one with: dds endow CONTENTID AMOUNT")
         session.result({"endowments": pools}, "\n\n".join(describe(item, params) for item in pools))
         return
+    if found.is_known and (others := _sharing(session, found)):
+        session.say(
+            f"note: its segments also hold data of {counted(others, 'other object')}, which cannot be purged while the "
+            "endowment lasts"
+        )
     confirm(session, f"Give {format_tokens(units)} to keep {cid_text(content)} stored? It cannot be withdrawn", yes=yes)
 
     async def prepare(client: ClientSession) -> tuple[Gift, EndowContent]:
@@ -175,6 +182,14 @@ def _for_content(session: Session, contents: Sequence[CID], units: int | None, w
     with_ledger(session, give, wallet=wallet)
     if gift.has_anchors or found.is_known:
         with_client(session, prepay_replaceable)
+
+
+def _sharing(session: Session, found: Adopted) -> int:
+    from dds.client.objects.home_terms import count_sharing
+    from dds.storage.client_state.catalog import Catalog
+
+    with Catalog(session.open_home().catalog_file) as catalog:
+        return count_sharing(catalog, {found.note.cid: found.needs})
 
 
 async def _send(desk: LedgerSession, gift: Gift, body: AnyBody) -> TxDone:

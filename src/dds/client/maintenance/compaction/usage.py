@@ -159,7 +159,7 @@ def _obstacle(books: LedgerSnapshot, seen: Survey, segment_id: SegmentID) -> str
     entry = books.segments[segment_id]
     assert entry is not None
     if any(each.course != Course.LEAVING and each.contract not in books.contracts for each in entry.sponsors):
-        return "others also pay for the data"
+        return "an endowment or another payer keeps it"
     if segment_id not in seen.live:
         return "only the home that stored the data can check and repack it"
     if _candidate(books, seen, segment_id) is None:
