@@ -39,14 +39,14 @@ class PostNines:
 
     def of(self, log: Log, params: Params) -> float | None:
         """The nines of the post that was appended last."""
-        holders = log.holders
+        holders, nodes = log.holders, len(self._network.storing_nodes())
         copies, width = holders.copies, holders.group.width
-        inputs = set(holders.preferred), holders.group, self._subnets, params
+        inputs = set(holders.preferred), holders.group, self._subnets, params, nodes
         if inputs == self._last[0]:
             return self._last[1]
         needed = [(Geometry(1, copies - 1), copies), (Geometry(width - copies + 1, copies - 1), width)]
         subnets = map(self._by_subnet, (holders.preferred, holders.group.nodes))
-        self._last = inputs, stated_nines(needed, params, len(self._network.storing_nodes()), subnets)
+        self._last = inputs, stated_nines(needed, params, nodes, subnets)
         return self._last[1]
 
     def _by_subnet(self, nodes: Sequence[NodeID]) -> Counter[str]:
