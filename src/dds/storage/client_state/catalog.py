@@ -21,6 +21,7 @@ from typing import NamedTuple
 from dds.primitives.cid import CID
 from dds.primitives.ids import ID_BYTES, FragmentRoot, NodeID, SegmentID, UploadID
 from dds.protocol.tiering import Tier
+from dds.storage.client_state import needs_index
 from dds.storage.client_state.compaction_journal import TABLES as COMPACTION_TABLES
 from dds.storage.client_state.compaction_journal import CompactionJournal
 from dds.storage.client_state.daemon_records import TABLES as CARE_TABLES
@@ -76,6 +77,7 @@ AFTER_SALVAGE = (
     "DELETE FROM chunks WHERE segment NOT IN (SELECT id FROM segments)",  # the next segment would inherit them with the id
     "DELETE FROM retiring",  # an object whose row was lost may need them
     "DELETE FROM reading_cover",  # the payment state is then reloaded from the ledger
+    needs_index.AFTER_SALVAGE,
 )
 LOSS_ADVICE = (
     "Content that 'dds list' no longer shows is still stored, but this home does not renew or repair it: "
@@ -94,6 +96,7 @@ def _extend(db: sqlite3.Connection) -> None:
         *_SYNC_TABLES,
     ):  # older releases ignore them
         add_table(db, statement)
+    needs_index.add_index(db)
     with suppress(sqlite3.OperationalError):  # on a full or read-only disk, queries work without them
         for statement in _INDEXES:
             db.execute(statement)

@@ -14,7 +14,6 @@ nothing instead of failing.
 from __future__ import annotations
 
 import sqlite3
-import struct
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from enum import IntEnum
@@ -24,6 +23,7 @@ from typing import Final, Protocol, TypeVar
 
 from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
+from dds.storage.client_state.needs_index import IS_CURRENT, MOVED, NEED
 from dds.storage.disk.database import Database
 from dds.storage.disk.sqlite_file import connect_read_only
 
@@ -43,8 +43,7 @@ TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS unregistered(cid BLOB PRIMARY KEY) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS begun(cid BLOB PRIMARY KEY, epochs INT, end_epoch INT, began_ms INT) WITHOUT ROWID",
 )
-_MOVED: Final = "coalesce((SELECT moved_ms FROM moves WHERE moves.cid = contents.cid), 0)"
-_NEED: Final = struct.Struct("<32sQBB")
+_USERS: Final = f"segment_users CROSS JOIN contents USING(cid) CROSS JOIN needs ON {IS_CURRENT} WHERE segment = ?"
 
 
 class Run(Protocol):
@@ -180,40 +179,33 @@ class TermRecords:
 
     def set_needs(self, cid: CID, needs: Mapping[SegmentID, Need]) -> None:
         """Record the stripes that an object needs, until its next put or move. Ignores objects of other homes."""
-        statement = f"INSERT OR REPLACE INTO needs SELECT cid, put_ms, {_MOVED}, ? FROM contents WHERE cid = ?"  # noqa: S608 - our own text
+        statement = f"INSERT OR REPLACE INTO needs SELECT cid, put_ms, {MOVED}, ? FROM contents WHERE cid = ?"  # noqa: S608 - our own text
         self._run("recording an object's segments", lambda: self._db.execute(statement, (pack_needs(needs), cid)))
 
     def needs(self, only: Iterable[CID] | None = None) -> dict[CID, dict[SegmentID, Need]]:
         """Return the recorded needs of all objects, or only of the given ones."""
-        query = (
-            "SELECT contents.cid, segments FROM contents JOIN needs ON needs.cid = contents.cid "  # noqa: S608 - no foreign text
-            f"AND needs.put_ms = contents.put_ms AND needs.moved_ms = {_MOVED}"
-        )
+        query = f"SELECT contents.cid, segments FROM contents JOIN needs ON {IS_CURRENT}"  # noqa: S608 - our own text
         rows = self._run("looking up the segments of objects", lambda: self._db.rows_of(query, "contents.cid", only))
         return {CID(cid): unpack_needs(packed) for cid, packed in rows}
 
-    def users(self, segments: Collection[SegmentID]) -> tuple[dict[SegmentID, list[CID]], list[CID]]:
-        """Return the objects that need each of these segments, and the objects whose needs are not recorded."""
-        query = (
-            "SELECT contents.cid, segments FROM contents LEFT JOIN needs ON needs.cid = contents.cid "  # noqa: S608 - no foreign text
-            f"AND needs.put_ms = contents.put_ms AND needs.moved_ms = {_MOVED}"
-        )
+    def users(self, segments: Collection[SegmentID], limit: int = -1) -> tuple[dict[SegmentID, list[CID]], list[CID]]:
+        """Return the objects that need each of these segments (at most `limit` each), and those whose needs are unknown."""
+        query = f"SELECT contents.cid FROM {_USERS} LIMIT ?"  # noqa: S608 - our own text
 
         def look() -> tuple[dict[SegmentID, list[CID]], list[CID]]:
-            users, unknown = {segment: list[CID]() for segment in segments}, list[CID]()
-            for cid, packed in self._db.execute(query):
-                if packed is None:
-                    unknown.append(cid)
-                for segment, *_ in _NEED.iter_unpack(packed or b""):
-                    if segment in users:
-                        users[segment].append(cid)
-            return users, unknown
+            with self._db.snapshot():  # else an object whose needs are being recorded could be in neither
+                users = {segment: [cid for (cid,) in self._db.execute(query, (segment, limit))] for segment in segments}
+                return users, [cid for (cid,) in self._db.execute("SELECT cid FROM unknown_needs")]
 
         return self._run("looking up the objects in segments", look)
 
+    def needed(self, segments: Iterable[SegmentID]) -> set[SegmentID]:
+        """Return those that a listed object is known to need. Objects with unknown needs (see `users`) may need others."""
+        return {segment for segment, users in self.users(list(segments), limit=1)[0].items() if users}
+
     def segments_beside(self, segment: SegmentID) -> list[SegmentID]:
         """List the segments of the newest object that needs this one, rotated to start with it. This is only a hint."""
-        query = "SELECT segments FROM needs WHERE instr(segments, ?) ORDER BY put_ms DESC LIMIT 1"
+        query = "SELECT segments FROM segment_users CROSS JOIN needs USING(cid) WHERE segment = ? ORDER BY put_ms DESC LIMIT 1"
         row = self._run("looking up the segments of an object", lambda: self._db.execute(query, (segment,)).fetchone())
         segments = [] if row is None else list(unpack_needs(row[0]))
         at = segments.index(segment) if segment in segments else 0
@@ -227,11 +219,11 @@ class TermRecords:
 
 def pack_needs(needs: Mapping[SegmentID, Need]) -> bytes:
     """Encode needs for the column `needs.segments`."""
-    return b"".join(_NEED.pack(segment, need.stripes, need.k, need.n) for segment, need in needs.items())
+    return b"".join(NEED.pack(segment, need.stripes, need.k, need.n) for segment, need in needs.items())
 
 
 def unpack_needs(packed: bytes) -> dict[SegmentID, Need]:
-    return {SegmentID(segment): Need(stripes, k, n) for segment, stripes, k, n in _NEED.iter_unpack(packed)}
+    return {SegmentID(segment): Need(stripes, k, n) for segment, stripes, k, n in NEED.iter_unpack(packed)}
 
 
 def ends_soon(catalog_file: Path, now_ms: int) -> ExpirySummary:

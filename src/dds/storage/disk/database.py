@@ -189,6 +189,16 @@ class Database:
 
         return self.write(doing, joined)
 
+    @contextmanager
+    def snapshot(self) -> Iterator[None]:
+        """Let several queries see the same state, whatever other processes commit. Use it inside an operation."""
+        self.execute("SAVEPOINT snapshot")
+        try:
+            yield
+        finally:
+            if self.in_transaction:  # some errors end it
+                self.execute("RELEASE snapshot")
+
     def execute(self, statement: str, values: Any = ()) -> sqlite3.Cursor:
         return self._connection.execute(statement, values)
 
