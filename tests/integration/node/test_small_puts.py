@@ -227,7 +227,7 @@ async def test_a_daemon_that_dies_at_any_step_loses_no_post_and_stores_none_twic
     async with a_world(tmp_path) as world:
         with monkeypatch.context() as broken:
             if step != "gathering":
-                where = {"noted": (Sending, "pack"), "stored": (Placing, "remember"), "remembered": (Sending, "put_packed")}
+                where = {"noted": (Sending, "pack"), "stored": (Placing, "remember"), "remembered": (Sending, "publish_pack")}
                 broken.setattr(*where[step], hangs)
             async with world.daemon() as origin:
                 await keep(origin, *posts)

@@ -1,32 +1,37 @@
-"""Publishes the objects of a stored pack together: one manifest, one batch of index entries and one catalog transaction.
+"""Puts several small objects as one pack, for the log of posts, concurrent puts and the daemon alike.
 
-This covers new objects that lie entirely in a segment that the pack has just paid for. The caller puts the others singly, with
-`Put.run_packed`. Source: docs/spec/manifest.md, "Packs".
+New objects that lie entirely in a segment that the pack has just paid for are published together: one manifest, one batch of
+index entries and one catalog transaction. The others are put singly. Source: docs/spec/manifest.md, "Packs".
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from dds.client.discovery.network import Network
 from dds.client.discovery.segments import Segment
 from dds.client.objects.home_terms import need_of, remembered_segment
 from dds.client.objects.segment_lock import using_segments
-from dds.client.results import PutOptions, noted_geometry
+from dds.client.results import Payment, PutOptions, PutResult, noted_geometry
 from dds.client.transfer.manifest import takes_manifest
 from dds.client.write.anchor_source import has_rooms
-from dds.client.write.put_source import KeptSource, Packed, listed_name
+from dds.client.write.dedup import HOME
+from dds.client.write.put import Put
+from dds.client.write.put_source import KeptPack, KeptSource, Packed, listed_name
 from dds.content.block import Block
 from dds.primitives.cid import CID
+from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, PublisherID
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
 from dds.wire.manifest import Body, Manifest, Run, SegmentRow
 from dds.wire.pack_manifest import MEMBER_RUNS_MAX, MEMBERS_MAX, pack_manifest
+
+MANIFESTS_AT_ONCE: Final = 8
 
 
 class PackObject(NamedTuple):
@@ -34,6 +39,61 @@ class PackObject(NamedTuple):
 
     source: KeptSource
     options: PutOptions
+
+
+class PackPut:
+    """One pack. Call `run`, or `store` and then `publish` with the objects that are still wanted."""
+
+    def __init__(self, new_put: Callable[[PutOptions], Put], options: PutOptions) -> None:
+        self._new_put, self.put = new_put, new_put(options)
+        self.packed = Packed()  # set by `store`
+
+    async def run(self, key: bytes, objects: Sequence[PackObject]) -> list[PutResult | DDSError]:
+        return await self.publish(await self.store(key, objects), objects)
+
+    async def store(self, key: bytes, objects: Sequence[PackObject]) -> Packed:
+        """Store and pay for the blocks. `key` identifies the pack, so that it can be resumed. Raises as `Put.run_pack`."""
+        size = sum(each.source.packed_bytes or 0 for each in objects)
+        self.packed = await self.put.run_pack(KeptPack([each.source.blocks for each in objects], key), size)
+        return self.packed
+
+    async def publish(self, packed: Packed, objects: Sequence[PackObject]) -> list[PutResult | DDSError]:
+        """Return each object's outcome, without its share of the pack's cost. Raises as `PackPublishing.publish`."""
+        published = await PackPublishing(self.put.network, self.put.catalog, packed).publish(objects)
+        slots = asyncio.Semaphore(MANIFESTS_AT_ONCE)
+
+        async def outcome(source: KeptSource, options: PutOptions) -> PutResult | DDSError:
+            if (manifest := published.get(source.key)) is not None:
+                return self._result(manifest, packed.payment)
+            try:
+                async with slots:
+                    return await self._new_put(replace(options, ack="all", dedup=HOME)).run_packed(source, packed)
+            except DDSError as error:
+                return error
+
+        return await gather_all([outcome(*each) for each in objects])
+
+    def _result(self, manifest: Manifest, payment: Payment | None) -> PutResult:
+        regions, operators = zip(*map(self.put.network.labels, manifest.body.segments[0].holders), strict=True)
+        return PutResult(
+            content=manifest.content,
+            kind=manifest.kind,
+            files=1,
+            content_bytes=manifest.content_bytes,
+            dag_bytes=manifest.dag_bytes,
+            unique_bytes=manifest.unique_bytes,
+            stored_bytes=manifest.stored_bytes,
+            encoded_bytes=0,
+            sent_bytes=0,
+            reused_bytes=0,
+            segments=1,
+            nodes=len(regions),
+            regions=len(set(regions)),
+            operators=len(set(operators)),
+            seconds=0.0,
+            payment=payment,
+            class_name=manifest.class_name,
+        )
 
 
 class _Member(NamedTuple):

@@ -25,7 +25,7 @@ class Job:
     spent: int = field(default=0, kw_only=True)  # base units spent by earlier attempts since the daemon started
     failure: DDSError | None = None  # of the latest attempt
     saving: asyncio.Lock = field(default_factory=asyncio.Lock)
-    sending: asyncio.Lock = field(default_factory=asyncio.Lock)  # held during its individual put
+    sending: asyncio.Lock = field(default_factory=asyncio.Lock)  # held while its pack is published
     again: asyncio.Event = field(default_factory=asyncio.Event)  # set to retry at once
     opened: asyncio.Event = field(default_factory=asyncio.Event)  # set once the copy exists or has failed
     is_urgent: bool = False  # its owner asked to send it now

@@ -23,7 +23,7 @@ from dds.node.origin.jobs import Job
 from dds.node.origin.sending import Sending, within_quotes
 from dds.primitives.errors import CorruptError, DDSError, StorageError
 from dds.runtime.logs import event
-from dds.runtime.tasks import cancel_all, gather_all
+from dds.runtime.tasks import cancel_all
 from dds.storage.node_state.origin_jobs import JobDirectory
 from dds.wire.origin import DONE, SENDING, OriginResult
 
@@ -202,19 +202,6 @@ class OriginPacks:
             for job in whole:
                 if job.id in results:
                     await self._finish(job, results[job.id])
-
-        async def put(job: Job) -> None:
-            async with job.sending, self.senders:
-                if not job.is_pending:
-                    return
-                try:
-                    result = await self.sending.put_packed(job, network, packed)
-                except DDSError as error:
-                    job.failure = error
-                else:
-                    await self._finish(job, result)
-
-        await gather_all([put(job) for job in whole])
 
     async def _finish(self, job: Job, result: OriginResult) -> None:
         job.failure = None

@@ -177,7 +177,7 @@ class Origin:
         for job in [job for job in self._jobs.values() if job.saved.is_kept and not job.is_removed]:
             if job.blocks is None or job.content != content:
                 continue
-            async with job.sending:  # let its individual put finish first
+            async with job.sending:  # let its pack be published first
                 is_pending = job.is_pending
                 if is_pending and self._packs.needs(job):
                     await self._save(job, state=FAILED, ended_ms=self._clock_ms(), error_code=REMOVED)

@@ -8,8 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import fields, replace
-
-from msgspec.structs import replace as replace_fields
+from functools import partial
 
 from dds.client.discovery.network import Network
 from dds.client.maintenance.repair.segment import repair_for_put
@@ -17,17 +16,17 @@ from dds.client.payment.escrow_claims import EscrowClaims
 from dds.client.payment.offers import accept
 from dds.client.payment.put_payment import PutPayment, open_payment
 from dds.client.results import Progress, PutOptions, PutResult
-from dds.client.write.dedup import HOME
-from dds.client.write.pack_publishing import PackObject, PackPublishing
-from dds.client.write.put import KeptPack, KeptSource, Packed, Put
+from dds.client.write.pack_publishing import PackObject, PackPut
+from dds.client.write.put import KeptSource, Packed, Put
 from dds.erasure.geometry import class_geometry
 from dds.ledger_client.spending import spending_limit
 from dds.node.home.session import HomeSession
 from dds.node.origin.jobs import Job, source_of
-from dds.primitives.errors import OverLimit
+from dds.primitives.errors import DDSError, OverLimit
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID
 from dds.protocol.quote import packed_bytes_max
+from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.standing_terms import StandingTerms
 from dds.storage.trees.source import BuiltTree
 from dds.wire.origin import NOTES_MAX, TEXT_CHARS_MAX, OriginPut, OriginResult
@@ -49,53 +48,46 @@ class Sending:
         def tell(result: PutResult, holders: list[NodeID]) -> None:
             on_enough(result_message(result, geometry.m - geometry.m // 3), network, holders)
 
-        put = await self._new(network, options, self._payment(network, options), job)
-        put.on_enough = tell
+        def on_progress(progress: Progress) -> None:
+            job.done_bytes = progress.done_bytes
+
+        put = self._new(network, await self._session.catalog(), options)
+        put.on_enough, put.progress = tell, on_progress
         with within_quotes([job]):
             return result_message(await put.run(self._source(job), None, _packed_bytes(job)), geometry.m)
 
     async def pack(self, name: str, jobs: Sequence[Job]) -> Packed:
         """Store the blocks of several jobs in one segment."""
-        network, options = await self._session.network(), replace(_options(jobs[0].saved.put), ack="all")
-        put = await self._new(network, options, self._payment(network, options))
         key = tagged_hash(b"dds/origin-pack/v1", self._session.identity.public, name.encode())
-        blocks = [job.blocks for job in jobs if job.blocks is not None]
-        return await put.run_pack(KeptPack(blocks, key), sum(map(_packed_bytes, jobs)))
+        pack, objects = await self._pack_of(jobs, await self._session.network())
+        return await pack.store(key, objects)
 
     async def publish_pack(self, jobs: Sequence[Job], network: Network, packed: Packed) -> dict[str, OriginResult]:
-        """Publish the objects of a stored pack together. Returns the results by job; the other jobs need `put_packed`."""
-        objects, results = [PackObject(self._source(job), _options(job.saved.put)) for job in jobs], {}
-        published = await PackPublishing(network, await self._session.catalog(), packed).publish(objects)
-        for job, (source, options) in zip(jobs, objects, strict=True):
-            if job.blocks is not None and (manifest := published.get(source.key)) is not None:
-                regions, operators = zip(*map(network.labels, manifest.body.segments[0].holders), strict=True)
-                results[job.id] = replace_fields(
-                    result_here(job.blocks.built, options.class_name),
-                    unique_bytes=manifest.unique_bytes,
-                    stored_bytes=manifest.stored_bytes,
-                    segments=1,
-                    payment=packed.payment,
-                    nodes=len(regions),
-                    regions=len(set(regions)),
-                    operators=len(set(operators)),
-                    losses_survived=class_geometry(options.class_name, options.k, options.m).m,
-                )
+        """Publish the objects of a stored pack. Returns the results by job; the other jobs get their `failure`."""
+        results: dict[str, OriginResult] = {}
+        if not jobs:
+            return results
+        pack, objects = await self._pack_of(jobs, network)
+        for job, outcome in zip(jobs, await pack.publish(packed, objects), strict=True):
+            if isinstance(outcome, DDSError):
+                job.failure = outcome
+            elif job.blocks is not None:
+                put, result = job.saved.put, replace(outcome, files=job.blocks.built.files)
+                results[job.id] = result_message(result, class_geometry(put.class_name, put.k, put.m).m)
         return results
 
-    async def put_packed(self, job: Job, network: Network, packed: Packed) -> OriginResult:
-        """Put an object whose blocks `pack` has just stored. Only its manifest is sent, and nothing is paid."""
-        options = replace(_options(job.saved.put), ack="all", dedup=HOME)
-        put = await self._new(network, options, self._payment(network, options), job)
-        geometry = class_geometry(options.class_name, options.k, options.m)
-        return result_message(await put.run_packed(replace(self._source(job), packed_bytes=job.copy_bytes), packed), geometry.m)
+    async def put_packed(self, job: Job, network: Network, packed: Packed) -> OriginResult:  # released name
+        if not (results := await self.publish_pack([job], network, packed)) and job.failure is not None:
+            raise job.failure
+        return results[job.id]
 
-    async def _new(self, network: Network, options: PutOptions, payment: PutPayment | None, job: Job | None = None) -> Put:
-        def on_progress(progress: Progress) -> None:
-            if job is not None:
-                job.done_bytes = progress.done_bytes
+    async def _pack_of(self, jobs: Sequence[Job], network: Network) -> tuple[PackPut, list[PackObject]]:
+        objects = [PackObject(self._source(job), replace(_options(job.saved.put), ack="all")) for job in jobs]
+        return PackPut(partial(self._new, network, await self._session.catalog()), objects[0].options), objects
 
-        catalog, spool_dir = await self._session.catalog(), self._session.home.spool_dir
-        return Put(network, catalog, spool_dir, options, on_progress, serve=False, desk=payment, mend=repair_for_put)
+    def _new(self, network: Network, catalog: Catalog, options: PutOptions) -> Put:
+        spool_dir, payment = self._session.home.spool_dir, self._payment(network, options)
+        return Put(network, catalog, spool_dir, options, lambda progress: None, serve=False, desk=payment, mend=repair_for_put)
 
     def _payment(self, network: Network, options: PutOptions) -> PutPayment | None:
         ledger, standing = self._session.ledger(network), StandingTerms(self._session.home.terms_dir)
@@ -104,7 +96,7 @@ class Sending:
     def _source(self, job: Job) -> KeptSource:
         assert job.blocks is not None, "copied before it is sent"
         key = tagged_hash(b"dds/origin-job/v1", self._session.identity.public, job.id.encode())
-        return KeptSource(job.blocks, source_of(job.saved.put).name, key)
+        return KeptSource(job.blocks, source_of(job.saved.put).name, key, _packed_bytes(job))
 
 
 @contextmanager

@@ -28,8 +28,9 @@ from dds.client.stores.posts.choice import GROUP_BYTES
 from dds.client.write.anchor_source import has_rooms
 from dds.client.write.class_choice import Choice
 from dds.client.write.dedup import HOME
-from dds.client.write.pack_publishing import PackObject, PackPublishing
-from dds.client.write.put_source import KeptPack, KeptSource, listed_name
+from dds.client.write.pack_publishing import MANIFESTS_AT_ONCE as MANIFESTS_AT_ONCE
+from dds.client.write.pack_publishing import PackObject, PackPut
+from dds.client.write.put_source import KeptSource, listed_name
 from dds.client.write.storing import PreparedPut, Storing, dag_bytes
 from dds.content.block import Block
 from dds.content.builder import Sink
@@ -46,12 +47,10 @@ from dds.runtime.grouping import Grouping, Seat
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.trees.source import BuiltTree, SourceOptions, build_dag
-from dds.wire.manifest import Manifest
 
 log = logging.getLogger(__name__)
 
 HELD_BYTES_MAX: Final = 2 * MIB  # of one put's blocks in memory; its file may have grown
-MANIFESTS_AT_ONCE: Final = 8
 PRICES_MS: Final = 1000  # the puts of a group share one reading of the ledger
 
 
@@ -166,61 +165,34 @@ class GroupPuts:
         return [outcomes[each] for each in members]
 
     async def _store_pack(self, options: PutOptions, members: Sequence[_Member]) -> list[_Outcome]:
-        put = self._storing.new_put(options)
-        assert put.desk is not None
+        pack = PackPut(self._storing.new_put, options)
+        desk = pack.put.desk
+        assert desk is not None
         contents, sizes = [each.content for each in members], [each.source.packed_bytes or 0 for each in members]
-        key = tagged_hash(b"dds/put-group/v1", self._network.key.public, bytes(put.desk.geometry), *contents)
-        packed = await put.run_pack(KeptPack([each.source.blocks for each in members], key), sum(sizes))
-        objects = [PackObject(each.source, each.put.options) for each in members]
-        published = await PackPublishing(self._network, self._catalog, packed).publish(objects)
-        desk, room = put.desk, asyncio.Semaphore(MANIFESTS_AT_ONCE)
-
-        async def publish(member: _Member) -> PutResult | DDSError:
-            """An object that is listed already, or lies in other segments, gets a manifest of its own."""
-            if (manifest := published.get(member.source.key)) is not None:
-                return self._result(manifest, desk, packed.notes)
-            try:
-                async with room:
-                    single = self._storing.new_put(replace(member.put.options, dedup=HOME))
-                    return await single.run_packed(member.source, packed)
-            except DDSError as error:
-                return error
-
-        results = await gather_all([publish(each) for each in members])
+        key = tagged_hash(b"dds/put-group/v1", self._network.key.public, bytes(desk.geometry), *contents)
+        results = await pack.run(key, [PackObject(each.source, each.put.options) for each in members])
+        packed = pack.packed
         payments = [desk.payment(), *(each.payment for each in results if isinstance(each, PutResult) and each.payment)]
         notes, outcomes = [*packed.notes, *await self._storing.fund_renewals()], list[_Outcome]()
         moved = zip(apportion(packed.encoded_bytes, sizes), apportion(packed.sent_bytes, sizes), strict=True)
         shares = _shares(payments, [each.quote for each in members])
         for member, result, share, (encoded, sent) in zip(members, results, shares, moved, strict=True):
             if isinstance(result, PutResult):
+                if result.parity is None:  # it was published with the pack
+                    result = self._with_pack_terms(result, desk, packed.notes)
                 paid = replace_fields(result.payment or payments[0], **share)
                 result = replace(result, encoded_bytes=encoded, sent_bytes=sent, link=link_text(result.content))
                 result = await self._storing.finish(member.put, replace(result, payment=paid, notes=[*notes, *result.notes]))
             outcomes.append(result)
         return outcomes
 
-    def _result(self, manifest: Manifest, payment: PutPayment, notes: Sequence[str]) -> PutResult:
-        holders, m = manifest.body.segments[0].holders, payment.geometry.m
-        regions, operators = zip(*map(self._network.labels, holders), strict=True)
-        shape, subnets = Geometry(len(holders) - m, m), [relaxed_subnets(notes, len(holders))]
-        return PutResult(
-            content=manifest.content,
-            kind=manifest.kind,
-            files=1,
-            content_bytes=manifest.content_bytes,
-            dag_bytes=manifest.dag_bytes,
-            unique_bytes=manifest.unique_bytes,
-            stored_bytes=manifest.stored_bytes,
-            encoded_bytes=0,
-            sent_bytes=0,
-            reused_bytes=0,
-            segments=1,
-            nodes=len(holders),
-            regions=len(set(regions)),
-            operators=len(set(operators)),
-            seconds=0.0,
-            losses_survived=m if manifest.class_name == SMALL_CLASS else None,
-            class_name=manifest.class_name,
+    def _with_pack_terms(self, result: PutResult, payment: PutPayment, notes: Sequence[str]) -> PutResult:
+        m = payment.geometry.m
+        shape, subnets = Geometry(result.nodes - m, m), [relaxed_subnets(notes, result.nodes)]
+        return replace(
+            result,
+            payment=payment.payment(),
+            losses_survived=m if result.class_name == SMALL_CLASS else None,
             parity=m,
             nines=stated_nines([(shape, shape.n)], payment.terms.params, len(self._network.storing_nodes()), subnets),
         )

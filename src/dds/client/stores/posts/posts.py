@@ -28,10 +28,11 @@ from dds.client.stores.posts.listing import notes_of_posts
 from dds.client.stores.posts.post_format import PostBlocks
 from dds.client.stores.posts.post_log import AnchorTerm, LoggedPost, PostLog
 from dds.client.write.dedup import HOME, OFF
-from dds.client.write.pack_publishing import PackObject, PackPublishing
-from dds.client.write.put import KeptPack, KeptSource, Packed
+from dds.client.write.pack_publishing import MANIFESTS_AT_ONCE as MANIFESTS_AT_ONCE
+from dds.client.write.pack_publishing import PackObject, PackPut
+from dds.client.write.put import KeptSource
 from dds.erasure.geometry import class_geometry
-from dds.ledger_client.spending import separately
+from dds.ledger_client.spending import counting, separately
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, LogFull, LogIncomplete, NotEnoughNodes, NotFoundError, UnavailableError
 from dds.primitives.hashing import tagged_hash
@@ -46,7 +47,6 @@ if TYPE_CHECKING:
     from dds.client.write.storing import Storing
 
 LOCK_WAIT_S: Final = 600.0  # for another process that packs a full log
-MANIFESTS_AT_ONCE: Final = 8
 NAMES_SHOWN_MAX: Final = 5
 GAP_HINT: Final = "try again when all nodes are online; if it stays missing, give it up with: dds repair posts.log"
 
@@ -347,43 +347,35 @@ class Posts:
     async def _store_pack(
         self, posts: Sequence[LoggedPost], blocks: Sequence[PostBlocks], options: PutOptions
     ) -> tuple[int, list[LoggedPost]]:
-        size, refused = sum(each.packed_bytes for each in blocks), list[LoggedPost]()
         geometry = bytes(class_geometry(options.class_name, options.k, options.m))
         key = tagged_hash(b"dds/post-pack/v1", self._network.key.public, geometry, *(each.content for each in posts))
-        pack = self._storing.new_put(options)
-        packed = await pack.run_pack(KeptPack(blocks, key), size) if len(posts) > 1 else None
-        spent = 0 if pack.desk is None else pack.desk.spent.total
         objects = [_pack_object(*each, options, key) for each in zip(posts, blocks, strict=True)]
-        published = {} if packed is None else await PackPublishing(self._network, self._catalog, packed).publish(objects)
-        room = asyncio.Semaphore(MANIFESTS_AT_ONCE)
-
-        async def put(post: LoggedPost, single: PackObject) -> int:
-            async with room:
-                result = await self._put_packed(post.content, single.source, single.options, packed)
-            refused.extend([post] if result is None else [])
-            return 0 if result is None or result.payment is None else result.payment.total
-
-        singles = [(post, each) for post, each in zip(posts, objects, strict=True) if each.source.key not in published]
-        spent += sum(await gather_all([put(*each) for each in singles]))
+        with counting() as spent:
+            pack = PackPut(self._storing.new_put, options)
+            outcomes = await pack.run(key, objects) if len(posts) > 1 else [await self._put_alone(*objects[0])]
+            refused = [
+                post
+                for post, single, outcome in zip(posts, objects, outcomes, strict=True)
+                if isinstance(outcome, DDSError) and not await self._put_denylisted(post.content, single, outcome)
+            ]
         for note in await self._storing.fund_renewals():
             told.warning("%s", note)
-        return spent, refused
+        return spent.total(), refused
 
-    async def _put_packed(self, content: CID, kept: KeptSource, options: PutOptions, packed: Packed | None) -> PutResult | None:
-        """Put one post. A lone post, or one that the pack's holders have on their denylists, gets its own segment, where spares
-        replace the nodes that refuse it. Returns None if too few nodes take it.
-        """
-        put = self._storing.new_put(options)
+    async def _put_alone(self, source: KeptSource, options: PutOptions) -> PutResult | DDSError:
+        """Give a post its own segment, where spares replace the nodes that refuse it."""
         try:
-            return await (put.run(kept, None, kept.packed_bytes) if packed is None else put.run_packed(kept, packed))
-        except NotEnoughNodes:
-            places = (await asyncio.to_thread(self._catalog.lookup, [content])).values()
-            holders = await asyncio.to_thread(self._catalog.holders, [place.segment_id for place in places])
-            if not await count_denials(self._network, chain(*holders.values()), content):
-                raise
-        with suppress(NotEnoughNodes):
-            return await self._storing.new_put(replace(options, dedup=OFF)).run(kept, None, kept.packed_bytes)
-        return None
+            return await self._storing.new_put(options).run(source, None, source.packed_bytes)
+        except NotEnoughNodes as error:
+            return error
+
+    async def _put_denylisted(self, content: CID, post: PackObject, failure: DDSError) -> bool:
+        """Return whether other nodes take a post that the pack's holders refuse. Raises `failure` if they do not refuse it."""
+        places = (await asyncio.to_thread(self._catalog.lookup, [content])).values()
+        holders = await asyncio.to_thread(self._catalog.holders, [place.segment_id for place in places])
+        if not isinstance(failure, NotEnoughNodes) or not await count_denials(self._network, chain(*holders.values()), content):
+            raise failure
+        return isinstance(await self._put_alone(post.source, replace(post.options, dedup=OFF)), PutResult)
 
 
 def _pack_object(post: LoggedPost, blocks: PostBlocks, options: PutOptions, pack_key: bytes) -> PackObject:

@@ -26,7 +26,7 @@ QUOTED: Final = ("put", "import", "publish", "s3 publish", "renew", "site renew"
 COSTS: Final = ("rent", "fee", "fee-burned", "repair-reserve")
 # Paid outside every quote, as docs/spec/quotes.md says.
 SEPARATE: Final = ((CatalogSync, "_sync"), (Posts, "_store_all"), (Storing, "fund_renewals"))
-HANDED_OVER: Final = ("put", "pack", "put_packed")  # the daemon's sending, within the quotes of its home's puts
+HANDED_OVER: Final = ("put", "pack", "publish_pack")  # the daemon's sending, within the quotes of its home's puts
 
 _payer: Final[ContextVar[str]] = ContextVar("payer", default="command")
 
