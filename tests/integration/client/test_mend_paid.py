@@ -194,6 +194,7 @@ async def test_a_put_replaces_a_holder_that_missed_its_last_audit_and_none_that_
         assert now[1].store.holding([segment]) == [[1]]
 
         await first[2].stop()
+        await first[3].stop()
         anew = await paid.put(tmp_path / "file", OPTIONS)
         assert anew.payment.segments == 1 and any("sent again" in note for note in anew.notes)
         assert paid.segment(segment).assignments[2].node == first[2].number and not paid.segment(segment).successors

@@ -55,15 +55,19 @@ async def _offer(network: Network, raw: bytes, nodes: Collection[NodeID]) -> int
 
 
 async def own_annotations(
-    network: Network, purpose: Purpose, holders: Mapping[SegmentID, Sequence[NodeID]]
+    network: Network,
+    purpose: Purpose,
+    holders: Mapping[SegmentID, Sequence[NodeID]],
+    missed: Mapping[SegmentID, int] | None = None,
 ) -> dict[SegmentID, list[NodeID]]:
     """For each segment, return the queried holders that have this identity's annotation. Omits segments with no answer.
 
-    All segments query their holders in the same order, so that a few requests cover many segments.
+    All segments query their holders in the same order, so that a few requests cover many segments. `missed`: how many
+    holders may never have received the annotation. So many more are asked, and so many denials are no answer.
     """
     seed, timeout_s = os.urandom(16), network.connections.wait_s(TIMEOUT_S)
     unasked = {each: sorted(set(nodes), key=lambda node: sha256(seed + node)) for each, nodes in holders.items()}
-    wanted, found = dict.fromkeys(holders, ANSWERS_WANTED), dict[SegmentID, list[NodeID]]()
+    wanted, found = {each: ANSWERS_WANTED + (missed or {}).get(each, 0) for each in holders}, dict[SegmentID, list[NodeID]]()
 
     async def ask(node: NodeID, segments: Sequence[SegmentID]) -> None:
         with suppress(DDSError):
@@ -84,7 +88,7 @@ async def own_annotations(
                 wave.setdefault(node, []).append(segment)
             del nodes[: wanted[segment]]
         if not wave:
-            return found
+            return {each: nodes for each, nodes in found.items() if nodes or wanted[each] < ANSWERS_WANTED}
         await gather_all([ask(*each) for each in wave.items()])
 
 

@@ -19,7 +19,7 @@ from dds.wire.annotations import Annotation, Purpose
 async def claim_if_borrowed(
     segments: StoredSegments, catalog: Catalog, segment_id: SegmentID, holders: Sequence[NodeID]
 ) -> bool:
-    """Claim a healthy segment if another home stored it. Returns True if no claim is needed, or every holder accepted it."""
+    """Claim a segment if another home stored it. Returns True if no claim is needed, or all these live holders accepted it."""
     if (payment := segments.desk) is None:
         return True
     if await asyncio.to_thread(lambda: bool(catalog.holders([segment_id])) or segment_id in catalog.compaction.retiring()):

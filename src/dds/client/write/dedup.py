@@ -1,7 +1,7 @@
 """Deduplication: finds blocks that a put can reuse from segments already on the network.
 
 Looks blocks up in batches ahead of the packer, first in the home's catalog and then through deduplication fingerprints (hooks).
-A segment is reused only if it is healthy and at least as redundant as requested (client/write/stored_segments.py). Blocks
+A segment is reused only if it is healthy enough and as redundant as requested (client/write/stored_segments.py). Blocks
 encoded by another publisher are first read back and checked against their CIDs. client/discovery/fingerprints.py queries the
 DHT, client/discovery/pointers.py the provider index, and client/write/lookahead.py buffers the blocks.
 
@@ -35,10 +35,11 @@ from dds.client.write.claims import claim_if_borrowed
 from dds.client.write.ended_segments import EndedSegment, look_for_ended
 from dds.client.write.packer import BlockPlace
 from dds.client.write.stored_segments import Stored, StoredSegments
-from dds.erasure.geometry import WIDE_CLASS, WIDE_SHORT, Geometry
+from dds.erasure.geometry import Geometry
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError
 from dds.primitives.ids import NodeID, PublisherID, SegmentID, id_text
+from dds.protocol.reuse import absent_max, is_strong
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog, ContentNote, Location
 from dds.transport.flow import stall_timeout
@@ -82,7 +83,7 @@ class _Known:
     """A segment on the network that can be reused."""
 
     segment: Segment
-    holders: tuple[NodeID, ...]
+    stored: Stored
     is_ours: bool
     stored_sizes: Sequence[int]  # by index row; 4 bytes each
     verified: set[CID] = field(default_factory=set)  # blocks read back; our own segments need none
@@ -102,7 +103,15 @@ class Reuse:
     """Deduplication for one put. All methods run on the event loop."""
 
     def __init__(
-        self, network: Network, catalog: Catalog, geometry: Geometry, mode: str, notes: list[str], stored: StoredSegments
+        self,
+        network: Network,
+        catalog: Catalog,
+        geometry: Geometry,
+        mode: str,
+        notes: list[str],
+        stored: StoredSegments,
+        *,
+        is_default: bool = False,
     ) -> None:
         if mode not in MODES:
             raise InputError(f"unknown deduplication mode: {mode[:20]!r}", hint="choose one of " + ", ".join(MODES))
@@ -112,7 +121,7 @@ class Reuse:
         self.from_others: set[SegmentID] = set()
         self.ended: list[EndedSegment] = []  # expired segments that nodes still hold
         self._network, self._catalog, self._geometry, self._notes = network, catalog, geometry, notes
-        self._stored = stored
+        self._stored, self._is_default = stored, is_default
         self._hooks, self._resolver, self._fetcher = Hooks(network), Resolver(network), Fetcher(network)
         self._at_home: dict[SegmentID, asyncio.Task[_Known | None]] = {}
         self._entry_counts: dict[SegmentID, int] = {}
@@ -271,7 +280,11 @@ class Reuse:
 
     def _use(self, known: _Known) -> None:
         segment_id, width, m = known.segment.segment_id, known.segment.record.width, known.segment.record.loss_tolerance
-        self.rows[segment_id], self.geometries[segment_id] = SegmentRow(segment_id, known.holders), Geometry(width - m, m)
+        self.rows[segment_id], self.geometries[segment_id] = (
+            SegmentRow(segment_id, known.stored.holders),
+            Geometry(width - m, m),
+        )
+        self._stored.relied[segment_id] = known.stored.live - (width - m), known.stored.confirmed
         self._entry_counts[segment_id] = known.entry_count
         if not known.is_ours:
             self.from_others.add(segment_id)
@@ -303,7 +316,7 @@ class Reuse:
         except (DDSError, TimeoutError) as error:
             self._give_up(known, f"cannot be read back: {error}")
             return False
-        if not segment.shunned.isdisjoint(known.holders):
+        if not segment.shunned.isdisjoint(known.stored.holders):
             self._give_up(known, "one of its holders sent corrupt data")
             return False
         known.verified.update(blocks)
@@ -402,20 +415,21 @@ class Reuse:
 
     async def _vet(self, segment_id: SegmentID, hook: Pointer) -> _Known | None:
         segment = await pointed_segment(self._network, self._resolver, hook)
-        if not self._is_strong(segment.record):
+        if not self._is_strong(segment):
             return None
         if any(not segment.holders_of(index) for index in range(segment.record.width)):
             for index, node in await self._network.segment_holders(segment_id):
                 segment.learn_holder(index, node)
-        stored = await self._stored.look(segment_id, _holders(segment))
-        if not stored.is_whole or not _is_present_encoding(stored, segment.record):
+        m = segment.record.loss_tolerance
+        stored = await self._stored.look(segment_id, _holders(segment), absent_max(m))
+        if not stored.is_reusable(m) or not _is_present_encoding(stored, segment.record):
             return None
         await self._fetcher.index(segment)
-        if not await claim_if_borrowed(self._stored, self._catalog, segment_id, stored.holders):
+        if not await claim_if_borrowed(self._stored, self._catalog, segment_id, sorted(stored.confirmed)):
             return None
         is_ours = segment.publisher == self._network.key.public
         sizes = array("I", (entry.stored_bytes for entry in segment.entries or ()))
-        return _Known(segment, stored.holders, is_ours, sizes, announcer=hook.publisher, changed=is_ours)
+        return _Known(segment, stored, is_ours, sizes, announcer=hook.publisher, changed=is_ours)
 
     async def _remember(self, known: _Known) -> None:
         """Save a segment to the catalog. For another publisher's segment, only blocks that were read back are saved."""
@@ -424,7 +438,9 @@ class Reuse:
         segment = known.segment
         index = encode_index(segment.entries or [])
         only = None if known.is_ours else frozenset(known.verified)
-        await asyncio.to_thread(self._catalog.add_segment, segment.segment_id, known.holders, segment.encoding, index, only)
+        await asyncio.to_thread(
+            self._catalog.add_segment, segment.segment_id, known.stored.holders, segment.encoding, index, only
+        )
         known.changed = False
 
     # -- segments ---------------------------------------------------------------------------------------------------------
@@ -444,8 +460,9 @@ class Reuse:
         stored = await self._stored.look(segment_id, cached.holders)
         if await self._follow_move(segment_id, stored):
             return await self._recall(segment_id)
-        is_fit = self._is_strong(segment.record) and _is_present_encoding(stored, segment.record)
-        if is_fit and not stored.is_whole and not stored.unpaid and (made := await self._stored.repair(segment.record)):
+        is_fit = self._is_strong(segment) and _is_present_encoding(stored, segment.record)
+        m, lacks_holders = segment.record.loss_tolerance, stored.entry is not None and not (stored.is_whole or stored.unpaid)
+        if is_fit and lacks_holders and (made := await self._stored.repair(segment.record, is_optional=stored.is_reusable(m))):
             self._notes.append(f"an earlier segment had lost holders: {made} of its {stored.width} fragments were rebuilt")
             stored = await self._stored.look(segment_id, cached.holders)
         ended = None
@@ -454,14 +471,14 @@ class Reuse:
         if ended is not None and ended.places:
             self.ended.append(ended)
             self._notes.append("the term of an earlier segment has ended: its blocks are stored and paid for again")
-        elif not stored.is_whole:
+        elif not stored.is_reusable(m):
             self._notes.append(f"an earlier segment {stored.problem}: its blocks are sent again")
-        elif not self._is_strong(segment.record) or not _is_present_encoding(stored, segment.record):
+        elif not self._is_strong(segment) or not _is_present_encoding(stored, segment.record):
             self._notes.append(f"an earlier segment survives fewer losses than {self._geometry}: its blocks are sent again")
         else:
             entries = await asyncio.to_thread(decode_index, cached.index_raw)
             sizes = array("I", (entry.stored_bytes for entry in entries))
-            return _Known(segment, stored.holders, segment.publisher == self._network.key.public, sizes)
+            return _Known(segment, stored, segment.publisher == self._network.key.public, sizes)
         payment = self._stored.desk
         if payment is not None and not payment.sealed and stored.entry is not None and stored.entry.seals:
             self._notes.append("that segment was sealed, but this put does not request sealing: put it again with --sealed")
@@ -476,11 +493,9 @@ class Reuse:
         is_paid = any(each.contract == payment.terms.contract for each in entry.sponsors)
         return is_paid and await follow_move(self._network, self._catalog, payment.ledger, segment_id, entry)
 
-    def _is_strong(self, record: EncodingRecord) -> bool:
-        """Whether it survives as many losses as requested and, unless wider in class wide, as large a share of holders."""
-        k, m = self._geometry
-        is_wide = self._geometry == WIDE_SHORT and record.class_name == WIDE_CLASS
-        return record.loss_tolerance >= m and (is_wide or record.loss_tolerance * (k + m) >= m * record.width)
+    def _is_strong(self, segment: Segment) -> bool:
+        is_ours = segment.publisher == self._network.key.public
+        return is_strong(segment.record, self._geometry, may_narrow=self._is_default and is_ours)
 
     def _spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         task = asyncio.create_task(work)

@@ -140,13 +140,15 @@ class Publishing:
 
     @property
     def _keepers_needed(self) -> int:
-        """How many nodes must have the manifest: m + 1, of which a third of m may be missing."""
-        return self._loss_tolerance + 1 - self._loss_tolerance // 3
+        """How many nodes must have the manifest: m + 1, of which a third of m may be missing, or as many as the data lacks."""
+        m = self._loss_tolerance
+        return 1 + self.segments.stored.losses_survived(self.rows, m - m // 3)
 
     async def _spread(self, manifest: Manifest) -> tuple[Manifest, list[NodeID]]:
         """Send the manifest to m + 1 holders of its segments."""
         raw, wanted = manifest.sign(self.network.key, self.network.name), self._loss_tolerance + 1
-        holders = [node for row in (*manifest.body.segments, *manifest.meta.segments) for node in row.holders]
+        rows = *manifest.body.segments, *manifest.meta.segments
+        holders = [node for row in rows for node in self.segments.stored.live_holders(row.segment_id, row.holders)]
         took: list[NodeID] = []
         for node in dict.fromkeys(holders):
             if len(took) == wanted:
@@ -159,7 +161,7 @@ class Publishing:
                 "ContentID",
                 hint="run the same put again; if this machine's clock was ahead earlier, wait for a later hour",
             )
-        if len(took) < wanted:
+        if len(took) < min(wanted, len(set(holders))):
             self.notes.append(f"the manifest is held by only {len(took)} of {wanted} nodes: the others are unreachable")
         self.on_enough(manifest, took)
         return manifest, took

@@ -2,7 +2,7 @@
 
 A worker thread reads, hashes, compresses and encodes (`Packer`); the event loop sends. Each segment is finished while the next
 is packed. The last is committed together with the manifest, because only then is the ContentID known. A put succeeds only when
-every fragment of every segment has a durable receipt and the last segment's holders have the manifest.
+every fragment of every new segment has a durable receipt and the last segment's holders have the manifest.
 
 With ack "fast", `on_enough` is called earlier, once every segment has k + ceil(2m/3) receipts. A segment that finds no nodes
 for its remaining fragments then fails the put only after all others have finished.
@@ -48,7 +48,7 @@ from dds.client.write.reuse_cost import Copies
 from dds.client.write.reuse_paid import cheaper_to_copy, pay_for_reused
 from dds.client.write.stored_segments import RepairSegment, StoredSegments
 from dds.content.block import Block
-from dds.erasure.geometry import Geometry, class_geometry
+from dds.erasure.geometry import SIZED_CLASSES, Geometry, class_geometry
 from dds.erasure.segment_builder import ClosedSegment
 from dds.erasure.stripes import EncodedStripe
 from dds.ledger_client.outage import surviving_outages
@@ -58,6 +58,7 @@ from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import valid_name
 from dds.primitives.units import MIB, human_bytes
 from dds.protocol.nines import relaxed_subnets, stated_nines
+from dds.protocol.reuse import weakness_notes
 from dds.runtime.dates import date_text
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
 from dds.storage.fragments.manifest_order import parse_stored
@@ -159,7 +160,9 @@ class Put:
         packer = self._packer = Packer(geometry, self.options.class_name, self)
         stored = StoredSegments(self.network, self.desk, self.packed.segments, self.mend, block_bytes or total_bytes or 0)
         self._segments = self._new_segments(source_key, block_bytes, stored)
-        reuse = Reuse(self.network, self.catalog, geometry, self.options.dedup, self._notes, stored)
+        stored.relied |= self.packed.relied
+        is_default = self.options.by_default or self.options.class_name in SIZED_CLASSES
+        reuse = Reuse(self.network, self.catalog, geometry, self.options.dedup, self._notes, stored, is_default=is_default)
         self._segments.ended = reuse.ended
         ahead = self._ahead = LookAhead(reuse, self.catalog, self._loop, self._await)
         self._rows, self._reused = reuse.rows, reuse.geometries
@@ -238,11 +241,19 @@ class Put:
             await self._segments.finish_soon(*self._publishing.last)
         sent = {each.segment_id for each in await asyncio.gather(*self._segments.finishing.values())}
         if self.desk is None:
-            return Packed(frozenset(sent | self._rows.keys()), frozenset(sent))
+            return Packed(frozenset(sent | self._rows.keys()), frozenset(sent), relied=self._segments.stored.relied)
         terms = self.desk.terms
         free = Payment(terms.contract, terms.price_now, terms.epochs, 0, 0, 0, 0, 0, terms.until_ms)
         moved = self._segments.encoded_bytes, self._segments.sent_bytes
-        return Packed(frozenset(sent | self._rows.keys()), frozenset(sent), terms.until_ms, free, *moved, tuple(self._notes))
+        return Packed(
+            frozenset(sent | self._rows.keys()),
+            frozenset(sent),
+            terms.until_ms,
+            free,
+            *moved,
+            tuple(self._notes),
+            self._segments.stored.relied,
+        )
 
     async def _announce_hooks(self) -> None:
         if self.options.dedup == NETWORK and self._segments.hooks:
@@ -431,11 +442,14 @@ class Put:
         packer = self._packer
         senders = self._segments.senders.values()
         unfinished = {sender.segment_id: sender.receipted for sender in senders if sender.enough.is_set()}
-        nodes = {node for row in self._rows.values() for node in unfinished.get(row.segment_id, row.holders)}
+        live = {key: self._segments.stored.live_holders(key, row.holders) for key, row in self._rows.items()}
+        nodes = {node for key, holders in live.items() for node in unfinished.get(key, holders)}
         labels = [self.network.labels(node) for node in nodes]
         m, params = self._geometry().m, None if self.desk is None else self.desk.terms.params
         shapes = [self._reused.get(key) or Geometry(max(1, len(row.holders) - m), m) for key, row in self._rows.items()]
         subnets = (relaxed_subnets(self._notes, each.n) for each in shapes)
+        health = [(each, len(holders)) for each, holders in zip(shapes, live.values(), strict=True)]
+        losses = self._segments.stored.losses_survived(self._rows, m)
         return PutResult(
             content=manifest.content,
             kind=manifest.kind,
@@ -453,10 +467,11 @@ class Put:
             operators=len({operator for _, operator in labels}),
             seconds=time.monotonic() - self._started,
             reused_from_others_bytes=self._ahead.from_others_bytes if self._ahead else 0,
-            notes=self._notes,
+            notes=[*self._notes, *weakness_notes(health, m)],
+            losses_survived=losses if losses < m else None,
             payment=self.desk.payment() if self.desk is not None else None,
             class_name=self.options.class_name,
             reused_stored_bytes=packer.reused_stored_bytes,
-            parity=m,
-            nines=stated_nines([(each, each.n) for each in shapes], params, len(self.network.storing_nodes()), subnets),
+            parity=losses,
+            nines=stated_nines(health, params, len(self.network.storing_nodes()), subnets),
         )

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import io
 import os
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final, Protocol
@@ -16,7 +16,7 @@ from dds.client.write.stoppable_input import StoppableInput
 from dds.content.block import Block
 from dds.content.builder import Sink
 from dds.primitives.hashing import tagged_hash
-from dds.primitives.ids import SegmentID
+from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import valid_name
 from dds.primitives.units import MIB
 from dds.storage.trees.source import BuiltTree, SourceOptions, build_dag, build_stream
@@ -56,13 +56,14 @@ class KeptPack:
 class Packed:
     """The segments that hold a pack's blocks."""
 
-    segments: frozenset[SegmentID] = frozenset()  # just confirmed healthy, with every receipt
+    segments: frozenset[SegmentID] = frozenset()  # just confirmed healthy enough
     paid: frozenset[SegmentID] = frozenset()  # those that were just stored and paid for
     until_ms: int | None = None  # Unix time until which those are paid; None on an unpaid network
     payment: Payment | None = None  # of each of its objects: the terms, and no charges
     encoded_bytes: int = 0
     sent_bytes: int = 0
     notes: tuple[str, ...] = ()
+    relied: Mapping[SegmentID, tuple[int, frozenset[NodeID]]] = field(default_factory=dict)  # as in `StoredSegments`
 
 
 Source = Path | BinaryIO | KeptSource

@@ -1,8 +1,8 @@
 """Decides whether a put may reuse a segment that is already on the network.
 
-A successful put guarantees that every fragment has a live holder, including reused ones. So a segment is reused only if n nodes
-confirm now that they hold its n fragments. On a paid network these must be the nodes whose receipts the ledger has, and this
-put must be able to sponsor the segment. A segment that falls short is repaired or stored again.
+A segment is reused only if enough nodes confirm now that they hold its fragments (protocol/reuse.py). On a paid network these
+must be the nodes whose receipts the ledger has, and this put must be able to sponsor the segment. A segment that falls short is
+repaired or stored again.
 
 dedup.py and put.py choose the candidate segments; put_payment.py pays.
 Source: docs/spec/deduplication.md, "What is relied on".
@@ -10,9 +10,9 @@ Source: docs/spec/deduplication.md, "What is relied on".
 
 from __future__ import annotations
 
+import asyncio
 import logging
-from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -41,12 +41,15 @@ from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.units import MIB
-from dds.runtime.tasks import gather_all
+from dds.protocol.reuse import absent_max
+from dds.runtime.tasks import cancel_all
 from dds.wire.segment import EncodingRecord
 
 ASKED_TIMES_MAX: Final = 2  # a node may just be busy, and asking again is cheaper than uploading again
+STRAGGLER_WAIT_S: Final = 1.0  # for the last holders of a segment that a fingerprint names
 REPAIR_BYTES_FREE: Final = 16 * MIB  # any put may read this much to repair a segment,
 REPAIR_SIZE_FACTOR_MAX: Final = 2  # plus this multiple of its own size, so that a small put does not wait for a large segment
+OPTIONAL_REPAIRS_MAX: Final = 4  # segments of one put that are reusable as they are; they share the free bytes
 
 Holders = Mapping[SegmentID, Sequence[NodeID]]  # by fragment index
 RepairSegment = Callable[[Network, LedgerClient, SegmentID], Awaitable[int]]  # returns the number of fragments rebuilt
@@ -64,6 +67,10 @@ class Stored:
     unpaid: str = ""  # why this put cannot pay for it, if it cannot
     entry: LedgerSegment | None = None
     is_ended: bool = False  # it is no longer on the ledger
+    confirmed: frozenset[NodeID] = frozenset()  # the `live` holders
+
+    def is_reusable(self, m: int) -> bool:
+        return not self.unpaid and self.width - self.live <= absent_max(m)
 
     @property
     def is_whole(self) -> bool:
@@ -88,9 +95,19 @@ class StoredSegments:
     fresh: Collection[SegmentID] = ()
     mend: RepairSegment | None = None
     put_bytes: int = 0  # the put's size, if known
+    relied: dict[SegmentID, tuple[int, frozenset[NodeID]]] = field(default_factory=dict)  # losses survived, and live holders
+    _optional_bytes: int = 0  # read to repair segments that were reusable anyway
     _node_ids: dict[int, NodeID] = field(default_factory=dict)  # excludes faulted nodes
     _ahead: dict[SegmentID, Stored] = field(default_factory=dict)
     _entries: dict[SegmentID, tuple[Chain, LedgerSegment]] = field(default_factory=dict)  # as last seen
+
+    def losses_survived(self, segments: Iterable[SegmentID], m: int) -> int:
+        """How many more nodes the weakest of a put's segments may lose, if its new ones may lose `m`."""
+        return min([m, *(self.relied[each][0] for each in segments if each in self.relied)])
+
+    def live_holders(self, segment_id: SegmentID, holders: Sequence[NodeID]) -> list[NodeID]:
+        """Leave out the holders of a reused segment that did not confirm their fragment."""
+        return [each for each in dict.fromkeys(holders) if segment_id not in self.relied or each in self.relied[segment_id][1]]
 
     def has_answer(self, segment_id: SegmentID) -> bool:
         """Whether the next `look` at this segment needs no request."""
@@ -100,15 +117,17 @@ class StoredSegments:
         """Check several segments with one request per node, for the next `look` at each to use. Raises as `look`."""
         self._ahead |= await self._check(holders)
 
-    async def look(self, segment_id: SegmentID, holders: Sequence[NodeID]) -> Stored:
-        """Check a segment. `holders`: the listed holders by index; on a paid network the ledger's are used instead.
+    async def look(self, segment_id: SegmentID, holders: Sequence[NodeID], stragglers: int = 0) -> Stored:
+        """Check a segment. `holders`: the listed holders by index; on a paid network the ledger's are used instead. The last
+        `stragglers` of them are waited for only briefly.
 
         Raises:
             RemoteError: the ledger is unreachable.
         """
         if segment_id in self.fresh:
-            return Stored(tuple(holders), len(holders), len(holders))
-        return self._ahead.pop(segment_id, None) or (await self._check({segment_id: holders}))[segment_id]
+            live = self.relied[segment_id][1] if segment_id in self.relied else frozenset(holders)
+            return Stored(tuple(holders), len(holders), len(live), confirmed=live)
+        return self._ahead.pop(segment_id, None) or (await self._check({segment_id: holders}, stragglers))[segment_id]
 
     async def on_ledger(self, segment_id: SegmentID) -> Stored | None:
         """Check a segment with the holders on the ledger. Returns None if it is not there, or the network is unpaid.
@@ -119,14 +138,14 @@ class StoredSegments:
         stored = None if self.desk is None else (await self._check({segment_id: ()}))[segment_id]
         return None if stored is None or stored.is_ended else stored
 
-    async def _check(self, holders: Holders) -> dict[SegmentID, Stored]:
+    async def _check(self, holders: Holders, stragglers: int = 0) -> dict[SegmentID, Stored]:
         """Assume that all holders are live, then poll the holders of the segments that could be reused."""
         if self.desk is None:
             found = {each: Stored(tuple(nodes), len(nodes), len(nodes)) for each, nodes in holders.items()}
         else:
             found = await self._registered(holders)
-        live = await self._live({each: stored.holders for each, stored in found.items() if stored.is_whole})
-        return {each: replace(stored, live=live.get(each, stored.live)) for each, stored in found.items()}
+        live = await self._live({each: stored.holders for each, stored in found.items() if not stored.unpaid}, stragglers)
+        return found | {each: replace(found[each], live=len(nodes), confirmed=nodes) for each, nodes in live.items()}
 
     async def _registered(self, holders: Holders) -> dict[SegmentID, Stored]:
         assert self.desk is not None
@@ -147,9 +166,11 @@ class StoredSegments:
         def registered(entry: LedgerSegment | None, width: int) -> Stored:
             if entry is None:
                 return Stored((), width, 0, "is not registered on the ledger", is_ended=True)
-            nodes = tuple(self._node_ids[number] for number in _assigned(entry) if number in self._node_ids)
+            active = [self._node_ids.get(each.node) if each.state == Holding.ACTIVE else None for each in entry.assignments]
+            anybody = next(filter(None, active), None)  # fills a vacant index, so that the others keep their positions
+            nodes = () if anybody is None else tuple(each or anybody for each in active)
             unpaid = self._why_unpaid(entry, chain, paying, params.sponsors_limit(upgrade.version if upgrade else Rules.V1))
-            return Stored(nodes, len(entry.assignments), len(nodes), unpaid, entry)
+            return Stored(nodes, len(entry.assignments), len(set(nodes)), unpaid, entry)
 
         return {each: registered(entry, len(holders[each])) for each, entry in zip(holders, entries, strict=True)}
 
@@ -159,11 +180,15 @@ class StoredSegments:
             return 0
         return term_cost(self.desk.terms, *found, (record, stripes), sealed=self.desk.sealed)
 
-    async def repair(self, record: EncodingRecord) -> int:
+    async def repair(self, record: EncodingRecord, *, is_optional: bool = False) -> int:
         """Repair a degraded paid segment and return the number of fragments rebuilt. Call `look` again to see the result."""
         read_bytes = sum(shape.k * shape.slot_bytes for shape in record.stripes)
         if self.desk is None or self.mend is None or read_bytes > REPAIR_BYTES_FREE + REPAIR_SIZE_FACTOR_MAX * self.put_bytes:
             return 0
+        if is_optional:
+            self._optional_bytes += max(read_bytes, REPAIR_BYTES_FREE // OPTIONAL_REPAIRS_MAX)
+            if self._optional_bytes > REPAIR_BYTES_FREE:
+                return 0
         try:
             return await self.mend(self.network, self.desk.ledger, record.segment_id)
         except DDSError as error:
@@ -197,14 +222,23 @@ class StoredSegments:
             return "costs more than your limit"
         return ""
 
-    async def _live(self, holders: Holders) -> dict[SegmentID, int]:
-        """Count, for each segment, the distinct nodes that confirm their fragment."""
+    async def _live(self, holders: Holders, stragglers: int) -> dict[SegmentID, frozenset[NodeID]]:
+        """Return, for each segment, the nodes that confirm their fragment."""
         shares: dict[NodeID, set[tuple[SegmentID, int]]] = {}
         for segment_id, nodes in holders.items():
             for index, node in enumerate(nodes):
                 shares.setdefault(node, set()).add((segment_id, index))
-        held = Counter(each for found in await gather_all([self._holds(*each) for each in shares.items()]) for each in found)
-        return {segment_id: held[segment_id] for segment_id in holders}
+        polls = {node: asyncio.create_task(self._holds(node, each)) for node, each in shares.items()}
+        pending = set(polls.values())
+        try:
+            while len(pending) > stragglers:
+                _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+            if pending:
+                await asyncio.wait(pending, timeout=STRAGGLER_WAIT_S)
+            held = {node: poll.result() for node, poll in polls.items() if poll.done()}
+        finally:
+            await cancel_all(polls.values())
+        return {each: frozenset(node for node in nodes if each in held.get(node, ())) for each, nodes in holders.items()}
 
     async def _holds(self, node: NodeID, shares: set[tuple[SegmentID, int]]) -> set[SegmentID]:
         """Return the segments for which the node confirms one of these shares."""

@@ -271,7 +271,7 @@ class Storing:
                 notes = await asyncio.to_thread(renaming_notes, self._catalog, result.content, name, is_held=True)
                 result = replace(result, notes=[*result.notes, *notes])
         if options.class_name == SMALL_CLASS and options.ack == "all":
-            result = replace(result, losses_survived=options.m)
+            result = replace(result, losses_survived=result.parity)
         return replace(result, link=link_text(result.content))
 
     async def in_default_class(self, size: int, options: PutOptions) -> PutOptions:

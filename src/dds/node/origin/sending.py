@@ -143,6 +143,8 @@ def _options(put: OriginPut) -> PutOptions:
 
 def result_message(result: PutResult, losses_survived: int | None) -> OriginResult:
     values = {each.name: getattr(result, each.name) for each in fields(result) if each.name in OriginResult.__struct_fields__}
+    if losses_survived is not None and result.losses_survived is not None:  # a reused segment is weaker
+        losses_survived = min(losses_survived, result.losses_survived)
     notes = [note[:TEXT_CHARS_MAX] for note in result.notes[:NOTES_MAX]]
     return OriginResult(**{**values, "notes": notes, "losses_survived": losses_survived})
 

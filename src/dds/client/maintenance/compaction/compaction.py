@@ -36,6 +36,7 @@ from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import counted
 from dds.primitives.units import GIB, MIB
 from dds.protocol.compaction import CompactionResult
+from dds.protocol.reuse import absent_max
 from dds.protocol.terms import LedgerSnapshot
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog
@@ -151,9 +152,10 @@ class Compaction:
         """Return the segments that another home of this identity relies on, or whose holders do not answer."""
         if self.only_home or not segments:
             return set()
-        found = await own_annotations(self.network, Purpose.CLAIM, await self._holders(books, segments))
+        missed = {each: absent_max(entry.stripes[0].m) for each in segments if (entry := books.segments.get(each))}
+        found = await own_annotations(self.network, Purpose.CLAIM, await self._holders(books, segments), missed)
         if silent := len(segments) - len(found):
-            self._problems.append(f"no holder of {counted(silent, 'segment')} says whether another home needs it")
+            self._problems.append(f"too few holders of {counted(silent, 'segment')} say whether another home needs it")
         return {each for each in segments if found.get(each, True)}
 
     async def _holders(self, books: LedgerSnapshot, segments: Iterable[SegmentID]) -> dict[SegmentID, list[NodeID]]:

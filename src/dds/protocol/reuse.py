@@ -1,0 +1,40 @@
+"""Decides whether a stored segment is safe enough for a put to rely on. No I/O.
+
+Source: docs/spec/deduplication.md, "What is relied on".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from dds.erasure.geometry import STANDARD, WIDE_CLASS, WIDE_SHORT, Geometry
+from dds.primitives.text import counted
+from dds.wire.segment import EncodingRecord
+
+
+def absent_max(m: int) -> int:
+    """How many holders a reused segment may lack: as many as make its repair due, if it then survives another loss."""
+    return max(0, min(m - 1, max(1, m // 3)))
+
+
+def is_strong(record: EncodingRecord, wanted: Geometry, *, may_narrow: bool) -> bool:
+    """Whether it survives as many losses as `wanted` and, unless wider in class wide, as large a share of its holders.
+
+    `may_narrow`: class standard will do too. The default moves between it and others with the nodes that are online.
+    """
+    m, is_wide = record.loss_tolerance, wanted == WIDE_SHORT and record.class_name == WIDE_CLASS
+    accepted = (wanted, STANDARD) if may_narrow else (wanted,)
+    return any(m >= each.m and (is_wide or m * each.n >= each.m * record.width) for each in accepted)
+
+
+def weakness_notes(segments: Sequence[tuple[Geometry, int]], m: int) -> list[str]:
+    """Explain why a put survives fewer than `m` losses. Each segment comes with its number of live holders."""
+    notes = []
+    if degraded := sum(live < each.n and live - each.k < m for each, live in segments):
+        notes.append(
+            f"holders of {counted(degraded, 'reused segment')} are absent: until they return or a repair replaces them, the "
+            f"content survives fewer than {m} losses. '--dedup off' stores a new copy"
+        )
+    if narrow := [each for each, _ in segments if each.m < m]:
+        notes.append(f"reused data stays at {min(narrow, key=lambda each: each.m)}. '--dedup off' stores a wider copy")
+    return notes
