@@ -10,13 +10,23 @@ import pytest
 from dds.client.buckets import journal
 from dds.client.buckets.upkeep import Upkeep
 from dds.client.replicated.log.logs import Logs
-from dds.primitives.errors import NotEnoughNodes, NotFoundError
+from dds.primitives.errors import NotEnoughNodes, NotFoundError, UnavailableError
 from dds.protocol.buckets.errors import Damaged
 from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
 from dds.storage.homes.home import Home
 from dds.transport.routes import Request, Response
 from dds.wire.log import LOG_PATH
-from tests.support.network.bucket_kit import ROOM_BYTES, everything, log_holders, machine, noise, put, saved_logs, session
+from tests.support.network.bucket_kit import (
+    ROOM_BYTES,
+    chunks,
+    everything,
+    log_holders,
+    machine,
+    noise,
+    put,
+    saved_logs,
+    session,
+)
 from tests.support.network.paid_network import paid_network
 
 PHOTO = noise("photo", 40_000)  # a pack of its own
@@ -43,6 +53,23 @@ async def test_a_writer_goes_on_when_whoever_opened_its_log_does_not_take_over(t
         await store._journal.truncate(cut._replace(position=store._journal.start, stamp=0), cut.root)
         async with machine(paid, "reader", read_only=True) as (_, snapshot):
             assert await everything(snapshot) == {"post": b"post"} and snapshot.turn == 1
+
+
+async def test_no_write_is_acknowledged_that_only_names_unpaid_data(tmp_path: Path) -> None:
+    async with paid_network(tmp_path, 3) as paid, machine(paid, "writer") as (client, store):
+        await store.create_bucket("media")
+        photo, upload = await put(store, "photo", PHOTO), await store.create_upload("media", "film")
+        part = await store.put_part("media", "film", upload.id, 1, await store.receive(chunks(PHOTO)))
+        await paid.stop_rent(client.catalog, store.packs())
+        for write in (
+            lambda: store.copy(photo, "media", "copy", {}),
+            lambda: store.copy_part(photo, "media", "film", upload.id, 2),
+            lambda: store.complete_upload("media", "film", upload.id, [(1, part.etag)]),
+        ):
+            with pytest.raises(UnavailableError, match="no longer paid for"):
+                await write()
+        await store.copy(await put(store, "photo", PHOTO), "media", "copy", {})
+        assert await everything(store) == {"photo": PHOTO, "copy": PHOTO}
 
 
 async def test_a_writer_stores_again_what_all_holders_have_lost(tmp_path: Path) -> None:

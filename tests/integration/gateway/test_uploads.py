@@ -19,6 +19,7 @@ from python_blossom import BlossomClient
 
 from dds.apps.cli.content.listing import describe
 from dds.apps.cli.main import run
+from dds.client.objects.paid import paid_ends
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession, open_client
 from dds.client.uploads.removal import harm_to_uploads
@@ -246,6 +247,28 @@ async def test_an_upload_of_the_operators_expired_file_is_stored_again(tmp_path:
             patch.setattr(own.client.network, "now_ms", lambda: max(ended + 1, paid.desk.now_ms[0]))
             assert (await own.upload(FIRST, data)).status == 201
         assert own.client.catalog.terms.end(content).ends_ms > ended and own.client.catalog.content(content).name == "own.txt"
+
+
+async def test_what_is_uploaded_again_is_stored_again_only_if_its_rent_has_stopped(tmp_path: Path) -> None:
+    blobs = [random.Random(size).randbytes(size) for size in (KIB, 70 * KIB, MIB + 5)]
+    record = FIRST.record(cid_text(cid_of(blobs[0])), 1)
+    async with paid_network(tmp_path, 4) as paid, gateway(paid, "own", ANYONE) as own:
+        catalog = own.client.catalog
+
+        async def upload_all(who: Person) -> dict[bytes, int]:
+            assert {(await own.upload(who, each)).status for each in blobs} <= {200, 201}
+            assert await own.publish(FIRST, record) == 200
+            return {each.cid: each.put_ms for each in [*catalog.named("upload.*"), *catalog.posts.unpacked()]}
+
+        assert await upload_all(FIRST) == await upload_all(FIRST)
+        await own.client.pack()
+        stored = {each.cid: each.put_ms for each in catalog.named("upload.*")}
+        assert len(stored) == 5 and await upload_all(FIRST) == stored  # with the large blob's label
+
+        await paid.stop_rent(catalog, stored)
+        assert not await paid_ends(own.client.network, catalog, stored)
+        await upload_all(SECOND)
+        assert (await paid_ends(own.client.network, catalog, stored)).keys() == stored.keys()
 
 
 async def test_a_name_follows_its_owners_records_on_every_gateway(tmp_path: Path) -> None:

@@ -19,6 +19,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from dds.client.discovery.network import Network
+from dds.client.objects.removal import end_rent, sponsorships
+from dds.client.payment.books import read_books
 from dds.client.payment.escrow_claims import EscrowClaims
 from dds.client.payment.offers import accept
 from dds.client.payment.put_payment import open_payment
@@ -30,9 +32,11 @@ from dds.ledger.rules.upgrade import NEWEST
 from dds.ledger_client.client import LedgerClient, open_ledger
 from dds.node.audit.heartbeat import HeartbeatSender
 from dds.node.keep.admission import Admission
+from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN
+from dds.storage.client_state.catalog import Catalog
 from tests.support.ledger.ledger_desk import BEGAN_MS, CREATOR, EPOCH_MS, NETWORK, NODES, LedgerDesk, ledger_desk
 from tests.support.network.node_sites import Site, put, reader, site_key, sites
 
@@ -80,6 +84,11 @@ class PaidNetwork:
     async def put(self, source: Path, options: PutOptions) -> PutResult:
         desk = open_payment(self.ledger, CREATOR, options, accept, EscrowClaims())
         return await put(self.network, self.directory / "creator", source, options, desk=desk)
+
+    async def stop_rent(self, catalog: Catalog, contents: Collection[CID]) -> None:
+        """As another home of the creator might, without telling the one that has this catalog."""
+        segments = {segment for needs in catalog.terms.needs(contents).values() for segment in needs}
+        await end_rent(self.ledger, CREATOR, sponsorships(await read_books(self.ledger, CREATOR.public, segments), segments))
 
     async def pass_epochs(self, count: int, *, without: Collection[Site] = ()) -> None:
         """So many, in each of which the witness says that all the others have proven what they hold, or send heartbeats."""

@@ -20,11 +20,13 @@ from weakref import WeakSet
 from dds import platforms
 from dds.client.buckets.outage import Outage
 from dds.client.objects.dependencies import INDEX_MARK
+from dds.client.objects.paid import paid_ends
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
 from dds.client.stores.packs import InternalPacks
 from dds.content.block import Block, Ref
 from dds.content.builder import FileBuilder, PostOrder, Sink
+from dds.ledger_client.outage import surviving_outages
 from dds.primitives.cid import CID, RAW, codec_of
 from dds.primitives.errors import (
     InputError,
@@ -199,6 +201,14 @@ class BucketPacks:
             failed = await self._internal.revive([*map(CID, sorted(contents))], self.options.term)
         if failed:
             raise UnavailableError(f"{len(failed)} of the packs cannot be revived: {failed[0].problem}", hint=REPAIR_HINT)
+
+    async def unpaid(self, contents: set[bytes]) -> set[bytes]:
+        """Return the packs that the ledger does not keep. Raises RemoteError or UnavailableError if it is unreachable."""
+        network = self._client.network
+        if not contents or network.configured_ledger() is None:
+            return set()
+        with surviving_outages():
+            return contents.difference(await paid_ends(network, self._client.catalog, [*map(CID, contents)], by_anyone=True))
 
     async def listed(self) -> set[bytes]:
         """Return this store's packs in the catalog, except a later writer's: this writer cannot know if those are needed."""

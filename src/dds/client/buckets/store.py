@@ -34,17 +34,17 @@ from dds.client.replicated.log.keys import LogKey
 from dds.client.replicated.log.replay import Salvage
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
-from dds.primitives.errors import DDSError, InputError, LimitError, LocalError
+from dds.primitives.errors import DDSError, InputError, LimitError, LocalError, UnavailableError
 from dds.primitives.units import MIB
 from dds.protocol.buckets.changes import Condition, Data, Transaction, cut
-from dds.protocol.buckets.errors import Damaged, InvalidArgument, NoSuchKey
+from dds.protocol.buckets.errors import Damaged, InvalidArgument, NoSuchKey, NoSuchUpload
 from dds.protocol.buckets.salvage import lost_buckets
-from dds.protocol.buckets.view import View
+from dds.protocol.buckets.view import PARTS_MAX, View
 from dds.runtime.file_streams import Span
 from dds.runtime.tasks import cancel_all, finished
 from dds.storage.client_state.bucket_index import BucketIndex
 from dds.storage.homes.home import private_directory
-from dds.wire.buckets import LABEL_ENDING, SETTING, TOTALS, Bucket, Object, Part, Progress, Upload, seal
+from dds.wire.buckets import LABEL_ENDING, SETTING, TOTALS, Bucket, Extent, Object, Part, Progress, Upload, seal
 from dds.wire.catalog import SALT_BYTES
 
 T = TypeVar("T")
@@ -278,7 +278,24 @@ class Store(View):
     async def copy(
         self, source: Object, bucket: str, key: str, meta: Mapping[str, str], condition: Condition | None = None
     ) -> Object:
+        await self._require_paid(source.extents)
         return await self.commit(lambda change: change.copy(source, bucket, key, meta, condition))
+
+    async def _require_paid(self, extents: Sequence[Extent]) -> None:
+        """Call this before acknowledging a write that only names stored pieces again. Revives their packs if necessary.
+
+        Raises:
+            UnavailableError: the ledger no longer keeps them. As `BucketPacks.revive`.
+        """
+
+        def packs() -> set[bytes]:  # compaction may move pieces meanwhile
+            return {piece.pack for each in extents if (piece := self.piece(each.piece)) is not None and piece.pack}
+
+        self._check_writer()
+        if unpaid := await self._packs.unpaid(packs()) & packs():
+            await self._packs.revive(unpaid)
+            if await self._packs.unpaid(unpaid) & packs():
+                raise UnavailableError("the data that this write refers to is no longer paid for", hint="upload it again")
 
     async def set_meta(self, bucket: str, key: str, meta: Mapping[str, str | None]) -> Object:
         return await self.commit(lambda change: change.set_meta(bucket, key, meta))
@@ -327,6 +344,7 @@ class Store(View):
                 async for chunk in chunks:
                     md5.update(chunk)
             etag = md5.hexdigest()
+        await self._require_paid(data.extents)
         return await self.commit(lambda change: change.put_part(bucket, key, upload_id, number, data, etag, meta))
 
     async def complete_upload(
@@ -339,6 +357,9 @@ class Store(View):
         condition: Condition | None = None,
     ) -> Object:
         """Complete an upload from part numbers and ETags. A repeated call returns the object, until that is replaced."""
+        with suppress(NoSuchUpload):  # the commit tells whether this is a repetition
+            numbers, stored = dict(parts), self.parts(bucket, key, upload_id, limit=PARTS_MAX).items
+            await self._require_paid([extent for part in stored if part.number in numbers for extent in part.extents])
         return await self.commit(lambda change: change.complete_upload(bucket, key, upload_id, parts, meta, condition))
 
     async def abort_upload(self, bucket: str, key: str, upload_id: str) -> None:

@@ -24,12 +24,14 @@ from typing import Final, TypeVar
 from dds.client.buckets.packs import paying
 from dds.client.buckets.repair import RepairReport, repair_store
 from dds.client.buckets.store import Store, open_store
+from dds.client.objects.paid import paid_ends
 from dds.client.payment.renewal_budget import is_supported
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
 from dds.client.write.storing import BytesSource
 from dds.content.block import Block, Built
 from dds.content.builder import Sink
+from dds.ledger_client.outage import surviving_outages
 from dds.primitives.cid import CID, RAW, cid_from_digest, cid_of
 from dds.primitives.errors import ConfigError, DDSError, InputError
 from dds.primitives.ipns_names import key_text
@@ -145,11 +147,8 @@ class Uploads:
         """Store a blob for a key. Also returns whether the key did not have it. `check` may refuse its ContentID by raising."""
         async with self._storing(received.digest):
             check(content := await _content_of(received))
-            blob = self.owners.blob(received.digest)
-            listed = await asyncio.to_thread(self._listed, content)
-            if blob is None or not blob.owners or listed is None:  # the operator may have removed it
-                await self._put_blob(received, content, listed)
-                blob = Blob(content, received.size, received.type)
+            await self._put_blob(received, content)
+            blob = Blob(content, received.size, received.type)
             return await self.commit(lambda rows: rows.add(self.policy, key, received.digest, blob))
 
     async def delete(self, key: str, digest: str) -> None:
@@ -164,8 +163,8 @@ class Uploads:
         name, labelled = key_text(key), record_id(key, record)
         self.owners.check_access(self.policy, name)
         new = KeptRecord(labelled, record.raw)
-        if (before := self.owners.record(name)) == new:  # anybody can repeat a record, so that costs its owner nothing
-            return
+        if (before := self.owners.record(name)) == new and await self._is_stored(labelled):
+            return  # anybody can repeat a record, so that costs its owner nothing
         self._check_growth(name, record_growth(before, new))
         self._count_write(name)
         async with self._storing(labelled):
@@ -188,11 +187,13 @@ class Uploads:
             del self._busy[what]
             done.set()
 
-    async def _put_blob(self, received: Received, content: CID, listed: ContentNote | PostRow | None) -> None:
+    async def _put_blob(self, received: Received, content: CID) -> None:
         """What the operator has stored is left as it is. It keeps its name in any case, so that no sweep removes it."""
         body, name, is_one_block = received.body, self._prefix + received.digest, received.size <= CHUNK_BYTES
+        listed, blob = await asyncio.to_thread(self._listed, content), self.owners.blob(received.digest)
+        is_owned = blob is not None and blob.owners > 0
         kept_name = "" if listed is None or is_upload(listed.name) else listed.name
-        if kept_name != "" and await asyncio.to_thread(self._is_stored, content):
+        if (is_owned or (kept_name and isinstance(listed, ContentNote))) and await self._is_stored(content):
             pass
         elif isinstance(body, bytes):
             await self._client.put_small(kept_name or name, BytesSource(body), len(body), OPTIONS)
@@ -203,18 +204,22 @@ class Uploads:
                 await self._client.put(body, replace(OPTIONS, version_name=kept_name))
         if not is_one_block:
             labelled = labelled_id(blob_label(bytes.fromhex(received.digest)), content)
-            await self._client.put_small(name, _Labelled(labelled, content), len(content), OPTIONS)
+            if not (is_owned and await self._is_stored(labelled)):
+                await self._client.put_small(name, _Labelled(labelled, content), len(content), OPTIONS)
 
     def _listed(self, content: CID) -> ContentNote | PostRow | None:
         return self._client.catalog.content(content) or self._client.catalog.posts.get(content)
 
-    def _is_stored(self, content: CID) -> bool:
-        """Whether the catalog has it in segments: whole, findable and with a term that has not ended."""
-        catalog = self._client.catalog
-        if catalog.content(content) is None or content in catalog.care.partials() | catalog.care.unfindable():
+    async def _is_stored(self, content: CID) -> bool:
+        """Whether it is listed, whole and findable, and the ledger pays for it now."""
+        network, catalog = self._client.network, self._client.catalog
+        listed = await asyncio.to_thread(self._listed, content)
+        if listed is None or content in await asyncio.to_thread(lambda: catalog.care.partials() | catalog.care.unfindable()):
             return False
-        end = catalog.terms.end(content)
-        return self._client.network.configured_ledger() is None if end is None else end.ends_ms > self._client.network.now_ms()
+        with surviving_outages():
+            if isinstance(listed, PostRow):  # after its date, the log may have expired and begun again without it
+                return network.now_ms() < listed.ends_ms <= await self._client.posts.term.ends_ms()
+            return network.configured_ledger() is None or content in await paid_ends(network, catalog, [content])
 
     # -- releasing ----------------------------------------------------------------------------------------------------------
 
