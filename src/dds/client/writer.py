@@ -215,7 +215,8 @@ class ContentWriter(Reader):
                 result = await self.posting.put(opened, options, progress, total_bytes, confirm, salt, may_pay=may_pay)
             else:
                 result = await self.storing.put(opened, options, progress, total_bytes, confirm, salt)
-        return self._changed(result) if result.on_network and result.class_name != LOGGED_CLASS else result
+        is_in_segments = result.on_network and result.class_name != LOGGED_CLASS
+        return self._changed(await self._log.keep_date(result)) if is_in_segments else result
 
     async def post(self, name: str, data: bytes, options: PutOptions, confirm: Confirm = accept) -> PutResult | None:
         """Like `put` of a file with this name, from memory, if this session has the log of posts open and the log takes it.
@@ -344,15 +345,17 @@ class ContentWriter(Reader):
 
         self._catalog.check_writable()
 
-        async def renew(wanted: Sequence[CID], confirm: Callable[[RenewalOffer], bool]) -> RenewalResult:
-            failed = await self._log.pack_to_renew(wanted, self.refresh_catalog)
+        async def renew(wanted: Sequence[CID], confirm: Callable[[RenewalOffer], bool], term: str = term) -> RenewalResult:
+            failed = await self._log.pack_to_renew(wanted, self.refresh_catalog, confirm)
             unpacked = {row.content for row in failed}
             result = await self._own_terms().renew([cid for cid in wanted if cid not in unpacked], term, confirm, adopt=adopt)
             return replace(result, contents=[*result.contents, *failed])
 
         if (ledger := self._paying_ledger()) is None:
             return self._changed(await renew(contents, confirm))
+        contents = await self._log.to_renew(contents)
         logged = await self._log.logged(contents)
         anchors = dict.fromkeys(logged, await self.posts.anchor()) if logged else {}
         reviver = Reviver(self.network, self._catalog, ledger)
-        return self._changed(await reviver.renew(contents, term, confirm, renew, anchors=anchors, adopt=adopt))
+        result = await reviver.renew(contents, term, confirm, renew, anchors=anchors, adopt=adopt)
+        return self._changed(await self._log.after_revival(result, lambda posts, rest: renew(posts, confirm, rest)))

@@ -28,6 +28,13 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
     content_bytes: int
 
 
+class QuotedTerm(msgspec.Struct, frozen=True, array_like=True):
+    """What a post's put has agreed to pay when it is packed."""
+
+    epochs: int
+    cost_max: int | None  # base units; None: the put had no spending limit
+
+
 class Entry(msgspec.Struct, frozen=True, array_like=True):
     """A post's catalog entry, and the options for packing it."""
 
@@ -42,6 +49,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
     chunker: str
     archive_after_days: int | None
     private: tuple[bytes, str, int] | None  # salt, and kind and size of the plaintext
+    term: QuotedTerm | None = None  # None: from an older release, which promised the anchor's term
 
 
 class Note(msgspec.Struct, frozen=True, array_like=True):

@@ -31,14 +31,18 @@ class PackingJob(Part):
         return {"home-packing": self.rounds}
 
     async def pack(self, now_ms: int) -> None:
-        """Pack if the log is half full and has many posts, or a post is older than AGE_MS_MAX."""
-        if not (posts := await asyncio.to_thread((await self._session.catalog()).posts.unpacked)):
+        """Pack if the log is half full and has many posts, or a post is older than AGE_MS_MAX or was cut short."""
+        catalog = await self._session.catalog()
+        posts, both = await asyncio.to_thread(lambda: (catalog.posts.unpacked(), catalog.posts.in_segments()))
+        if not posts and not both:
             return
-        from dds.client.stores.posts.choice import ROOM_BYTES
+        from dds.client.stores.posts.choice import ROOM_BYTES, cut_short
 
         used_bytes = sum(post.size_bytes + POST_OVERHEAD_BYTES for post in posts)
         is_worthwhile = 2 * used_bytes >= ROOM_BYTES and len(posts) >= POSTS_MIN
-        if is_worthwhile or any(abs(now_ms - post.put_ms) >= AGE_MS_MAX for post in posts):
+        is_old = any(abs(now_ms - post.put_ms) >= AGE_MS_MAX for post in posts)
+        shortened = await asyncio.to_thread(cut_short, catalog)
+        if is_worthwhile or is_old or shortened:
             async with self._session.client() as client:
                 try:
                     await client.pack()

@@ -33,6 +33,12 @@ def noted_anchor(catalog: Catalog) -> CID | None:
     return next((note.cid for note in catalog.named(ANCHOR_NAME) if note.size_bytes == anchor_bytes(ROOM_BYTES)), None)
 
 
+def cut_short(catalog: Catalog) -> set[CID]:
+    """The posts whose bytes were also put in segments, for a shorter term. Packing gives those the post's date."""
+    ends = ((row, catalog.terms.end(row.cid)) for row in catalog.posts.in_segments())
+    return {row.cid for row, end in ends if end is not None and end.ends_ms < row.ends_ms}
+
+
 def may_share(options: PutOptions) -> bool:
     """Whether the put can share a segment with any other post."""
     has_own_terms = options.term or options.sealed or options.until_ms_min or options.dedup == "off"

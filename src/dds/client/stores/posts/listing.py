@@ -24,14 +24,14 @@ def noted_list(catalog: Catalog, now_ms: int, *, is_paid: bool) -> HomeList:
 
 
 def with_posts(found: HomeList, catalog: Catalog, now_ms: int) -> HomeList:
-    """Add the posts to a listing. A post has the health and the term of the log's anchor."""
+    """Add the posts to a listing. A post has the health of the log's anchor."""
     if not (posts := catalog.posts.unpacked()):
         return found
     content, privates = noted_anchor(catalog), catalog.care.privates()
     anchor = next((row for row in found.contents if row.content == content), None)
     rows = [
         replace(
-            anchor or _promised_row(post, now_ms),
+            _promised_row(post, now_ms) if anchor is None else _with_dates(anchor, post, now_ms),
             content=post.cid,
             name=post.name,
             kind=(inside := privates.get(post.cid) or post).kind,
@@ -49,6 +49,23 @@ def with_posts(found: HomeList, catalog: Catalog, now_ms: int) -> HomeList:
     ]
     contents = sorted([*found.contents, *rows], key=end_order)
     return replace(found, contents=contents, size_bytes=found.size_bytes + sum(row.size_bytes for row in rows))
+
+
+def _with_dates(anchor: ContentRow, post: PostRow, now_ms: int) -> ContentRow:
+    """Give the anchor's row the post's date. Automatic renewal adds as much to that as to the anchor's."""
+    if anchor.paid_until_ms is None or (paid_ms := post.end_ms(anchor.paid_until_ms, now_ms)) == anchor.paid_until_ms:
+        return anchor
+    kept_ms = anchor.kept_until_ms and anchor.kept_until_ms - anchor.paid_until_ms + paid_ms
+    stored_ms = min(anchor.stored_until_ms or paid_ms, kept_ms or paid_ms)
+    return replace(
+        anchor,
+        paid_until=iso_text(paid_ms),
+        paid_until_ms=paid_ms,
+        kept_until=iso_text(kept_ms) if kept_ms else None,
+        kept_until_ms=kept_ms,
+        stored_until=iso_text(stored_ms),
+        stored_until_ms=stored_ms,
+    )
 
 
 def _promised_row(post: PostRow, now_ms: int) -> ContentRow:

@@ -20,6 +20,7 @@ from dds.client.stores.posts.choice import ANCHOR_NAME, LABEL, ROOM_BYTES
 from dds.ledger.rent import stripe_count
 from dds.primitives.cid import CID
 from dds.primitives.errors import LogBehind, LogFenced, NotFoundError
+from dds.protocol.post_terms import put_again
 from dds.protocol.terms import content_end, paid_until_ms
 from dds.runtime.tasks import cancel_all
 from dds.storage.client_state.post_index import PostRow
@@ -52,6 +53,7 @@ class LoggedPost(NamedTuple):
             entry.class_name,
             entry.k,
             entry.m,
+            entry.term is not None,
         )
 
 
@@ -156,9 +158,10 @@ class PostLog:
         found: dict[bytes, LoggedPost] = {}
         for record in records:
             note = open_note(self.key.signer.seed, record.data)
-            found.pop(note.content, None)
+            earlier = found.pop(note.content, None)
             if note.entry is not None:
-                found[note.content] = LoggedPost(record.position, CID(note.content), note.entry, record.post)
+                entry = note.entry if earlier is None else put_again(earlier.entry, note.entry)
+                found[note.content] = LoggedPost(record.position, CID(note.content), entry, record.post)
         return list(found.values())
 
     async def _with_open_log(self, action: Callable[[Log], Awaitable[T]]) -> T:

@@ -40,6 +40,7 @@ from dds.client.write.stoppable_input import read_ahead
 from dds.client.write.storing import BytesSource, Storing, limited
 from dds.erasure.geometry import class_geometry
 from dds.ledger_client.outage import surviving_outages
+from dds.ledger_client.spending import open_limits
 from dds.placement.content_type import content_type
 from dds.placement.policy import Facts
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, LogFenced, LogFull, NotEnoughNodes, NotFoundError
@@ -54,7 +55,7 @@ from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.daemon_records import Private
 from dds.storage.trees.source import SourceOptions
 from dds.wire.log import LOGGED_CLASS, POST_BYTES_MAX, Record, record_bytes
-from dds.wire.posts import Entry
+from dds.wire.posts import Entry, QuotedTerm
 
 log = logging.getLogger(__name__)
 
@@ -169,11 +170,13 @@ class Posting:
             prices = await self._quoter.prices(desk)
             is_paid = await self._term.is_paid(prices.terms.until_ms)
         ends_ms, size = prices.terms.until_ms, packed_bytes_max(prices.geometry, new.tree.dag_bytes, len(new.tree.positions))
-        if is_paid and not confirm(prices.quote(size)):
+        offer = prices.quote(size) if is_paid else None
+        if offer is not None and not confirm(offer):
             raise InputError("the quote was not accepted: nothing was stored", hint="accept it with --yes")
         if not is_paid and not (may_pay and await self._is_worth_paying(prices, size, confirm)):
             return None
-        entry, notes = _entry(source.name, new, options, ends_ms, private), list[str]()
+        term = QuotedTerm(prices.terms.epochs, (offer or prices.quote(size)).total if open_limits() else None)
+        entry, notes = _entry(source.name, new, options, ends_ms, term, private), list[str]()
         try:
             payment = None if is_paid else await self._pay(prices.terms, notes)
             with suppress(LogFenced):  # other writers are using it
@@ -355,7 +358,7 @@ def _slack_epochs(terms: PutTerms) -> int:
     return 1 + terms.epochs // SLACK_PART
 
 
-def _entry(name: str, new: NewPost, options: PutOptions, ends_ms: int, private: Private | None) -> Entry:
+def _entry(name: str, new: NewPost, options: PutOptions, ends_ms: int, term: QuotedTerm, private: Private | None) -> Entry:
     return Entry(
         name=valid_name(name),
         kind=new.manifest.kind,
@@ -368,4 +371,5 @@ def _entry(name: str, new: NewPost, options: PutOptions, ends_ms: int, private: 
         chunker=options.chunker,
         archive_after_days=options.archive_after_days,
         private=None if private is None else (private.salt, private.kind, private.size_bytes),
+        term=term,
     )

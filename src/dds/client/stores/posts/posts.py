@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -15,10 +16,14 @@ from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace as replace_fields
+
 from dds.client.discovery.network import Network
 from dds.client.objects.dependencies import SITE_PREFIX
+from dds.client.objects.paid import paid_ends
 from dds.client.objects.removal import RemovalPlan
 from dds.client.objects.segment_lock import only_packing
+from dds.client.payment.offers import accept
 from dds.client.replicated.log.holders import count_denials
 from dds.client.replicated.log.logs import Logs
 from dds.client.replicated.log.replay import Logged, Salvage
@@ -32,10 +37,23 @@ from dds.client.write.pack_publishing import MANIFESTS_AT_ONCE as MANIFESTS_AT_O
 from dds.client.write.pack_publishing import PackObject, PackPut
 from dds.client.write.put import KeptSource
 from dds.erasure.geometry import class_geometry
-from dds.ledger_client.spending import counting, separately
+from dds.ledger_client.outage import surviving_outages
+from dds.ledger_client.spending import paid_jointly, separately, spending_limit
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError, InputError, LogFull, LogIncomplete, NotEnoughNodes, NotFoundError, UnavailableError
+from dds.primitives.errors import (
+    DDSError,
+    InputError,
+    LogFull,
+    LogIncomplete,
+    NotEnoughNodes,
+    NotFoundError,
+    OverLimit,
+    UnavailableError,
+)
 from dds.primitives.hashing import tagged_hash
+from dds.primitives.money import AMOUNT_MAX, format_tokens
+from dds.protocol.post_terms import pack_epochs
+from dds.protocol.quote import segments_of, segments_quote
 from dds.runtime.logs import TOLD
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
@@ -51,6 +69,7 @@ NAMES_SHOWN_MAX: Final = 5
 GAP_HINT: Final = "try again when all nodes are online; if it stays missing, give it up with: dds repair posts.log"
 
 RemoveStored = Callable[[Sequence[CID], Callable[[RemovalPlan], bool]], Awaitable[RemovalPlan]]
+TopUp = Callable[[int, int], bool]  # whether to pay these base units beyond the quotes, for a term of these milliseconds
 
 told = logging.getLogger(TOLD)
 
@@ -229,11 +248,13 @@ class Posts:
         without: Collection[CID] = (),
         only_store: bool = False,
         gives_up: Callable[[range, int], bool] = lambda gap, silent: False,
+        top_up: TopUp = lambda amount, term_ms: False,
     ) -> int:
         """Move all posts into a segment, and empty the log. Returns the cost in base units. With `only_store`, a failure to
         empty the log is only reported. Emptying stops at a gap, unless `gives_up(gap, unreachable_holders)` is true.
 
         Raises:
+            OverLimit: the posts' quotes no longer pay for their dates, and `top_up` declined. They stay in the log.
             NotFoundError: the anchor has expired. As `Logs.open`, `put` and `CatalogSync.sync`.
         """
         async with only_packing(self._catalog, LOCK_WAIT_S):
@@ -253,9 +274,7 @@ class Posts:
             posts = [each for each in self.log.posts_in(records) if each.content not in without]
             if records:
                 await asyncio.to_thread(self._record, found.start, records[-1].position + 1, posts, is_synced, (), found.gaps)
-            waiting = await asyncio.to_thread(lambda: [each for each in posts if not self._is_packed(each)])
-            with separately():  # each post's quote included its rent
-                spent, refused = await self._store_all(waiting, begun_end)
+            spent, refused = await self._store_all(posts, begun_end, top_up)
             kept = await self._drop_denylisted(refused, must_empty=bool(without))
             if gaps and without:
                 raise LogIncomplete(_missing(gaps, known), hint=GAP_HINT)
@@ -289,12 +308,25 @@ class Posts:
                 told.warning("%s (%s) is lost: no holder of the log has it; put it again", row.name, cid_text(row.cid))
         self._record(start, start, [each for each in posts if each.position >= start], is_synced, known, gaps)
 
-    def _is_packed(self, post: LoggedPost) -> bool:
-        """Whether the post was packed, or put again since, for at least the term that it was promised."""
-        note, end = self._catalog.content(post.content), self._catalog.terms.end(post.content)
-        if note is None or note.name.startswith(SITE_PREFIX):  # a site's retention must not remove a post
-            return False
-        return note.put_ms >= post.entry.put_ms and (end is None or end.ends_ms >= post.entry.ends_ms)
+    async def _still_to_store(self, posts: Sequence[LoggedPost]) -> list[LoggedPost]:
+        """Return the posts that the ledger does not keep until their dates yet, each with its date as of now."""
+        catalog, anchor_ms, now_ms = self._catalog, await self.term.ends_ms(), self._network.now_ms()
+        paid = await paid_ends(self._network, catalog, [each.content for each in posts])
+        unreadable = await asyncio.to_thread(lambda: catalog.care.partials() | catalog.care.unfindable())
+        waiting = []
+        for post in posts:
+            ends_ms = max(post.entry.ends_ms, post.row.end_ms(anchor_ms, now_ms))
+            if paid.get(post.content, 0) >= ends_ms and post.content not in unreadable:
+                await asyncio.to_thread(self._list_as_post, post)
+            else:
+                waiting.append(post._replace(entry=replace_fields(post.entry, ends_ms=ends_ms)))
+        return waiting
+
+    def _list_as_post(self, post: LoggedPost) -> None:
+        """Record a post whose bytes are stored already; a new copy might end earlier. A site's retention must not remove it."""
+        catalog, note = self._catalog, self._catalog.content(post.content)
+        if note is not None and (note.put_ms < post.entry.put_ms or note.name.startswith(SITE_PREFIX)):
+            catalog.add_content(replace(note, name=post.entry.name, put_ms=self._network.now_ms()), catalog.tier(note.cid))
 
     async def _drop_denylisted(self, refused: Sequence[LoggedPost], *, must_empty: bool) -> list[int]:
         """Forget the posts that m + 1 holders of the log have on their denylists. Fewer may be lying, or holders that would
@@ -320,47 +352,78 @@ class Posts:
             kept.append(post.position)
         return kept
 
-    async def _store_all(self, waiting: Sequence[LoggedPost], begun_end: int) -> tuple[int, list[LoggedPost]]:
+    async def _store_all(self, posts: Sequence[LoggedPost], begun_end: int, top_up: TopUp) -> tuple[int, list[LoggedPost]]:
         """Store the posts, and return the cost and those that nodes withhold or refuse. An interrupted packing of the posts
         before `begun_end` may have registered its segment; storing them apart from the later ones reuses it.
         """
-        spent, refused = await self._store([each for each in waiting if each.position < begun_end])
+        waiting = await self._still_to_store(posts) if posts else []
+        spent, refused = await self._store([each for each in waiting if each.position < begun_end], top_up)
         if not (later := [each for each in waiting if each.position >= begun_end]):
             return spent, refused
         with suppress(DDSError):  # the note only saves rent after a kill
             await self.log.note_packing(later[-1].position + 1)
-        spent_later, refused_later = await self._store(later)
+        spent_later, refused_later = await self._store(later, top_up)
         return spent + spent_later, [*refused, *refused_later]
 
-    async def _store(self, waiting: Sequence[LoggedPost]) -> tuple[int, list[LoggedPost]]:
-        """Store the posts in one segment. Returns as `_store_all`."""
-        posts, refused = [each for each in waiting if each.post], [each for each in waiting if not each.post]
-        if not posts:
-            return 0, refused
-        anchor = await asyncio.to_thread(self._catalog.terms.end, await self.anchor())  # listings show the posts with its term
-        until_ms = max(0 if anchor is None else anchor.ends_ms, *(each.entry.ends_ms for each in posts))
-        blocks = [PostBlocks(each.post, each.entry.tree) for each in posts if each.post]
-        size, options = sum(each.packed_bytes for each in blocks), PutOptions(dedup=HOME, until_ms_min=until_ms)
-        spent, refused_now = await self._storing.with_default_class(size, options, partial(self._store_pack, posts, blocks))
-        return spent, [*refused, *refused_now]
+    async def _store(self, waiting: Sequence[LoggedPost], top_up: TopUp) -> tuple[int, list[LoggedPost]]:
+        """Store one segment for each term, so that no post pays for another's. Returns as `_store_all`."""
+        spent, refused = 0, [each for each in waiting if not each.post]
+        packs = defaultdict[int | None, list[LoggedPost]](list)
+        for each in waiting:
+            if each.post:
+                packs[None if each.entry.term is None else each.entry.term.epochs].append(each)
+        for posts in packs.values():
+            blocks = [PostBlocks(each.post, each.entry.tree) for each in posts if each.post]
+            size, until_ms = sum(each.packed_bytes for each in blocks), max(each.entry.ends_ms for each in posts)
+            store = partial(self._store_within_quotes, posts, blocks, top_up)
+            cost, left = await self._storing.with_default_class(size, PutOptions(dedup=HOME, until_ms_min=until_ms), store)
+            spent, refused = spent + cost, [*refused, *left]
+        for note in await self._storing.fund_renewals() if packs else []:
+            told.warning("%s", note)
+        return spent, refused
+
+    async def _store_within_quotes(
+        self, posts: Sequence[LoggedPost], blocks: Sequence[PostBlocks], top_up: TopUp, options: PutOptions
+    ) -> tuple[int, list[LoggedPost]]:
+        """The posts' quotes limit the pack. The caller's limits are charged only for what `top_up` adds."""
+        quoted, covered, extra = [each.entry.term for each in posts if each.entry.term], AMOUNT_MAX, 0
+        options = replace(options, term=str(quoted[0].epochs) if quoted else "")
+        is_limited = any(each.cost_max is not None for each in quoted)
+        if is_limited and (payment := self._storing.payment(options, accept)) is not None:
+            payment.segments = []  # only the terms are needed
+            with surviving_outages():
+                await payment.offer(0)
+            terms, sizes = payment.terms, [each.packed_bytes for each in blocks]
+
+            def cost(epochs: int, size: int = sum(sizes)) -> int:
+                return segments_quote(terms.params, list(segments_of(payment.geometry, size)), 0, terms.price_now, epochs).total
+
+            covered = sum(each.cost_max or cost(each.epochs, size) for each, size in zip(quoted, sizes, strict=True))
+            needed = terms.params.epoch_of(options.until_ms_min - 1) + 1 - terms.epoch
+            epochs = pack_epochs(needed, quoted[0].epochs, cost, covered)
+            options, extra = replace(options, term=str(epochs)), max(0, cost(epochs) - covered)
+            if extra and not top_up(extra, epochs * terms.params.epoch_ms):
+                problem = f"packing the log of small objects now costs {format_tokens(extra)} more than their quotes"
+                hint = f"they stay in the log; wait, or accept the difference with: dds renew {cid_text(posts[0].content)}"
+                raise OverLimit(problem, hint=hint, needed=covered + extra, limit=covered)
+        with paid_jointly(extra) as share, separately(), spending_limit(covered + extra) as limit:
+            refused = await self._store_pack(posts, blocks, options)
+            share.update(rent=max(0, limit.reported.total() - covered))
+        return limit.reported.total(), refused
 
     async def _store_pack(
         self, posts: Sequence[LoggedPost], blocks: Sequence[PostBlocks], options: PutOptions
-    ) -> tuple[int, list[LoggedPost]]:
+    ) -> list[LoggedPost]:
         geometry = bytes(class_geometry(options.class_name, options.k, options.m))
         key = tagged_hash(b"dds/post-pack/v1", self._network.key.public, geometry, *(each.content for each in posts))
         objects = [_pack_object(*each, options, key) for each in zip(posts, blocks, strict=True)]
-        with counting() as spent:
-            pack = PackPut(self._storing.new_put, options)
-            outcomes = await pack.run(key, objects) if len(posts) > 1 else [await self._put_alone(*objects[0])]
-            refused = [
-                post
-                for post, single, outcome in zip(posts, objects, outcomes, strict=True)
-                if isinstance(outcome, DDSError) and not await self._put_denylisted(post.content, single, outcome)
-            ]
-        for note in await self._storing.fund_renewals():
-            told.warning("%s", note)
-        return spent.total(), refused
+        pack = PackPut(self._storing.new_put, options)
+        outcomes = await pack.run(key, objects) if len(posts) > 1 else [await self._put_alone(*objects[0])]
+        return [
+            post
+            for post, single, outcome in zip(posts, objects, outcomes, strict=True)
+            if isinstance(outcome, DDSError) and not await self._put_denylisted(post.content, single, outcome)
+        ]
 
     async def _put_alone(self, source: KeptSource, options: PutOptions) -> PutResult | DDSError:
         """Give a post its own segment, where spares replace the nodes that refuse it."""

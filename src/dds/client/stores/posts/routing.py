@@ -13,7 +13,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
-from dds.client.stores.posts.choice import ABANDONED, may_share, noted_anchor, wants_anchor
+from dds.client.stores.posts.choice import ABANDONED, cut_short, may_share, noted_anchor, wants_anchor
 from dds.client.write.anchor_source import has_rooms
 from dds.ledger_client.outage import surviving_outages
 from dds.primitives.errors import DDSError, NotFoundError
@@ -23,9 +23,9 @@ from dds.wire.log import LOGGED_CLASS
 if TYPE_CHECKING:
     from dds.client.discovery.network import Network
     from dds.client.maintenance.repair.results import RepairResult
-    from dds.client.objects.renewal import Renewed
-    from dds.client.results import ContentStat, PutOptions
-    from dds.client.stores.posts.posts import Posts
+    from dds.client.objects.renewal import RenewalOffer, RenewalResult, Renewed
+    from dds.client.results import ContentStat, PutOptions, PutResult
+    from dds.client.stores.posts.posts import Posts, TopUp
     from dds.primitives.cid import CID
     from dds.storage.client_state.catalog import Catalog
     from dds.storage.homes.home import Home
@@ -89,13 +89,13 @@ class PostRouting:
         return replace(result, contents=rows)
 
     async def with_term(self, found: ContentStat) -> ContentStat:
-        """Give a post of this home the term of the log's anchor."""
+        """Give a post of this home its date."""
         from dds.client.objects.term import paid_until
 
-        if found.class_name == LOGGED_CLASS and await self.logged([found.content]):
+        if found.class_name == LOGGED_CLASS and (post := await asyncio.to_thread(self._catalog.posts.get, found.content)):
             with suppress(DDSError):  # then it has the term that its put promised
                 if (ends_ms := await self._posts().term.ends_ms()) > self._network.now_ms():
-                    return paid_until(found, ends_ms)
+                    return paid_until(found, post.end_ms(ends_ms, self._network.now_ms()))
         return found
 
     async def refresh(self) -> list[str]:
@@ -114,10 +114,45 @@ class PostRouting:
         """See `Posts.forget_abandoned`."""
         return await self._posts().forget_abandoned() if await self.logged() else []
 
-    async def pack(self, contents: Sequence[CID] | None = None) -> None:
+    async def pack(self, contents: Sequence[CID] | None = None, top_up: TopUp = lambda amount, term_ms: False) -> None:
         """See `ClientSession.pack`."""
-        if await self.logged(contents):
-            await self._posts().pack(only_store=True)
+        due = await self.logged() | await asyncio.to_thread(cut_short, self._catalog)
+        if due if contents is None else due.intersection(contents):
+            await self._posts().pack(only_store=True, top_up=top_up)
+
+    async def keep_date(self, result: PutResult) -> PutResult:
+        """After a put in segments: if the same bytes are a post with a later date, pay for them until then."""
+        try:
+            if result.content in await asyncio.to_thread(cut_short, self._catalog):
+                await self._posts().pack(only_store=True)
+        except DDSError as error:
+            note = f"it was put before for a longer term, which 'dds compact' restores: {error.message}"
+            return replace(result, notes=[*result.notes, note])
+        return result
+
+    async def to_renew(self, contents: Sequence[CID]) -> list[CID]:
+        """Add the posts in the log if its anchor is among `contents`: packing would leave the anchor's new term behind."""
+        if await asyncio.to_thread(noted_anchor, self._catalog) not in contents:
+            return [*contents]
+        await self.refresh()
+        return list(dict.fromkeys([*contents, *sorted(await self.logged())]))
+
+    async def after_revival(
+        self, result: RenewalResult, renew: Callable[[Sequence[CID], str], Awaitable[RenewalResult]]
+    ) -> RenewalResult:
+        """Posts come back with their anchor, and are reported with its date. Pack them, and `renew` them up to that."""
+        logged = await self.logged()
+        if not (revived := {row.content: row for row in result.contents if row.content in logged and row.after_ms}):
+            return result
+        await self.pack()
+        ends = await asyncio.to_thread(self._catalog.terms.ends, list(revived))
+        missing_ms = {cid: gap for cid, end in ends.items() if (gap := (revived[cid].after_ms or 0) - end.ends_ms) > 0}
+        if not missing_ms:
+            return result
+        more = await renew(list(missing_ms), f"{-(-max(missing_ms.values()) // 1000)}s")
+        rows = {row.content: row for row in [*result.contents, *more.contents]}
+        rent, fee, reserve = result.rent + more.rent, result.fee + more.fee, result.reserve + more.reserve
+        return replace(result, contents=list(rows.values()), rent=rent, fee=fee, reserve=reserve)
 
     async def pack_to_compact(self) -> int:
         """Pack the log, and return the number of objects packed."""
@@ -126,18 +161,28 @@ class PostRouting:
             await self.pack()
         return await asyncio.to_thread(lambda: sum(self._catalog.content(each) is not None for each in logged))
 
-    async def pack_to_renew(self, contents: Sequence[CID], refresh_catalog: Callable[[], Awaitable[object]]) -> list[Renewed]:
+    async def pack_to_renew(
+        self,
+        contents: Sequence[CID],
+        refresh_catalog: Callable[[], Awaitable[object]],
+        confirm: Callable[[RenewalOffer], bool] = lambda offer: False,
+    ) -> list[Renewed]:
         """Pack the posts among `contents`, and return failure rows for those that stay in the log or have vanished from it, so
-        that the others can still be renewed. Raises if packing fails and there are no others.
+        that the others can still be renewed. Raises if packing fails and there are no others. `confirm` is asked if
+        packing costs more than the posts' quotes.
         """
-        from dds.client.objects.renewal import Renewed
+        from dds.client.objects.renewal import RenewalOffer, Renewed
+
+        def top_up(amount: int, term_ms: int) -> bool:
+            posts = [Renewed(row.cid, row.name, row.ends_ms, row.ends_ms) for row in rows]
+            return confirm(RenewalOffer(posts, term_ms, rent=amount, fee=0, reserve=0, deposit=amount, balance=amount))
 
         wanted = set(contents)
         rows = [row for row in await asyncio.to_thread(self._catalog.posts.unpacked) if row.cid in wanted]
         await refresh_catalog()
         problem, hint, failure = ABANDONED, None, None
         try:
-            await self.pack(contents)
+            await self.pack(contents, top_up)
         except DDSError as error:
             problem, hint, failure = error.message, error.hint, error
         rows = await asyncio.to_thread(lambda: [row for row in rows if self._catalog.content(row.cid) is None])
