@@ -1,13 +1,56 @@
-"""pyproject.toml describes the package. This file only explains why it cannot be installed on a free-threaded Python."""
+"""The dependencies, some of which depend on the C library: no marker can say that. pyproject.toml describes the rest."""
 
+import platform
+import re
 import sys
 import sysconfig
 
-from setuptools import setup
+# `make lowest` tests the lower bounds. A cap means that DDS relies on more than the public interface.
+DEPENDENCIES = [
+    "aiohttp>=3.14",
+    "anycrc>=2.1",
+    "btclib-secp256k1>=0.8.0.13",
+    "cryptography>=42",
+    "dnspython>=2.6.1",
+    "fsspec>=2024.12",
+    "gmpy2>=2.2",
+    "httptools>=0.7.1",
+    "isal>=1.7",
+    "libipld>=3.0",
+    "mmh3>=5",
+    "msgspec>=0.19",
+    "nats-py>=2.15,<2.17",  # its private transport is closed
+    "numpy>=1.26",
+    "opendht>=4.4,<4.5; sys_platform == 'linux'",  # the layout of its C++ objects
+    "protobuf>=7.35.1",
+    "psutil>=6",
+    "pyeclib>=1.8; sys_platform == 'linux'",
+    "PyNaCl>=1.5",
+    "pyrage>=1.2.1",
+    "rich>=13.8",
+    "tomlkit>=0.13",
+    "typer>=0.29",
+    "uvloop>=0.21; sys_platform != 'win32'",
+    "zeroconf>=0.140.1",
+    "zstandard>=0.23",
+    "fastcdc>=1.7,<1.8",  # its boundaries decide ContentIDs
+]
+# The glibc that their Linux wheels need. Elsewhere they are left out, and the commands that need one say how to build it.
+GLIBC_MIN = {"opendht": (2, 34), "pyrage": (2, 17)}
 
-if sysconfig.get_config_var("Py_GIL_DISABLED"):
-    sys.exit(
-        "DDS does not run on a free-threaded Python: OpenDHT, uvloop and other libraries have no wheels for it. "
-        "Use the ordinary build; with conda, install python-gil."
-    )
-setup()
+
+def dependencies(system: str, libc: str = "", version: str = "") -> list[str]:
+    """What to install, given `sys.platform` and `platform.libc_ver()`."""
+    glibc = tuple(map(int, re.findall(r"\d+", version))) if libc == "glibc" else ()
+    return [line for line in DEPENDENCIES if system != "linux" or glibc >= GLIBC_MIN.get(line.partition(">")[0], ())]
+
+
+if __name__ == "__main__":
+    from setuptools import setup
+
+    if sysconfig.get_config_var("Py_GIL_DISABLED"):
+        sys.exit(
+            "DDS does not run on a free-threaded Python: OpenDHT, uvloop and other libraries have no wheels for it. "
+            "Use the ordinary build; with conda, install python-gil."
+        )
+    setup(install_requires=dependencies(sys.platform, *platform.libc_ver()))

@@ -26,5 +26,5 @@ if __name__ == "__main__":
         machine.variables["PATH"] = f"{Path(sys.argv[1]).absolute()}:{machine.variables['PATH']}"
         Page(REPOSITORY / "README.md").follow(machine)
         assert Path(scratch, "copy", "index.html").read_text() == "Hello\n"
-        assert "python 3.11" not in machine.type(DAEMON)
+        assert "python 3.14" in machine.type(DAEMON)
     print("the README's example works on conda-forge's Python")

@@ -2,7 +2,6 @@
 
 import ast
 import re
-import tomllib
 from pathlib import Path
 
 import pytest
@@ -12,6 +11,7 @@ from dds import platforms
 from dds.apps.cli import main
 from dds.apps.cli.admin import version
 from dds.apps.cli.common import linux_only
+from setup import DEPENDENCIES, dependencies
 
 SOURCE = Path(platforms.__file__).parents[1]
 LINUX_ONLY = (  # paths that start so
@@ -77,14 +77,26 @@ def test_both_implementations_have_the_same_names() -> None:
 
 
 def test_linux_installs_every_library_and_other_systems_omit_three() -> None:
-    declared = list(
-        map(Requirement, tomllib.loads((SOURCE.parents[1] / "pyproject.toml").read_text())["project"]["dependencies"])
-    )
+    declared = list(map(Requirement, DEPENDENCIES))
     omitted = {
         system: tuple(each.name for each in declared if each.marker and not each.marker.evaluate({"sys_platform": system}))
         for system in ("darwin", "linux", "win32")
     }
     assert omitted == version.OMITTED_ON and omitted["linux"] == ()
+
+
+@pytest.mark.parametrize(
+    ("system", "left_out"),
+    [
+        (("linux", "glibc", "2.34"), []),
+        (("linux", "glibc", "2.31"), ["opendht"]),
+        (("linux", "musl", "1.2.5"), ["opendht", "pyrage"]),
+        (("linux", "", ""), ["opendht", "pyrage"]),  # musl, before Python 3.14
+        (("darwin", "", ""), []),
+    ],
+)
+def test_a_library_without_a_wheel_for_the_c_library_is_left_out(system: tuple[str, ...], left_out: list[str]) -> None:
+    assert [Requirement(line).name for line in DEPENDENCIES if line not in dependencies(*system)] == left_out
 
 
 def test_every_rule_about_linux_applies_to_a_command() -> None:

@@ -1,4 +1,4 @@
-"""The locks in requirements/ agree with what pyproject.toml declares."""
+"""The locks in requirements/ agree with what setup.py and pyproject.toml declare."""
 
 import re
 import tomllib
@@ -8,15 +8,17 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.version import Version
 
+from setup import DEPENDENCIES
+
 ROOT = Path(__file__).parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-DECLARED = [Requirement(line) for line in PROJECT["dependencies"]]
+DECLARED = [Requirement(line) for line in DEPENDENCIES]
 OPTIONAL = [Requirement(line) for lines in PROJECT["optional-dependencies"].values() for line in lines]
 
 
 def locked(name: str) -> dict[str, Version]:
     text = (ROOT / "requirements" / f"{name}.txt").read_text()
-    found = re.findall(r"(?m)^(\S+)==(\S+) \\\n +--hash=", text)
+    found = re.findall(r"(?m)^(\S+)==(\S+)(?: ; .*)? \\\n +--hash=", text)
     assert "://" not in text and text.count("==") == len(found)
     return {package: Version(version) for package, version in found}
 

@@ -126,6 +126,9 @@ class Devnet:
             ConfigError: the home belongs to another network, or the ledger needs a program that is not installed.
             UnavailableError: a node or the ledger did not start; then none is left running, and a new layout is removed again.
         """
+        from dds.transport.dht import require_opendht
+
+        require_opendht()
         with self._locked():
             fresh = not self.exists
             if fresh:

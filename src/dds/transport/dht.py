@@ -224,8 +224,7 @@ class DHTNode:
             ConfigError: the address cannot be bound, or OpenDHT is not installed.
         """
         assert not self.running
-        if not is_installed():
-            raise ConfigError("OpenDHT is not installed", hint="reinstall dds with its dependencies")
+        require_opendht()
         is_v6 = _try_bind(host, port)
         dht = _opendht()
         config = dht.DhtConfig()
@@ -375,8 +374,17 @@ class DHTNode:
 
 @cache
 def is_installed() -> bool:
-    """OpenDHT is installed only on Linux. A client works without it, as it does without UDP."""
+    """OpenDHT is installed only on Linux with a recent glibc. A client works without it, as it does without UDP."""
     return find_spec("opendht") is not None
+
+
+def require_opendht() -> None:
+    """Raises ConfigError where the installation left it out."""
+    if not is_installed():
+        raise ConfigError(
+            "OpenDHT is not installed; nodes and the daemon need it, while storing and reading do not",
+            hint="run: pip install 'opendht>=4.4,<4.5'. With musl or a glibc before 2.34, that builds it from source",
+        )
 
 
 def _opendht() -> ModuleType:

@@ -1,6 +1,6 @@
 """Blossom's authorization tokens, which are signed Nostr events, and the spellings of a Nostr key.
 
-The only module that uses coincurve. Source: Blossom's BUD-11; Nostr's NIP-01 and NIP-19; BIP-173 and BIP-340.
+The only module that uses libsecp256k1. Source: Blossom's BUD-11; Nostr's NIP-01 and NIP-19; BIP-173 and BIP-340.
 """
 
 from __future__ import annotations
@@ -97,11 +97,11 @@ def _event_of(header: str) -> _Event:
 
 
 def _is_signed(event: _Event) -> bool:
-    from coincurve import PublicKeyXOnly  # loaded only where users upload
+    from btclib_secp256k1 import ssa  # loaded only where users upload
 
     signed = [0, event.pubkey, event.created_at, event.kind, event.tags, event.content]
     try:
         digest = sha256(json.dumps(signed, separators=(",", ":"), ensure_ascii=False).encode())
-        return bool(PublicKeyXOnly(bytes.fromhex(event.pubkey)).verify(bytes.fromhex(event.sig), digest))
+        return ssa.verify(digest, bytes.fromhex(event.pubkey), bytes.fromhex(event.sig))
     except ValueError:  # not a point of the curve
         return False

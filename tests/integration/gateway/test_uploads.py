@@ -15,7 +15,6 @@ from typing import Any
 
 import aiohttp
 import pytest
-from python_blossom import BlossomClient
 
 from dds.apps.cli.content.listing import describe
 from dds.apps.cli.main import run
@@ -188,7 +187,8 @@ async def test_blobs_and_their_owners_outlive_the_gateway_that_took_them(tmp_pat
 
 
 def use_python_blossom(url: str) -> None:
-    with BlossomClient(Person("python").secret.hex(), [url], timeout=HANG_S) as client:
+    blossom = pytest.importorskip("python_blossom", reason="it does not install on Python 3.14")
+    with blossom.BlossomClient(Person("python").secret.hex(), [url], timeout=HANG_S) as client:
         told = client.upload_blob(url, b"from Python", mime_type="text/plain")
         assert client.list_blobs(url) == [told] and told["url"] == f"{url}/{digest(b'from Python')}.txt"
         assert client.get_blob(url, told["sha256"]).content == b"from Python"

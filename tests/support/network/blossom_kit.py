@@ -8,7 +8,7 @@ import time
 from hashlib import sha256
 from typing import Any
 
-from coincurve import PrivateKey
+from btclib_secp256k1 import ssa, xonly
 
 from dds.primitives.ipns_names import ed25519_key, key_text
 from dds.primitives.keys import SigningKey
@@ -20,15 +20,15 @@ YEAR_MS = 365 * 24 * 3_600_000
 class Person:
     def __init__(self, seed: str) -> None:
         self.secret = sha256(seed.encode()).digest()
-        self._nostr, self._signer = PrivateKey(self.secret), SigningKey(self.secret)
-        self.key, self.name = self._nostr.public_key_xonly.format().hex(), key_text(ed25519_key(self._signer.public))
+        self._signer = SigningKey(self.secret)
+        self.key, self.name = xonly.from_prvkey(self.secret)[0].hex(), key_text(ed25519_key(self._signer.public))
 
     def event(self, verb: str, *blobs: str, more: tuple[list[str], ...] = (), **fields: Any) -> dict[str, Any]:
         now_s = int(time.time())
         tags = [["t", verb], ["expiration", str(now_s + 3600)], *(["x", each] for each in blobs), *more]
         event = {"pubkey": self.key, "created_at": now_s, "kind": 24242, "tags": tags, "content": "größer?>>~~"} | fields
         digest = sha256(json.dumps([0, *event.values()], separators=(",", ":"), ensure_ascii=False).encode()).digest()
-        return event | {"id": digest.hex(), "sig": self._nostr.sign_schnorr(digest).hex()}
+        return event | {"id": digest.hex(), "sig": ssa.sign(digest, self.secret).hex()}
 
     def token(self, verb: str, *blobs: str, **fields: Any) -> dict[str, str]:
         return {"Authorization": header_of(self.event(verb, *blobs, **fields))}

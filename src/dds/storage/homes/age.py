@@ -5,11 +5,10 @@
 
 from __future__ import annotations
 
+from types import ModuleType
 from typing import Final
 
-import pyrage
-
-from dds.primitives.errors import FormatError, InputError
+from dds.primitives.errors import ConfigError, FormatError, InputError
 
 FILE_BYTES_MAX: Final = 1 << 20
 _INTRO: Final = b"age-encryption.org/v1\n-> scrypt "
@@ -18,7 +17,7 @@ _INTRO: Final = b"age-encryption.org/v1\n-> scrypt "
 def encrypt(content: bytes, passphrase: str) -> bytes:
     """Return the encrypted file. Takes about a second, to slow down guessing."""
     assert len(content) < FILE_BYTES_MAX, "for small secrets"
-    sealed: bytes = pyrage.passphrase.encrypt(content, passphrase)
+    sealed: bytes = _pyrage().passphrase.encrypt(content, passphrase)
     return sealed
 
 
@@ -30,6 +29,7 @@ def decrypt(raw: bytes, passphrase: str) -> bytes:
     """
     if not raw.startswith(_INTRO) or len(raw) > 2 * FILE_BYTES_MAX:
         raise FormatError("not a passphrase-encrypted age file")
+    pyrage = _pyrage()
     try:
         opened: bytes = pyrage.passphrase.decrypt(raw, passphrase)
     except pyrage.DecryptError as error:
@@ -37,3 +37,16 @@ def decrypt(raw: bytes, passphrase: str) -> bytes:
             f"cannot decrypt the file: {error}", hint="check the passphrase, and that the file is complete"
         ) from None
     return opened
+
+
+def _pyrage() -> ModuleType:
+    """Raises ConfigError where the installation left it out."""
+    try:
+        import pyrage
+    except ImportError:
+        raise ConfigError(
+            "key backups need pyrage, which is not installed",
+            hint="run: pip install pyrage. With musl, as on Alpine, that needs Rust and a C compiler",
+        ) from None
+    module: ModuleType = pyrage
+    return module

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from dds import __version__
-from dds.apps.cli.admin.version import LIBRARIES, OMITTED
+from dds.apps.cli.admin.version import LIBRARIES, is_required
 from dds.apps.cli.common import exits
 from dds.apps.cli.common.checks import Check, Grade, exit_code_of
 from dds.apps.cli.common.session import Session, command, printable, run_async
@@ -113,7 +113,7 @@ def check_python() -> Check:
 def check_libraries() -> Check:
     from importlib import metadata
 
-    missing, wanted = [], [name for name in LIBRARIES if name not in OMITTED]
+    missing, wanted = [], [name for name in LIBRARIES if is_required(name)]
     for name in wanted:
         try:
             metadata.version(name)

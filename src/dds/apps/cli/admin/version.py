@@ -14,7 +14,7 @@ from dds.primitives.lanes import KERNEL
 
 LIBRARIES: Final = ("aiohttp", "httptools", "uvloop", "opendht", "pyeclib", "zstandard", "PyNaCl", "msgspec")
 OMITTED_ON: Final = {"darwin": ("opendht", "pyeclib"), "linux": (), "win32": ("opendht", "pyeclib", "uvloop")}
-OMITTED: Final = OMITTED_ON.get(sys.platform, OMITTED_ON["darwin"])  # by the markers in pyproject.toml
+OMITTED: Final = OMITTED_ON.get(sys.platform, OMITTED_ON["darwin"])  # by the markers in setup.py
 
 
 def register(app: typer.Typer) -> None:
@@ -46,10 +46,23 @@ def version(session: Session) -> None:
     session.result(data | extra, "\n".join(lines))
 
 
+def is_required(library: str) -> bool:
+    """Whether this installation should have it. setup.py leaves out some that have no wheel for the system."""
+    from importlib import metadata
+
+    from dds.transport.extras import DISTRIBUTION
+
+    try:
+        declared = metadata.requires(DISTRIBUTION) or []
+    except metadata.PackageNotFoundError:
+        declared = [library]
+    return library not in OMITTED and any(line.lower().startswith(library.lower()) for line in declared)
+
+
 def _installed(name: str) -> str:
     from importlib import metadata
 
     try:
         return metadata.version(name)
     except metadata.PackageNotFoundError:
-        return "not used on this system" if name in OMITTED else "missing"
+        return "missing" if is_required(name) else "not used on this system"
