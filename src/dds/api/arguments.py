@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import warnings
 from collections.abc import Iterable, Sequence
 from numbers import Integral
@@ -51,7 +52,7 @@ def put_options(options: Options) -> PutOptions:
         if value is not None and not isinstance(value, kind):
             raise InputError(f"{name} must be {what}, not {value!r:.40}")
     exclude = options.get("exclude") or ()
-    given: dict[str, Any] = {**options, "exclude": (exclude,) if isinstance(exclude, str) else tuple(exclude)}
+    given: dict[str, Any] = {**options, "exclude": (exclude,) if isinstance(exclude, str) else tuple(map(os.fsdecode, exclude))}
     given["term"] = checked_term(options.get("term", ""))
     if (other := options.get("key_of")) is not None:
         given["key_of"] = content_id(other)

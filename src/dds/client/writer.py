@@ -198,11 +198,13 @@ class ContentWriter(Reader):
             NotEnoughNodes: too few nodes accepted their fragments. Running it again resumes.
         """
         from dds.client.stores.posts.choice import groupable_bytes
+        from dds.client.write.class_choice import check_exclusions
         from dds.client.write.slow_paths import warn_if_chunking_is_slow
         from dds.content.chunking import FASTCDC
         from dds.wire.log import LOGGED_CLASS
 
         options = options or PutOptions()
+        await check_exclusions(source, options)
         if options.chunker == FASTCDC:
             warn_if_chunking_is_slow()
         salt = b"" if options.key_of is None else await self._own_salt(options.key_of)
@@ -281,7 +283,10 @@ class ContentWriter(Reader):
             InputError, SourceChangedError: the source or the options are invalid.
             ConfigError: the home's class policy file is invalid.
         """
+        from dds.client.write.class_choice import check_exclusions
+
         options = options or PutOptions()
+        await check_exclusions(source, options)
         may_post, may_pay = await self._log.may_post(options)
         if may_post:
             return await self.posting.explain(source, options, may_pay=may_pay)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import gzip
 import random
 
+import pytest
+
 import dds
 from dds.apps.cli.main import run
 from dds.content.car import car_header, car_section
@@ -45,6 +47,18 @@ def test_the_command_exports_what_it_imported_and_takes_names_literally(world, t
         assert (code, (tmp_path / "out").read_text(), "does not exist" in said) == (0, f"in {name}!", path != name)
     assert command("get", f"{content}/o.csv#2", "-o", tmp_path / "none")[0] == 2
     assert command("audit", content)[0] == 0
+
+
+def test_a_pattern_that_misses_is_reported_before_the_upload(world, tmp_path, caplog):
+    (tmp_path / "private").mkdir()
+    (tmp_path / "private" / "pay").write_text("secret")
+    (tmp_path / "page").write_text("public")
+    before, told = len(world.owner.list()), []
+    with pytest.raises(dds.InputError, match="letter case"):
+        world.put(tmp_path, exclude="Private")
+    assert len(world.owner.list()) == before
+    content = world.put(tmp_path, exclude=[tmp_path / "private", "drafts"], progress=lambda _: told.append(caplog.text))
+    assert "drafts matches nothing" in told[0] and [entry.name for entry in world.owner.ls(content)] == ["page"]
 
 
 def test_a_program_moves_content_to_another_class(world):

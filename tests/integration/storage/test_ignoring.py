@@ -12,7 +12,9 @@ from dds.apps.cli.common import exits
 from dds.apps.cli.main import run
 from dds.primitives.errors import InputError
 from dds.storage.trees.ignoring import IGNORE_FILE, Ignoring
-from dds.storage.trees.source import SourceOptions, build_dag
+from dds.storage.trees.source import SourceOptions, build_dag, compute_cid
+from dds.storage.trees.source_facts import check_patterns
+from dds.storage.trees.typed_patterns import as_meant
 
 FILES = (
     *("a", "a.txt", "b.log", "#x", "!y", "x y", "keep", "[a]"),
@@ -131,3 +133,55 @@ def test_patterns_in_the_code_page_of_windows_leave_out_what_they_name(tmp_path:
     (tmp_path / "löhne").touch()
     (tmp_path / ".ddsignore").write_bytes("löhne\r\n".encode("cp1252"))
     assert build_dag(tmp_path, SourceOptions(), lambda block, position: None).files == 0
+
+
+@pytest.mark.parametrize(
+    ("typed", "meant"),
+    [
+        *((each, "/build") for each in ("./build", ".\\build", ".\\build\\", '.\\build"', "'.\\build\\'")),
+        *((each, "/build") for each in ("{name}/build", ".\\{name}\\build", "../{name}/build/", "{root}/build", "~/build")),
+        *((each, "*.txt") for each in ("'*.txt'", '"*.txt"', "“*.txt”", " *.txt")),
+        *((each, "deep/a.txt") for each in ("deep\\a.txt", "deep\\*.txt", "deep\\\\a.txt", "deep//a.txt", "deep/./a.txt")),
+        ("\\deep\\b", "/deep/b"),
+        ("./[a]", "/a\n/\\[a]"),
+        *((each, each) for each in ("\\[a\\]", "x\\ y", "\\!y", "build/", "**/a")),
+    ],
+)
+def test_a_pattern_typed_as_a_path_leaves_out_that_path(
+    tree: Path, typed: str, meant: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("HOME", str(tree))
+    options = SourceOptions(exclude=(typed.format(name=tree.name, root=tree),))
+    found, whole = compute_cid(tree, options), compute_cid(tree)
+    assert check_patterns(tree, options, is_public=True) == []
+    assert compute_cid(tree, SourceOptions(exclude=as_meant(options.exclude, tree))) == found, "as the daemon gets it"
+    (tree / ".ddsignore").write_text(meant)
+    assert found == compute_cid(tree) != whole
+
+
+def test_a_pattern_that_is_right_as_it_stands_leaves_out_nothing_more(tree: Path) -> None:
+    assert taken(tree, *as_meant(["\\*", "build/\\*", "\\?", f"/{tree.name}/a", '*"'], tree)) == set(FILES)
+    (tree / tree.name).mkdir()
+    assert taken(tree, *as_meant([f"{tree.name}/a"], tree)) == set(FILES)
+
+
+def test_patterns_that_miss_are_reported_and_stop_a_publication_of_what_they_aim_at(tree: Path) -> None:
+    def told(*patterns: str, path: Path = tree, is_public: bool = True) -> str:
+        return "\n".join(check_patterns(path, SourceOptions(exclude=patterns), is_public=is_public))
+
+    (tree / ".git").mkdir()
+    (tree / "deep" / "C.TXT").touch()
+    assert told(".git", "*.log", "b.*", "[A-Z]*") == told("*", "!*/", "!*.txt") == ""
+    assert told("*.log", "biuld") == f"--exclude biuld matches nothing to store in {tree}"
+    assert "does not leave out deep/C.TXT" in told("*.txt") and not told("*.txt", "*.TXT")
+    assert "matches nothing" in told("KEEP", "!keep")
+    for pattern, path, why in (
+        ("Build\\A", tree, "case"),
+        ("*.txt", tree / "a.txt", "itself"),
+        ("deep", tree / "deep", "itself"),
+    ):
+        assert why in told(pattern, path=path, is_public=False)
+        with pytest.raises(InputError, match=why):
+            told(pattern, path=path)
+    (tree / ".ddsignore").write_text("build\\a")
+    assert "backslash" in told()

@@ -8,7 +8,9 @@ Source: docs/manual/classes.md, "Choosing by policy".
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
+import os
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -25,9 +27,10 @@ from dds.placement.sizing import NODES_MIN, class_within, default_geometry
 from dds.primitives.errors import InputError, LedgerRefused
 from dds.protocol.nines import stated_nines
 from dds.protocol.quote import packed_bytes_max, segments_of, sizes_by_index
+from dds.runtime.logs import TOLD
 from dds.storage.homes.policy_file import is_built_in
 from dds.storage.trees.source import SourceOptions, measure_dag
-from dds.storage.trees.source_facts import STREAM, look_at
+from dds.storage.trees.source_facts import STREAM, check_patterns, look_at
 
 NODE_LOSSES: Final = (0.01, 0.05, 0.10)  # node failure rates for which `--explain` shows the chance of data loss
 ASSUMPTION: Final = "nodes fail independently with this probability, and nothing is repaired"
@@ -105,6 +108,14 @@ class Explanation:
     offer: Offer | None = None  # on a paid network
     no_offer: str = ""  # why a paid network gave no quote
     notes: tuple[str, ...] = ()  # parts of the source that would not be stored
+
+
+async def check_exclusions(source: Path | BinaryIO, options: PutOptions) -> None:
+    """Warn of patterns that miss. Raises InputError if that would publish what one was aimed at."""
+    if isinstance(source, Path) and (options.exclude or os.path.isdir(source)):
+        is_public = not options.private and options.key_of is None
+        for line in await asyncio.to_thread(check_patterns, source, SourceOptions.of(options), is_public=is_public):
+            logging.getLogger(TOLD).warning("%s", line)
 
 
 async def choose_class(source: Path | BinaryIO | Facts, options: PutOptions, policy: Policy, *, has_archive: bool) -> Choice:

@@ -39,6 +39,7 @@ from dds.primitives.errors import (
 )
 from dds.primitives.ids import NodeID, id_text, parse_id
 from dds.storage.homes.home import Home, parse_host_port
+from dds.storage.trees.typed_patterns import as_meant
 from dds.transport.client import PeerClient
 from dds.wire.codec import decode
 from dds.wire.discovery import READY_PATH
@@ -119,7 +120,7 @@ class OriginClient:
             options.term,
             options.price_max,
             options.archive_after_days,
-            tuple(options.exclude),
+            as_meant(options.exclude, source),  # a daemon of an older release takes patterns literally
             options.sealed,
             cost_max,
         )

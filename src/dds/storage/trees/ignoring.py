@@ -136,10 +136,13 @@ def unusable_lines(text: str) -> list[str]:
     return problems
 
 
+def typed_rule(pattern: str) -> Rule | None:
+    """Parse a pattern from the command line, where "#" does not start a comment. None if it is invalid."""
+    return None if "\0" in pattern else _rule("\\" + pattern if pattern.startswith("#") else pattern)
+
+
 def _wanted_rule(pattern: str) -> Rule:
-    """Parse a pattern from the command line, where "#" does not start a comment."""
-    found = None if "\0" in pattern else _rule("\\" + pattern if pattern.startswith("#") else pattern)
-    if found is None:
+    if (found := typed_rule(pattern)) is None:
         raise InputError(
             f"not a pattern: {pattern[:80]!r}", hint="the syntax is that of .gitignore, for example '*.tmp' or build/"
         )

@@ -44,6 +44,7 @@ from dds.storage.trees.caveats import HEADERS_FILE, WELL_KNOWN, Caveats, leaves_
 from dds.storage.trees.ignoring import IGNORE_FILE, IGNORE_FILE_BYTES_MAX, Ignoring, Judge, patterns_text, unusable_lines
 from dds.storage.trees.large_file import LARGE_FILE_BYTES_MIN, build_large_file
 from dds.storage.trees.named_path import kind_text, status_of
+from dds.storage.trees.typed_patterns import PatternUse, as_meant
 
 FOLLOWED_DEPTH_MAX: Final = 40  # symbolic links to directories on the way to one entry, as in the kernel's own limit
 _ANY_MAY_RUN: Final = stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH
@@ -161,12 +162,15 @@ class _Counting(SizeOnly):
 
 
 def measure_dag(
-    path: Path, options: SourceOptions | None = None, on_file: Callable[[bytes, int], None] | None = None
+    path: Path,
+    options: SourceOptions | None = None,
+    on_file: Callable[[bytes, int], None] | None = None,
+    use: PatternUse | None = None,
 ) -> MeasuredTree:
     """Sizes and counts ahead of `build_dag`, from metadata alone (with a content-defined chunker, files are read but not
-    hashed). `on_file` is told each file's name and size. Raises what `build_dag` raises."""
+    hashed). `on_file` is told each file's name and size, and `use` each entry. Raises what `build_dag` raises."""
     wanted, out = options or SourceOptions(), _Counting()
-    tree = _Walk(path, wanted, out, on_file).run()
+    tree = _Walk(path, wanted, out, on_file, use).run()
     # A file of the fixed chunker is counted as one block. Each chunk after its first adds at most one inner node.
     more = 2 * (tree.content_bytes // CHUNK_BYTES) if wanted.chunker == FIXED else 0
     return MeasuredTree(
@@ -193,13 +197,19 @@ class _Walk:
     """One run over one source. `SizeOnly` as output: nothing is hashed, and files of the fixed chunker are not read."""
 
     def __init__(
-        self, path: Path, options: SourceOptions, out: Output, on_file: Callable[[bytes, int], None] | None = None
+        self,
+        path: Path,
+        options: SourceOptions,
+        out: Output,
+        on_file: Callable[[bytes, int], None] | None = None,
+        use: PatternUse | None = None,
     ) -> None:
         self._path = path
         self._options = options
         self._out = out
         self._on_file = on_file
-        self._ignoring = Ignoring(options.exclude)
+        self._ignoring = Ignoring(as_meant(options.exclude, path))
+        self._use = use
         self._measuring = isinstance(out, SizeOnly)
         self._cwd = -1  # descriptor of the innermost frame's directory
         self._frames: list[_Frame] = []
@@ -358,6 +368,9 @@ class _Walk:
                         self._ignored += 1
                     else:
                         entries[entry_name] = _mode_of(entry, self._options.follow_symlinks)
+                    if self._use is not None:
+                        inside = self._inside(name + b"/" + entry_name)
+                        self._use.see(inside, _is_directory(entry, self._options.follow_symlinks), entry_name in entries)
         except OSError as error:
             raise self._refused(at, error) from error
         return entries

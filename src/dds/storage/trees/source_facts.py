@@ -14,8 +14,11 @@ from pathlib import Path
 from dds.content.chunking import FIXED
 from dds.placement.content_type import UNKNOWN, content_type, dominant_type
 from dds.placement.policy import Facts
+from dds.primitives.errors import InputError
 from dds.storage.trees.ignoring import IGNORE_FILE
+from dds.storage.trees.named_path import is_stream
 from dds.storage.trees.source import BuiltTree, SourceOptions, measure_dag
+from dds.storage.trees.typed_patterns import PatternUse
 
 STREAM = Facts("-", "stream", UNKNOWN, None)
 
@@ -41,6 +44,25 @@ def look_at(path: Path, options: SourceOptions) -> tuple[Facts, list[str]]:
     if tree.directories:
         return Facts(name, "directory", dominant_type(sizes), tree.content_bytes), notes_on(tree)
     return Facts(name, "file", content_type(name), tree.content_bytes), notes_on(tree)
+
+
+def check_patterns(path: Path, options: SourceOptions, *, is_public: bool) -> list[str]:
+    """Warnings about patterns that may not do what was meant, to be shown before anything is uploaded.
+
+    Raises:
+        InputError: a pattern misses what it was plainly aimed at, and that would be published. As `facts_of`.
+    """
+    ignore_file = os.fsdecode(IGNORE_FILE)
+    if not (options.exclude or os.path.lexists(path / ignore_file)) or is_stream(path):
+        return []
+    use = PatternUse(options.exclude, path)
+    problems = measure_dag(path, replace(options, chunker=FIXED), use=use).not_kept.caveats.problems
+    lines = [f"{file}: {problem}" for file in problems if file.endswith(ignore_file) for problem in problems[file]]
+    for miss in use.misses():
+        if miss.remedy and is_public:
+            raise InputError(miss.message, hint=miss.remedy)
+        lines.append(miss.message)
+    return lines
 
 
 def notes_on(tree: BuiltTree) -> list[str]:

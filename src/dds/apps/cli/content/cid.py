@@ -61,6 +61,11 @@ def cid(
     options = SourceOptions(chunker, hidden, follow_symlinks, tuple(exclude or ()))
     session = replace(session, quiet=quiet)
     for path in paths:
+        if exclude and path != STDIN:
+            from dds.storage.trees.source_facts import check_patterns
+
+            for line in check_patterns(Path(path), options, is_public=False):
+                session.say(f"note: {line}")
         found = stream_cid(sys.stdin.buffer, chunker) if path == STDIN else path_cid(Path(path), options)
         session.result({"path": path, "content": found}, cid_text(found))
         if session.verbose and path != STDIN:
