@@ -97,7 +97,7 @@ def collect_garbage(paid: PaidNetwork) -> set[SegmentID]:
             if entry is not None and any(each.course != Course.LEAVING for each in entry.sponsors):
                 kept.add(segment)
             else:
-                for index in range(4):
+                for index in range(len(paid.nodes)):
                     node.store.release(segment, index)
         node.store.config = replace(node.store.config, trash_window_ms=0)
         Upkeep(node.store).sweep_step()

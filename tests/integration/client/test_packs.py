@@ -103,7 +103,10 @@ async def test_a_purge_takes_a_removed_post_off_the_nodes_and_keeps_the_rest_of_
         await client.remove(cid_text(kept[0]))
         here.client.catalog.care.note_manifest(kept[1], b"")  # as for an object that another home has packed
         (note,) = (await client.compact(purge=True)).notes
-        assert note == "1 segment may still hold removed data: only the home that stored the data can check and repack it"
+        assert "dds catalog sync" in note, "without a shared catalog, the other home may need any block"
+        assert (await here.client.compact(purge=True, only_home=True)).released == 1
+        collect_garbage(here.paid)
+        assert [await here.read(each) for each in kept[1:]] == [posts[each] for each in kept[1:]]
 
 
 async def test_a_moved_pack_gives_way_to_the_manifest_behind_an_edge_too(tmp_path):

@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Final
 
 from dds.client.discovery.network import Network
-from dds.primitives.cid import cid_text
+from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, FormatError, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID, PublisherID, SegmentID, id_text
@@ -21,7 +21,7 @@ from dds.runtime.tasks import gather_all
 from dds.wire.annotations import Annotation, Purpose, annotation_name, annotation_of
 from dds.wire.api import CONTENT_REPLY_BYTES_MAX, MANIFESTS_PER_REPLY_MAX, ContentReply, ManifestReply, ManifestRequest
 from dds.wire.codec import decode
-from dds.wire.manifest import open_manifest
+from dds.wire.manifest import Manifest, open_manifest
 from dds.wire.manifest_sync import HELD_PATH, ITEMS_MAX, REQUEST_BYTES_MAX, HeldReply, HeldRequest
 from dds.wire.providers import ProviderKey
 
@@ -122,7 +122,16 @@ async def _fetch(
     network: Network, purpose: Purpose, segment: SegmentID, nodes: Collection[NodeID]
 ) -> dict[bytes, tuple[PublisherID, Annotation]]:
     """Fetch the distinct annotations that these nodes have, keyed by their signed bytes."""
-    path, timeout_s = f"/v1/content/{cid_text(annotation_name(purpose, segment))}", network.connections.wait_s(TIMEOUT_S)
+    return {
+        raw: (manifest.publisher, each)
+        for raw, manifest in (await manifests_at(network, annotation_name(purpose, segment), nodes)).items()
+        if (each := annotation_of(manifest)) is not None and (each.purpose, each.segment_id) == (purpose, segment)
+    }
+
+
+async def manifests_at(network: Network, content: CID, nodes: Collection[NodeID]) -> dict[bytes, Manifest]:
+    """Fetch the distinct valid manifests of `content` that these nodes have, keyed by their signed bytes."""
+    path, timeout_s = f"/v1/content/{cid_text(content)}", network.connections.wait_s(TIMEOUT_S)
 
     async def ask(node: NodeID) -> list[bytes]:
         try:
@@ -134,7 +143,6 @@ async def _fetch(
     found = {}
     for raw in {raw for answer in await gather_all([ask(node) for node in nodes]) for raw in answer}:
         with suppress(FormatError):
-            manifest = open_manifest(raw, network.name)
-            if (each := annotation_of(manifest)) is not None and (each.purpose, each.segment_id) == (purpose, segment):
-                found[raw] = manifest.publisher, each
+            if (manifest := open_manifest(raw, network.name)).content == content:
+                found[raw] = manifest
     return found

@@ -13,6 +13,8 @@ from dds.client.write.stored_segments import StoredSegments
 from dds.ledger.records import SEGMENTS, Course
 from dds.primitives.ids import NodeID, SegmentID
 from dds.storage.client_state.catalog import Catalog
+from dds.storage.homes.catalog_mode import catalog_mode
+from dds.storage.homes.home import Home
 from dds.wire.annotations import Annotation, Purpose
 
 
@@ -22,7 +24,7 @@ async def claim_if_borrowed(
     """Claim a segment if another home stored it. Returns True if no claim is needed, or all these live holders accepted it."""
     if (payment := segments.desk) is None:
         return True
-    if await asyncio.to_thread(lambda: bool(catalog.holders([segment_id])) or segment_id in catalog.compaction.retiring()):
+    if await asyncio.to_thread(_is_known, catalog, segment_id):
         return True
     entry = await payment.ledger.find(SEGMENTS, segment_id)
     if entry is None or not any(
@@ -30,3 +32,15 @@ async def claim_if_borrowed(
     ):
         return True
     return await annotate(segments.network, Annotation(Purpose.CLAIM, segment_id), holders) == len(holders)
+
+
+def is_shared(catalog: Catalog) -> bool:
+    """Whether its home synchronizes it with the key's other homes."""
+    return catalog_mode(Home(catalog.path.parent)).is_on
+
+
+def _is_known(catalog: Catalog, segment_id: SegmentID) -> bool:
+    """Homes that share a catalog learn from it what the others need. A claim would keep them all from repacking, for good."""
+    if catalog.holders([segment_id]) or segment_id in catalog.compaction.retiring():
+        return True
+    return is_shared(catalog) and bool(catalog.terms.needed([segment_id]))

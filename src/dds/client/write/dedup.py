@@ -39,6 +39,7 @@ from dds.erasure.geometry import Geometry
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError
 from dds.primitives.ids import NodeID, PublisherID, SegmentID, id_text
+from dds.protocol.replacement import paying
 from dds.protocol.reuse import absent_max, is_strong
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog, ContentNote, Location
@@ -460,6 +461,9 @@ class Reuse:
         stored = await self._stored.look(segment_id, cached.holders)
         if await self._follow_move(segment_id, stored):
             return await self._recall(segment_id)
+        if await self._was_dropped(segment_id, stored):
+            await asyncio.to_thread(self._catalog.forget_segment, segment_id)
+            return None
         is_fit = self._is_strong(segment) and _is_present_encoding(stored, segment.record)
         m, lacks_holders = segment.record.loss_tolerance, stored.entry is not None and not (stored.is_whole or stored.unpaid)
         if is_fit and lacks_holders and (made := await self._stored.repair(segment.record, is_optional=stored.is_reusable(m))):
@@ -484,6 +488,11 @@ class Reuse:
             self._notes.append("that segment was sealed, but this put does not request sealing: put it again with --sealed")
         await asyncio.to_thread(self._catalog.forget_segment, segment_id)
         return None
+
+    async def _was_dropped(self, segment_id: SegmentID, stored: Stored) -> bool:
+        """Whether another home has released it. Paying for it again would undo a purge."""
+        is_released = stored.entry is not None and not paying(stored.entry)
+        return is_released and segment_id in await asyncio.to_thread(self._catalog.compaction.forgotten)
 
     async def _follow_move(self, segment_id: SegmentID, stored: Stored) -> bool:
         """If holders have moved a segment that this put's contract pays for, update the catalog and return True."""

@@ -22,7 +22,7 @@ from typing import Final, TypeVar
 from dds import platforms
 from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
-from dds.storage.client_state.term_records import Need, Run, pack_needs
+from dds.storage.client_state.term_records import Need, Run, pack_needs, unpack_needs
 from dds.storage.disk.database import Database
 from dds.storage.disk.fileops import FILE_MODE, disk_errors
 from dds.storage.disk.sqlite_file import Durability, in_transaction
@@ -85,6 +85,15 @@ class CompactionJournal:
 
     def switching(self) -> list[CID]:
         return [CID(cid) for (cid,) in self._rows("SELECT cid FROM switching")]
+
+    def switching_to(self) -> dict[CID, set[SegmentID]]:
+        """Return the segments that each switching object will need afterwards."""
+        return {CID(cid): set(unpack_needs(after)) for cid, after in self._rows("SELECT cid, segments FROM switching")}
+
+    def learn_manifest(self, cid: CID, before: bytes | None, raw: bytes) -> None:
+        """Record a manifest from the network, unless a put has replaced `before` meanwhile."""
+        statement = "REPLACE INTO manifests SELECT :cid, :raw WHERE (SELECT raw FROM manifests WHERE cid = :cid) IS :before"
+        self._run("recording a manifest", lambda: self._db.execute(statement, {"cid": cid, "raw": raw, "before": before}))
 
     def finish(self, contents: Iterable[CID]) -> None:
         """Record that the new manifests are published. An object that was put or moved meanwhile keeps its newer needs."""

@@ -218,6 +218,7 @@ class SyncState:
         run = self._db.execute
         if before is not None and (entry is None or (entry.put_ms, entry.needs) != (before.put_ms, before.needs)):
             run("DELETE FROM manifests WHERE cid = ?", (cid,))  # another home has signed a later one
+            run("DELETE FROM switching WHERE cid = ?", (cid,))
             dropped = unpack_needs(before.needs or b"").keys() - unpack_needs((entry and entry.needs) or b"").keys()
             self._db.executemany("REPLACE INTO forgotten VALUES (?)", [(each,) for each in dropped])
         for table in () if before is None else _ROWS if entry is not None else (*_ROWS, *_FINDINGS):

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
@@ -18,8 +19,17 @@ from typing import Final
 from dds.client.discovery.annotations import indexed_keys, own_annotations
 from dds.client.discovery.holders import find_addresses
 from dds.client.discovery.network import Network
+from dds.client.maintenance.compaction.other_homes import MANIFESTS_AT_ONCE as MANIFESTS_AT_ONCE
+from dds.client.maintenance.compaction.other_homes import (
+    active_holders,
+    for_each,
+    later_manifests,
+    learn_manifest,
+    learn_segment,
+    segments_of,
+)
 from dds.client.maintenance.compaction.repack import Repacked, Repacking, changed
-from dds.client.maintenance.compaction.usage import UNFINISHED, Job, may_hold_dead, plan_jobs, survey
+from dds.client.maintenance.compaction.usage import UNFINISHED, Job, Survey, may_hold_dead, plan_jobs, survey, unmeasured
 from dds.client.objects.home_terms import MANIFESTS_PATIENCE_S, HomeTerms, all_contents, contents_near, load_terms
 from dds.client.objects.removal import end_rent, needed_segments, sponsorships
 from dds.client.objects.segment_lock import changing_segments, only_compaction
@@ -27,19 +37,21 @@ from dds.client.payment.books import find_all, read_books
 from dds.client.payment.offers import Confirm, accept
 from dds.client.results import Progress
 from dds.client.transfer.manifest import takes_manifest
-from dds.ledger.records import CONTRACTS, SEGMENTS, Course, Holding
+from dds.client.write.claims import is_shared
+from dds.ledger.records import CONTRACTS, SEGMENTS, Course
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.outage import surviving_outages
-from dds.primitives.cid import CID
+from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, NotEnoughNodes, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import counted
 from dds.primitives.units import GIB, MIB
 from dds.protocol.compaction import CompactionResult
+from dds.protocol.replacement import may_replace, paying
 from dds.protocol.reuse import absent_max
 from dds.protocol.terms import LedgerSnapshot
 from dds.runtime.tasks import gather_all
-from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.term_records import DAY_MS, Need
 from dds.storage.disk.database import damaged_copies
 from dds.storage.fragments.manifest_order import parse_stored
@@ -50,7 +62,6 @@ AFTER_REMOVAL_BYTES_MAX: Final = 64 * MIB  # copied while the user waits for a r
 NEAR_OBJECTS_MAX: Final = 4000  # examined after a removal; the daemon examines all
 DAEMON_BYTES_MAX: Final = GIB  # copied per round: within the nodes' default free allowance
 UNLIMITED_BYTES: Final = 1 << 62
-MANIFESTS_AT_ONCE: Final = 8  # a pack has hundreds of objects
 LOCK_WAIT_S: Final = 30.0  # for puts that started during the copy
 UNREGISTERED_KEPT_MS: Final = DAY_MS  # kept in the journal, since a registration sent before a crash may still reach the ledger
 
@@ -128,6 +139,8 @@ class Compaction:
         only = None if near is None else await asyncio.to_thread(self._around, near)
         found = await self._read_terms(only)
         seen = await survey(self.network, self.catalog, found, MANIFESTS_PATIENCE_S, only)
+        if await self._learn(found, seen, None if near is None else MANIFESTS_PATIENCE_S):
+            seen = await survey(self.network, self.catalog, found, MANIFESTS_PATIENCE_S, only)
         if self.purge and found.books is not None:
             self._to_purge = may_hold_dead(found.books, seen)
             for cid in await asyncio.to_thread(self.catalog.compaction.switching):
@@ -145,6 +158,22 @@ class Compaction:
             self._needed(found)  # fail before anything is paid
         return found, jobs
 
+    async def _learn(self, found: HomeTerms, seen: Survey, timeout_s: float | None) -> bool:
+        """Fetch the manifests and encodings that the survey lacked, and return whether it lacked any."""
+        network, catalog, books = self.network, self.catalog, found.books
+        if books is None or catalog.refusal:
+            return False
+        entries = {each: entry for each in unmeasured(books, seen) if (entry := books.segments[each])}
+        if not (self.only_home or await asyncio.to_thread(is_shared, catalog)):  # blocks that seem dead may be another home's
+            entries = {each: entry for each, entry in entries.items() if each in seen.live}
+        known = {*seen.manifest_bytes, *await asyncio.to_thread(catalog.compaction.switching)}
+        notes = {note.cid: note for each in entries for note in seen.users[each] if note.cid not in known}
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await for_each(entries.items(), lambda each: learn_segment(network, catalog, self.ledger, *each))
+                await for_each(notes.values(), lambda note: learn_manifest(network, catalog, note, found.needs[note.cid]))
+        return bool(entries)
+
     def _leave(self, segments: Iterable[SegmentID], why: str) -> None:
         self._to_purge |= dict.fromkeys(self._to_purge.keys() & set(segments), why)
 
@@ -160,11 +189,7 @@ class Compaction:
 
     async def _holders(self, books: LedgerSnapshot, segments: Iterable[SegmentID]) -> dict[SegmentID, list[NodeID]]:
         """Return each segment's holders according to the ledger."""
-        holders = {}
-        for segment_id in segments:
-            entry = books.segments.get(segment_id)
-            numbers = [each.node for each in (entry.assignments if entry else ()) if each.state == Holding.ACTIVE]
-            holders[segment_id] = await self.ledger.node_ids(numbers)
+        holders = {each: await active_holders(self.ledger, books.segments.get(each)) for each in segments}
         await find_addresses(self.network, list({node for nodes in holders.values() for node in nodes}))
         return holders
 
@@ -188,7 +213,8 @@ class Compaction:
             raise UnavailableError(
                 f"this key pays for {counted(unknown, 'segment')} that this home does not know: another home may need what "
                 "compaction would release",
-                hint="if no other home stores with this key: dds compact --only-home",
+                hint="run 'dds catalog sync' in the other homes; what they have released counts for a few more epochs. If no "
+                "other home stores with this key: dds compact --only-home",
             )
 
     async def _count_unknown(self, books: LedgerSnapshot) -> int:
@@ -226,9 +252,11 @@ class Compaction:
         try:
             holders = await self._holders(found.books, [each.segment_id for each in job.repack.sources])
             indexed = await indexed_keys(self.network, holders)
-            repacked = await Repacking(*parts, self.pay, self.progress, self.inline_body_bytes_max, indexed).run()
+            dates = await self._dates_to_replace(job.contents)
+            repacked = await Repacking(*parts, self.pay, self.progress, self.inline_body_bytes_max, indexed, dates).run()
             async with changing_segments(self.catalog, LOCK_WAIT_S):
                 await self._require_unchanged(job, repacked)
+                await self._require_only_home(found)  # of two homes that repack at once, one sees the other's new segment
                 change = repacked.switches, repacked.target, repacked.blocks, self.network.now_ms()
                 await asyncio.to_thread(self.catalog.compaction.begin, *change)
         except DDSError as error:
@@ -236,11 +264,33 @@ class Compaction:
             return False
         return await self._publish_pending()
 
+    async def _dates_to_replace(self, notes: Sequence[ContentNote]) -> dict[CID, int]:
+        """Return the dates of manifests that are later than the catalog's, but name the same segments or released ones.
+
+        Raises:
+            UnavailableError: another home has stored one of the objects elsewhere.
+        """
+        network, dates = self.network, dict[CID, int]()
+
+        async def check(note: ContentNote) -> None:
+            if (known := parse_stored(await asyncio.to_thread(self.catalog.care.manifest, note.cid))) is None:
+                raise changed()
+            for later in await later_manifests(network, known, note.holders):
+                others = list(await segments_of(network, later) - await segments_of(network, known))
+                if others and not self.only_home and all(map(paying, await find_all(self.ledger, SEGMENTS, others))):
+                    raise _overtaken(note)
+                dates[note.cid] = max(later.created_ms, dates.get(note.cid, 0))
+
+        await for_each(notes, check)
+        return dates
+
     async def _require_unchanged(self, job: Job, repacked: Repacked) -> None:
-        """Check that no object changed during the copy, and that the new segments are paid as long as the old ones."""
+        """Check that no object changed during the copy, and that the new segments are as safe and paid as long as the old."""
         sources = [each.segment_id for each in job.repack.sources]
         books = await read_books(self.ledger, self.network.key.public, [*sources, *repacked.stored], self.network.now_ms)
-        old, new = ([_paid_end(books, each, job.contract) for each in side] for side in (sources, repacked.stored))
+        is_kept = all(
+            paying(books.segments[old]) and may_replace(books, new, old) for old in sources for new in repacked.stored
+        )
 
         def is_same() -> bool:
             needs = self.catalog.terms.needs([each.content for each in repacked.switches])
@@ -252,12 +302,12 @@ class Compaction:
                 for each in repacked.switches
             )
 
-        if not min(old) or min(new) < max(old) or not await asyncio.to_thread(is_same):
+        if not is_kept or not await asyncio.to_thread(is_same):
             raise changed()
 
     async def _publish_pending(self) -> bool:
         """Publish the pending manifests and return whether all succeeded. Until then an object also needs its old segments."""
-        pending = await asyncio.to_thread(self.catalog.compaction.switching)
+        pending = await asyncio.to_thread(self.catalog.compaction.switching_to)
         if not pending:
             return True
         needs, retiring = await asyncio.to_thread(
@@ -266,17 +316,23 @@ class Compaction:
         segments = [segment for cid in pending for segment in needs.get(cid, ())]
         books = await read_books(self.ledger, self.network.key.public, segments, self.network.now_ms)
         holders, published = await self._holders(books, segments), []
-        waiting = iter(pending)
 
-        async def publish_next() -> None:
-            for cid in waiting:
-                try:
-                    await self._publish(cid, needs.get(cid, {}), holders, retiring)
-                    published.append(cid)
-                except NotEnoughNodes as error:
-                    self._problems.append(error.message)
+        async def publish(cid: CID) -> None:
+            changing = needs.get(cid, {}).keys() & retiring.keys()
+            old, new = changing - pending[cid], max(changing & pending[cid], key=retiring.__getitem__, default=None)
+            if old and new and not any(may_replace(books, new, weakest) for weakest in old):
+                self._problems.append(
+                    f"{cid_text(cid)} was renewed, endowed or moved during its repack, so both copies stay: renew it, or "
+                    "put it again"
+                )
+                return
+            try:
+                await self._publish(cid, needs.get(cid, {}), holders, retiring)
+                published.append(cid)
+            except UnavailableError as error:
+                self._problems.append(error.message)
 
-        await gather_all([publish_next() for _ in range(MANIFESTS_AT_ONCE)])
+        await for_each(pending, publish)
         await asyncio.to_thread(self.catalog.compaction.finish, published)
         return len(published) == len(pending)
 
@@ -290,7 +346,7 @@ class Compaction:
         """Send the new manifest to its holders, and to nodes that may have the old one, which it replaces.
 
         Raises:
-            NotEnoughNodes: fewer nodes keep it than a put requires.
+            NotEnoughNodes: fewer nodes keep it than a put requires. UnavailableError: one has a later manifest.
         """
         note, raw = await asyncio.to_thread(lambda: (self.catalog.content(cid), self.catalog.care.manifest(cid)))
         manifest = parse_stored(raw)
@@ -301,6 +357,9 @@ class Compaction:
         current = {each: holders.get(each) or (rows[each].holders if each in rows else ()) for each in places}
         nodes = list(dict.fromkeys([*(node for each in places for node in current[each]), *note.holders]))
         answers = await gather_all([takes_manifest(self.network, node, raw) for node in nodes])
+        refusing = [node for node, took in zip(nodes, answers, strict=True) if not took]
+        if not self.only_home and await later_manifests(self.network, manifest, refusing):
+            raise _overtaken(note)
         lasting = {node for each in places if each in rows for node in current[each]}
         keepers = [node for node, took in zip(nodes, answers, strict=True) if took and node in lasting]
         m = min((need.n - need.k for need in needs.values()), default=len(lasting) - 1)
@@ -334,11 +393,8 @@ class Compaction:
         return len({segment for segment, _ in paid})
 
 
-def _paid_end(books: LedgerSnapshot, segment_id: SegmentID, contract: bytes) -> int:
-    """Return the contract's end epoch for the segment, or 0 if it does not pay for it or is leaving."""
-    segment = books.segments[segment_id]
-    sponsors = () if segment is None else segment.sponsors
-    return max((each.end_epoch for each in sponsors if each.contract == contract and each.course == Course.PAID), default=0)
+def _overtaken(note: ContentNote) -> UnavailableError:
+    return UnavailableError(f"another home of this key has stored {note.name} again: run 'dds catalog sync' there first")
 
 
 def _anchors(manifest: Manifest) -> list[SegmentID]:

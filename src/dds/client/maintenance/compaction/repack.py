@@ -6,6 +6,7 @@ Changes nothing that an object relies on; compaction.py does the switching and r
 from __future__ import annotations
 
 import asyncio
+import logging
 import random
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -15,39 +16,49 @@ from dds.client.discovery.fingerprints import Hooks, NewHook
 from dds.client.discovery.network import Network
 from dds.client.discovery.segments import Segment
 from dds.client.maintenance.compaction.usage import Job, bodies_of
+from dds.client.maintenance.repair.segment import open_stored
 from dds.client.maintenance.tiering.holding_proof import check_new_segment
 from dds.client.maintenance.tiering.move import batches
 from dds.client.objects.home_terms import need_of, remembered_segment
+from dds.client.objects.removal import end_rent, sponsorships
+from dds.client.payment.books import read_books
 from dds.client.payment.offers import Confirm
 from dds.client.payment.put_payment import PutPayment
 from dds.client.read.content_stat import Usage
 from dds.client.read.fetcher import Fetcher
 from dds.client.results import Progress, PutOptions
+from dds.client.transfer.restripe import restripe
 from dds.client.write.indexing import index_rows
 from dds.client.write.manifest_bodies import body_of, split_runs
 from dds.client.write.packer import PlacedRun, Twin
 from dds.client.write.put_segments import NewSegments
 from dds.client.write.stored_segments import StoredSegments
+from dds.client.write.widening import named_encoding
 from dds.erasure.compression import StoredBlock, store_block
 from dds.erasure.geometry import CLASSES, Geometry
 from dds.erasure.segment_builder import ClosedSegment, SegmentBuilder
 from dds.ledger.records import Contract
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID
-from dds.primitives.errors import UnavailableError
+from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import SegmentID
 from dds.protocol.compaction import moved_body
 from dds.protocol.fingerprints import hooks_of
+from dds.protocol.tiering import ARCHIVED_BYTES_MIN
+from dds.runtime.logs import TOLD
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.compaction_journal import Switch
 from dds.storage.client_state.term_records import Need
 from dds.storage.fragments.manifest_order import parse_stored
 from dds.wire.annotations import Purpose, pointer_key
+from dds.wire.ledger import AllowMoves
 from dds.wire.manifest import INLINE_BODY_BYTES_MAX, Body, Manifest, Run, Section, SegmentRow, encode_body, section_cid
 from dds.wire.providers import ProviderKey
-from dds.wire.segment import INDEX_ROW_BYTES, IndexEntry
+from dds.wire.segment import INDEX_ROW_BYTES, EncodingRecord, IndexEntry
+
+told = logging.getLogger(TOLD)
 
 
 def changed() -> UnavailableError:
@@ -77,6 +88,7 @@ class Repacking:
     progress: Callable[[Progress], None]
     inline_body_bytes_max: int = INLINE_BODY_BYTES_MAX
     indexed: Collection[ProviderKey] = ()  # keys of the source blocks that can be looked up by CID
+    dates_ms: Mapping[CID, int] = field(default_factory=dict)  # of later manifests that the new ones may replace too
     _stored: dict[SegmentID, Segment] = field(default_factory=dict)
 
     async def run(self) -> Repacked:
@@ -85,7 +97,7 @@ class Repacking:
             DDSError: a block cannot be read, stored or paid for. New segments stay in the journal, to be released.
         """
         sources = await asyncio.to_thread(self._sources)
-        needs = await asyncio.to_thread(self.catalog.terms.needs)
+        needs = await asyncio.to_thread(self.catalog.terms.needs, [note.cid for note in self.job.contents])
         raws = await asyncio.to_thread(lambda: {note.cid: self.catalog.care.manifest(note.cid) for note in self.job.contents})
         replaced = {cid: raw for cid, raw in raws.items() if raw is not None and cid in needs}
         manifests = [each for each in map(parse_stored, replaced.values()) if each is not None]
@@ -98,6 +110,7 @@ class Repacking:
             raise changed()
         target, row = await self._store(self._read(live), entries)
         await self._announce_hooks(live, row)
+        await self._allow_moves(row.segment_id)
         if self.indexed and (
             bits := sum(1 << target.by_cid[cid] for cid in live if pointer_key(Purpose.BLOCKS, cid) in self.indexed)
         ):
@@ -148,13 +161,29 @@ class Repacking:
         if blocks and len(hooked) == len(sources):
             await asyncio.to_thread(care.note_hooked, [row.segment_id])
 
+    async def _allow_moves(self, segment_id: SegmentID) -> None:
+        """Carry the sources' consent to automatic tiering over."""
+        if self.job.form is None or self.job.form.moves is None or self.job.repack.live_bytes < ARCHIVED_BYTES_MIN:
+            return
+        class_name, geometry, after_epochs = self.job.form.moves
+        try:
+            stored = await open_stored(self.network, self.ledger, segment_id)
+            records = stored.record, await restripe(stored, class_name, geometry)
+            present, other = (named_encoding(self.network, each) for each in records)
+            await self.ledger.submit(self.network.key, AllowMoves(self.job.contract, segment_id, present, other, after_epochs))
+        except DDSError as error:
+            told.warning(
+                "nodes cannot move a repacked segment until you run 'dds tier auto' again, in a few epochs: %s", error.message
+            )
+
     # -- manifests --------------------------------------------------------------------------------------------------------
 
     async def _switch(self, old: Manifest, body: Body, before: Mapping[SegmentID, Need]) -> Switch:
         new = replace(old, body=body, sections=(), meta=Body())
         if len(encode_body(body)) > self.inline_body_bytes_max:
             new = await self._in_sections(new)
-        new = replace(new, created_ms=max(self.network.now_ms(), old.created_ms + 1))  # nodes keep the later one
+        # Nodes keep the later one. With today's date it would also replace a put that this home has not heard of.
+        new = replace(new, created_ms=max(old.created_ms, self.dates_ms.get(old.content, 0)) + 1)
         usage = Usage()
         usage.add(body)
         usage.add(new.meta)
@@ -187,13 +216,17 @@ class Repacking:
 
     async def _store(self, blocks: AsyncIterator[StoredBlock], entries: Sequence[IndexEntry]) -> tuple[Segment, SegmentRow]:
         """Store the blocks as one segment, as a put does. `entries` gives their CIDs and sizes."""
-        contract, geometry = self.contract, Geometry(self.contract.k, self.contract.m)
-        name = contract.class_name.partition("-")[0]
-        options = PutOptions(name) if name in CLASSES else PutOptions(name, *geometry)
+        contract, form = self.contract, self.job.form
+        name = form.class_name if form else contract.class_name.partition("-")[0]
+        geometry = form.geometry if form else Geometry(contract.k, contract.m)
+        options = PutOptions(name) if CLASSES.get(name) == geometry else PutOptions(name, *geometry)
+        options = replace(options, by_default=form is not None and form.widens)
         size = sum(entry.stored_bytes + INDEX_ROW_BYTES for entry in entries)
         key = tagged_hash(b"dds/repack-source/v1", self.job.contract, b"".join(entry.cid for entry in entries))
-        term = str(self.job.repack.epochs)
-        payment = PutPayment(self.ledger, self.network.key, contract.class_name, geometry, term, None, self.confirm)
+        payment, *joining = (
+            PutPayment(self.ledger, self.network.key, payer, geometry, str(epochs), None, self.confirm)
+            for payer, epochs in self.job.payers or [(contract.class_name, self.job.repack.epochs)]
+        )
         await payment.begin(size, [each.nodes for each in await asyncio.to_thread(self.catalog.open_uploads, key)])
         stored = StoredSegments(self.network, payment)
         segments = NewSegments(self.network, self.catalog, self.spool_dir, options, key, lambda _: 0, payment, [], stored, size)
@@ -208,6 +241,13 @@ class Repacking:
         if segment is None:
             raise changed()
         await check_new_segment(self.network, closed, segment.encoding, row.holders, random.SystemRandom())
+        for each in joining:
+            await _join(each, closed.record)
+        only_selected_nodes = form is not None and payment.terms.contract not in form.contracts
+        if only_selected_nodes and not await asyncio.to_thread(self.catalog.terms.needed, [row.segment_id]):
+            books = await read_books(self.ledger, self.network.key.public, [row.segment_id], self.network.now_ms)
+            paid = [each for each in sponsorships(books, books.segments) if each[1].contract == payment.terms.contract]
+            await end_rent(self.ledger, self.network.key, paid)
         self._stored[row.segment_id] = segment
         return segment, row
 
@@ -221,7 +261,7 @@ class Repacking:
             for stripe in await asyncio.to_thread(builder.add_stored, block) if is_full else builder.add_stored(block):
                 await segments.add(0, stripe, last=False)
         closed = await asyncio.to_thread(builder.close)
-        while (twin := await segments.twin(closed.record)) is Twin.UNFIT:
+        while (twin := await self._twin(segments, closed.record)) is Twin.UNFIT:
             closed = await asyncio.to_thread(builder.close_beside, closed.record.segment_id)
         record = closed.record
         await asyncio.to_thread(self.catalog.compaction.retire, record.segment_id, self.network.now_ms())
@@ -232,7 +272,29 @@ class Repacking:
         for stripe in closed.stripes:
             await segments.add(0, stripe, last=stripe is closed.stripes[-1])
         sent = await segments.finish(0, closed, None)
+        if sent.is_twin:  # another home has just made the same repack, so this one must not release it
+            await asyncio.to_thread(self.catalog.compaction.settle, [record.segment_id])
+            raise changed()
         return closed, SegmentRow(sent.segment_id, sent.holders)
+
+    async def _twin(self, segments: NewSegments, record: EncodingRecord) -> Twin:
+        """Only a segment that this home knows is reused, since a failed repack releases it."""
+        catalog, segment_id = self.catalog, record.segment_id
+        if await asyncio.to_thread(lambda: segment_id in catalog.compaction.retiring() or bool(catalog.holders([segment_id]))):
+            return await segments.twin(record)
+        return Twin.NONE if await segments.stored.on_ledger(segment_id) is None else Twin.UNFIT
+
+
+async def _join(payment: PutPayment, record: EncodingRecord) -> None:
+    """Have another contract pay for the whole segment. It deposits what the segment's lane costs, which may not be its own."""
+    payment.segments = []
+    await payment.begin(0)
+    try:
+        await payment.reuse(record.segment_id, record, set(range(len(record.stripes))))
+    except BaseException:
+        await payment.fail()
+        raise
+    payment.end()
 
 
 def _live_blocks(sources: Mapping[SegmentID, Segment], bodies: Sequence[Body]) -> dict[CID, tuple[Segment, IndexEntry]]:

@@ -21,18 +21,18 @@ from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.content_stat import Usage
 from dds.client.read.fetcher import Fetcher
 from dds.client.replicated.heads.anchors import is_anchor
-from dds.erasure.geometry import ARCHIVE_CLASS, Geometry
+from dds.erasure.geometry import stored_bytes, stripe_shapes
 from dds.erasure.savings import rows_of
 from dds.erasure.segment_builder import ends_with_mark
 from dds.ledger import rent
-from dds.ledger.records import Course
-from dds.placement.roles import storage_role
+from dds.placement.roles import ASN, storage_role
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.money import share_ppm
 from dds.protocol.compaction import Candidate, Repack, Terms, plan_repacks
 from dds.protocol.quote import put_quote
+from dds.protocol.replacement import Form, form_of, obstacle, payers_of, paying
 from dds.protocol.terms import LedgerSnapshot
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.fragments.manifest_order import parse_stored
@@ -52,6 +52,7 @@ class Live:
     blocks: int
     root: bytes  # of the encoding in the catalog
     has_dead: bool  # some of its blocks are not live
+    class_name: str = ""  # of that encoding
 
 
 @dataclass(slots=True)
@@ -71,6 +72,8 @@ class Job:
     contract: bytes
     contents: list[ContentNote]
     cost_max: int  # base units
+    form: Form | None = None  # None: the contract's own class
+    payers: tuple[tuple[str, int], ...] = ()  # contract names and their terms in epochs; the first stores the segment
 
 
 async def bodies_of(network: Network, manifest: Manifest) -> list[Body]:
@@ -138,7 +141,7 @@ def _measure(catalog: Catalog, network: str, bits: Mapping[SegmentID, int]) -> I
             dead = len(segment.entries) - len(rows)
             if dead == 1 and used.bit_length() < len(segment.entries) and ends_with_mark(segment.entries):
                 dead = 0
-            yield segment_id, Live(size, len(rows), segment.record.root(), dead > 0)
+            yield segment_id, Live(size, len(rows), segment.record.root(), dead > 0, segment.record.class_name)
 
 
 def may_hold_dead(books: LedgerSnapshot, seen: Survey) -> dict[SegmentID, str]:
@@ -146,7 +149,7 @@ def may_hold_dead(books: LedgerSnapshot, seen: Survey) -> dict[SegmentID, str]:
     it is not repacked.
     """
     return {
-        each: _obstacle(books, seen, each)
+        each: _obstacle(books, seen, each) or UNFINISHED
         for each, users in seen.users.items()
         if books.segments.get(each) is not None
         and each not in seen.meta
@@ -155,16 +158,32 @@ def may_hold_dead(books: LedgerSnapshot, seen: Survey) -> dict[SegmentID, str]:
     }
 
 
+def unmeasured(books: LedgerSnapshot, seen: Survey) -> list[SegmentID]:
+    """Return the segments for which the catalog lacks a manifest, the index or the present encoding."""
+    return [
+        each
+        for each, users in seen.users.items()
+        if (entry := books.segments.get(each)) is not None
+        and each not in seen.meta
+        and not any(map(is_anchor, users))
+        and (each not in seen.live or seen.live[each].root != entry.segment_root)
+    ]
+
+
 def _obstacle(books: LedgerSnapshot, seen: Survey, segment_id: SegmentID) -> str:
-    entry = books.segments[segment_id]
-    assert entry is not None
-    if any(each.course != Course.LEAVING and each.contract not in books.contracts for each in entry.sponsors):
-        return "an endowment or another payer keeps it"
-    if segment_id not in seen.live:
-        return "only the home that stored the data can check and repack it"
-    if _candidate(books, seen, segment_id) is None:
-        return "the data is sealed, archived, expired or paid from several contracts"
-    return UNFINISHED
+    """Explain why the segment cannot be repacked; empty if it can."""
+    entry, live, users = books.segments.get(segment_id), seen.live.get(segment_id), seen.users[segment_id]
+    if why := obstacle(books, entry, {seen.contracts[note.cid] for note in users}):
+        return why
+    if any(map(is_anchor, users)):
+        return "it anchors a name"
+    if entry is None or live is None or live.root != entry.segment_root:
+        return "this home lacks its index or a manifest; run 'dds catalog sync' and 'dds repair', and purge again"
+    size = stored_bytes(stripe_shapes(form_of(books, entry, live.class_name).geometry, live.size_bytes))
+    endowed = [each.stripes for each in paying(entry) if each.contract in books.endowments]
+    if any(size > rent.sponsored_bytes(entry.stripes, stripes) for stripes in endowed):
+        return "a copy would cost its contract's endowment more"
+    return ""
 
 
 def _live_and_paid(books: LedgerSnapshot, seen: Survey) -> dict[SegmentID, tuple[int, int]]:
@@ -203,22 +222,31 @@ def plan_jobs(found: HomeTerms, seen: Survey, bytes_max: int, purged: Collection
     """
     books = found.books
     assert books is not None, "somebody pays"
-    families: dict[tuple[CID, bytes], list[Candidate]] = {}
-    for segment_id, users in seen.users.items():
-        if (candidate := _candidate(books, seen, segment_id)) is not None:
-            candidate = replace(candidate, is_purged=segment_id in purged)
-            families.setdefault((users[0].cid, seen.contracts[users[0].cid]), []).append(candidate)
+    families: dict[tuple[CID, Form], list[Candidate]] = {}
+    for segment_id, live in seen.live.items():
+        if (entry := books.segments.get(segment_id)) is None or _obstacle(books, seen, segment_id):
+            continue
+        form, sponsor = form_of(books, entry, live.class_name), paying(entry)[0]
+        is_plain = len(form.contracts) == 1 and ASN not in (
+            form.role,
+            storage_role(books.contracts[sponsor.contract].class_name),
+        )
+        if is_plain or segment_id in purged:
+            paid, left = rent.sponsored_bytes(entry.stripes, sponsor.stripes), sponsor.end_epoch - books.epoch
+            candidate = Candidate(segment_id, live.size_bytes, live.blocks, paid, sponsor.price, left, segment_id in purged)
+            families.setdefault((seen.users[segment_id][0].cid, form), []).append(candidate)
     jobs, order = [], {note.cid: at for at, note in enumerate(found.notes)}
-    for (_, identifier), candidates in families.items():
-        contract = books.contracts[identifier]
-        price = books.chain.lane(storage_role(contract.class_name)).price
-        terms = Terms(books.params, Geometry(contract.k, contract.m), price, contract.term_epochs, contract.renews)
+    for (_, form), candidates in families.items():
+        contract = books.contracts[form.contracts[0]]
+        terms = Terms(books.params, form.geometry, books.chain.lane(form.role).price, contract.term_epochs, contract.renews)
         for repack in plan_repacks(candidates, terms, bytes_max):
             if repack.live_bytes <= bytes_max:
                 bytes_max -= repack.live_bytes
-                contents = {note for each in repack.sources for note in seen.users[each.segment_id]}
-                cost_max = _cost_max(repack, terms, [seen.manifest_bytes[note.cid] for note in contents])
-                jobs.append(Job(repack, identifier, sorted(contents, key=lambda note: order[note.cid]), cost_max))
+                users = {note for each in repack.sources for note in seen.users[each.segment_id]}
+                contents, sizes = sorted(users, key=lambda note: order[note.cid]), [seen.manifest_bytes[n.cid] for n in users]
+                payers = payers_of(books, form, [each.segment_id for each in repack.sources])
+                cost_max = sum(_cost_max(replace(repack, epochs=epochs), terms, sizes) for _, epochs in payers)
+                jobs.append(Job(repack, form.contracts[0], contents, cost_max, form, payers))
     return jobs
 
 
@@ -228,21 +256,3 @@ def _cost_max(repack: Repack, terms: Terms, manifest_bytes: Sequence[int]) -> in
     sizes = [repack.live_bytes, *(size for size in grown if size > INLINE_BODY_BYTES_MAX)]
     price = terms.price + share_ppm(terms.price, PRICE_SLACK_PPM)
     return sum(put_quote(terms.params, terms.geometry, size, price, repack.epochs).total for size in sizes)
-
-
-def _candidate(books: LedgerSnapshot, seen: Survey, segment_id: SegmentID) -> Candidate | None:
-    """A segment qualifies if one active contract alone pays for it, all its objects use that one, and none is an anchor."""
-    entry, live = books.segments.get(segment_id), seen.live.get(segment_id)
-    if entry is None or live is None or live.root != entry.segment_root:
-        return None
-    sponsors = [each for each in entry.sponsors if each.course != Course.LEAVING]
-    if len(sponsors) != 1 or sponsors[0].course != Course.PAID or sponsors[0].sealed:
-        return None
-    (sponsor,) = sponsors
-    contract = books.contracts.get(sponsor.contract)
-    if contract is None or contract.cancelled_epoch >= 0 or contract.class_name == ARCHIVE_CLASS:
-        return None
-    if any(seen.contracts[note.cid] != sponsor.contract or is_anchor(note) for note in seen.users[segment_id]):
-        return None
-    paid = rent.sponsored_bytes(entry.stripes, sponsor.stripes)
-    return Candidate(segment_id, live.size_bytes, live.blocks, paid, sponsor.price, sponsor.end_epoch - books.epoch)

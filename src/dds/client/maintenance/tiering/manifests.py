@@ -34,9 +34,8 @@ async def copy_manifest(
         UnavailableError: too few nodes accepted it.
     """
     raw = await asyncio.to_thread(catalog.care.manifest, note.cid)
-    if raw is None:  # put by an older release
-        with closing(Resolver(network)) as resolver, suppress(NotFoundError):
-            raw = (await own_manifest(network, resolver, note)).raw
+    with closing(Resolver(network)) as resolver, suppress(NotFoundError if raw is None else UnavailableError):
+        raw = (await own_manifest(network, resolver, note, raw)).raw  # another home may have repacked it
     if raw is None or not names_segment(open_manifest(raw, network.name), segment):
         return []
     took = await spread_manifest(network, raw, dict.fromkeys(to), copies)
