@@ -5,6 +5,7 @@ import os
 import re
 import subprocess
 import sys
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,9 @@ import pytest
 from dds.apps.cli.common import exits
 from dds.harness import simulate
 from dds.harness.sim import tester
-from dds.harness.sim.tester.oracle import Register, instant
+from dds.harness.sim.tester.history import Violation
+from dds.harness.sim.tester.oracle import Object, Promises, Register, instant
+from dds.harness.sim.tester.outcomes import check_refusal, rarely_successful
 
 ROOT = Path(__file__).parents[2]
 READ_ONLY = """
@@ -93,6 +96,28 @@ def test_wrong_arguments_are_refused(wrong):
     with pytest.raises(SystemExit) as ended:
         simulate.main(wrong)
     assert ended.value.code == exits.BAD_INPUT
+
+
+def test_a_listing_extends_a_promise_and_never_shortens_it():
+    promises = Promises()
+    photo = promises.objects["photo"] = Object(until_ms=500, content="a")
+    for paid_ms, promised_ms in ((100, 500), (900, 900), (500, 900)):
+        promises.listed(
+            [{"content": "a", "term": "paid", "in_grace": False, "paid_until_ms": paid_ms, "stored_until_ms": 2000}]
+        )
+        assert (photo.until_ms, photo.renewed_ms) == (promised_ms, 0)
+
+
+def test_an_operation_that_hardly_ever_succeeds_is_reported():
+    counts = Counter({"move": 15, "move failed": 14, "put": 100, "put failed": 40, "rare": 2, "rare failed": 2})
+    assert rarely_successful(counts) == ["move failed 14 times of 15"]
+
+
+def test_a_refusal_is_excused_only_for_its_own_command():
+    check_refusal("site rollback", "blog keeps no earlier version")
+    for command, why in (("site rollback", "the ledger is unreachable"), ("put", "blog keeps no earlier version")):
+        with pytest.raises(Violation, match="healthy network"):
+            check_refusal(command, why)
 
 
 def test_only_an_acknowledged_write_replaces_and_only_what_had_ended_before_it():

@@ -1,7 +1,7 @@
 """`python -m dds.harness.simulate` (`make sim`): the fault tester's command line. See docs/fault-tester.md.
 
 One seed prints its history. Many seeds run on all cores, and each failure prints the end of its history. Exits with status 1
-if a promise was broken, and with 130 if it was interrupted.
+if a promise was broken or an operation hardly ever succeeded, and with 130 if it was interrupted.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from typing import Final
 
 from dds.apps.cli.common import exits
 from dds.harness.sim.tester.changes import NODES_MAX
+from dds.harness.sim.tester.outcomes import rarely_successful
 from dds.harness.sim.tester.pool import play_seeds
 from dds.harness.sim.tester.run import FAULTS, FEATURES, Options
 from dds.placement.sizing import NODES_MIN
@@ -25,6 +26,7 @@ from dds.runtime.processes import python_command
 from dds.runtime.signals import end_like_ctrl_c
 
 LINES_SHOWN_MAX: Final = 12  # history lines shown per failure when many seeds run
+RATED_SEEDS_MIN: Final = 20  # with fewer, one long outage decides how often an operation succeeds
 PROGRESS_S: Final = 30.0
 SEED_MAX: Final = (1 << 63) - 1
 HASH_SEED: Final = "PYTHONHASHSEED"
@@ -50,12 +52,15 @@ def run(seeds: range, options: Options, workers: int, *, stop_early: bool) -> bo
         "totals, with the failed commands included:", ", ".join(f"{name}: {amount}" for name, amount in sorted(counts.items()))
     )
     print(f"{played - len(failed)} of {played} seeds kept every promise, in {time.monotonic() - began_s:.0f} seconds")
+    for line in (rare := rarely_successful(counts) if played >= RATED_SEEDS_MIN else []):
+        print(f"{line}, so these seeds have hardly tested it")
     if failed:
         chosen = {"feature": options.features, "fault": options.faults}
         words = [f"--{option} {value}" for option, values in chosen.items() for value in values]
         words += [f"--nodes {options.nodes}"] * bool(options.nodes) + ["--sampled"] * options.is_sampled
+        words += [f"--steps {options.steps}"] * bool(options.steps)
         print(f"to replay the first one: make sim SEED={min(failed)}" + (f' ARGS="{" ".join(words)}"' if words else ""))
-    return not failed
+    return not (failed or rare)
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -70,6 +75,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         "--check", action="append", choices=("renewals", "quotes"), help=argparse.SUPPRESS
     )  # both are always on
     parser.add_argument("--nodes", type=int, default=0, help="begin every run with so many nodes")
+    parser.add_argument("--steps", type=int, default=0, help="give every run so many steps")
     parser.add_argument("--sampled", action="store_true", help="clients know only a few nodes, as on a large network")
     parser.add_argument("--log", choices=("debug", "info", "warning"), help="add the product's log to the history")
     arguments = parser.parse_args(argv)
@@ -77,8 +83,12 @@ def main(argv: Sequence[str] | None = None) -> int:
         parser.error("--seed must be at least 0, and --runs and --jobs at least 1")
     if arguments.nodes and not NODES_MIN <= arguments.nodes <= NODES_MAX:
         parser.error(f"--nodes must be {NODES_MIN} to {NODES_MAX}")
+    if arguments.steps < 0:
+        parser.error("--steps must not be negative")
     level = logging.getLevelNamesMapping()[(arguments.log or "critical").upper()]
-    options = Options(tuple(arguments.feature), tuple(arguments.fault), level, arguments.nodes, arguments.sampled)
+    options = Options(
+        tuple(arguments.feature), tuple(arguments.fault), level, arguments.nodes, arguments.sampled, arguments.steps
+    )
     end_like_ctrl_c()
     try:
         seeds = range(arguments.seed, arguments.seed + arguments.runs)

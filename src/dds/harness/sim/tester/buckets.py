@@ -18,7 +18,7 @@ from dds.harness.sim.tester.users import LARGE_BYTES, SMALL_BYTES, User, Users
 from dds.harness.sim.tester.world import COMMAND_S_MAX, Host, Program
 from dds.primitives.amounts import parse_duration_ms
 from dds.primitives.errors import DDSError
-from dds.protocol.buckets.errors import NoSuchBucket, NoSuchKey
+from dds.protocol.buckets.errors import BucketExists, NoSuchBucket, NoSuchKey
 from dds.s3.hosting import Hosted
 
 BUCKET: Final = "media"
@@ -89,7 +89,8 @@ class Buckets:
         async def handle(server: Server) -> None:
             store = server.hosted.store
             if BUCKET not in store.buckets():
-                await store.create_bucket(BUCKET)
+                with suppress(BucketExists):  # another request was faster
+                    await store.create_bucket(BUCKET)
             await work(store)
 
         async with self._starting:
@@ -97,10 +98,14 @@ class Buckets:
         if (server := server or await self.start(self._random.choice(self._user.homes))) is None:
             return
         server.requests += 1
+        operation, calm = f"S3 {what.split()[0]}", self._users.calm()
+        self._world.history.counts[operation] += 1
         try:
             await server.program.call(handle(server))
         except DDSError as error:
             self._world.history.note(f"  S3 {what} fails: {error.message}")
+            if not isinstance(error, NoSuchKey):
+                self._users.request_failed(self._user, operation, error.message, calm)
         else:
             self._world.history.note(f"  S3 {what} ok")
             self._world.history.counts["acknowledged S3 requests"] += 1
@@ -173,8 +178,11 @@ class Buckets:
         """Publish the bucket. The site must have at least the objects that were not written meanwhile."""
         site, began = self._user.promises.sites.setdefault(BUCKET, Site(name=BUCKET)), instant()
         files: dict[str, bytes] = {}
+        is_valid = any(all(each.allowed()) for each in self._bucket.keys.values())
         write, now_ms = site.shows.begin(files), self._world.now_ms()
-        answer = await self._users.dds(self._random.choice(self._user.homes), "s3 publish", BUCKET, "--term", "2y", "--yes")
+        answer = await self._users.dds(
+            self._random.choice(self._user.homes), "s3 publish", BUCKET, "--term", "2y", "--yes", is_valid=is_valid
+        )
         if answer.ok and self._bucket.is_promised(now_ms):
             values = {key: register.allowed(began) for key, register in self._bucket.keys.items()}
             files |= {key: allowed[0] for key, allowed in values.items() if len(allowed) == 1 and allowed[0] is not None}

@@ -47,8 +47,6 @@ class Changes:
         for _ in range(WIDENING_EPOCHS):
             await world.leap(HOUR_S)
             await asyncio.sleep(EXIT_S)
-        for user in self._users.all:
-            user.promises.lapse(world.now_ms())
 
     async def _join(self) -> None:
         world = self._world
@@ -74,10 +72,12 @@ class Changes:
                 world.power_off(host)
 
         if nodes := [each for each in world.nodes if each.is_up and each not in self._faults.out]:
+            self._faults.has_changed = True
             await world.dds(host := self._random.choice(nodes), "node leave", "--no-wait", "--yes")
             self._faults.later(lambda: finish(host))
 
     async def prices(self) -> None:
+        self._faults.has_changed = True
         price = int(Params().price_start * self._random.choice(PRICE_FACTORS))
         for number in range(min(self._world.founding_nodes, JOINING_MAX)):
             await self._world.dds(self._world.founder, "stake ask", number, "--price", price, "--wallet", f"operator-{number}")
@@ -129,13 +129,11 @@ class Changes:
         self._note("more than a day passes with its audits")
         await self._world.pass_epochs(Params().down_epochs + 2 * Params().repair_turn_epochs)
 
-    async def absence(self) -> None:
+    async def absence(self, choices: tuple[int, ...] = ABSENCE_DAYS) -> None:
         """Let time pass, usually with the users' machines off."""
-        world, days = self._world, self._random.choice(ABSENCE_DAYS)
+        world, days = self._world, self._random.choice(choices)
         are_off = days > 8 or self._random.random() < 1 / 2
         self._note(f"{days} days pass" + (" while all users' machines are off" if are_off else ""))
         for home in [home for user in self._users.all for home in user.homes] if are_off else ():
             world.power_off(home)
         await world.leap(days * DAY_S)
-        for user in self._users.all:
-            user.promises.lapse(world.now_ms())

@@ -72,8 +72,6 @@ class Crowds:
         for _ in range(MOVE_EPOCHS):
             await self._world.leap(HOUR_S)
             await asyncio.sleep(EXIT_S)
-        for user in self._users.all:
-            user.promises.lapse(self._world.now_ms())
 
     async def _boosted(self, user: User) -> int | None:
         if not (answer := await self._world.dds(user.homes[0], "tier status")).ok:

@@ -1,6 +1,6 @@
 """A user stores things for a few epochs and stays away past their end, then returns while nodes still hold everything.
 
-Only audited epochs use up a term, and they are expensive. So this happens once, at the start of a run; what comes back is then
+Its epochs are audited, which is expensive. So this happens once, at the start of a run; what comes back is then
 promised like anything else, through all the faults that follow.
 """
 
@@ -62,6 +62,7 @@ class Expiry:
 
         kept = [await put(users.tree(), *short), await put({"": users.data(LARGE_BYTES)}, *short)]
         kept += [await put({"": users.data(SMALL_BYTES[2:4])}, "--append-log")] if with_post else []
+        kept[-1].may_be_in_log, kept[-1].put_ms = with_post, world.now_ms()
         for each in kept:
             promises.objects[each.name] = each
             each.is_stored.begin(True).acknowledge()

@@ -27,6 +27,7 @@ CLOCK_ERRORS_S: Final = (20.0, 600.0, 2 * HOUR_S, 3 * DAY_S)
 FULL_ROOM_BYTES: Final = MIB
 ROLLBACK_NOTICED_S: Final = 600.0
 ROLLBACK_REPORTED_S: Final = 5.0
+SETTLING_S: Final = 60.0  # after a fault, in which clients may still avoid a node
 Undo = Callable[[], Awaitable[object] | object]
 
 
@@ -35,7 +36,8 @@ class Faults:
         self._users, self._buckets, self._world, self._random = users, buckets, users.world, users.random
         self._note = self._world.history.note
         self._pending: list[tuple[int, Undo]] = []  # by the step at which each is due
-        self._step = 0
+        self._step, self._settled_s = 0, 0.0
+        self.has_changed = False  # a node is exiting, or prices have moved
         self.out: set[Host] = set()  # temporarily down
         self.damaged: set[Host] = set()  # permanently damaged
         self.ever_struck: dict[Host, float] = {}  # since when
@@ -47,6 +49,17 @@ class Faults:
         """Whether users were told that everything can be read now."""
         return not self.disturbances and len(self.out | self.damaged) <= self._users.losses_survived
 
+    @property
+    def is_over(self) -> bool:
+        """Whether every temporary fault has ended."""
+        return not self._pending and all(each.is_connected for each in self._world.network.machines.values())
+
+    @property
+    def is_healthy(self) -> bool:
+        """Whether no operation has an excuse to fail."""
+        is_whole = not (self.damaged or self.rollbacks or self.has_changed) and all(each.is_up for each in self._world.nodes)
+        return self.is_over and is_whole and self._world.scheduler.now_s > self._settled_s
+
     def later(self, undo: Undo) -> None:
         self._pending.append((self._step + self._random.randint(1, STEPS_MAX), undo))
 
@@ -56,6 +69,7 @@ class Faults:
             self._pending.remove(due)
             if isawaitable(done := due[1]()):
                 await done
+            self._settled_s = self._world.scheduler.now_s + SETTLING_S
 
     async def end(self) -> None:
         self._users.kill_chance = 0
@@ -162,6 +176,8 @@ class Faults:
             await world.dds(host, "node join", "--yes")
         for user in self._users.all:
             user.promises.forget_dates(world.now_ms())
+            user.lose_records()
+            user.give_up_unlisted()
             for home in user.homes:
                 await world.dds(home, "recover", "--yes")
 
@@ -194,6 +210,8 @@ class Faults:
         is_home = self._random.random() < 1 / 2
         for host in [self._users.pick()[1]] if is_home else self._sound_nodes()[-1:]:
             host.machine.clock_error_s = error_s
+            for promises in (user.promises for user in self._users.all if host in user.homes):
+                promises.clock_error_ms = max(promises.clock_error_ms, int(abs(error_s) * 1000))
             self._note(f"{host.name}: its clock is off by {error_s:+.0f} s")
             self._strike([host], lambda host: setattr(host.machine, "clock_error_s", 0.0))
 
@@ -285,13 +303,15 @@ class Faults:
         self.later(lambda: setattr(self._users, "kill_chance", 0.0))
 
     async def home_restored(self) -> None:
-        _, home = self._users.pick()
+        user, home = self._users.pick()
+        user.lose_records()
         self._note(f"{home.name}: a snapshot of its disk is taken")
         self.later(self._restoring(home, then=self._world.start))
 
     async def home_lost(self) -> None:
         user, home = self._users.pick()
         self._note(f"{home.name} is lost with its disk")
+        user.lose_records()
         self._world.power_off(home)
         new = await self._users.restore(user)
         user.homes = [each for each in user.homes if each is not home] + [new]
@@ -305,6 +325,7 @@ class Faults:
         async def revert() -> None:
             if restore():
                 self._note("the S3 server is put back to its saved memory")
+                self._users.all[0].lose_records()
                 await self._buckets.put()
 
         self.later(revert)

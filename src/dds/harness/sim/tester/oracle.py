@@ -1,7 +1,7 @@
 """The oracle: what users were promised, and so what they may find. It sees only the commands' output and the time.
 
 Everything that users name is a register: an object is there or removed, a site shows a version, a bucket's key has a body. A
-write that was not acknowledged may take effect at any time, or never.
+write that was not acknowledged may take effect at any time, or never. A date only ever moves later.
 """
 
 from __future__ import annotations
@@ -33,6 +33,10 @@ class Write(Generic[V]):
     def acknowledge(self) -> None:
         self.ended = instant()
 
+    def withdraw(self) -> None:
+        """It was refused, and has certainly changed nothing."""
+        self.began = self.ended = -1
+
 
 class Register(Generic[V]):
     def __init__(self, first: V) -> None:
@@ -58,10 +62,14 @@ class Register(Generic[V]):
 
 @dataclass(eq=False)
 class Dated:
-    until_ms: int = 0  # the date that the product last showed
+    until_ms: int = 0  # the latest date that the product has shown as paid
+    renewed_ms: int = 0  # the same with renewals, in runs that leave their money alone
+
+    def extend(self, until_ms: int | None) -> None:
+        self.until_ms = max(self.until_ms, until_ms or 0)
 
     def is_promised(self, now_ms: int) -> bool:
-        return now_ms + SLACK_MS < self.until_ms
+        return now_ms + SLACK_MS < max(self.until_ms, self.renewed_ms)
 
 
 @dataclass(eq=False)
@@ -72,6 +80,12 @@ class Object(Dated):
     link: str = ""
     is_stored: Register[bool] = field(default_factory=lambda: Register(False))
     only_listed_in: object = None  # the disk of a home that has yet to synchronize its catalog
+    put_ms: int = 0  # when it was acknowledged
+    may_be_in_log: bool = False
+
+    @property
+    def is_certain(self) -> bool:
+        return all(self.is_stored.allowed())
 
 
 @dataclass(eq=False)
@@ -99,33 +113,50 @@ class Uploaded(Dated):
 
 
 class Promises:
-    """The promises made to one identity. A date that relies on renewals is a promise too."""
+    """The promises made to one identity."""
 
     def __init__(self) -> None:
         self.objects: dict[str, Object] = {}  # by name
         self.sites: dict[str, Site] = {}
         self.bucket, self.uploads = Bucket(), Uploaded()
+        self.is_funded = False  # nothing in this run takes money away, so a date that relies on renewals is a promise too
+        self.clock_error_ms = 0  # the most that a home's clock was off, and with it the dates that it showed
 
     def due(self, now_ms: int, read_began: float) -> list[Object]:
         """Return the objects that must read back."""
         return [each for each in self.objects.values() if each.is_promised(now_ms) and all(each.is_stored.allowed(read_began))]
 
-    def listed(self, rows: Iterable[Mapping[str, Any]]) -> None:
+    def removed(self) -> list[str]:
+        """Return the objects that are certainly removed, and never had another role."""
+        kept = [each.files for each in self.objects.values() if any(each.is_stored.allowed())]
+        kept += [files for site in self.sites.values() for files in site.tried]
+        kept += [{"": blob} for blob in self.uploads.blobs.values()]
+        return [each.content for each in self.objects.values() if each.files not in kept]
+
+    def listed(self, rows: Iterable[Mapping[str, Any]], *, with_renewals: bool = False) -> None:
         """The rows of `dds list`."""
-        dates = {row["content"]: row["stored_until_ms"] or row["paid_until_ms"] for row in rows if row["paid_until_ms"]}
+        paid = {row["content"]: row for row in rows if row["term"] == "paid" and row["stored_until_ms"]}
         for each in self.objects.values():
-            each.until_ms = dates.get(each.content, each.until_ms)
+            if (row := paid.get(each.content)) and not row["in_grace"]:
+                each.extend(min(row["paid_until_ms"], row["stored_until_ms"]))
+                if with_renewals and self.is_funded:
+                    each.renewed_ms = max(each.renewed_ms, row["stored_until_ms"])
 
     def forget_dates(self, now_ms: int) -> None:
         """A restored ledger has lost the renewals since its backup."""
         for each in (*self.objects.values(), *self.sites.values(), self.bucket, self.uploads):
-            each.until_ms = min(each.until_ms, now_ms + RECOVERED_MS)
+            each.until_ms, each.renewed_ms = min(each.until_ms, now_ms + RECOVERED_MS), 0
 
     def lapse(self, now_ms: int) -> None:
         """Expire the promises that are past their date, whatever is shown or paid later."""
+        now_ms += self.clock_error_ms
         for each in self.objects.values():
             if each.until_ms and not each.is_promised(now_ms):
                 each.is_stored.doubt(False)
         for site in self.sites.values():
             if site.until_ms and not site.is_promised(now_ms):
                 site.shows.doubt(None)
+
+    def has_lapsed(self, now_ms: int) -> bool:
+        dated = (*self.objects.values(), *self.sites.values(), self.bucket, self.uploads)
+        return any(each.until_ms and not each.is_promised(now_ms) for each in dated)

@@ -2,31 +2,40 @@
 
 Commands overlap, so balances cannot tell who spent what. Each transaction is attributed to the process that sent it, with the
 amounts of the ledger's events. The product's own limits are not consulted.
+
+Two payments come later than their quote: a daemon sends within the quotes of its home's puts, and whoever packs posts spends
+what is left of the quotes of that user's posts. The catalog has no quote, so a command must report what it has cost.
 """
 
 from __future__ import annotations
 
+import re
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from inspect import getmembers, iscoroutinefunction
 from typing import Any, Final
 
 from dds.apps.cli.content import compact, put, renew, tier
 from dds.client.stores.catalog.sync import CatalogSync
 from dds.client.stores.posts.posts import Posts
-from dds.client.write.storing import Storing
-from dds.harness.sim.tester.world import Answer, Program, World
+from dds.harness.sim.tester.users import UNSYNCHRONIZED, Users
+from dds.harness.sim.tester.world import Answer, Program
 from dds.harness.sim.virtual.process import Process
 from dds.ledger_client.client import LedgerClient, TxDone
 from dds.node.origin.sending import Sending
 from dds.primitives.errors import LedgerRefused
+from dds.primitives.ids import id_text
+from dds.primitives.keys import SigningKey
+from dds.primitives.money import parse_tokens
+from dds.storage.homes.home import Home
 
-QUOTED: Final = ("put", "import", "publish", "s3 publish", "renew", "site renew", "recover", "tier move", "tier run", "compact")
+# The user names the amount in these. Every other command may spend only what it has quoted.
+AMOUNT_NAMED: Final = ("wallet", "contract", "stake", "node", "ledger", "endow", "sponsor", "site key", "tier auto")
+UNLIMITED: Final = ("Client publish", "Client renew", "Client compact")  # Python has no quote for them
 COSTS: Final = ("rent", "fee", "fee-burned", "repair-reserve")
-# Paid outside every quote, as docs/spec/quotes.md says.
-SEPARATE: Final = ((CatalogSync, "_sync"), (Posts, "_store_all"), (Storing, "fund_renewals"))
-HANDED_OVER: Final = ("put", "pack", "publish_pack")  # the daemon's sending, within the quotes of its home's puts
+CATALOG_COST: Final = re.compile(r"keeping the catalog on the network cost ([\d.,]+)")
 
 _payer: Final[ContextVar[str]] = ContextVar("payer", default="command")
 
@@ -59,34 +68,47 @@ class Bill:
 
 
 class Quotes:
-    def __init__(self, world: World) -> None:
-        self._world = world
+    def __init__(self, users: Users) -> None:
+        self._users, self._world = users, users.world
+        self._catalogs: dict[Process, Bill] = defaultdict(Bill)
+        self._packings: dict[str, Bill] = defaultdict(Bill)  # by account
         self._commands: dict[Process, Bill] = defaultdict(Bill)
         self._daemons: dict[str, Bill] = defaultdict(Bill)  # by machine
         for module, name in ((put, "quote_lines"), (renew, "quote_lines"), (compact, "_money"), (tier, "_upgrade_quote")):
             setattr(module, name, self._showing(getattr(module, name)))
-        for owner, name in SEPARATE:
-            setattr(owner, name, _paid_by("nobody", getattr(owner, name)))
-        for name in HANDED_OVER:
+        for owner, name, payer in ((CatalogSync, "_sync", "catalog"), (Posts, "pack", "posts")):
+            setattr(owner, name, _paid_by(payer, getattr(owner, name)))
+        for name, _ in getmembers(Sending, iscoroutinefunction):
             setattr(Sending, name, _paid_by("daemon", getattr(Sending, name)))
         setattr(LedgerClient, "submit_many", self._billing(LedgerClient.submit_many))  # noqa: B010 - mypy refuses the assignment
-        world.on_answer.append(self._check)
+        self._world.on_answer.append(self._check)
+        users.library.on_quote = self._quoted
+
+    def _quoted(self, total: int) -> None:
+        process = self._world.scheduler.current
+        words = self._world.words[process]
+        self._commands[process].quoted += total
+        if "--ack" in words:
+            self._daemons[process.machine.name].quoted += total
+        if "renew" in words or ("put" in words and not words & {"--term", "--class", "--dedup", "--sealed"}):  # maybe a post
+            self._packings[id_text(Home(process.machine.disk).identity().public)].quoted += total
 
     def _showing(self, show: Callable[[Any], object]) -> Callable[[Any], object]:
         def shown(offer: Any) -> object:
-            process = self._world.scheduler.current
-            self._commands[process].quoted += offer.total
-            if self._world.words[process] & {"--ack"}:
-                self._daemons[process.machine.name].quoted += offer.total
+            self._quoted(offer.total)
             return show(offer)
 
         return shown
 
     def _billing(self, submit_many: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
-        async def billed(*args: Any, **named: Any) -> Any:
-            outcomes, process = await submit_many(*args, **named), self._world.scheduler.current
+        async def billed(ledger: LedgerClient, key: SigningKey, *args: Any, **named: Any) -> Any:
+            outcomes, process = await submit_many(ledger, key, *args, **named), self._world.scheduler.current
             if _payer.get() == "command" and process in self._world.words:
                 self._commands[process].add(outcomes)
+            elif _payer.get() == "catalog":
+                self._catalogs[process].add(outcomes)
+            elif _payer.get() == "posts":
+                self._packed(id_text(key.public), outcomes)
             elif _payer.get() == "daemon":
                 (bill := self._daemons[process.machine.name]).add(outcomes)
                 if excess := bill.excess():
@@ -95,9 +117,25 @@ class Quotes:
 
         return billed
 
+    def _packed(self, account: str, outcomes: Sequence[TxDone | LedgerRefused]) -> None:
+        """A gateway's posts have no quotes."""
+        (bill := self._packings[account]).add(outcomes)
+        for user in self._users.all:
+            if user.account == account and not user.promises.uploads.until_ms and bill.costs.total() > bill.quoted:
+                self._world.history.fail(f"packing the posts of {user.name} {bill.excess()}")
+
+    def _check_catalog(self, command: str, program: Program, answer: Answer) -> None:
+        costs = self._catalogs.pop(program.process, Bill()).costs
+        spent = costs.total() - costs["repair-reserve"]  # which is refunded
+        if spent and answer.ok and UNSYNCHRONIZED not in answer.stderr:
+            told = sum(map(parse_tokens, CATALOG_COST.findall(answer.stderr)))
+            if spent > (told := told + (answer.results[0]["spent"] if command == "catalog sync" else 0)):
+                self._world.history.fail(f"{program.process.name} spent {spent} on the catalog, and reports {told}")
+
     def _check(self, command: str, program: Program, answer: Answer) -> None:
+        self._check_catalog(command, program, answer)
         bill = self._commands.pop(program.process, Bill())
-        if (command in QUOTED or bill.quoted) and not self._world.words[program.process] & {"--auto"}:
+        if bill.quoted or not command.startswith(AMOUNT_NAMED + UNLIMITED):
             self._world.history.counts["quotes checked"] += bill.quoted > 0
             if excess := bill.excess():
                 self._world.history.fail(f"{program.process.name} {excess}")

@@ -20,6 +20,7 @@ from dds.harness.sim.tester.world import Host
 from dds.primitives.errors import DDSError, NoEntryError
 
 PAUSES_S: Final = (8.0, 40.0, 120.0)  # before further attempts: nodes that have just returned need a moment
+HOMES_MAX: Final = 4  # of a user, so that they meet
 
 
 class Reading:
@@ -45,7 +46,8 @@ class Reading:
             await asyncio.sleep(pause_s)
         read = [f"{name}: {amount}" for name, amount in (counts - before).items() if name.endswith("read back")]
         self._world.history.note(f"  {problem or ', '.join(read) or 'nothing is promised any more'}")
-        user.homes.append(home)
+        if len(user.homes) < HOMES_MAX or self._buckets.server is not None:
+            user.homes.append(home)
 
     async def _objects_and_sites(self, user: User, home: Host) -> str:
         began, now_ms, promises = instant(), self._world.now_ms(), user.promises

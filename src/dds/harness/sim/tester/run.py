@@ -25,7 +25,9 @@ from dds.harness.sim.tester.faults import Faults
 from dds.harness.sim.tester.history import History
 from dds.harness.sim.tester.hosts import HostChanges
 from dds.harness.sim.tester.invariants import Invariants
+from dds.harness.sim.tester.leaps import count_skipped_epochs
 from dds.harness.sim.tester.objects import Objects
+from dds.harness.sim.tester.payments import Payments
 from dds.harness.sim.tester.quotes import Quotes
 from dds.harness.sim.tester.reading import Reading
 from dds.harness.sim.tester.sampling import know_only_samples
@@ -50,9 +52,20 @@ FAULTS: Final = (
     "outages", "links", "bad-nodes", "node-disks", "departures", "homes", "reverts", "growth", "money", "time",
     "ledger-restore", "expiry", "crowds", "subnets", "hosts",
 )  # fmt: skip
+COSTLY_FAULTS: Final = ("growth", "expiry", "crowds", "subnets", "hosts")  # each takes as long as several other runs
+COSTLY_CHANCE: Final = 0.35  # relative to the other kinds
 NODES: Final = {3: 30, 4: 30, 5: 12, 6: 8, 8: 12, 11: 4, 17: 3, 34: 1, 26: 1, 38: 1}  # initial network size -> its weight
 DISTANCES_S: Final = (0.001, 0.02, 0.1, 0.25)  # between regions, one way
 STEPS: Final = (8, 16)
+LONG_STEPS: Final = (200, 300)
+LONG_CHANCE: Final = 0.01  # on a small network
+LONG_NODES_MAX: Final = 5
+ROUND_STEPS: Final = 40  # after so many, all faults end and the payments are audited
+LAST_ABSENCE_CHANCE: Final = 0.4  # on a small network, so that nodes have deleted all that is unpaid before the last reading
+LAST_ABSENCE_DAYS: Final = (16, 28, 43, 360)  # long enough to delete; most end just before a term does
+NO_BACKUP_CHANCE: Final = 0.2
+PYTHON_CHANCES: Final = (0, 0.2, 0.7)
+POOL_CHANCES: Final = (0.1, 0.4, 0.7)
 FAULT_CHANCE: Final = 0.35  # per step
 OVERLAP_CHANCE: Final = 0.4  # that the next step begins before this one has ended
 PAUSE_CHANCE: Final = 0.25  # before a step, so that background work happens in between
@@ -72,6 +85,7 @@ class Options:
     log_level: int = logging.CRITICAL  # of the product's log, in the history
     nodes: int = 0  # at the start, instead of what the seed chooses
     is_sampled: bool = False  # see sampling.py
+    steps: int = 0  # instead of what the seed chooses
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,12 +105,13 @@ def play(seed: int, root: Path, options: Options) -> Report:
     system.install(scheduler, network, seed)
     if options.is_sampled:
         know_only_samples()
+    count_skipped_epochs(world := World(root, network, history, random))
     _raise_bugs()
     logging.getLogger().handlers = [history]
     logging.getLogger().setLevel(min(options.log_level, logging.WARNING))
     over = kernel.create_future()
     history.on_violation = lambda: resolve(over)
-    story = kernel.create_task(Run(World(root, network, history, random), options).play())
+    story = kernel.create_task(Run(world, options).play())
     story.add_done_callback(
         lambda _: history.fail("the run", story.exception()) if story.exception() else history.on_violation()
     )
@@ -123,36 +138,70 @@ class Run:
 
     async def play(self) -> None:
         world, random, users = self._world, self._random, self._users
+        self._features = self._options.features or random.sample(FEATURES, random.choice((1, 2, 2, 3)))
+        kinds = [each for each in FAULTS if each not in COSTLY_FAULTS or random.random() < COSTLY_CHANCE]
+        self._kinds = self._options.faults or random.sample(kinds, random.choice((1, 2, 2, 3)))
+        self._payments = Payments(users)
         await self._found()
         buckets = Buckets(users, users.all[0], random.choice(("30d", "2y")))
         uploads = Uploads(users, users.all[0])
         self._faults, self._reading = Faults(users, buckets), Reading(users, buckets, uploads)
         invariants, self._changes = Invariants(world, self._faults), Changes(users, self._faults)
-        Quotes(world)
+        Quotes(users)
         await self._fund()
         operations, events = self._choose(buckets, uploads)
         if self._expires and self._rules >= Rules.V8 and len(world.nodes) <= AUDITED_DAY_NODES_MAX:
             await (Expiry if random.random() < 1 / 2 else Unattended)(users, buckets).play()
-        for number in range(random.randint(*STEPS)):
-            await self._faults.step()
-            if random.random() < PAUSE_CHANCE and all(each.done() for each in self._world.steps):
-                await world.leap(random.uniform(*PAUSE_S))
-            if self._traffic is not None:  # a server has clients all the time
-                await self._begin(self._traffic)
-            step = random.choice(events if number and events and random.random() < FAULT_CHANCE else operations)
-            if step in self._once:
-                events = [each for each in events if each != step]
-            await self._begin(step)
-        await self._world.drain()
-        await self._faults.end()
-        world.history.note("all faults are over")
+        users.python_chance, users.pool_chance, users.calm = (
+            random.choice(PYTHON_CHANCES),
+            random.choice(POOL_CHANCES),
+            self._calm,
+        )
+        is_long = (
+            len(world.nodes) <= LONG_NODES_MAX
+            and {"growth", "crowds"}.isdisjoint(self._kinds)
+            and random.random() < LONG_CHANCE
+        )
+        steps = self._options.steps or random.randint(*(LONG_STEPS if is_long else STEPS))
+        world.history.counts["long runs"] += steps >= LONG_STEPS[0]
+        for done in range(0, steps, ROUND_STEPS):
+            if done:
+                await self._changes.absence()
+            await self._round(min(ROUND_STEPS, steps - done), operations, [] if done and random.random() < 1 / 2 else events)
         if self._faults.damaged and len(world.nodes) <= AUDITED_DAY_NODES_MAX and random.random() < AUDITED_DAY_CHANCE:
             await self._changes.audited_day()
+        if len(world.nodes) <= AUDITED_DAY_NODES_MAX and random.random() < LAST_ABSENCE_CHANCE:
+            await self._changes.absence(LAST_ABSENCE_DAYS)
+            await self._payments.check(self._faults, with_audit=False)
         # A recovery leaves out nodes that are exiting, or that never saw the lost blocks.
         self._reading.is_all_sound = not self._faults.damaged and not (self._faults.rollbacks and self._is_mixed)
         for user in users.all:
             await self._reading.check(user, must_succeed=True)
         invariants.check_sums()
+
+    async def _round(self, steps: int, operations: Sequence[Step], events: list[Step]) -> None:
+        """Removes the events that happen only once from `events`."""
+        world, random = self._world, self._random
+        for number in range(steps):
+            await self._faults.step()
+            if not world.steps_running:
+                await self._payments.check(self._faults, with_audit=False)
+                if random.random() < PAUSE_CHANCE:
+                    await world.leap(random.uniform(*PAUSE_S))
+            if self._traffic is not None:  # a server has clients all the time
+                await self._begin(self._traffic)
+            step = random.choice(events if number and events and random.random() < FAULT_CHANCE else operations)
+            if step in self._once:
+                events[:] = [each for each in events if each != step]
+            await self._begin(step)
+        await world.drain()
+        await self._faults.end()
+        world.history.note("all faults are over")
+        await self._payments.check(self._faults, with_audit=True)
+
+    def _calm(self) -> int:
+        """Return the number of the only running step if nothing is broken, or else 0."""
+        return self._world.steps_begun if self._world.steps_running == 1 and self._faults.is_healthy else 0
 
     async def _found(self) -> None:
         world, random, users = self._world, self._random, self._users
@@ -163,7 +212,8 @@ class Run:
         await world.found(nodes, rules)
         for name in ("owner", "stranger")[: random.choice((1, 1, 2))]:
             world.connect(home := world.new_host(name))
-            await users.add(name, home)
+            user = await users.add(name, home, is_backed_up="expiry" in self._kinds or random.random() >= NO_BACKUP_CHANCE)
+            user.promises.is_funded = "money" not in self._kinds
 
     async def _fund(self) -> None:
         world, users = self._world, self._users
@@ -176,6 +226,8 @@ class Run:
         users.losses_survived = min(told.results[0]["losses_survived"], STANDARD.m)  # a wide put may fall back to standard
         if world.founding_nodes == NODES_MIN:  # a known gap: users are told 2, but a head with 3 holders needs 2 of them
             users.losses_survived = 1
+        if len(world.nodes) < STANDARD.n and "objects" in self._features and self._random.random() < 2 / 3:
+            users.losses_survived = min(2, users.losses_survived)  # users choose narrow classes, which leave room for moves
         if self._random.random() < 1 / 2:
             users.all[0].homes.append(await users.restore(users.all[0]))
         if self._random.random() < 1 / 3:
@@ -183,7 +235,7 @@ class Run:
 
     def _choose(self, buckets: Buckets, uploads: Uploads) -> tuple[list[Step], list[Step]]:
         """Return the operations and events, each repeated by its weight."""
-        random, faults, changes = self._random, self._faults, self._changes
+        faults, changes = self._faults, self._changes
         objects, sites = Objects(self._users), Sites(self._users)
         upkeep: dict[Step, int] = {objects.renew: 1, objects.list: 1, objects.synchronize: 1, objects.compact: 1}
         repair, repair_owners = partial(self._repair_store, buckets), partial(self._repair_store, uploads)
@@ -191,12 +243,15 @@ class Run:
             "objects": {
                 objects.put: 7,
                 objects.put_part: 1,
-                objects.put_again: 2,
+                objects.put_again: 4,
+                objects.rotate: 2,
                 objects.remove: 4,
-                objects.move: 2,
+                objects.move: 4,
                 objects.compact: 1,
             }
-            | dict.fromkeys((objects.endow, objects.sponsor, objects.index, objects.tier, objects.export_and_import), 1),
+            | dict.fromkeys(
+                (objects.endow, objects.sponsor, objects.index, objects.tier, objects.export_and_import, objects.repair), 1
+            ),
             "posts": {objects.post: 8, objects.pack_posts: 3, objects.put_photos: 4, objects.put_again: 2, objects.remove: 4}
             | dict.fromkeys((objects.compact, objects.purge, objects.endow, objects.move), 1),
             "sites": {
@@ -205,15 +260,16 @@ class Run:
                 sites.renew: 1,
                 sites.support: 1,
                 sites.build_key: 3,
-                objects.put_again: 1,
+                objects.put_again: 2,
+                objects.remove: 1,
             },
             "bucket": {buckets.put: 6, buckets.stream: 5, buckets.restart: 4, buckets.maintain: 3, buckets.delete: 2}
             | dict.fromkeys((buckets.copy, buckets.upload_in_parts, buckets.publish, repair), 1),
             "daemon": {objects.put_by_daemon: 6, objects.keep_renewed: 1, objects.post: 2, objects.remove: 2},
             "uploads": {uploads.upload: 10, uploads.publish: 6, uploads.delete: 4, uploads.sweep: 4, uploads.restart: 3}
-            | {uploads.block_stranger: 1, repair_owners: 1},
+            | {uploads.block_stranger: 1, repair_owners: 1, objects.put_again: 2, objects.remove: 2},
         }
-        features = self._options.features or random.sample(FEATURES, random.choice((1, 2, 2, 3)))
+        features, kinds = self._features, self._kinds
         has_bucket = "bucket" in features
         growth = partial(self._growth, objects, buckets if has_bucket else None)
         crowd = Crowds(self._users, objects, faults, changes).gather
@@ -236,7 +292,6 @@ class Run:
             "hosts": (hosts.vote, hosts.appointment),
             "subnets": (rack,),
         }
-        kinds = self._options.faults or random.sample(FAULTS, random.choice((1, 2, 2, 3)))
         self._is_mixed, self._expires = len(kinds) > 1, "expiry" in kinds
         self._traffic = buckets.put_small if has_bucket else uploads.upload if "uploads" in features else None
         uploads.is_renewed = {"money", "expiry", "daemon"}.isdisjoint([*kinds, *features])
@@ -263,13 +318,17 @@ class Run:
         return [step for step, weight in weights for _ in range(weight)], [step for kind in kinds for step in by_kind[kind]]
 
     async def _begin(self, step: Step) -> None:
+        async def counted() -> None:
+            with self._world.stepping():
+                await step()
+
         is_alone = step in self._alone
         if is_alone:
             await self._world.drain()
         if is_alone or self._random.random() >= OVERLAP_CHANCE:
-            await step()
+            await counted()
         else:
-            self._world.steps.append(asyncio.create_task(step()))
+            self._world.steps.append(asyncio.create_task(counted()))
             await asyncio.sleep(self._random.uniform(0, OVERLAP_S_MAX))
 
     async def _outage_and_reading(self) -> None:

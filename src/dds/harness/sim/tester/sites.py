@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from dds.harness.sim.tester.oracle import Site
+from dds.apps.cli.common import exits
+from dds.harness.sim.tester.oracle import Site, instant
 from dds.harness.sim.tester.users import Users
 from dds.harness.sim.tester.world import Host
 from dds.primitives.amounts import parse_duration_ms
@@ -24,16 +25,16 @@ class Sites:
     async def publish(self) -> None:
         await self._publish(*self._pick())
 
-    async def _publish(self, site: Site, home: Host) -> None:
+    async def _publish(self, site: Site, home: Host, *, keep: int = 0) -> None:
         random = self._random
         builder = self._builders.get(site) if random.random() < 1 / 2 else None
         trees = [each for each in self._users.known_files() if "" not in each]
         files, term = random.choice(trees) if trees and random.random() < 1 / 4 else self._users.tree(), self._users.term()
-        options = ("--name", site.name, "--term", term, *random.choice(((), ("--keep", 1), ("--keep", 2))))
-        earliest_ms = self._world.now_ms() + parse_duration_ms(term)  # if it takes effect and is not acknowledged
-        site.until_ms = min(site.until_ms or earliest_ms, earliest_ms)
+        keep = keep or random.choice((0, 1, 2))
+        options = ("--name", site.name, "--term", term, *(("--keep", keep) if keep else ()))
+        site.renewed_ms = 0  # an endowment or a patron pays for one version
         site.tried.append(files)
-        write = site.shows.begin(files)
+        write, began_ms = site.shows.begin(files), self._world.now_ms()
         answer = await self._users.dds(builder or home, "publish", self._users.write(files, "site"), *options, "--yes")
         if answer.ok:
             result = answer.results[0]
@@ -41,15 +42,19 @@ class Sites:
             site.address = site.address or result["address"]
             write.acknowledge()
             if site.shows.allowed() == [files]:
-                site.until_ms = result["stored"]["payment"]["until_ms"]
+                site.extend(result["stored"]["payment"]["until_ms"])
+            else:  # another publication may win, which did not know of this one
+                site.extend(began_ms + parse_duration_ms(self._users.terms[0]))
 
     async def roll_back(self) -> None:
         """Roll a site back. Only the answer tells which version returns."""
         site, home = self._pick()
-        if len(site.versions) < 2:
-            await self._publish(site, home)
+        for _ in range(self._random.choice((0, 1, 1, 1)) if site.versions else 2):
+            await self._publish(site, home, keep=2)
         writes = [site.shows.begin(files) for files in site.tried]
         answer = await self._users.dds(home, "site rollback", site.name, "--yes")
+        for write in writes if answer.status == exits.BAD_INPUT else ():
+            write.withdraw()
         if answer.ok and (files := site.versions.get(answer.results[0]["content"])) is not None:
             for write in writes:
                 write.value = files
@@ -58,7 +63,10 @@ class Sites:
     async def renew(self) -> None:
         site, home = self._pick()
         if site.address:
-            await self._users.dds(home, "site renew", site.name, "--term", self._users.term(), "--yes")
+            began = instant()
+            answer = await self._users.dds(home, "site renew", site.name, "--term", self._users.term(), "--yes")
+            if answer.ok and len(site.shows.allowed(began)) == 1:
+                site.extend(min(row["after_ms"] or 0 for row in answer.results[0]["contents"]))
 
     async def support(self) -> None:
         """Have any user renew or endow a site by its address."""

@@ -68,5 +68,3 @@ class Subnets:
         await world.leap(PERIOD_EPOCHS * HOUR_S)
         await world.pass_epochs(1)
         await asyncio.sleep(EXIT_S)
-        for user in self._users.all:
-            user.promises.lapse(world.now_ms())

@@ -13,6 +13,7 @@ from dds.harness.sim.tester.expiry import AWAY_EPOCHS, SITE, TERM_EPOCHS, Expiry
 from dds.harness.sim.tester.history import Violation
 from dds.harness.sim.tester.users import require
 from dds.harness.sim.tester.world import DAY_S, Host
+from dds.primitives.amounts import parse_duration_ms
 from dds.primitives.ids import id_text
 
 PREPAID_DAYS: Final = 365
@@ -44,7 +45,14 @@ class Unattended(Expiry):
         if missing := [row["name"] for row in own if row["content"] not in rows]:
             raise Violation(f"{missing[0]} is not listed after the absence")
         user.promises.listed(rows.values())
-        user.promises.sites[SITE].until_ms = user.promises.bucket.until_ms = least_ms
+        for each in (*user.promises.objects.values(), user.promises.sites[SITE]):
+            each.extend(world.now_ms())
+            each.renewed_ms = least_ms * user.promises.is_funded
+        user.promises.bucket.until_ms = (
+            min(least_ms, world.now_ms() + parse_duration_ms(term)) if user.promises.is_funded else 1
+        )
+        for contract in require(await world.dds(home, "contract list")).results[0]["contracts"]:
+            require(await world.dds(home, "contract set", contract["contract"], "--term", "30d"))
         self._buckets.term = term
         world.history.counts["absences provided for"] += 1
 

@@ -89,10 +89,13 @@ class Uploads:
             gateway = self._gateway if self._gateway is not None and self._gateway.program.is_alive else None
         if (gateway := gateway or await self._start(self._random.choice(self._user.homes))) is None:
             return False
+        operation, calm = f"gateway {what.split()[0]}", self._users.calm()
+        self._world.history.counts[operation] += 1
         try:
             await gateway.program.call(handle(gateway.hosted))
         except DDSError as error:
             self._world.history.note(f"  gateway: {what} fails: {error.message}")
+            self._users.request_failed(self._user, operation, error.message, calm)
             return False
         self._world.history.note(f"  gateway: {what} ok")
         self._world.history.counts["acknowledged gateway requests"] += 1
@@ -109,8 +112,8 @@ class Uploads:
         blobs, key = self._promised.blobs, self._random.choice(KEYS)
         if blobs and self._random.random() < 1 / 3:
             data = self._random.choice(list(blobs.values()))
-        else:  # never an object of the owner, whose `rm` would remove it
-            data = self._users.data(SMALL_BYTES * 2 + LARGE_BYTES) + self._random.randbytes(8)
+        else:
+            data = self._users.data(SMALL_BYTES * 2 + LARGE_BYTES)
         blobs[digest := sha256(data).hex()] = data
 
         async def upload(uploads: store.Uploads) -> None:
@@ -119,12 +122,14 @@ class Uploads:
                 await uploads.add(key, store.Received(digest, len(data), "a/b", path if len(data) > POST_BYTES_MAX else data))
 
         owns = self._promised.owners.setdefault((key, digest), Register(False))
-        await self._write(f"{key[0]} uploads {digest[:8]} ({len(data)} bytes)", upload, owns.begin(True))
+        await self._write(f"upload of {digest[:8]} by {key[0]} ({len(data)} bytes)", upload, owns.begin(True))
 
     async def delete(self) -> None:
         if self._promised.owners:
             (key, digest), owns = self._random.choice(list(self._promised.owners.items()))
-            await self._write(f"{key[0]} deletes {digest[:8]}", lambda uploads: uploads.delete(key, digest), owns.begin(False))
+            await self._write(
+                f"deletion of {digest[:8]} by {key[0]}", lambda uploads: uploads.delete(key, digest), owns.begin(False)
+            )
 
     async def publish(self) -> None:
         self._sequence += 1

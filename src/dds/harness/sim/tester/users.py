@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import shutil
+from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
 from typing import Final
 
+from dds.apps.cli.common import exits
 from dds.harness.sim.tester.history import Violation
+from dds.harness.sim.tester.library import Library
 from dds.harness.sim.tester.oracle import Files, Promises
+from dds.harness.sim.tester.outcomes import check_refusal
 from dds.harness.sim.tester.world import Answer, Host, World
 from dds.primitives.ids import id_text
 from dds.primitives.units import KIB
@@ -16,6 +21,8 @@ from dds.primitives.units import KIB
 SMALL_BYTES: Final = (0, 1, 700, 2 * KIB, 2 * KIB, 30 * KIB, 60 * KIB)
 LARGE_BYTES: Final = (70 * KIB, 200 * KIB, 256 * KIB, 600 * KIB, 1100 * KIB)
 TERMS: Final[tuple[str, ...]] = ("10d", "45d", "1y", "2y")
+NAMES: Final = ("photo", "export", "blog")  # of files; the last is also a site's
+POOL: Final = 3  # contents of each range of sizes that come up again and again, in every role and for every user
 KILL_S_MAX: Final = 1.5  # most commands are over by then
 UNSYNCHRONIZED: Final = "the catalog on the network may lack this change"
 
@@ -27,51 +34,117 @@ class User:
     promises: Promises
     backup: Path
     account: str = ""
+    is_backed_up: bool = True  # otherwise its homes keep no catalog on the network, and get the key as a copied file
+    is_split: bool = False  # it has had several such homes
+    is_tidy: bool = True  # nothing of it was interrupted, so nothing may be left paid for
+    has_lost_records: bool = False  # a home or the ledger was lost or restored
+
+    def lose_records(self) -> None:
+        self.is_tidy, self.has_lost_records = False, True
+
+    def give_up_unlisted(self) -> None:
+        """Give up the objects that only a lost disk listed."""
+        for each in self.promises.objects.values():
+            if each.only_listed_in not in (None, *(home.disk for home in self.homes)):
+                each.is_stored.doubt(False)
 
 
 class Users:
-    """`kill_chance` is the chance that a modifying command is killed at a random moment."""
+    """`kill_chance` is the chance that a modifying command is killed at a random moment, and `python_chance` that it is a
+    call of `Client` instead. `pool_chance` is the chance that bytes or a name come from the pool.
+    """
 
     def __init__(self, world: World) -> None:
         self.world, self.random = world, world.random
         self.all: list[User] = []
         self.kill_chance, self.terms = 0.0, TERMS
+        self.python_chance = self.pool_chance = 0.0
+        self.library = Library(world)
+        self.calm: Callable[[], object] = lambda: None  # the same true value for as long as nothing is broken or overlaps
         self.losses_survived = 0  # the fewest that any command has stated
         self._numbers = count(1)
         self._passphrase = world.root / "passphrase"
         self._passphrase.write_text("a simulated passphrase")
         self._earlier: list[bytes] = []
+        world.on_kill.append(self.interrupted)
+        world.on_leap.append(self._lapse)
 
-    async def add(self, name: str, home: Host) -> User:
+    async def add(self, name: str, home: Host, *, is_backed_up: bool = True) -> User:
         """Add a user whose key is in that home, or is created there."""
-        user = User(name, [home], Promises(), self.world.root / f"{name}.backup")
+        user = User(name, [home], Promises(), self.world.root / f"{name}.backup", is_backed_up=is_backed_up)
         user.account = id_text(home.home.identity().public)
         self.all.append(user)
-        require(await self.world.dds(home, "key backup", user.backup, "--passphrase-file", self._passphrase))
+        if is_backed_up:
+            require(await self.world.dds(home, "key backup", user.backup, "--passphrase-file", self._passphrase))
+        else:
+            self.world.history.note(f"{name} makes no key backup")
+            shutil.copy(home.home.identity_file, user.backup)
         return user
 
     async def restore(self, user: User) -> Host:
         """Restore a user on a new machine that has only the key."""
         home = self.world.new_host(f"{user.name}-{next(self._numbers)}", self.random.choice((0, 0, 1)))
-        require(await self.world.dds(home, "key restore", user.backup, "--passphrase-file", self._passphrase))
+        if user.is_backed_up:
+            require(await self.world.dds(home, "key restore", user.backup, "--passphrase-file", self._passphrase))
+        else:
+            self.world.connect(home)
+            shutil.copy(user.backup, home.home.identity_file)
+            user.is_split = True
         return home
+
+    async def synchronize(self, user: User, home: Host) -> bool:
+        pending = [each for each in user.promises.objects.values() if each.only_listed_in is home.disk]
+        answer = await self.dds(home, "catalog sync")
+        for each in pending if answer.ok else ():
+            each.only_listed_in = None
+        return answer.ok
+
+    def interrupted(self, home: Host) -> None:
+        for user in self.all:
+            user.is_tidy &= home not in user.homes
+
+    def _lapse(self) -> None:
+        for user in self.all:
+            user.promises.lapse(self.world.now_ms())
 
     def pick(self) -> tuple[User, Host]:
         user = self.random.choice(self.all[:1] * 2 + self.all)
         return user, self.random.choice(user.homes)
 
-    async def dds(self, home: Host, command: str, *words: object) -> Answer:
-        """Run a modifying command."""
-        is_killed = self.random.random() < self.kill_chance
-        return await self.world.dds(
-            home, command, *words, kill_after_s=self.random.uniform(0, KILL_S_MAX) if is_killed else None
-        )
+    async def dds(self, home: Host, command: str, *words: object, is_valid: bool = True) -> Answer:
+        """Run a modifying command. `is_valid`: what it names certainly exists, so a healthy network must not refuse it."""
+        random, calm = self.random, self.calm()
+        kill_after_s = random.uniform(0, KILL_S_MAX) if random.random() < self.kill_chance else None
+        program = self.library.start(home, command, words) if random.random() < self.python_chance else None
+        answer = await self.world.finish(program or self.world.launch(home, command, *words), kill_after_s)
+        if (
+            answer.status not in (exits.OK, exits.BAD_INPUT)
+            or UNSYNCHRONIZED in answer.stderr
+            or '"over-limit"' in answer.stderr
+        ):
+            self.interrupted(home)
+        if is_valid and not answer.ok and self.stayed(calm):
+            check_refusal(command, answer.error or f"{answer.stderr} {answer.results}")
+        return answer
+
+    def request_failed(self, user: User, operation: str, why: str, calm: object) -> None:
+        """Note that a request to one of the user's servers has failed."""
+        user.is_tidy = False
+        self.world.history.counts[f"{operation} failed"] += 1
+        if self.stayed(calm):
+            check_refusal(operation, why)
+
+    def stayed(self, calm: object) -> bool:
+        """Whether it has been calm ever since `calm()` returned this."""
+        return bool(calm) and calm == self.calm()
 
     def term(self) -> str:
         return self.random.choice(self.terms)
 
     def data(self, sizes: tuple[int, ...]) -> bytes:
-        """Generate file contents. Some start like earlier ones, so that they share blocks."""
+        """Generate file contents. Some are from the pool, and some start like earlier ones, so that they share blocks."""
+        if (pool := [each for each in self._earlier if len(each) in sizes][:POOL]) and self.random.random() < self.pool_chance:
+            return self.random.choice(pool)
         size, start = self.random.choice(sizes), b""
         if self._earlier and self.random.random() < 1 / 3:
             start = self.random.choice(self._earlier)[: max(0, size - 8)]
@@ -85,11 +158,14 @@ class Users:
 
     def known_files(self) -> list[Files]:
         objects = [each.files for user in self.all for each in user.promises.objects.values()]
+        objects += [{"": blob} for user in self.all for blob in user.promises.uploads.blobs.values()]
         return objects + [files for user in self.all for site in user.promises.sites.values() for files in site.tried]
 
     def write(self, files: Files, stem: str) -> Path:
         """Write files outside all homes."""
         root = self.world.root / f"{stem}-{next(self._numbers)}"
+        if stem == "file" and self.random.random() < self.pool_chance:
+            root /= self.random.choice(NAMES)
         for path, data in files.items():
             (root / path).parent.mkdir(parents=True, exist_ok=True)
             (root / path).write_bytes(data)

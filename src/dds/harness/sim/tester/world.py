@@ -9,7 +9,8 @@ import asyncio
 import json
 import shutil
 import signal
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
@@ -56,6 +57,8 @@ DAY_S: Final = 24 * HOUR_S
 COMMAND_S_MAX: Final = 30 * 60.0  # then it counts as hung
 EPOCH_STOPS: Final = (0.06, 0.45, 0.72)  # parts of an epoch by which its reports, its proofs and its rechecks are due
 AWAKE_S: Final = 0.5  # run time after a leap, plus the time until no packet is in flight
+DELETION_STOP_S: Final = 7.25 * DAY_S  # longer than a node's grace period, and than its trash window
+DELETION_NODES_MAX: Final = 8  # on more, the stops cost as much as a run
 QUIET_POLL_S: Final = 0.05
 QUIET_TRIES_MAX: Final = 400
 
@@ -150,6 +153,10 @@ class World:
         self.nodes: list[Host] = []  # in the order of their creation
         self.founding_nodes = 0
         self.steps: list[asyncio.Task[None]] = []  # that overlap with later ones
+        self.steps_begun = self.steps_running = 0
+        self.skipped_epochs: list[range] = []
+        self.on_leap: list[Callable[[], None]] = []
+        self.on_kill: list[Callable[[Host], None]] = []  # called when a command or a daemon is killed
         self.words: dict[Process, set[str]] = {}  # the arguments of each command
         self.on_answer: list[Callable[[str, Program, Answer], None]] = []  # called when a command has ended
         self._settings = ClientConfig(NETWORK)
@@ -231,6 +238,11 @@ class World:
             program.exited.set_result(main(program.ready.set))
             program.process.end()
 
+        def ended(exited: asyncio.Future[int | None]) -> None:
+            for listener in self.on_kill if exited.result() is None else ():
+                listener(host)
+
+        program.exited.add_done_callback(ended)
         program.process.call_soon(program.process.start_thread, run)
         return program
 
@@ -258,29 +270,35 @@ class World:
 
     def launch(self, host: Host, command: str, *words: object) -> Program:
         argv = [*command.split(), *map(str, words), "--json", "--home", str(host.home.root)]
+        return self.begin(host, f"dds {command}", words, lambda ready: cli.run(argv))
+
+    def begin(self, host: Host, operation: str, words: Sequence[object], main: Callable[[Callable[[], None]], int]) -> Program:
         shown = " ".join(str(each).removeprefix(f"{self.root}/") for each in words)
-        self.history.note(f"{host.name}$ dds {command} {shown}")
-        self.history.counts[f"dds {command}"] += 1
-        program = self.spawn(host, f"{host.name}: dds {command}", lambda ready: cli.run(argv))
-        self.words[program.process] = set(argv)
+        self.history.note(f"{host.name}$ {operation} {shown}")
+        self.history.counts[operation] += 1
+        program = self.spawn(host, f"{host.name}: {operation}", main)
+        self.words[program.process] = {*operation.split(), *map(str, words)}
         return program
 
     async def dds(self, host: Host, command: str, *words: object, kill_after_s: float | None = None) -> Answer:
         """Run a command to its end."""
-        program, began_s = self.launch(host, command, *words), self.scheduler.now_s
+        return await self.finish(self.launch(host, command, *words), kill_after_s)
+
+    async def finish(self, program: Program, kill_after_s: float | None) -> Answer:
+        operation, began_s = program.process.name.partition(": ")[2], self.scheduler.now_s
         await asyncio.wait([program.exited], timeout=COMMAND_S_MAX if kill_after_s is None else kill_after_s)
         if kill_after_s is None and program.is_alive:
             raise Violation(f"{program.process.name} hangs")
         program.process.end()
         answer = self.answer_of(program)
-        self.history.counts[f"dds {command} failed"] += not answer.ok
+        self.history.counts[f"{operation} failed"] += not answer.ok
         outcome = "ok" if answer.ok else f"fails: {answer.error or answer.status}"
         self.history.note(f"  {program.process.name} {outcome} ({self.scheduler.now_s - began_s:.2f} s)")
         for line in answer.stderr.splitlines():
             if not line.startswith('{"error"'):
                 self.history.note(f"    {line}")
         for listener in self.on_answer:
-            listener(command, program, answer)
+            listener(operation.removeprefix("dds "), program, answer)
         return answer
 
     def answer_of(self, program: Program) -> Answer:
@@ -308,6 +326,15 @@ class World:
 
     # -- time ---------------------------------------------------------------------------------------------------------------
 
+    @contextmanager
+    def stepping(self) -> Iterator[None]:
+        self.steps_begun += 1
+        self.steps_running += 1
+        try:
+            yield
+        finally:
+            self.steps_running -= 1
+
     async def drain(self) -> None:
         """Wait for the steps under way; not from within one of them."""
         while self.steps:
@@ -318,11 +345,21 @@ class World:
         await self.leap(HOUR_S)
 
     async def leap(self, seconds: float) -> None:
-        """Skip ahead at a moment when no packet is in flight, and let every process catch up."""
+        """Skip ahead at a moment when no packet is in flight, and let every process catch up.
+
+        A long leap has three stops, at which nodes notice ended terms, move their shares to the trash, and delete them.
+        """
+        if seconds >= HOUR_S:
+            now_s = self.scheduler.now_s
+            self.skipped_epochs.append(range(int(now_s // HOUR_S), int((now_s + seconds) // HOUR_S)))
+        last = [DELETION_STOP_S] * 2 if seconds > 2 * DELETION_STOP_S and len(self.nodes) <= DELETION_NODES_MAX else []
+        for part_s in (seconds - sum(last), *last):
+            await self._until_quiet()
+            self.scheduler.leap(part_s)
+            await asyncio.sleep(AWAKE_S)
         await self._until_quiet()
-        self.scheduler.leap(seconds)
-        await asyncio.sleep(AWAKE_S)
-        await self._until_quiet()
+        for listener in self.on_leap:
+            listener()
 
     async def pass_epochs(self, count: int) -> None:
         """Pass epochs, including their audits."""

@@ -18,7 +18,7 @@ import sys
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager, nullcontext, suppress
-from functools import partial
+from functools import lru_cache, partial
 from importlib import import_module
 from types import SimpleNamespace
 from typing import Any, Final, NoReturn, Self, TypeVar
@@ -28,7 +28,9 @@ from dds.apps.cli import main as cli
 from dds.harness.sim.virtual import dht
 from dds.harness.sim.virtual.network import LOOPBACK, Network
 from dds.harness.sim.virtual.process import Scheduler
+from dds.ledger import tree
 from dds.node.home.lending import ConnectionLender
+from dds.primitives import keys
 from dds.runtime import http_server, loading, logs, ports, processes
 from dds.runtime.tasks import cancel_all
 from dds.storage.homes import age
@@ -39,6 +41,7 @@ T = TypeVar("T")
 START_S: Final = 1_700_000_000  # long past, so that the real times of files never look old
 PID: Final = 1
 LOCK_POLL_S: Final = 0.01
+VERDICTS_CACHED_MAX: Final = 4096
 NOT_LOADED: Final = ("harness", "devnet", "api", "abci", "nats", "comet", "iroh", "upnp", "warm", "windows", "__main__")
 
 
@@ -59,6 +62,7 @@ def install(scheduler: Scheduler, network: Network, seed: int) -> None:
     _files(scheduler)
     _sockets(scheduler, network)
     _streams(scheduler)
+    _shared_verdicts()
     _substitute(
         (age.encrypt, lambda content, passphrase: content),  # scrypt takes a second
         (age.decrypt, lambda raw, passphrase: raw),
@@ -81,6 +85,16 @@ def _substitute(*pairs: tuple[object, object]) -> None:
             for key, value in vars(module).items():
                 if id(value) in new:
                     setattr(module, key, new[id(value)])
+
+
+def _shared_verdicts() -> None:
+    """Every machine checks the same signatures and proofs. These functions are pure, so each result is computed once."""
+    climb = lru_cache(VERDICTS_CACHED_MAX)(tree._climb)
+    _substitute(
+        (keys.verify, lru_cache(VERDICTS_CACHED_MAX)(keys.verify)),
+        (tree.bucket_of, lru_cache(VERDICTS_CACHED_MAX)(tree.bucket_of)),
+        (tree._climb, lambda bucket, leaf, siblings: climb(bucket, leaf, tuple(siblings))),
+    )
 
 
 def _clocks(scheduler: Scheduler) -> None:

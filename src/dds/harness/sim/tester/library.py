@@ -1,0 +1,93 @@
+"""Does through the Python `Client` what a command would do, and answers in its JSON, so that one oracle judges both."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Awaitable, Callable, Sequence
+from datetime import datetime
+from pathlib import Path
+from typing import Any, Final
+
+from dds.api.client import Client
+from dds.api.results import Stored
+from dds.apps.cli.common import exits
+from dds.harness.sim.tester.world import Host, Program, World
+from dds.primitives.errors import DDSError
+
+ANY_COST: Final = "100"  # tokens; for calls that have no quote of their own
+FLAGS: Final[dict[str, dict[str, bool]]] = {
+    "--yes": {},
+    "--append-log": {"segment": False},
+    **{f"--{name}": {name: True} for name in ("private", "sealed", "purge")},
+}
+VALUES: Final = ("--term", "--dedup", "--chunker", "--name", "--keep")
+
+
+class Library:
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self.on_quote: Callable[[int], None] = lambda cost: None
+
+    def start(self, home: Host, command: str, words: Sequence[object]) -> Program | None:
+        """Returns None if Python has no such call."""
+        calls: dict[str, Callable[..., Awaitable[object]]] = {
+            "put": self._put, "publish": _publish, "renew": _renew, "rm": Client.remove, "compact": _compact,
+        }  # fmt: skip
+        if command not in calls or (parsed := _parse(words)) is None:
+            return None
+
+        async def call() -> None:
+            async with Client(home.home.root) as client:
+                print(json.dumps(await calls[command](client, *parsed[0], **parsed[1])))
+
+        def main(ready: Callable[[], None]) -> int:
+            try:
+                with asyncio.Runner() as runner:
+                    runner.run(call())
+            except DDSError as error:
+                return exits.tell_error(error, as_json=True)
+            return exits.OK
+
+        return self._world.begin(home, f"Client {command}", words, main)
+
+    async def _put(self, client: Client, path: Path, **options: Any) -> object:
+        source = path.read_bytes() if path.is_file() else path
+        self.on_quote(cost := (await client.quote(source, **options)).cost)
+        return _stored(await client.put(source, name=path.name if path.is_file() else "", max_cost=cost, **options))
+
+
+def _parse(words: Sequence[object]) -> tuple[list[object], dict[str, object]] | None:
+    arguments, options, rest = list[object](), dict[str, object](), iter(words)
+    for word in rest:
+        if word in FLAGS:
+            options |= FLAGS[str(word)]
+        elif word in VALUES:
+            options[str(word).removeprefix("--")] = next(rest)
+        elif arguments or str(word).startswith("-"):
+            return None
+        else:
+            arguments.append(word)
+    return arguments, options
+
+
+async def _publish(client: Client, path: Path, **options: Any) -> object:
+    done = await client.publish(path, max_cost=ANY_COST, **options)
+    return {"address": done.address, "content": done.stored.content, "stored": _stored(done.stored)}
+
+
+async def _renew(client: Client, content: str, term: str) -> object:
+    rows = await client.renew(content, term=term, max_cost=ANY_COST)
+    return {"contents": [{"content": row.content, "after_ms": _ms(row.paid_until), "problem": row.problem} for row in rows]}
+
+
+async def _compact(client: Client, *, purge: bool = False) -> None:
+    await client.compact(purge=purge, max_cost=ANY_COST)
+
+
+def _stored(done: Stored) -> object:
+    return {"content": done.content, "link": done.link, "losses_survived": None, "payment": {"until_ms": _ms(done.paid_until)}}
+
+
+def _ms(date: datetime | None) -> int | None:
+    return None if date is None else round(date.timestamp() * 1000)

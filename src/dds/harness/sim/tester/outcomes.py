@@ -1,0 +1,36 @@
+"""Checks that operations succeed: one that is nearly always refused tests nothing, and keeps every promise."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from typing import Final
+
+from dds.harness.sim.tester.history import Violation
+
+TRIES_MIN: Final = 15  # of one operation, before its rate counts
+SUCCESS_PERCENT_MIN: Final = 30
+FAILED: Final = " failed"  # ends the name of the counter of an operation's failures
+# What users may be told although nothing is broken, by command: the tester does not know enough to avoid asking.
+REFUSALS: Final = {
+    "tier move": "other publishers also pay for it|was stored in the current epoch",
+    "site rollback": "keeps no (earlier )?version",
+    "gateway deletion": "has not uploaded this blob",
+    "rm": "nothing was removed",
+}
+
+
+def check_refusal(operation: str, why: str) -> None:
+    """Call for an operation that failed while nothing was broken and nothing else went on."""
+    if not (operation in REFUSALS and re.search(REFUSALS[operation], why)):
+        raise Violation(f"{operation} is refused on a healthy network: {why}")
+
+
+def rarely_successful(counts: Counter[str]) -> list[str]:
+    """Describe the operations that failed too often in these runs."""
+    failures = {name.removesuffix(FAILED): amount for name, amount in sorted(counts.items()) if name.endswith(FAILED)}
+    return [
+        f"{name} failed {failed} times of {tries}"
+        for name, failed in failures.items()
+        if (tries := counts[name]) >= TRIES_MIN and 100 * (tries - failed) < SUCCESS_PERCENT_MIN * tries
+    ]
