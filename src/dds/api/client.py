@@ -133,7 +133,7 @@ class Client:
         progress: Callable[[Progress], None] = _silent,
         **options: Unpack[Options],
     ) -> Stored:
-        """Store a path, bytes, an open binary file or an asynchronous stream. Returns once the network has stored it.
+        """Store a path, bytes, a binary file, an iterator or an asynchronous stream. Returns once the network has it.
 
         Args:
             name: what `list` calls bytes or a stream.
@@ -189,13 +189,13 @@ class Client:
         return published_of(done)
 
     async def quote(self, source: Source, **options: Unpack[Options]) -> Quote:
-        """Return the size and the maximum cost of a `put`. Stores nothing, but consumes a stream.
+        """Return the size and the maximum cost of a `put`. Stores nothing; the same stream can then be put.
 
         Raises:
             InputError: the source or an option is invalid, or the account cannot pay.
         """
         client, home = self._opened()
-        async with as_path(source, home.spool_dir, "") as path:
+        async with as_path(source, home.spool_dir, "", consume=False) as path:
             found = await client.explain(path, put_options(options))
         if found.no_offer:
             raise InputError(found.no_offer)

@@ -1,7 +1,7 @@
 """Turns the source of a put into a path: bytes and streams are first written to a temporary file in the home.
 
 That makes the price known before anything is paid, and keeps memory use constant. The file is deleted after the put
-(storage/disk/scratch.py).
+(storage/disk/scratch.py). A stream that was not stored can be given again (unstored.py).
 """
 
 from __future__ import annotations
@@ -11,17 +11,20 @@ import errno
 import inspect
 import os
 import shutil
-from collections.abc import AsyncIterable, AsyncIterator, Callable
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, BinaryIO, Final, Protocol, cast
 
+from dds.api import unstored
 from dds.primitives.errors import DiskFullError, InputError, StorageError
 from dds.primitives.units import MIB
+from dds.storage.disk.fileops import disk_errors
 from dds.storage.disk.scratch import make_scratch
 
 NAME: Final = "bytes"
 NAME_BYTES_MAX: Final = 255
+REOPEN_HINT: Final = 'call seek(0) or open it again; to store an empty file, pass b""'
 
 
 class AsyncReadable(Protocol):
@@ -30,7 +33,9 @@ class AsyncReadable(Protocol):
     async def read(self, size: int, /) -> bytes: ...
 
 
-Source = str | os.PathLike[str] | bytes | bytearray | memoryview | BinaryIO | AsyncReadable | AsyncIterable[bytes]
+Source = (
+    str | os.PathLike[str] | bytes | bytearray | memoryview | BinaryIO | AsyncReadable | AsyncIterable[bytes] | Iterator[bytes]
+)
 
 
 def local_path(given: str | os.PathLike[str]) -> Path:
@@ -49,11 +54,12 @@ def file_name(name: str) -> str:
 
 
 @asynccontextmanager
-async def as_path(source: Source, directory: Path, name: str) -> AsyncIterator[Path]:
-    """`source` as a path. A temporary file is called `name` and is created under `directory`.
+async def as_path(source: Source, directory: Path, name: str, *, consume: bool = True) -> AsyncIterator[Path]:
+    """`source` as a path. A temporary file is called `name` and is created under `directory`. A stream is used up only with
+    `consume`, and only if the block succeeds.
 
     Raises:
-        InputError: this kind of source cannot be stored.
+        InputError: this kind of source cannot be stored, or the stream has been read already.
         StorageError: the temporary file cannot be written.
     """
     if isinstance(source, str | os.PathLike):
@@ -69,13 +75,46 @@ async def as_path(source: Source, directory: Path, name: str) -> AsyncIterator[P
             raise
         return
     name, read = file_name(name), _reader_of(source)
-    made = await asyncio.to_thread(make_scratch, directory)
+    path = await asyncio.to_thread(make_scratch, directory) / name
     try:
-        path = made / name
-        await _write(path, read)
-        yield path
+        if isinstance(source, bytes | bytearray | memoryview):
+            await _write(path, read)
+            yield path
+        else:
+            async with _copied(source, read, path, consume=consume):
+                yield path
     finally:
-        await asyncio.to_thread(shutil.rmtree, made, ignore_errors=True)
+        if (kept := unstored.earlier_read(source)) is None or kept.copy != path:
+            await asyncio.to_thread(shutil.rmtree, path.parent, ignore_errors=True)
+
+
+@asynccontextmanager
+async def _copied(stream: object, read: Callable[[], Any], path: Path, *, consume: bool) -> AsyncIterator[None]:
+    """Write a stream to `path`, and afterwards leave it fit for another put unless it was stored."""
+    start, earlier = await unstored.position(stream), unstored.earlier_read(stream)
+    if earlier is not None and not earlier.is_complete and (start is None or start not in (0, earlier.start)):
+        raise InputError("an earlier call stopped in the middle of this stream", hint=REOPEN_HINT)
+    try:
+        await _write(path, read)
+    except BaseException:
+        unstored.remember(stream, unstored.EarlierRead(start, False, None))
+        raise
+    if not path.stat().st_size:
+        if earlier is not None and earlier.copy is not None:
+            with disk_errors("reading the copy of a stream"):
+                await asyncio.to_thread(shutil.move, earlier.copy, path)
+            start = earlier.start
+        elif start or (start is None and unstored.may_be_consumed(stream)):
+            raise InputError("the stream is at its end: there is nothing left to store", hint=REOPEN_HINT)
+    is_stored = False
+    try:
+        yield
+        is_stored = consume
+    finally:
+        unstored.remember(stream, read_once := unstored.EarlierRead(start, True, None if is_stored else path))
+        if not is_stored and await unstored.rewind(stream, start):
+            read_once.copy = None  # `as_path` deletes it in a thread
+            unstored.remember(stream, None)
 
 
 def _reader_of(source: object) -> Callable[[], Any]:
@@ -94,10 +133,12 @@ def _reader_of(source: object) -> Callable[[], Any]:
 
         return following
     read = getattr(source, "read", None)
+    if read is None and isinstance(source, Iterator):
+        return lambda: asyncio.to_thread(next, (piece for piece in source if piece != b""), b"")
     if read is None:
         raise InputError(
             f"{type(source).__name__} cannot be stored",
-            hint="pass a path, bytes, an open binary file or an asynchronous stream of bytes",
+            hint="pass a path, bytes, an open binary file, or an iterator or asynchronous stream of bytes",
         )
     if inspect.iscoroutinefunction(read):
         return lambda: read(MIB)
@@ -110,6 +151,10 @@ async def _write(path: Path, read: Callable[[], Any]) -> None:
             data = read()
             if inspect.isawaitable(data):
                 data = await data
+            if data is None:
+                raise InputError(
+                    "the stream has no data ready, but has not ended", hint="pass a blocking or asynchronous stream"
+                )
             if not data:
                 return
             if not isinstance(data, bytes | bytearray | memoryview):
