@@ -217,6 +217,9 @@ class ContentWriter(Reader):
                 result = await self.posting.put(opened, options, progress, total_bytes, confirm, salt, may_pay=may_pay)
             else:
                 result = await self.storing.put(opened, options, progress, total_bytes, confirm, salt)
+        if isinstance(opened, Path) and not opened.is_relative_to(self._home.spool_dir):
+            with suppress(DDSError):  # it is stored, and an unknown source is safe
+                await asyncio.to_thread(self._catalog.sources.note, result.content, opened)
         is_in_segments = result.on_network and result.class_name != LOGGED_CLASS
         return self._changed(await self._log.keep_date(result)) if is_in_segments else result
 

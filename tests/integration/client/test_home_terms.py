@@ -114,6 +114,7 @@ def test_who_puts_a_changed_folder_is_told_that_the_older_ones_stay(desk: Ledger
     def put(name: str, body: bytes, put_ms: int) -> CID:
         with Catalog(desk.home.catalog_file) as catalog:
             catalog.add_content(ContentNote(cid_of(body), name, 1, "custom", "directory", put_ms))
+            catalog.sources.note(cid_of(body), desk.home.root / name)
         return cid_of(body)
 
     session = Session(desk.home.root)

@@ -28,6 +28,8 @@ from dds.storage.client_state.daemon_records import TABLES as CARE_TABLES
 from dds.storage.client_state.daemon_records import DaemonRecords
 from dds.storage.client_state.post_index import TABLES as POST_TABLES
 from dds.storage.client_state.post_index import PostIndex
+from dds.storage.client_state.sources import TABLE as SOURCES_TABLE
+from dds.storage.client_state.sources import Sources
 from dds.storage.client_state.term_records import OWN_PREFIX, TermRecords
 from dds.storage.client_state.term_records import TABLES as TERM_TABLES
 from dds.storage.disk.database import Database, Layout
@@ -89,6 +91,7 @@ def _extend(db: sqlite3.Connection) -> None:
     for statement in (
         _MOVES,
         _TIERS,
+        SOURCES_TABLE,
         *TERM_TABLES,
         *CARE_TABLES,
         *COMPACTION_TABLES,
@@ -193,7 +196,7 @@ class Catalog:
                     raise
         self._db = Database(path, _LAYOUT, read_only=open_read_only)
         self.terms, self.care = TermRecords(self._db, self._db.run), DaemonRecords(self._db, self._db.run)
-        self.posts = PostIndex(self._db)
+        self.posts, self.sources = PostIndex(self._db), Sources(self._db)
         self.compaction = CompactionJournal(self._db, self._db.run)
 
     @property

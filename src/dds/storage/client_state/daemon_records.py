@@ -244,5 +244,5 @@ class DaemonRecords:
 
     def forget(self, cid: CID) -> None:
         """Call inside a catalog transaction."""
-        for table in ("looks", "keeps", "manifests", "privates", "partials", "unfindable"):
+        for table in ("looks", "keeps", "manifests", "privates", "partials", "unfindable", "sources"):
             self._db.execute(f"DELETE FROM {table} WHERE cid = ?", (cid,))  # noqa: S608 - our own names

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -17,7 +17,7 @@ from dds.apps.cli.content.cid import STDIN
 from dds.client.named_links import find_address
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError
-from dds.primitives.text import valid_name
+from dds.primitives.text import counted, valid_name
 
 if TYPE_CHECKING:
     from dds.storage.client_state.catalog import ContentNote
@@ -48,13 +48,26 @@ def own_contents(session: Session, named: Sequence[str], *, everything: bool = F
 
 def with_sites(session: Session, named: Sequence[str], *, old_versions: bool = False) -> list[str]:
     """Replace each name or address of this home's sites in `named` with the ContentIDs of its live version (first) and its
-    address. `old_versions` adds all other versions that this home has. An object's name takes precedence.
+    address. `old_versions` adds all other versions that this home has, for a removal. Otherwise an object's name takes
+    precedence.
+
+    Raises:
+        InputError: with `old_versions`, a name is both an object's and a site's.
     """
     from dds.client.sites.sites import site_contents
 
     notes, found = _notes(session, with_held=True), list[str]()
-    for text in (_site_at(notes, each) or each for each in named):
+    for given in named:
+        text = _site_at(notes, given) or given
         parts = [note.cid for note in _site_notes(notes, text)]
+        if parts and (namesake := next((note for note in notes if note.name == given), None)):
+            if old_versions:
+                raise InputError(
+                    f"{text} is the name of a site and of an object",
+                    hint=f"give the object's ContentID, {cid_text(namesake.cid)}, or the site's address from: "
+                    + command_hint("site list", session),
+                )
+            parts = []
         if parts and not old_versions:
             parts = with_client(replace(session, quiet=True), partial(site_contents, name=text))
         elif parts:
@@ -106,8 +119,7 @@ def _site_notes(notes: Sequence[ContentNote], text: str) -> list[ContentNote]:
     from dds.client.sites.sites import catalog_names
 
     names = catalog_names(text)
-    found = [note for note in notes if note.name in names]
-    return [] if found and any(note.name == text for note in notes) else found
+    return [note for note in notes if note.name in names]
 
 
 def _notes(session: Session, *, with_held: bool) -> list[ContentNote]:
@@ -137,24 +149,71 @@ def private_contents(session: Session) -> list[tuple[ContentNote, bytes]]:
     return [(note, privates[note.cid].salt) for note in notes if note.cid in privates]
 
 
-def newest_private(session: Session, text: str) -> CID:
-    """Resolve a name to this home's newest private object with that name, or fall back to `any_contents`."""
-    named = [note for note, _ in private_contents(session) if note.name == valid_name(text).rstrip("/")]
-    return max(named, key=lambda note: note.put_ms).cid if named else any_contents(session, [text])[0]
+def newest_private(session: Session, text: str, updated: Sequence[str] = ()) -> CID:
+    """Resolve a name, or a path that was put, to its newest private version; or fall back to `any_contents`. `updated`: the
+    paths that are to get its key.
+
+    Raises:
+        InputError: objects of that name have different keys, and are not known to be versions of each other.
+    """
+    from dds.storage.client_state.sources import Keyed, newest_version, source_of
+
+    salts = dict(sorted(private_contents(session), key=lambda each: -each[0].put_ms))
+    sources, paths = _sources(session, salts), [source_of(path) for path in updated if path != STDIN]
+    own = paths[0] if len(paths) == 1 else ""
+    named = [note for note in salts if note.name == valid_name(text).rstrip("/")]
+    if is_path := bool(text and not named):
+        own = source_of(text)
+        names = {note.name for note in salts if own in sources[note.cid]}
+        named = [note for note in salts if note.name in names]
+    if not named:
+        return any_contents(session, [text])[0]
+    chosen = newest_version([Keyed(note.cid, salts[note], sources[note.cid]) for note in named], own)
+    if chosen is None:
+        raise _ambiguous(session, named)
+    if chosen.sources and not is_path and not chosen.sources.issuperset(paths):
+        session.say(f"note: using the key of {printable(min(chosen.sources))}; whoever has its link can read this too")
+    return chosen.cid
 
 
-def older_versions(session: Session, content: CID) -> list[str]:
-    """Describe the other objects that this home has put under the same name, for the summary of a put."""
+def older_versions(session: Session, content: CID, path: str | None = None) -> list[str]:
+    """Describe the other objects that this home has put from the same path, for the summary of a put."""
+    from dds.storage.client_state.catalog import Catalog
+    from dds.storage.client_state.sources import source_of
+
+    with Catalog(session.open_home().catalog_file) as catalog:
+        others = [note for note in catalog.namesakes(content) if note.name != STDIN]
+        sources = catalog.sources.of([content, *(note.cid for note in others)])
+    own, lines = sources[content] if path is None else {source_of(path)}, []
+    billed = "still stored, and still billed on a paid network"
+    if older := [note for note in others if len(own) == 1 and sources[note.cid] == own]:  # not another path's copy too
+        count = "an older version" if len(older) == 1 else f"{len(older):,} older versions"
+        end_one = command_hint(f"rm {cid_text(older[0].cid)}", session)
+        what = f"{count} of {printable(older[0].name)} {'is' if len(older) == 1 else 'are'}"
+        lines.append(f"note: {what} {billed}; to remove one, run: {end_one}")
+    if unknown := [note for note in others if not sources[note.cid]]:
+        what = f"{counted(len(unknown), 'other object')} named {printable(unknown[0].name)}, of unknown source,"
+        lines.append(f"note: {what} {'is' if len(unknown) == 1 else 'are'} {billed}")
+    return lines
+
+
+def _sources(session: Session, notes: Iterable[ContentNote]) -> dict[CID, set[str]]:
     from dds.storage.client_state.catalog import Catalog
 
     with Catalog(session.open_home().catalog_file) as catalog:
-        older = catalog.namesakes(content)
-    if not older or older[0].name == STDIN:
-        return []
-    count = "an older version" if len(older) == 1 else f"{len(older):,} older versions"
-    end_one = command_hint(f"rm {cid_text(older[0].cid)}", session)
-    what = f"{count} of {printable(older[0].name)} {'is' if len(older) == 1 else 'are'}"
-    return [f"note: {what} still stored, and still billed on a paid network; to remove one, run: {end_one}"]
+        return catalog.sources.of(note.cid for note in notes)
+
+
+def _ambiguous(session: Session, found: Sequence[ContentNote]) -> InputError:
+    from dds.runtime.dates import date_text
+
+    shown = sorted(found, key=lambda note: -note.put_ms)[:SAME_NAME_SHOWN_MAX]
+    paths = {cid: f" from {' and '.join(sorted(each))}" if each else "" for cid, each in _sources(session, shown).items()}
+    some = ", ".join(f"{cid_text(note.cid)} (put {date_text(note.put_ms)}{printable(paths[note.cid])})" for note in shown)
+    more = f" and {len(found) - len(shown)} more" if len(found) > len(shown) else ""
+    return InputError(
+        f"{len(found)} objects are named {printable(shown[0].name[:80])}", hint=f"select one by its ContentID: {some}{more}"
+    )
 
 
 def any_contents(session: Session, texts: Sequence[str]) -> list[CID]:
@@ -188,8 +247,6 @@ def foreign_contents(session: Session, named: Sequence[str]) -> dict[str, CID]:
 
 
 def _find(notes: Sequence[ContentNote], text: str, session: Session) -> CID:
-    from dds.runtime.dates import date_text
-
     wanted, not_a_link = None, None
     try:
         wanted = whole_content(resolved(session, text))
@@ -209,10 +266,5 @@ def _find(notes: Sequence[ContentNote], text: str, session: Session) -> CID:
             hint=f"list your objects with: {command_hint('list', session)}",
         )
     if len(found) > 1:
-        found.sort(key=lambda note: -note.put_ms)
-        some = ", ".join(f"{cid_text(note.cid)} (put {date_text(note.put_ms)})" for note in found[:SAME_NAME_SHOWN_MAX])
-        more = f" and {len(found) - SAME_NAME_SHOWN_MAX} more" if len(found) > SAME_NAME_SHOWN_MAX else ""
-        raise InputError(
-            f"{len(found)} objects are named {printable(text[:80])}", hint=f"select one by its ContentID: {some}{more}"
-        )
+        raise _ambiguous(session, found)
     return found[0].cid

@@ -144,7 +144,7 @@ def put(
     if key_of is not None:
         if private is False:
             raise InputError("--key-of cannot be combined with --public", hint="remove one of the two options")
-        options = replace(options, key_of=newest_private(session, key_of))
+        options = replace(options, key_of=newest_private(session, key_of, paths))
     options = replace(options, private=key_of is not None or private)
     if index and (options.private or ack not in (None, "all")):
         raise InputError("--index needs public content that is on the network", hint="omit --private, --key-of and --ack")
@@ -177,7 +177,7 @@ def put(
             await client.index(result.content)
         session.result({"path": path, **fields(result)}, result.link)
         first, *others = summary(result, verbose=session.verbose)
-        for line in [f"{path}: {first}" if len(paths) > 1 else first, *others, *older_versions(session, result.content)]:
+        for line in [f"{path}: {first}" if len(paths) > 1 else first, *others, *older_versions(session, result.content, path)]:
             session.say(line)
         if options.private:
             session.say(PRIVATE_NOTE)

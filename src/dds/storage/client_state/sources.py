@@ -1,0 +1,58 @@
+"""The local paths that a home's objects were put from. Objects are versions of each other if they came from the same path.
+
+Paths mean nothing on another machine, so they are not synchronized. Bytes, streams, and the puts of other homes and of earlier
+releases have none: such an object is never taken for a version of another. Source: docs/manual/storing.md, "Versions".
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from dds.primitives.cid import CID
+from dds.storage.disk.database import Database
+
+TABLE: Final = "CREATE TABLE IF NOT EXISTS sources(cid BLOB, path BLOB, PRIMARY KEY(cid, path)) WITHOUT ROWID"
+
+
+def source_of(path: str | Path) -> str:
+    """One spelling for all ways to name a path."""
+    return os.path.realpath(path)
+
+
+class Sources:
+    def __init__(self, db: Database) -> None:
+        self._db = db
+
+    def note(self, cid: CID, path: Path) -> None:
+        row = cid, os.fsencode(source_of(path))
+        self._db.run("recording a source", lambda: self._db.execute("INSERT OR IGNORE INTO sources VALUES (?, ?)", row))
+
+    def of(self, cids: Iterable[CID]) -> dict[CID, set[str]]:
+        """The paths of each object. Identical content can have several."""
+        found = {cid: set[str]() for cid in cids}
+        for cid, path in self._db.run("looking up sources", lambda: self._db.rows_of("SELECT * FROM sources", "cid", found)):
+            found[cid].add(os.fsdecode(path))
+        return found
+
+
+class Keyed(NamedTuple):
+    """A private object."""
+
+    cid: CID
+    salt: bytes
+    sources: set[str]
+
+
+def newest_version(namesakes: Sequence[Keyed], updated: str = "") -> Keyed | None:
+    """Which of the private objects of one name, newest first, that name means; None if that would be a guess between keys.
+    `updated`: the source that is being put, whose own versions are preferred.
+    """
+    own = next((at for at, each in enumerate(namesakes) if updated in each.sources), None)
+    if own is None:
+        chosen, rivals = namesakes[0], [each for each in namesakes if not each.sources & namesakes[0].sources]
+    else:  # a newer one of unknown source may have replaced its key
+        chosen, rivals = namesakes[own], [each for each in namesakes[:own] if not each.sources]
+    return chosen if all(each.salt == chosen.salt for each in rivals) else None
