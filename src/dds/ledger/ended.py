@@ -35,7 +35,7 @@ def remember_ended(state: State, segment_id: bytes, segment: Segment) -> None:
         for each in segment.assignments
     )
     bare = replace(segment, assignments=holders, sponsors=(), successors=(), lost=(), drawn=(), seals=(), asks=(), tiering=None)
-    state.put(ENDED, segment_id, Ended(bare, until, is_removed))
+    state.put(ENDED, segment_id, Ended(replace(bare, pins=()), until, is_removed))
     queues.append(state, _queue_key(until), segment_id)
 
 

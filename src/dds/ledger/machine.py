@@ -84,6 +84,7 @@ from dds.wire.ledger import (
     Heartbeat,
     HostReady,
     OpenContract,
+    PinSegments,
     ProposeHosts,
     RedeemVouchers,
     Redraw,
@@ -93,6 +94,7 @@ from dds.wire.ledger import (
     RegisterNode,
     RegisterSegments,
     ReleaseBond,
+    ReleaseSegments,
     ReportLocations,
     ReportLoss,
     ReportRefusals,
@@ -159,6 +161,8 @@ RULES: Final[dict[type, Rule]] = {
     AddReceipts: segments.add_receipts,
     Sponsor: sponsors.sponsor,
     Unsponsor: sponsors.unsponsor,
+    PinSegments: sponsors.pin_segments,
+    ReleaseSegments: sponsors.release_segments,
     ExtendSegments: sponsors.extend_segments,
     Settle: sponsors.settle_segments,
     Redraw: reservations.redraw,
@@ -221,6 +225,8 @@ BODIES_SINCE: Final[dict[type, int]] = {  # the first rules version that has eac
     SetRenewalBudget: Rules.V8,
     AllowWidening: Rules.V8,
     BoostSegment: Rules.V8,
+    PinSegments: Rules.V9,
+    ReleaseSegments: Rules.V9,
 }
 
 EPOCH_STEPS: Final[tuple[EpochStep, ...]] = (

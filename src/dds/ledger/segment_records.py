@@ -178,6 +178,13 @@ class Tiering(Message, frozen=True):
         return self.boost_until > 0 and min(run.m for run in self.present.stripes) > min(run.m for run in self.other.stripes)
 
 
+class Pins(Message, frozen=True):
+    """Rules 9: one publisher's pins on a segment (pins.py)."""
+
+    publisher: bytes
+    pins: tuple[bytes, ...]
+
+
 class Segment(Message, frozen=True):
     segment_root: bytes
     encoding_hash: bytes
@@ -200,6 +207,7 @@ class Segment(Message, frozen=True):
     asks: tuple[HolderAsk, ...] = ()  # rules 7
     tiering: Tiering | None = None  # rules 7
     room: RoomEntry | None = None  # rules 8
+    pins: tuple[Pins, ...] = ()  # rules 9
 
 
 class Ended(Message, frozen=True):

@@ -51,6 +51,8 @@ AnyBody = (
     | ReportRollback
     | RegisterHeld
     | ReviveSegment
+    | PinSegments
+    | ReleaseSegments
     | ConvertAnchor
     | Deposit
     | RequestWithdrawal

@@ -35,7 +35,7 @@ def reencode(state: State, tx: Tx, body: Reencode) -> None:
     _check_replaceable(state, old, reservation.contract, tx.sender)
     _check_complete(entry, reservation)
     end_encoding(state, entry.segment_id, old, "the segment was re-encoded")
-    begun = replace(begin_segment(state, entry, reservation, contract), former=former_of(state, old))
+    begun = replace(begin_segment(state, entry, reservation, contract), former=former_of(state, old), pins=old.pins)
     new = assign(state, entry, begun, reservation)
     _check_others_hold(old, new)
     keep(state, entry.segment_id, new)

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from dds.ledger import rent
 from dds.ledger.awaited import awaited
 from dds.ledger.faults import Refused, require, require_ascending
+from dds.ledger.pins import first_pin, with_pins
 from dds.ledger.records import (
     SEGMENTS,
     Assignment,
@@ -33,6 +34,7 @@ from dds.ledger.rules.rates import keep, rent_of
 from dds.ledger.rules.reservations import close_reservation, find_reservation
 from dds.ledger.rules.rooms import with_room
 from dds.ledger.rules.settlement import put_at
+from dds.ledger.segment_records import Pins
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
 from dds.placement.roles import storage_role
@@ -56,6 +58,8 @@ def _register(state: State, tx: Tx, entry: SegmentEntry) -> None:
     check_entry(state, entry, reservation)
     require_new(state, entry.segment_id)
     segment = begin_segment(state, entry, reservation, contract)
+    if state.rules >= Rules.V9:
+        segment = with_pins(segment, tx.sender, [first_pin(entry.reservation)])
     total = rent.sponsored_bytes(segment.stripes, segment.sponsors[0].stripes)
     state.emit("segment-registered", contract=reservation.contract, segment=entry.segment_id, detail=f"{total} bytes in all")
     keep(state, entry.segment_id, assign(state, entry, segment, reservation))
@@ -127,6 +131,7 @@ def paid_segment(state: State, entry: SegmentEntry, reservation: Reservation, co
         registered_epoch=state.epoch,
         role=storage_role(contract.class_name),
         charged=begins - 1 if rated else -1,
+        pins=(Pins(contract.publisher, ()),) if state.rules >= Rules.V9 else (),
     )
 
 

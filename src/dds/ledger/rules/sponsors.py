@@ -1,4 +1,4 @@
-"""A segment's sponsors: joining, leaving, extending and settling.
+"""A segment's sponsors: joining, pinning, leaving, extending and settling.
 
 Decides what a sponsor pays and for which epochs. A stripe's rent is split among its sponsors epoch by epoch (settlement.py),
 but each prepays as if it were alone and is refunded the others' share at its end. So no assignment goes unpaid because another
@@ -11,7 +11,8 @@ from msgspec.structs import replace
 
 from dds.ledger import rent
 from dds.ledger.faults import Refused, require, require_ascending
-from dds.ledger.records import ENDOWMENTS, SEGMENTS, Contract, Course, Segment, SponsorEntry
+from dds.ledger.pins import pins_of, with_pins
+from dds.ledger.records import CONTRACTS, ENDOWMENTS, SEGMENTS, Contract, Course, Segment, SponsorEntry
 from dds.ledger.rules.endowments import spend_due
 from dds.ledger.rules.funding import count_sponsored, find_contract, living_contract, own_contract, pay_rent, require_price
 from dds.ledger.rules.holding import touch, touch_living
@@ -20,7 +21,7 @@ from dds.ledger.rules.settlement import carried, closed_before
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
 from dds.primitives.money import format_tokens
-from dds.wire.ledger import EPOCH_MAX, ExtendSegments, Settle, Sponsor, Tx, Unsponsor
+from dds.wire.ledger import EPOCH_MAX, ExtendSegments, KnownPins, PinSegments, ReleaseSegments, Settle, Sponsor, Tx, Unsponsor
 
 
 def sponsor(state: State, tx: Tx, body: Sponsor) -> None:
@@ -44,6 +45,8 @@ def join(state: State, contract: Contract, body: Sponsor) -> None:
     at = _find(segment, body.contract)
     if at is None:
         require_place(state, segment)
+        if state.rules >= Rules.V9 and contract.publisher not in (sponsoring := _publishers(state, segment)):
+            segment = with_pins(segment, contract.publisher, (), sponsoring)
         begins -= 1 if not rated and stripes & ~_paid_after(segment, state.epoch) else 0
         new = SponsorEntry(body.contract, stripes, segment.price, begins, begins, prepaid=0, reserve=0)
         segment, at = replace(segment, sponsors=(*segment.sponsors, new)), len(segment.sponsors)
@@ -70,12 +73,45 @@ def unsponsor(state: State, tx: Tx, body: Unsponsor) -> None:
     require_ascending(body.segments, "segments")
     own_contract(state, body.contract, tx.sender)
     for segment_id in body.segments:
-        segment, at = sponsored(state, body.contract, segment_id)
-        entry = segment.sponsors[at]
-        present = max(entry.start_epoch, segment.charged if is_rated(segment) else state.epoch)
-        end, course = min(entry.end_epoch, present + 1), Course.LEAVING if is_rated(segment) else entry.course
-        _keep(state, segment_id, segment, at, replace(entry, end_epoch=end, course=int(course)))
-        state.emit("unsponsored", contract=body.contract, segment=segment_id, detail="ends with this epoch")
+        _leave(state, body.contract, segment_id)
+
+
+def _leave(state: State, contract_id: bytes, segment_id: bytes) -> None:
+    segment, at = sponsored(state, contract_id, segment_id)
+    entry = segment.sponsors[at]
+    present = max(entry.start_epoch, segment.charged if is_rated(segment) else state.epoch)
+    end, course = min(entry.end_epoch, present + 1), Course.LEAVING if is_rated(segment) else entry.course
+    _keep(state, segment_id, segment, at, replace(entry, end_epoch=end, course=int(course)))
+    state.emit("unsponsored", contract=contract_id, segment=segment_id, detail="ends with this epoch")
+
+
+def pin_segments(state: State, tx: Tx, body: PinSegments) -> None:
+    require_ascending([each.segment_id for each in body.segments], "segments")
+    for known in body.segments:
+        _replace_pins(state, tx.sender, known, body.pin)
+
+
+def release_segments(state: State, tx: Tx, body: ReleaseSegments) -> None:
+    """A cancelled contract is left alone: only its endowment can still be paying."""
+    require_ascending([each.segment_id for each in body.segments], "segments")
+    for known in body.segments:
+        segment = _replace_pins(state, tx.sender, known)
+        for entry in () if pins_of(segment, tx.sender) else segment.sponsors:
+            contract = find_contract(state, entry.contract)
+            if contract.publisher == tx.sender and contract.cancelled_epoch < 0:
+                _leave(state, entry.contract, known.segment_id)
+
+
+def _replace_pins(state: State, publisher: bytes, known: KnownPins, *new: bytes) -> Segment:
+    segment = touch_living(state, known.segment_id)
+    sponsoring = _publishers(state, segment)
+    require(publisher in sponsoring, "not-sponsored", f"the sender does not sponsor segment {known.segment_id.hex()[:16]}")
+    unknown = [pin for pin in pins_of(segment, publisher) if pin not in known.pins]
+    return keep(state, known.segment_id, with_pins(segment, publisher, [*unknown, *new], sponsoring))
+
+
+def _publishers(state: State, segment: Segment) -> set[bytes]:
+    return {each.publisher for each in state.find_all(CONTRACTS, [entry.contract for entry in segment.sponsors]) if each}
 
 
 def extend_segments(state: State, tx: Tx, body: ExtendSegments) -> None:

@@ -269,6 +269,7 @@ def finish_move(state: State, tx: Tx, body: FinishMove) -> None:
         former=former_of(state, old),
         charged=emptied.charged,
         tiering=_turned(old, tiering),
+        pins=old.pins,
     )
     entry = SegmentEntry(
         lease.identifier, body.segment_id, other.segment_root, other.encoding_hash, other.stripes, body.receipts

@@ -119,7 +119,7 @@ def _seal(state: State, genesis: bytes) -> None:
 
 
 def _nothing(_state: State, _genesis: bytes) -> None:
-    """Rules 3 to 6: entries get their new fields when those are first used."""
+    """Rules 3 to 6 and 9: entries get their new fields when those are first used."""
 
 
 def _resize_subsidies(state: State, _genesis: bytes) -> None:
@@ -135,6 +135,7 @@ _CHANGES: Final[dict[int, Callable[[State, bytes], None]]] = {
     **dict.fromkeys(range(Rules.V3, Rules.V7), _nothing),
     Rules.V7: _resize_subsidies,
     Rules.V8: lambda state, _genesis: voters.count(state),
+    Rules.V9: _nothing,
 }
 
 

@@ -31,6 +31,9 @@ from dds.wire.codec import Message
 from dds.wire.rooms import Room
 from dds.wire.segment import StripeShape
 
+PIN_BYTES: Final = 8
+PINS_MAX: Final = 32  # of one publisher on one segment
+Pin = Annotated[bytes, Meta(min_length=PIN_BYTES, max_length=PIN_BYTES)]
 _RUN: Final = struct.Struct(">HHHI")
 
 # -- contracts --------------------------------------------------------------------------------------------------------------
@@ -162,6 +165,26 @@ class Unsponsor(Body, frozen=True, tag=45):
 
     contract: ID
     segments: SegmentList
+
+
+class KnownPins(Message, frozen=True):
+    """The pins on a segment that the sender's catalog accounts for."""
+
+    segment_id: ID
+    pins: Annotated[list[Pin], Meta(max_length=PINS_MAX)]
+
+
+class PinSegments(Body, frozen=True, tag=111):
+    """Rules 9: start to rely on segments that the sender sponsors. `pin` replaces the known pins."""
+
+    pin: Pin
+    segments: Annotated[list[KnownPins], Meta(min_length=1, max_length=BATCH_MAX)]  # strictly ascending
+
+
+class ReleaseSegments(Body, frozen=True, tag=112):
+    """Rules 9: remove the known pins. Where the sender has no other, its sponsorships end as by Unsponsor."""
+
+    segments: Annotated[list[KnownPins], Meta(min_length=1, max_length=BATCH_MAX)]  # strictly ascending
 
 
 class ExtendSegments(Body, frozen=True, tag=46):
