@@ -11,7 +11,8 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from dds.wire.catalog import Changes, Entry, Pack, Root
+from dds.protocol.references import Reference, decode_references, encode_references, united
+from dds.wire.catalog import Changes, Entry, Pack, Root, join_pins, split_pins
 
 T = TypeVar("T")
 END_DRIFT_MS_MAX: Final = 7 * 86_400_000  # a smaller change of an end date is not uploaded: the ledger has the exact one
@@ -21,7 +22,10 @@ PACK_GROWTH: Final = 2  # a pack holds more than this multiple of the next pack'
 
 def is_changed(base: Entry, ours: Entry) -> bool:
     """Whether the difference is worth an upload."""
-    if replace(ours, holders=base.holders, ends_ms=base.ends_ms) != base:
+    same = replace(ours, holders=base.holders, ends_ms=base.ends_ms, promised_ms=base.promised_ms, references=base.references)
+    if same != base or (ours.references or ()) != (base.references or ()):
+        return True
+    if promised_ms(ours) - promised_ms(base) > END_DRIFT_MS_MAX:
         return True
     return ours.ends_ms is not None and abs(ours.ends_ms - (base.ends_ms or 0)) > END_DRIFT_MS_MAX
 
@@ -31,20 +35,49 @@ def is_stored_again(base: Entry, entry: Entry) -> bool:
     return entry.put_ms != base.put_ms or (None not in (base.needs, entry.needs) and entry.needs != base.needs)
 
 
+def promised_ms(entry: Entry) -> int:
+    return max(entry.ends_ms or 0, entry.promised_ms)
+
+
 def merge(base: Entry | None, ours: Entry | None, theirs: Entry | None) -> Entry | None:
-    """Merge three ways; None means absent or removed. A removal beats every change except storing the object again."""
+    """Merge three ways; None means absent or removed. A removal beats every change except storing the object again. Where both
+    have changed it, the later date is promised. An older release neither removes a reference nor shortens a promise.
+    """
     if ours is None or theirs is None:
         left = ours or theirs
         return left if left is not None and (base is None or is_stored_again(base, left)) else None
     if base is not None and not is_changed(base, ours):
-        return theirs
-    names = sorted((ours.name, theirs.name), key=lambda name: "/" in name)  # retention removes only "site/NAME"
-    return replace(
-        _stored(base, ours, theirs),
-        name=_pick(base.name, ours.name, theirs.name, names[0]) if base else names[0],
-        keep_term=_pick(base and base.keep_term, ours.keep_term, theirs.keep_term, ours.keep_term or theirs.keep_term),
-        private=ours.private or theirs.private,
-    )
+        if theirs.references is not None:
+            return theirs
+        merged = theirs
+    else:
+        merged = replace(
+            _stored(base, ours, theirs),
+            keep_term=_pick(base and base.keep_term, ours.keep_term, theirs.keep_term, ours.keep_term or theirs.keep_term),
+            private=ours.private or theirs.private,
+        )
+    if not (references := _references(base, ours, theirs)):
+        return None
+    name, several = encode_references(references)
+    until_ms = max(promised_ms(ours), promised_ms(theirs))
+    return replace(merged, name=name, references=several, promised_ms=until_ms if until_ms > (merged.ends_ms or 0) else 0)
+
+
+def _references(base: Entry | None, ours: Entry, theirs: Entry) -> tuple[Reference, ...]:
+    """One side's removal of a reference holds, unless the other side has put the object again."""
+
+    def of(entry: Entry) -> set[Reference]:
+        several = ours.references if entry.references is None and entry is theirs else entry.references
+        return set(decode_references(entry.name, entry.size_bytes, several or ()))
+
+    before, here, there = of(base) if base else set(), of(ours), of(theirs)
+    kept = (here & there).union(*(of(side) for side in (ours, theirs) if base is None or side.put_ms != base.put_ms))
+    return united([*sorted(kept), *sorted(there - before), *sorted(here - before)])
+
+
+def merge_pins(base: bytes | None, ours: bytes | None, theirs: bytes | None) -> bytes:
+    before, here, there = split_pins(base), split_pins(ours), split_pins(theirs)
+    return join_pins([*(pin for pin in here if pin not in before), *(pin for pin in there if pin in here or pin not in before)])
 
 
 def _pick(base: T, ours: T, theirs: T, on_conflict: T) -> T:

@@ -1,7 +1,7 @@
 """Term arithmetic on ledger entries: until when content is paid for, and what extending it requires.
 
 An object needs certain stripes of certain segments, and is paid for until the earliest of their ends. Decides which
-sponsorships to extend, which stripes to sponsor first, and the maximum cost; client/objects/renewal.py sends the transactions.
+sponsorships to extend, which stripes to sponsor first, and the maximum cost; client/payment/executor.py sends them.
 Source: docs/spec/ledger.md, "Segments, assignments, sponsors".
 """
 
@@ -60,6 +60,8 @@ class LedgerSnapshot:
     endowments: Mapping[bytes, int] = field(default_factory=dict)
     endowed: Mapping[bytes, Contract] = field(default_factory=dict)  # the keyless contracts of objects' endowments
     budget: Budget | None = None  # the publisher's; None if it never set one
+    rules: int = 1
+    rules_epoch: int = 0  # since when they hold
 
 
 @dataclass(frozen=True, slots=True)

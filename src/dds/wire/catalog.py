@@ -6,6 +6,7 @@ Source: docs/spec/catalog.md, "Format".
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final, TypeVar
 
 import msgspec
@@ -16,6 +17,7 @@ from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from dds.primitives.errors import FormatError, IntegrityError, LimitError, UnsupportedVersion
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.units import GIB
+from dds.wire.bodies.storage import PIN_BYTES, PINS_MAX
 from dds.wire.codec import UPGRADE_HINT, building_lock, newer
 
 T = TypeVar("T")
@@ -24,9 +26,11 @@ SALT_BYTES: Final = 16
 PACK_BYTES_MAX: Final = GIB  # before compression: about four million entries
 CONTENT_KEY: Final = b"c"  # then a ContentID; the value is an Entry
 PRIVATE_NAME_KEY: Final = b"n"  # then a name that was put privately; the value is empty
+PINS_KEY: Final = b"p"  # then a SegmentID; the value is its known pins, concatenated
 _NONCE: Final = bytes(12)  # every message has its own key
 
 Changes = dict[bytes, bytes | None]
+Several = tuple[tuple[str, str, str], ...]  # role, owner and name of each reference; empty if the name is the only one
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -45,6 +49,8 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     is_partial: bool = False
     tier: tuple[int | None, int | None, int | None, str | None, int | None, int | None] = (None,) * 6
     move: tuple[str, int] | None = None
+    references: Several | None = None  # None: written by a release that drops this field and the next
+    promised_ms: int = 0  # if that is later than `ends_ms`
 
 
 class Pack(msgspec.Struct, frozen=True, array_like=True):
@@ -65,16 +71,29 @@ class Root(msgspec.Struct, frozen=True, array_like=True):
 
 with building_lock:
     _ENTRY: Final = msgspec.msgpack.Decoder(Entry)
+    _SEVERAL: Final = msgspec.msgpack.Decoder(Several)
     _ROOT: Final = msgspec.msgpack.Decoder(Root)
     _CHANGES: Final = msgspec.msgpack.Decoder(Changes)
 
 
-def encode(value: Entry | Root | Changes) -> bytes:
+def encode(value: Entry | Root | Changes | Several) -> bytes:
     return msgspec.msgpack.encode(value)
 
 
 def decode_entry(raw: bytes) -> Entry:
     return _decode(_ENTRY, raw)
+
+
+def decode_several(raw: bytes | None) -> Several:
+    return _decode(_SEVERAL, raw) if raw else ()
+
+
+def split_pins(raw: bytes | None) -> list[bytes]:
+    return [raw[at : at + PIN_BYTES] for at in range(0, len(raw), PIN_BYTES)] if raw else []
+
+
+def join_pins(pins: Iterable[bytes]) -> bytes:
+    return b"".join([*dict.fromkeys(pins)][:PINS_MAX])
 
 
 def decode_root(raw: bytes) -> Root:

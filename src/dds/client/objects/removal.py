@@ -1,30 +1,48 @@
-"""Removes content: stops its rent and deletes the home's records of it. Data that other content needs stays paid for.
+"""Removes references, and releases the segments that nothing needs any more. Every release of a home goes through `Release`.
 
-A sponsorship covers a whole segment, so a segment ends only when no remaining content needs any of its stripes. If the needs of
-some remaining content are unknown, nothing is ended. Local files are never touched, and others may keep paying for their
-copies. The ledger is updated before the catalog, so the home never pays for content that it has no record of.
+A segment ends only when no listed object needs any of its stripes, no running operation holds it, and no other home has pinned
+or claimed it. If the needs of some object are unknown, nothing is ended. The ledger is updated before the catalog, so the home
+never pays for content that it has no record of. Source: docs/spec/catalog.md, "Releasing".
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from itertools import chain
 from typing import Final
 
-from dds.client.objects.home_terms import HomeTerms
-from dds.ledger.records import SponsorEntry
+from dds.client.discovery.annotations import own_annotations
+from dds.client.discovery.holders import find_addresses
+from dds.client.discovery.network import Network
+from dds.client.objects.home_terms import HomeTerms, needs_of_home, terms_of
+from dds.client.payment.books import read_books
+from dds.client.payment.executor import Executor
+from dds.client.payment.holds import releasing_segments
+from dds.ledger.pins import UNRECORDED
+from dds.ledger.records import Holding, SponsorEntry
 from dds.ledger_client.client import LedgerClient
-from dds.primitives.errors import InputError, LedgerRefused, UnavailableError
-from dds.primitives.ids import SegmentID
+from dds.primitives.cid import CID
+from dds.primitives.errors import InputError, UnavailableError
+from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.keys import SigningKey
 from dds.protocol.compaction import CompactionResult
+from dds.protocol.keeping import live_pins, may_be_claimed, running
+from dds.protocol.references import Reference
 from dds.protocol.terms import LedgerSnapshot, epoch_begins_ms, last_epoch_end, refund
 from dds.runtime.dates import iso_text
 from dds.storage.client_state.catalog import Catalog, ContentNote
-from dds.wire.ledger import BATCH_MAX, Unsponsor
+from dds.storage.disk.clock import wall_clock_ms
+from dds.wire.annotations import Purpose
 
 NAMED_MAX: Final = 3  # objects named in one message
+
+Which = Callable[[Reference], bool]  # selects the references to remove
+
+
+def every(_reference: Reference) -> bool:
+    return True
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +59,8 @@ class RemovalPlan:
     unread: list[str]  # objects whose manifest is unavailable; their payments run to the end of the term
     compaction: CompactionResult | None = None  # set afterwards: compaction of the shared segments
     in_log: int = 0  # set afterwards: objects that the log's holders still serve until it is packed
+    elsewhere: int = 0  # segments that stay paid because another home of this key relies on them
+    staying: Mapping[CID, Sequence[Reference]] = field(default_factory=dict)  # objects that other references keep
 
     @property
     def refund_from(self) -> str | None:
@@ -48,8 +68,112 @@ class RemovalPlan:
 
 
 @dataclass(slots=True)
+class Release:
+    """All methods raise RemoteError if the ledger is unreachable, and UnavailableError if an object's segments are unknown."""
+
+    ledger: LedgerClient
+    key: SigningKey
+    catalog: Catalog
+    network: Network | None = None  # to ask for manifests and claims
+    is_shared: bool = False  # the catalog of all homes has just been read, which settles claims
+    only_home: bool = False  # the owner states that this catalog lists all that the key stores
+    exclusive: Collection[SegmentID] = ()  # the same, for these segments
+    silent: set[SegmentID] = field(default_factory=set)  # no holder said whether they are claimed
+
+    async def run(self, segments: Collection[SegmentID], going: Collection[CID] = (), which: Which = every) -> set[SegmentID]:
+        """Remove these references of `going`, and release what is then unused of `segments`. Returns the segments whose rent
+        was ended. One that is unused but cannot be released yet stays queued.
+        """
+        catalog, keeping = self.catalog, self.catalog.keeping
+        async with releasing_segments(catalog):
+            held = await asyncio.to_thread(keeping.held, self._now_ms())  # in this order: a put lists its object,
+            pins = await asyncio.to_thread(keeping.pins, segments)  # and then turns its hold into known pins
+            unused = await self.unused(segments, going, which) - held
+            books = await read_books(self.ledger, self.key.public, sorted(unused), self._now_ms)
+            known = await self._known_pins(books, unused, pins)
+            ending = {at for at in known if not running(books, at) or live_pins(books, self.key.public, at) <= known[at]}
+            await asyncio.to_thread(catalog.compaction.note_releasing, ending)
+            await Executor(self.ledger, self.key).release(books, known)
+
+            def record() -> None:
+                for cid in going:
+                    catalog.remove_references(cid, which)
+                for segment in ending:
+                    catalog.forget_segment(segment)  # so that a later put does not reuse it
+                keeping.forget_pins({at: pins.get(at, ()) for at in ending})
+                keeping.unqueue(ending | catalog.terms.needed(segments))
+
+            await asyncio.to_thread(catalog.database.batch, "recording a release", record)
+        return {at for at in ending if running(books, at)}
+
+    async def unused(
+        self, segments: Collection[SegmentID], going: Collection[CID] = (), which: Which = every
+    ) -> set[SegmentID]:
+        """Return those that no object would need without these references."""
+        catalog = self.catalog
+
+        def others() -> HomeTerms:
+            gone = {cid for cid in going if all(map(which, catalog.references(cid)))}
+            users, unknown = catalog.terms.users(segments, len(gone) + 1)
+            staying = sorted({*unknown, *chain(*users.values())} - gone)
+            return HomeTerms([*filter(None, map(catalog.content, staying))], catalog.terms.needs(staying), None)
+
+        found = await asyncio.to_thread(catalog.database.batch, "looking up references", others)
+        if self.network is not None and len(found.needs) < len(found.notes):
+            await needs_of_home(self.network, catalog, found.notes)
+            found = await asyncio.to_thread(catalog.database.batch, "looking up references", others)
+        if set(segments).issubset(self.exclusive):  # an object with unknown needs is in none of them
+            found.notes = [note for note in found.notes if note.cid in found.needs]
+        found = await terms_of(catalog, None, self.key.public, found, self._now_ms)
+        outcome = "nothing was removed" if going else "nothing was released"
+        return set(segments) - needed_segments(found, found.notes, self._now_ms(), outcome)
+
+    async def relied_on_elsewhere(self, books: LedgerSnapshot, segments: Collection[SegmentID]) -> set[SegmentID]:
+        """Return the paid segments that a release would not end, because of another home or a running put."""
+        await asyncio.to_thread(self.catalog.keeping.held, self._now_ms())
+        known = await self._known_pins(books, segments, await asyncio.to_thread(self.catalog.keeping.pins, segments))
+        paid = (at for at in segments if running(books, at))
+        return {at for at in paid if at not in known or live_pins(books, self.key.public, at) - known[at]}
+
+    async def _known_pins(
+        self, books: LedgerSnapshot, segments: Collection[SegmentID], pins: Mapping[SegmentID, Sequence[bytes]]
+    ) -> dict[SegmentID, set[bytes]]:
+        """The pins that a release may remove. Omits the segments that are claimed, or may be."""
+        known, doubtful = dict[SegmentID, set[bytes]](), list[SegmentID]()
+        for at in segments:
+            if self.only_home or at in self.exclusive:
+                known[at] = live_pins(books, self.key.public, at)
+            else:
+                known[at] = set(pins.get(at, [UNRECORDED]))
+                doubtful += [at] if running(books, at) and may_be_claimed(books, at) else []
+        if self.is_shared or self.network is None or not doubtful:
+            return known
+        claims = await own_annotations(
+            self.network, Purpose.CLAIM, await holders_of(self.network, self.ledger, books, doubtful)
+        )
+        self.silent.update(at for at in doubtful if at not in claims)
+        return {at: each for at, each in known.items() if at not in self.silent and not claims.get(at)}
+
+    def _now_ms(self) -> int:
+        return wall_clock_ms() if self.network is None else self.network.now_ms()
+
+
+async def holders_of(
+    network: Network, ledger: LedgerClient, books: LedgerSnapshot, segments: Iterable[SegmentID]
+) -> dict[SegmentID, list[NodeID]]:
+    """Return each segment's holders according to the ledger."""
+    holders = {}
+    for segment_id in segments:
+        entry = books.segments.get(segment_id)
+        numbers = [each.node for each in (entry.assignments if entry else ()) if each.state == Holding.ACTIVE]
+        holders[segment_id] = await ledger.node_ids(numbers)
+    await find_addresses(network, list({node for nodes in holders.values() for node in nodes}))
+    return holders
+
+
+@dataclass(slots=True)
 class Removal:
-    """One removal. Call `run` once. `found`: the state of `chosen` and of the objects that may share with them."""
+    """One removal. Call `run` once. `found`: the state of `chosen`. `network`, `is_shared`: as in `Release`."""
 
     ledger: LedgerClient | None
     key: SigningKey
@@ -57,29 +181,42 @@ class Removal:
     found: HomeTerms
     chosen: Sequence[ContentNote]
     confirm: Callable[[RemovalPlan], bool] = lambda plan: True
+    which: Which = every
+    network: Network | None = None
+    is_shared: bool = False
 
     async def run(self, now_ms: int) -> RemovalPlan:
         """
         Raises:
-            InputError: the plan was declined, and nothing has changed.
-            UnavailableError: another object's segments are unknown. RemoteError: the ledger is unreachable.
+            InputError: the plan was declined, and nothing has changed. As `Release`.
         """
-        books = self.found.books
-        own = {segment for note in self.chosen for segment in self.found.needs.get(note.cid, ())}
-        going = {note.cid for note in self.chosen}
-        staying = [note for note in self.found.notes if note.cid not in going]
-        # On an unpaid network, nodes keep everything.
-        needed = own if books is None else needed_segments(self.found, staying, now_ms, "nothing was removed")
-        elsewhere = going & await asyncio.to_thread(self.catalog.posts.packed_elsewhere)  # in a pack with another home's posts
-        needed = needed.union(*(self.found.needs.get(content, ()) for content in elsewhere))
-        paid = [] if books is None else sponsorships(books, own - needed)
-        plan = self._plan(books, paid, 0 if books is None else len(own & needed))
+        catalog, books, going = self.catalog, self.found.books, [note.cid for note in self.chosen]
+        references = await asyncio.to_thread(lambda: {cid: catalog.references(cid) for cid in going})
+        staying = {cid: left for cid in going if (left := [each for each in references[cid] if not self.which(each)])}
+        if self.ledger is None or books is None:  # on an unpaid network, nodes keep everything
+            plan = self._confirmed(replace(self._plan(None, [], 0), staying=staying))
+            for cid in going:
+                await asyncio.to_thread(catalog.remove_references, cid, self.which)
+            return plan
+        own = self._segments(cid for cid in going if cid not in staying)
+        foreign = self._segments(await asyncio.to_thread(catalog.posts.packed_elsewhere))  # with another home's posts
+        exclusive = self._segments(note.cid for note in self.chosen if note.role.is_exclusive)
+        exclusive |= {at for at in own if (entry := books.segments.get(at)) and entry.room}
+        release = Release(self.ledger, self.key, catalog, self.network, self.is_shared, exclusive=exclusive)
+        unused = await release.unused(own - foreign, going, self.which) - await asyncio.to_thread(catalog.keeping.held, now_ms)
+        elsewhere = await release.relied_on_elsewhere(books, unused)
+        plan = self._plan(books, sponsorships(books, unused - elsewhere), len(own - unused))
+        plan = self._confirmed(replace(plan, elsewhere=len(elsewhere), staying=staying))
+        await release.run(own - foreign, going, self.which)
+        await asyncio.to_thread(catalog.keeping.unqueue, foreign)
+        return plan
+
+    def _segments(self, contents: Iterable[CID]) -> set[SegmentID]:
+        return {segment for cid in contents for segment in self.found.needs.get(cid, ())}
+
+    def _confirmed(self, plan: RemovalPlan) -> RemovalPlan:
         if not self.confirm(plan):
             raise InputError("nothing was removed", hint="pass --yes to confirm")
-        if self.ledger is not None:
-            await asyncio.to_thread(self.catalog.compaction.note_releasing, own - needed)
-            await end_rent(self.ledger, self.key, paid)
-        await asyncio.to_thread(self._forget, own - needed)
         return plan
 
     def _plan(self, books: LedgerSnapshot | None, paid: Sequence[tuple[SegmentID, SponsorEntry]], shared: int) -> RemovalPlan:
@@ -97,13 +234,6 @@ class Removal:
         unread = [note.name for note in self.chosen if note.cid not in self.found.needs]
         segments = len({segment for segment, _ in paid})
         return RemovalPlan(list(self.chosen), segments, shared, others, back, when, names, unread)
-
-    def _forget(self, segments: set[SegmentID]) -> None:
-        """Drop the records, so that a later put does not reuse unpaid segments."""
-        for segment in segments:
-            self.catalog.forget_segment(segment)
-        for note in self.chosen:
-            self.catalog.forget_content(note.cid)
 
 
 def needed_segments(found: HomeTerms, staying: Sequence[ContentNote], now_ms: int, outcome: str) -> set[SegmentID]:
@@ -134,12 +264,4 @@ def sponsorships(books: LedgerSnapshot, segments: Iterable[SegmentID]) -> list[t
 
 
 async def end_rent(ledger: LedgerClient, key: SigningKey, paid: Sequence[tuple[SegmentID, SponsorEntry]]) -> None:
-    """End these sponsorships, ignoring those that have ended meanwhile. Other publishers' sponsorships continue."""
-    for contract in dict.fromkeys(entry.contract for _, entry in paid):
-        segments: list[bytes] = sorted(segment for segment, entry in paid if entry.contract == contract)
-        for at in range(0, len(segments), BATCH_MAX):
-            part = segments[at : at + BATCH_MAX]
-            try:
-                await ledger.submit(key, Unsponsor(contract, part))
-            except LedgerRefused:
-                await ledger.submit_many(key, [Unsponsor(contract, [segment]) for segment in part])
+    await Executor(ledger, key).unsponsor(paid)  # released name

@@ -76,7 +76,8 @@ async def read_books(
     # Where rent is paid by rate, epochs without a block are not charged, so they postpone the end dates.
     later = [None if each is None else told_in_epochs(each, epoch, chain.epoch) for each in found]
     budget = await read_budget(ledger, publisher, own) if has_budgets(upgrade) else None
-    return LedgerSnapshot(params, chain, epoch, own, dict(zip(wanted, later, strict=True)), endowments, endowed, budget)
+    entries, rules = dict(zip(wanted, later, strict=True)), upgrade or Upgrade()
+    return LedgerSnapshot(params, chain, epoch, own, entries, endowments, endowed, budget, rules.version, rules.since_epoch)
 
 
 def has_budgets(upgrade: Upgrade | None) -> bool:

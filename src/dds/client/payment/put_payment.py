@@ -22,6 +22,9 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeVar
 
 from dds.client.payment.escrow_claims import EscrowClaims
+from dds.client.payment.executor import FEES as FEES
+from dds.client.payment.executor import Executor
+from dds.client.payment.holds import current_hold
 from dds.client.payment.offers import Confirm, Offer, Reserved, Spent
 from dds.client.payment.put_escrow import NO_ESCROW, PutEscrow
 from dds.client.payment.put_terms import PutTerms, settle_terms
@@ -30,6 +33,7 @@ from dds.client.payment.stored_share import Reused, Share, merged, shares_owed, 
 from dds.client.payment.unused_reservations import Holders, UnusedReservations, left_reservations
 from dds.client.results import Payment, PutOptions
 from dds.erasure.geometry import ARCHIVE_CLASS, Geometry, class_geometry, contract_class
+from dds.ledger.pins import UNRECORDED, first_pin
 from dds.ledger.records import (
     CONTRACTS,
     PARAMS,
@@ -42,6 +46,7 @@ from dds.ledger.records import (
     reservation_id,
 )
 from dds.ledger.rent import quote
+from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient, TxDone
 from dds.ledger_client.prefetch import Prefetch, Wanted
 from dds.ledger_client.spending import amount_left, require_within
@@ -77,7 +82,6 @@ told = logging.getLogger(TOLD)
 TICKET_RENEWED_S: Final = 120.0  # nodes accept a ticket for ten minutes (node/keep/admission.py)
 SEGMENT_EXISTS: Final = "segment-exists"
 NO_RESERVATION: Final = "no-such-reservation"
-FEES: Final = ("fee", "fee-burned")
 NO_NODES: Final = "not-enough-nodes"
 GIVE_BACK_ATTEMPTS_MAX: Final = 4
 GIVE_BACK_S: Final = 15.0  # how long a failed put waits for its refund
@@ -302,7 +306,10 @@ class PutPayment:
             LedgerRefused
             UnavailableError: the segment already exists and cannot be paid for.
         """
-        entry = _entry(reserved, record, payload, receipts)
+        entry, rules = _entry(reserved, record, payload, receipts), self.ledger.upgrade
+        if (hold := current_hold()) is not None:  # rules 9 may begin before the block
+            pins = [first_pin(reserved.id)] * (max(rules.version, rules.next_version) >= Rules.V9)
+            await hold.paying({record.segment_id: [*pins, UNRECORDED] if pins and rules.version < Rules.V9 else pins})
         try:
             rent_paid = await self._shielded(self._close(reserved, record, RegisterSegments([entry])))
         except LedgerRefused as refusal:
@@ -388,9 +395,17 @@ class PutPayment:
         await self.reuse_all([(record, stripes)])
 
     async def reuse_all(self, reused: Sequence[Reused]) -> None:
-        """Like `reuse`, for several segments. Takes one ledger request if nothing is owed."""
+        """Like `reuse`, for several segments. When it returns, no home of this key can release them unawares."""
+        segments = [record.segment_id for record, _ in reused]
+        if (hold := current_hold()) is not None:
+            await hold.add(segments)
+            await hold.paying(dict.fromkeys(segments, ()))
         async with self.claims.sponsoring:
             self.spent.sponsored += await self._pay_shares(reused)
+        if hold is not None and self.ledger.upgrade.version >= Rules.V9:
+            await self._shielded(Executor(self.ledger, self.key).pin(hold, segments))
+            async with self.claims.sponsoring:
+                await self._pay_shares(reused)  # nothing, unless a release came before the pin
         for record, stripes in reused:
             await self._seal(record.segment_id, stripes)
 

@@ -14,7 +14,7 @@ from typing import Final
 from dds.client.payment.put_terms import PutTerms
 from dds.ledger import rent
 from dds.ledger.params import Params
-from dds.ledger.records import CHAIN, SEGMENTS, Chain, Segment, SponsorEntry
+from dds.ledger.records import CHAIN, SEGMENTS, Chain, Course, Segment, SponsorEntry
 from dds.ledger.rent import quote, quote_rent
 from dds.ledger.rules.rates import is_rated
 from dds.ledger.rules.settlement import carried
@@ -80,6 +80,8 @@ def _share_owed(
     if ours is None or wanted & ~ours.stripes:
         body = Sponsor(terms.contract, segment_id, wanted.to_bytes(8, "little"))
         return Share(body, max(segment.price, today), _joining_cost(terms, chain, segment, wanted, terms.drawn_epochs))
+    if ours.course == Course.LEAVING:  # only a payment takes a release back
+        end = max(end, ours.end_epoch + 1)
     if ours.end_epoch >= end:
         without_block = max(0, terms.epoch - chain.epoch)  # epochs without a block are not charged
         return ours.end_epoch + (without_block if is_rated(segment) else 0)

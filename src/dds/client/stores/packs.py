@@ -14,8 +14,8 @@ from typing import Final
 
 from dds.client.discovery.network import Network
 from dds.client.objects.home_terms import HomeTerms, load_terms
-from dds.client.objects.removal import end_rent, sponsorships
-from dds.client.objects.renewal import Renewal, RenewalResult, Renewed
+from dds.client.objects.removal import Release
+from dds.client.objects.renewal import RenewalResult, Renewed, keep_until
 from dds.client.objects.revival import Reviver
 from dds.client.payment.books import read_books
 from dds.client.read.get import Reading
@@ -58,8 +58,8 @@ class InternalPacks:
         """Stop paying for packs that have `segments` to themselves, and only then forget them."""
         network = self._network
         if (ledger := network.configured_ledger()) is not None:
-            books = await read_books(ledger, network.key.public, segments, network.now_ms)
-            await end_rent(ledger, network.key, sponsorships(books, segments))
+            await Release(ledger, network.key, self._catalog, exclusive=segments).run(segments, packs)
+            return
         for segment in segments:
             await asyncio.to_thread(self._catalog.forget_segment, segment)
         for cid in packs:
@@ -76,12 +76,9 @@ class InternalPacks:
 
     async def prepay(self, packs: Collection[CID], until_ms: int, failure: str) -> None:
         """Extend the packs to `until_ms`. If one cannot be renewed, raises UnavailableError with the text `failure`."""
-        network, ledger, found = self._network, self._network.configured_ledger(), await self._terms(packs, wanted=packs)
-        if ledger is None or found.books is None:
+        if (ledger := self._network.configured_ledger()) is None:
             return
-        renewal = Renewal(ledger, network.key, self._catalog, found, clock_ms=network.now_ms)
-        renewal.until = dict.fromkeys(packs, found.books.params.epoch_of(until_ms))
-        self.count(result := await renewal.run())
+        self.count(result := await keep_until(self._network, self._catalog, ledger, dict.fromkeys(packs, until_ms)))
         for row in result.contents:
             if row.problem is not None:
                 raise UnavailableError(f"{failure}: {row.problem}", hint=row.hint)

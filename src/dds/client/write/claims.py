@@ -1,6 +1,6 @@
 """Tells the other homes of this identity that a put relies on a segment which one of them stored.
 
-They pay from the same contract, so the ledger shows no second user. Source: docs/spec/compaction.md, "Claims".
+Only for segments from before ledger rules 9, which have no pins. Source: docs/spec/compaction.md, "Claims".
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from collections.abc import Sequence
 
 from dds.client.discovery.annotations import annotate
 from dds.client.write.stored_segments import StoredSegments
+from dds.ledger.pins import UNRECORDED, pins_of
 from dds.ledger.records import SEGMENTS, Course
 from dds.primitives.ids import NodeID, SegmentID
 from dds.storage.client_state.catalog import Catalog
@@ -27,9 +28,9 @@ async def claim_if_borrowed(
     if await asyncio.to_thread(_is_known, catalog, segment_id):
         return True
     entry = await payment.ledger.find(SEGMENTS, segment_id)
-    if entry is None or not any(
-        each.contract == payment.terms.contract and each.course != Course.LEAVING for each in entry.sponsors
-    ):
+    if entry is None or UNRECORDED not in pins_of(entry, payment.key.public):  # the put's pin will do
+        return True
+    if not any(each.contract == payment.terms.contract and each.course != Course.LEAVING for each in entry.sponsors):
         return True
     return await annotate(segments.network, Annotation(Purpose.CLAIM, segment_id), holders) == len(holders)
 

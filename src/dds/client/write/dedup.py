@@ -199,6 +199,7 @@ class Reuse:
 
     async def _from_home(self, batch: Batch) -> dict[CID, BlockPlace]:
         wanted = list(dict.fromkeys(location.segment_id for location in batch.home.values()))
+        await self._stored.hold(wanted)
         if new := [each for each in wanted if each not in self._at_home and not self._stored.has_answer(each)]:
             await self._stored.look_ahead(await asyncio.to_thread(self._likely, new))
         found = await gather_all([self._segment_at_home(segment_id) for segment_id in wanted])
@@ -422,6 +423,7 @@ class Reuse:
             for index, node in await self._network.segment_holders(segment_id):
                 segment.learn_holder(index, node)
         m = segment.record.loss_tolerance
+        await self._stored.hold([segment_id])
         stored = await self._stored.look(segment_id, _holders(segment), absent_max(m))
         if not stored.is_reusable(m) or not _is_present_encoding(stored, segment.record):
             return None

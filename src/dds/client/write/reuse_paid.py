@@ -14,6 +14,7 @@ from dds.client.payment.stored_share import Reused
 from dds.client.write.packer import Packer, PlacedRun
 from dds.client.write.reuse_cost import Copies, Costs, blocks_to_copy, sparse_blocks
 from dds.client.write.stored_segments import StoredSegments
+from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.storage.client_state.catalog import Catalog
 from dds.wire.ledger import BATCH_MAX
@@ -25,9 +26,10 @@ async def pay_for_reused(desk: PutPayment, catalog: Catalog, network: str, runs:
     wanted = list(_reused_rows(runs).items())
 
     def needs(part: Sequence[tuple[SegmentID, set[int]]]) -> list[Reused]:
-        """Skips segments that the catalog has dropped meanwhile; the next put of this object handles them."""
-        segments = ((_segment(catalog, network, segment_id), rows) for segment_id, rows in part)
-        return [(segment.record, stripes_of(segment, rows)) for segment, rows in segments if segment is not None]
+        found = [(each.record, stripes_of(each, rows)) for at, rows in part if (each := _segment(catalog, network, at))]
+        if len(found) < len(part):
+            raise UnavailableError("another put has found a segment unusable that this one reuses", hint="run it again")
+        return found
 
     for at in range(0, len(wanted), BATCH_MAX):
         if reused := await asyncio.to_thread(needs, wanted[at : at + BATCH_MAX]):

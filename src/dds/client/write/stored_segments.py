@@ -18,6 +18,7 @@ from typing import Final
 
 from dds.client.discovery.network import Network
 from dds.client.discovery.queries import held_by
+from dds.client.payment.holds import current_hold
 from dds.client.payment.put_payment import PutPayment
 from dds.client.payment.stored_share import term_cost
 from dds.client.write.packer import Twin
@@ -108,6 +109,11 @@ class StoredSegments:
     def live_holders(self, segment_id: SegmentID, holders: Sequence[NodeID]) -> list[NodeID]:
         """Leave out the holders of a reused segment that did not confirm their fragment."""
         return [each for each in dict.fromkeys(holders) if segment_id not in self.relied or each in self.relied[segment_id][1]]
+
+    async def hold(self, segments: Collection[SegmentID]) -> None:
+        """Call before relying on segments, so that this home releases none of them meanwhile."""
+        if self.desk is not None and (hold := current_hold()) is not None:
+            await hold.add(segments)
 
     def has_answer(self, segment_id: SegmentID) -> bool:
         """Whether the next `look` at this segment needs no request."""
@@ -206,6 +212,7 @@ class StoredSegments:
         own_cost = self.desk.terms.cost([list(record.stripes)], self.desk.terms.price, sealed=self.desk.sealed).total
         is_affordable = self.share_cost(record, set(range(len(record.stripes)))) <= own_cost
         if stored.is_whole and stored.entry.segment_root == record.root() and is_affordable:
+            await self.hold([record.segment_id])
             return Twin.WHOLE, stored.holders
         return Twin.UNFIT, ()
 

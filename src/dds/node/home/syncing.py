@@ -37,7 +37,7 @@ class CatalogSyncJob(Part):
 
         notes = SyncState((await self._session.catalog()).database)
         is_due = abs(now_ms - self._synced_ms) >= IDLE_SYNC_EVERY_MS
-        if not await asyncio.to_thread(lambda: (is_due and notes.root()) or notes.unchecked() or notes.pending()):
+        if not await asyncio.to_thread(lambda: (is_due and notes.root()) or notes.unchecked() or notes.pending(with_pins=True)):
             return
         async with self._session.client() as client:
             result = await client.catalog_sync.sync()
@@ -51,8 +51,13 @@ class CatalogSyncJob(Part):
 @asynccontextmanager
 async def releasing(session: HomeSession) -> AsyncIterator[None]:
     """See `CatalogSync.releasing`."""
+    from dds.client.objects.settling import settle_unshared
+
     if not (await asyncio.to_thread(catalog_mode, session.home)).is_on:
         yield
+        network = await session.network()
+        for note in await settle_unshared(network, await session.catalog(), session.ledger(network)):
+            event(_log, logging.WARNING, "catalog needs attention", why=note)
         return
     async with session.client() as client, client.catalog_sync.releasing():
         yield

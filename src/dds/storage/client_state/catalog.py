@@ -12,7 +12,7 @@ Acknowledgements are not synced, so after a power loss a fragment may be sent tw
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -20,8 +20,9 @@ from typing import NamedTuple
 
 from dds.primitives.cid import CID
 from dds.primitives.ids import ID_BYTES, FragmentRoot, NodeID, SegmentID, UploadID
+from dds.protocol.references import Reference, Role, decode_references, encode_references, name_pattern, reference_of, united
 from dds.protocol.tiering import Tier
-from dds.storage.client_state import needs_index
+from dds.storage.client_state import keeping_records, needs_index
 from dds.storage.client_state.compaction_journal import TABLES as COMPACTION_TABLES
 from dds.storage.client_state.compaction_journal import CompactionJournal
 from dds.storage.client_state.daemon_records import TABLES as CARE_TABLES
@@ -36,6 +37,7 @@ from dds.storage.disk.database import Database, Layout
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.disk.read_only import add_table, not_writable, open_read_only, refusal
 from dds.storage.disk.sqlite_file import SMALL_PAGE_BYTES, Durability
+from dds.wire.catalog import Several, decode_several, encode
 from dds.wire.segment import decode_index
 
 CATALOG_VERSION = 1
@@ -51,7 +53,9 @@ CREATE TABLE uploads(upload BLOB PRIMARY KEY, source BLOB, number INT, nodes BLO
 CREATE TABLE acks(upload BLOB, root BLOB, node BLOB, PRIMARY KEY(upload, root, node)) WITHOUT ROWID;
 CREATE TABLE contents(cid BLOB PRIMARY KEY, name TEXT, size INT, class TEXT, kind TEXT, put_ms INT, holders BLOB);
 """  # rows of several hundred bytes need a rowid: WITHOUT ROWID would give each an overflow page
+_IS_ANCHOR = "(name GLOB '*.head' OR name GLOB '*.buckets.log')"
 _INDEXES = (
+    f"CREATE INDEX IF NOT EXISTS contents_anchors ON contents(put_ms DESC, cid) WHERE {_IS_ANCHOR}",
     "CREATE INDEX IF NOT EXISTS contents_versions ON contents(name, put_ms DESC)",
     "DROP INDEX IF EXISTS contents_name",
     "CREATE INDEX IF NOT EXISTS tiers_now ON tiers(k, m) WHERE k IS NOT NULL",
@@ -80,6 +84,7 @@ AFTER_SALVAGE = (
     "DELETE FROM retiring",  # an object whose row was lost may need them
     "DELETE FROM reading_cover",  # the payment state is then reloaded from the ledger
     needs_index.AFTER_SALVAGE,
+    *keeping_records.AFTER_SALVAGE,
 )
 LOSS_ADVICE = (
     "Content that 'dds list' no longer shows is still stored, but this home does not renew or repair it: "
@@ -97,11 +102,12 @@ def _extend(db: sqlite3.Connection) -> None:
         *COMPACTION_TABLES,
         *POST_TABLES,
         *_SYNC_TABLES,
+        *keeping_records.TABLES,
     ):  # older releases ignore them
         add_table(db, statement)
     needs_index.add_index(db)
     with suppress(sqlite3.OperationalError):  # on a full or read-only disk, queries work without them
-        for statement in _INDEXES:
+        for statement in (*_INDEXES, *keeping_records.TRIGGERS):
             db.execute(statement)
 
 
@@ -152,6 +158,16 @@ class ContentNote:
     kind: str  # "file", "directory", "symlink"
     put_ms: int
     holders: tuple[NodeID, ...] = ()  # the manifest's holders at put time; asked first
+    several: Several = ()  # see `references`
+
+    @property
+    def references(self) -> tuple[Reference, ...]:
+        return decode_references(self.name, self.size_bytes, self.several)
+
+    @property
+    def role(self) -> Role:
+        """That of its first reference. An exclusive role is the only one."""
+        return self.references[0].role
 
     @property
     def holds_catalog(self) -> bool:
@@ -197,6 +213,7 @@ class Catalog:
         self._db = Database(path, _LAYOUT, read_only=open_read_only)
         self.terms, self.care = TermRecords(self._db, self._db.run), DaemonRecords(self._db, self._db.run)
         self.posts, self.sources = PostIndex(self._db), Sources(self._db)
+        self.keeping = keeping_records.KeepingRecords(self._db)
         self.compaction = CompactionJournal(self._db, self._db.run)
 
     @property
@@ -388,15 +405,60 @@ class Catalog:
     # Objects
 
     def add_content(self, note: ContentNote, tier: TierNote | None = None) -> None:
-        """Record an object put from this home. A second put of the same content replaces the record."""
+        """Record an object put from this home. A second put replaces the record, but keeps the other references."""
         row = (note.cid, note.name, note.size_bytes, note.class_name, note.kind, note.put_ms, b"".join(note.holders))
 
         def add() -> None:
             self._db.check_intact()
+            before = self.references(note.cid)
             self._db.execute("INSERT OR REPLACE INTO contents VALUES (?, ?, ?, ?, ?, ?, ?)", row)
+            if before:
+                self._set_references(note.cid, united([*before, *note.references]))
             self._put_tier(note.cid, tier or TierNote())
 
-        self._db.write("recording content", add)
+        self._db.batch("recording content", add)
+
+    def references(self, cid: CID) -> tuple[Reference, ...]:
+        """Return an object's references, including that of its post in the log."""
+        note, post = self.content(cid), self.posts.get(cid)
+        return united([*([reference_of(post.name, post.size_bytes)] if post else ()), *(note.references if note else ())])
+
+    def referred(self, role: Role, owner: str = "*") -> list[ContentNote]:
+        """List the objects with such a reference, newest first. The posts in the log are left out."""
+        pattern = name_pattern(role, owner)
+        where = f"{_IS_ANCHOR} AND " if pattern.startswith("*.") else ""
+        notes = self._contents(f"WHERE {where}name GLOB ?", (pattern,))
+        notes += [] if role.is_exclusive else self._contents("WHERE cid IN (SELECT cid FROM refs)", ())
+        found = {note for note in notes if any(each.role == role and owner in ("*", each.owner) for each in note.references)}
+        return sorted(found, key=lambda note: (-note.put_ms, note.cid))
+
+    def add_reference(self, cid: CID, reference: Reference) -> None:
+        """Does nothing unless the object is listed."""
+
+        def add() -> None:
+            if self.content(cid) is not None:
+                self._set_references(cid, united([*self.references(cid), reference]))
+
+        self._db.batch("recording a reference", add)
+
+    def remove_references(self, cid: CID, which: Callable[[Reference], bool]) -> None:
+        """With its last reference the object is forgotten, and its segments are queued for release."""
+
+        def remove() -> None:
+            if left := [each for each in self.references(cid) if not which(each)]:
+                self._set_references(cid, left)
+            else:
+                self.keeping.queue(self.terms.needs([cid]).get(cid, ()))
+                self.forget_content(cid)
+
+        self._db.batch("removing a reference", remove)
+
+    def _set_references(self, cid: CID, references: Sequence[Reference]) -> None:
+        name, several = encode_references(references)
+        self.rename(cid, name)
+        self._db.execute("DELETE FROM refs WHERE cid = ?", (cid,))
+        if several:
+            self._db.execute("INSERT INTO refs SELECT cid, ? FROM contents WHERE cid = ?", (encode(several), cid))
 
     def content(self, cid: CID) -> ContentNote | None:
         rows = self._contents("WHERE cid = ?", (cid,))
@@ -505,11 +567,15 @@ class Catalog:
         self._db.write("deleting an object record", forget)
 
     def _contents(self, where: str, values: tuple[object, ...]) -> list[ContentNote]:
-        query = "SELECT cid, name, size, class, kind, put_ms, holders FROM contents " + where  # noqa: S608 - only the texts below
+        several = "SELECT several FROM refs WHERE refs.cid = contents.cid"
+        query = f"SELECT cid, name, size, class, kind, put_ms, holders, ({several}) FROM contents {where}"  # noqa: S608 - our texts
 
         def look() -> list[ContentNote]:
             rows = self._db.execute(query, values)
-            return [ContentNote(CID(row[0]), row[1], row[2], row[3], row[4], row[5], _nodes(row[6])) for row in rows]
+            return [
+                ContentNote(CID(row[0]), row[1], row[2], row[3], row[4], row[5], _nodes(row[6]), decode_several(row[7]))
+                for row in rows
+            ]
 
         return self._db.run("listing content", look)
 

@@ -15,19 +15,34 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from dds.primitives.cid import CID
-from dds.primitives.ids import ID_BYTES
-from dds.protocol.catalog import descends, is_changed, is_stored_again, merge
+from dds.primitives.ids import ID_BYTES, SegmentID
+from dds.protocol.catalog import descends, is_changed, is_stored_again, merge, merge_pins
+from dds.storage.client_state.keeping_records import KeepingRecords
 from dds.storage.client_state.term_records import OWN_PREFIX, unpack_needs
 from dds.storage.client_state.touched_keys import set_touched, touched_keys
 from dds.storage.disk.database import Database
-from dds.wire.catalog import CONTENT_KEY, PRIVATE_NAME_KEY, Changes, Entry, Root, decode_entry, decode_root, encode
+from dds.wire.catalog import (
+    CONTENT_KEY,
+    PINS_KEY,
+    PRIVATE_NAME_KEY,
+    Changes,
+    Entry,
+    Root,
+    decode_entry,
+    decode_root,
+    decode_several,
+    encode,
+    join_pins,
+    split_pins,
+)
 
 HOLDERS_SHARED_MAX: Final = 3
 WRITER_BYTES: Final = 8
 _ENTRIES: Final = f"""
 SELECT c.cid, c.name, c.size, c.class, c.kind, c.put_ms, substr(c.holders, 1, {HOLDERS_SHARED_MAX * ID_BYTES}), n.segments,
     e.ends_ms, k.term, p.salt, p.kind, p.size, a.cid IS NOT NULL, m.class, m.moved_ms,
-    t.k, t.m, t.archive_after_days, t.before_class, t.before_k, t.before_m
+    t.k, t.m, t.archive_after_days, t.before_class, t.before_k, t.before_m,
+    (SELECT several FROM refs WHERE cid = c.cid), (SELECT until_ms FROM promises WHERE cid = c.cid)
 FROM contents c LEFT JOIN moves m ON m.cid = c.cid
 LEFT JOIN needs n ON n.cid = c.cid AND n.put_ms = c.put_ms AND n.moved_ms = coalesce(m.moved_ms, 0)
 LEFT JOIN ends e ON e.cid = n.cid LEFT JOIN keeps k ON k.cid = c.cid LEFT JOIN privates p ON p.cid = c.cid
@@ -52,7 +67,7 @@ class SyncState:
     """Callers hold the home's synchronization lock for `apply`, `begin` and `commit`."""
 
     def __init__(self, db: Database) -> None:
-        self._db = db
+        self._db, self._keeping = db, KeepingRecords(db)
 
     def root(self) -> Root | None:
         """Return None if this home has never read or written a root."""
@@ -73,12 +88,15 @@ class SyncState:
         """List the objects that store the catalog itself."""
         return self._db.run("listing the catalog's packs", lambda: self._entries("WHERE c.name GLOB ?", OWN_PREFIX + "*"))
 
-    def pending(self) -> Changes:
-        """Return the changes that the network does not have yet."""
+    def pending(self, *, with_pins: bool = False) -> Changes:
+        """Return the changes that the network does not have yet. Deleted pins wait for another change."""
 
         def look() -> Changes:
             self._db.check_intact()
-            return self._differences()[0]
+            with self._db.snapshot():  # a pin must not be seen without the object that it was set for
+                changes = self._differences()[0]
+            others = {key: value for key, value in changes.items() if not key.startswith(PINS_KEY)}
+            return changes if with_pins and (others or any(changes.values())) else others
 
         return self._db.run("comparing the catalog with the network's", look)
 
@@ -99,7 +117,7 @@ class SyncState:
             self._set("root", encode(root))
             return count + len(lost)
 
-        return self._db.write("merging the network's catalog", write)
+        return self._db.batch("merging the network's catalog", write)
 
     def adopt(self, entries: Mapping[CID, Entry]) -> None:
         """Add the entries that are not listed yet. They need not come from the network's catalog."""
@@ -109,7 +127,7 @@ class SyncState:
                 if self._entry(cid) is None:
                     self._write(cid, None, entry)
 
-        self._db.write("recording another home's objects", write)
+        self._db.batch("recording another home's objects", write)
 
     def reset(self) -> None:
         """Mark everything as pending, because the network has no catalog."""
@@ -158,8 +176,7 @@ class SyncState:
         return self._db.run("looking up new objects", look)
 
     def note_checked(self, cids: Iterable[CID]) -> None:
-        rows = [(cid,) for cid in cids]
-        self._db.write("recording new objects", lambda: self._db.executemany("DELETE FROM unchecked WHERE cid = ?", rows))
+        self._keeping.note_checked(cids)
 
     def last_end_ms(self, kept_ms_max: int) -> int:
         """Return when the longest-lasting object ends. Renewals from escrow count up to `kept_ms_max`, unless the whole catalog
@@ -185,6 +202,9 @@ class SyncState:
                 raw = encode(entry)
                 if base is None or (base != raw and is_changed(decode_entry(base), entry)):
                     changes[key] = raw
+            elif key.startswith(PINS_KEY):
+                rows = self._db.execute("SELECT pins FROM pins WHERE segment = ?", (key[1:],)).fetchall()
+                changes.update((key, pins or None) for (pins,) in rows if (pins or None) != base)
             elif is_removed:
                 changes[key] = None
             elif key.startswith(CONTENT_KEY) and entry is None and base is not None:
@@ -197,6 +217,12 @@ class SyncState:
         base_raw, is_removed = self._synced(key)
         if value == base_raw:
             return False
+        if key.startswith(PINS_KEY):
+            segment = SegmentID(key[1:])
+            pins = merge_pins(base_raw, join_pins(self._keeping.pins([segment]).get(segment, ())), value)
+            self._note(key, value)
+            self._keeping.set_pins({segment: split_pins(pins)})
+            return False
         if not key.startswith(CONTENT_KEY):
             if value is not None and key.startswith(PRIVATE_NAME_KEY):
                 self._db.execute("REPLACE INTO guarded VALUES (?)", (key[1:],))
@@ -207,12 +233,29 @@ class SyncState:
         ours = self._entry(cid)
         merged = merge(base, ours, theirs) if ours is not None or is_removed else theirs
         self._note(key, value, is_removed=merged is None)
+        self._queue_replaced(cid, base, ours, theirs, merged)
         if merged == ours:
             return False
         self._write(cid, ours, merged)
         if released and merged is not None and not released.isdisjoint(unpack_needs(merged.needs or b"")):
             self._db.execute("REPLACE INTO unchecked VALUES (?)", (cid,))
         return True
+
+    def _queue_replaced(
+        self, cid: CID, base: Entry | None, ours: Entry | None, theirs: Entry | None, merged: Entry | None
+    ) -> None:
+        """Queue the segments that a merge leaves behind. If it is unclear which copy counts, or another home has shortened the
+        term all by itself, they stay until `dds catalog check`.
+        """
+        is_conflict = ours is not None and (base is None or is_changed(base, ours))
+        copies = {each.needs or b"" for each in (ours, theirs) if each is not None}
+        if merged is not None:
+            if is_conflict and len(copies) > 1:
+                self._keeping.doubt(cid)
+            if merged.needs is None or (merged.promised_ms and not is_conflict):
+                return
+        left = unpack_needs(b"".join(copies)).keys() - unpack_needs((merged and merged.needs) or b"").keys()
+        self._keeping.queue(sorted(left), cid, is_own=is_conflict)
 
     def _write(self, cid: CID, before: Entry | None, entry: Entry | None) -> None:
         run = self._db.execute
@@ -228,6 +271,10 @@ class SyncState:
         row = cid, entry.name, entry.size_bytes, entry.class_name, entry.kind, entry.put_ms, entry.holders
         run("REPLACE INTO contents VALUES (?, ?, ?, ?, ?, ?, ?)", row)
         run("REPLACE INTO tiers VALUES (?, ?, ?, ?, ?, ?, ?)", (cid, *entry.tier))
+        if entry.references:
+            run("REPLACE INTO refs VALUES (?, ?)", (cid, encode(entry.references)))
+        if entry.promised_ms:
+            self._keeping.promise(cid, entry.promised_ms)
         if entry.move is None:
             run("DELETE FROM moves WHERE cid = ?", (cid,))  # it outlives a removal
         else:
@@ -259,6 +306,7 @@ class SyncState:
     def _note(self, key: bytes, value: bytes | None, *, is_removed: bool = False) -> None:
         if value is None:
             self._db.execute("DELETE FROM synced WHERE key = ?", (key,))
+            self._db.execute("DELETE FROM pins WHERE segment = ? AND NOT length(pins)", (key[1:],))
         else:
             self._db.execute("REPLACE INTO synced VALUES (?, ?, ?)", (key, value, is_removed))
 
@@ -288,5 +336,7 @@ def _entry_of(row: Any) -> Entry:
         private=None if row[10] is None else row[10:13],
         is_partial=bool(row[13]),
         move=None if row[14] is None else row[14:16],
-        tier=row[16:],
+        tier=row[16:22],
+        references=decode_several(row[22]),
+        promised_ms=row[23] if (row[23] or 0) > (row[8] or 0) else 0,
     )

@@ -9,17 +9,19 @@ from __future__ import annotations
 from typing import Final
 
 from dds.storage.disk.database import Database
-from dds.wire.catalog import CONTENT_KEY, PRIVATE_NAME_KEY
+from dds.wire.catalog import CONTENT_KEY, PINS_KEY, PRIVATE_NAME_KEY
 
 _CONTENT, _NAME = f"x'{CONTENT_KEY.hex()}', {{row}}.cid", f"x'{PRIVATE_NAME_KEY.hex()}', {{row}}.name"
 _KEYS: Final = {  # for each table that an entry depends on, the kind and the rest of a row's key
     **dict.fromkeys(("contents", "tiers", "moves", "needs", "ends", "keeps", "privates", "partials"), _CONTENT),
+    **dict.fromkeys(("refs", "promises"), _CONTENT),
+    "pins": f"x'{PINS_KEY.hex()}', {{row}}.segment",
     "guarded": _NAME,
     "synced": "substr({row}.key, 1, 1), substr({row}.key, 2)",
 }
 _ALL: Final = " UNION ".join(
     f"SELECT {_KEYS[table].format(row=table)} FROM {table}"  # noqa: S608 - our own names
-    for table in ("contents", "guarded", "synced")
+    for table in ("contents", "guarded", "synced", "pins")
 )
 
 
@@ -29,7 +31,7 @@ def touched_keys(db: Database) -> list[bytes]:
 
 
 def is_tracked(db: Database) -> bool:
-    return db.execute("SELECT 1 FROM sqlite_master WHERE type = 'trigger' AND name = 'synced_delete'").fetchone() is not None
+    return db.execute("SELECT 1 FROM sqlite_master WHERE type = 'trigger' AND name = 'pins_delete'").fetchone() is not None
 
 
 def set_touched(db: Database, keys: list[bytes]) -> None:
@@ -40,7 +42,7 @@ def set_touched(db: Database, keys: list[bytes]) -> None:
         for table, key in _KEYS.items():
             for event, row in (("INSERT", "new"), ("UPDATE", "new"), ("DELETE", "old")):
                 db.execute(
-                    f"CREATE TRIGGER {table}_{event.lower()} AFTER {event} ON {table} "  # noqa: S608 - our own names
+                    f"CREATE TRIGGER IF NOT EXISTS {table}_{event.lower()} AFTER {event} ON {table} "  # noqa: S608 - our names
                     f"BEGIN INSERT INTO touched VALUES ({key.format(row=row)}) ON CONFLICT DO NOTHING; END"
                 )
     db.execute("DELETE FROM touched")

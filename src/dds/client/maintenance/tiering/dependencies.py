@@ -13,7 +13,7 @@ from typing import Final
 from dds.client.discovery.network import Network
 from dds.client.objects.dependencies import Dependencies
 from dds.client.objects.home_terms import HomeTerms, contract_of, load_terms
-from dds.client.objects.renewal import Renewal
+from dds.client.objects.renewal import keep_until
 from dds.client.payment.offers import Confirm, Offer
 from dds.ledger.rent import Quote
 from dds.ledger_client.client import LedgerClient
@@ -22,7 +22,6 @@ from dds.primitives.errors import InsufficientBalance, UnavailableError
 from dds.primitives.money import format_tokens
 from dds.protocol.terms import Wish, plan_segment
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.client_state.term_records import OWN_PREFIX
 
 SLACK_EPOCHS: Final = 2  # a term starts with the next epoch, and another may begin during the move
 
@@ -38,7 +37,7 @@ class DependencyRenewal:
     @classmethod
     async def load(cls, network: Network, catalog: Catalog, ledger: LedgerClient, content: CID) -> DependencyRenewal:
         needed = await asyncio.to_thread(Dependencies.needed_by, catalog, [content])
-        notes = [note for note in needed if not note.name.startswith(OWN_PREFIX)]
+        notes = [note for note in needed if not note.holds_catalog]
         contracts = {note.cid: await asyncio.to_thread(contract_of, catalog, network.key.public, note) for note in notes}
         found = await load_terms(network, catalog, ledger, notes) if notes else HomeTerms([], {}, None)
         return cls(network, catalog, ledger, found, contracts)
@@ -77,10 +76,5 @@ class DependencyRenewal:
 
     async def extend(self, until_ms: int) -> list[str]:
         """Return notes for the user about what could not be extended."""
-        if self.found.books is None:
-            return []
-        found = await load_terms(self.network, self.catalog, self.ledger, self.found.notes, wanted=self.contracts)
-        renewal = Renewal(self.ledger, self.network.key, self.catalog, found, clock_ms=self.network.now_ms)
-        renewal.until = dict.fromkeys(self.contracts, self.found.books.params.epoch_of(until_ms))
-        rows = (await renewal.run()).contents
+        rows = (await keep_until(self.network, self.catalog, self.ledger, dict.fromkeys(self.contracts, until_ms))).contents
         return [f"it needs {row.name}, which was not extended: {row.problem}" for row in rows if row.problem is not None]

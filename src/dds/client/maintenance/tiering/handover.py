@@ -6,15 +6,17 @@ would end with its term. The move pays for that term; what it left unpaid is pai
 
 from __future__ import annotations
 
+from dds.client.payment.executor import Executor
 from dds.client.payment.stored_share import cost_until
 from dds.ledger import rent
 from dds.ledger.records import ACCOUNTS, CHAIN, CONTRACTS, PARAMS, SEGMENTS, Contract, Segment, contract_id
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.spending import depositable
 from dds.primitives.errors import InputError
+from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.storage.client_state.upgrade_journal import Handover
-from dds.wire.ledger import ExtendSegments, SetContract, SetRenewing, TopUp, WithdrawEscrow
+from dds.wire.ledger import SetContract, SetRenewing, TopUp, WithdrawEscrow
 
 
 def plan_handover(segment: bytes, entry: Segment, source: Contract, name: str, target: Contract | None, cost: int) -> Handover:
@@ -62,7 +64,7 @@ async def complete_handover(ledger: LedgerClient, key: SigningKey, plan: Handove
     if (epochs := plan.end_epoch - sponsor.end_epoch) > 0:
         cost = cost_until(params, entry, sponsor, sponsor.stripes, plan.end_epoch, chain.lane(entry.role).price)
         await _fill(ledger, key, plan, cost)
-        await ledger.submit(key, ExtendSegments(plan.target, [plan.segment], epochs), escrow_max=cost)
+        await Executor(ledger, key).extend(plan.target, SegmentID(plan.segment), epochs, cost)
     if excess := await _fill(ledger, key, plan, plan.target_escrow):
         await ledger.submit(key, WithdrawEscrow(plan.target, min(excess, plan.moved_max)))
     return True

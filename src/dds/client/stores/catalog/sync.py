@@ -20,10 +20,10 @@ from msgspec.structs import replace
 from dds.client.discovery.network import Network
 from dds.client.objects.home_terms import LIST_PATIENCE_S, needs_of_home
 from dds.client.objects.segment_lock import only_sync
+from dds.client.objects.settling import settle, settle_unshared
 from dds.client.replicated.heads.heads import NOTE_BYTES_MAX, Heads
 from dds.client.replicated.heads.holders import ledger_group
 from dds.client.stores.catalog.packs import ANCHOR_NAME, CatalogPacks
-from dds.client.stores.catalog.reinstating import reinstate
 from dds.client.write.storing import Storing
 from dds.ledger_client.spending import separately
 from dds.primitives.cid import CID, cid_text
@@ -35,7 +35,7 @@ from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
 from dds.storage.homes.home import Home
-from dds.wire.catalog import CONTENT_KEY, SALT_BYTES, Changes, Pack, Root, decode_entry, open_pack, open_root, seal
+from dds.wire.catalog import CONTENT_KEY, PINS_KEY, SALT_BYTES, Changes, Pack, Root, decode_entry, open_pack, open_root, seal
 from dds.wire.ipns import Record
 
 LABEL: Final = "catalog"
@@ -117,6 +117,8 @@ class CatalogSync:
         """
         if not await self.is_on():
             yield
+            for note in await settle_unshared(self._network, self._catalog, self._network.configured_ledger()):
+                told.warning("%s", note)
             return
         async with self._locked(LOCK_WAIT_S):
             try:
@@ -190,7 +192,7 @@ class CatalogSync:
                 if attempt == ATTEMPTS_MAX:
                     raise
                 await asyncio.sleep(random.SystemRandom().uniform(0, attempt * RETRY_PAUSE_S))
-        notes = await self._reinstate()
+        notes = await self._settle()
         try:
             await self._packs.keep_paid(self._key.anchor)
         except DDSError as error:
@@ -219,18 +221,19 @@ class CatalogSync:
         await asyncio.to_thread(self._notes.commit, root, changes)
         if unused := await asyncio.to_thread(self._unused, root):  # only now can no earlier update bring them back
             await self._packs.release(unused)
-        return len(changes)
+        return sum(not key.startswith(PINS_KEY) for key in changes)
 
     async def _changes(self) -> Changes:
         """Return the pending changes, with each object's segments if its manifest is readable: releases elsewhere need them."""
-        changes = await asyncio.to_thread(self._notes.pending)
+        await asyncio.to_thread(self._catalog.keeping.held, self._network.now_ms())  # adds the pins of killed puts
+        changes = await asyncio.to_thread(self._notes.pending, with_pins=True)
         entries = ((CID(key[1:]), raw) for key, raw in changes.items() if raw and key.startswith(CONTENT_KEY))
         unknown = [cid for cid, raw in entries if decode_entry(raw).needs is None]
         if not unknown:
             return changes
         notes = await asyncio.to_thread(lambda: [note for cid in unknown if (note := self._catalog.content(cid))])
         await needs_of_home(self._network, self._catalog, notes, LIST_PATIENCE_S)
-        return await asyncio.to_thread(self._notes.pending)
+        return await asyncio.to_thread(self._notes.pending, with_pins=True)
 
     def _unused(self, root: Root | None) -> set[CID]:
         return self._notes.own().keys() - {
@@ -257,17 +260,11 @@ class CatalogSync:
     async def _seal(self, value: Root | Changes) -> bytes:
         return await asyncio.to_thread(seal, self._key.signer.seed, os.urandom(SALT_BYTES), value)
 
-    async def _reinstate(self) -> list[str]:
-        entries, ledger = await asyncio.to_thread(self._notes.unchecked), self._network.configured_ledger()
-        if not entries:
-            return []
-        rows = [] if ledger is None else (await reinstate(self._network, self._catalog, ledger, entries)).contents
-        await asyncio.to_thread(self._notes.note_checked, entries)
-        return [
-            f"{row.name} shares data with an object that another home removed, and "
-            + ("was renewed" if row.problem is None else f"could not be renewed: {row.problem}; put it again")
-            for row in rows
-        ]
+    async def _settle(self) -> list[str]:
+        if (ledger := self._network.configured_ledger()) is not None:
+            return await settle(self._network, self._catalog, ledger, is_shared=True)
+        await asyncio.to_thread(lambda: self._notes.note_checked(self._catalog.keeping.doubted()))
+        return []
 
 
 @asynccontextmanager

@@ -1,0 +1,75 @@
+"""Finishes what a change of references has left to do: keeps the promises that are in doubt, then releases unused segments.
+
+A home that shares its catalog does this after it has uploaded the change, so that the catalog on the network never lists an
+object whose segments are released. Source: docs/spec/catalog.md, "Promises", "Releasing".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection
+
+from dds.client.discovery.network import Network
+from dds.client.objects.home_terms import needs_of_home, present_need
+from dds.client.objects.removal import Release
+from dds.client.objects.renewal import RenewalResult, keep_until
+from dds.client.payment.books import read_books
+from dds.ledger.versions import Rules
+from dds.ledger_client.client import LedgerClient
+from dds.primitives.cid import CID
+from dds.primitives.errors import DDSError
+from dds.primitives.money import format_tokens
+from dds.protocol.keeping import SLACK_EPOCHS, is_broken, running
+from dds.protocol.terms import paid_until_ms
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.homes.catalog_mode import catalog_mode
+from dds.storage.homes.home import Home
+
+
+async def settle(network: Network, catalog: Catalog, ledger: LedgerClient, *, is_shared: bool) -> list[str]:
+    """Return notes for the user. What fails is left for the next time."""
+    notes = list[str]()
+    try:
+        if doubted := await asyncio.to_thread(catalog.keeping.doubted):
+            kept = await keep_promises(network, catalog, ledger, doubted)
+            notes += [
+                f"{row.name} shares data with an object that another home removed or stored again, and "
+                + ("was renewed" if row.problem is None else f"could not be renewed: {row.problem}; put it again")
+                for row in kept.contents
+            ]
+            notes += [f"keeping the promised dates cost {format_tokens(kept.rent + kept.fee)}"] if kept.rent else []
+        if due := await asyncio.to_thread(catalog.keeping.queued, network.now_ms()):
+            books = await read_books(ledger, network.key.public, due, network.now_ms)
+            # Without pins, the home that dropped the reference may have stored something there again.
+            certain = [at for at, is_own in due.items() if is_own or books.rules >= Rules.V9 or not running(books, at)]
+            await Release(ledger, network.key, catalog, network, is_shared).run(certain)
+    except DDSError as error:
+        notes.append(f"the ledger may not match this home's objects yet: {error.message}; see: dds catalog check")
+    return notes
+
+
+async def settle_unshared(network: Network, catalog: Catalog, ledger: LedgerClient | None) -> list[str]:
+    """As `settle`, unless the home's next synchronization does it. Sends nothing if there is nothing to do."""
+
+    def is_due() -> bool:
+        return not catalog_mode(Home(catalog.path.parent)).is_on and catalog.keeping.has_work(network.now_ms())
+
+    return await settle(network, catalog, ledger, is_shared=False) if ledger and await asyncio.to_thread(is_due) else []
+
+
+async def keep_promises(network: Network, catalog: Catalog, ledger: LedgerClient, contents: Collection[CID]) -> RenewalResult:
+    """Extend those objects that the ledger keeps for less than was promised. Raises as `Renewal.run`."""
+    notes, promised = await asyncio.to_thread(
+        lambda: ([*filter(None, map(catalog.content, contents))], catalog.keeping.promised(contents))
+    )
+    needs = await needs_of_home(network, catalog, notes)
+    books = await read_books(ledger, network.key.public, (at for each in needs.values() for at in each), network.now_ms)
+    least_ms, short = paid_until_ms(books.params, books.epoch + SLACK_EPOCHS + 1), dict[CID, int]()  # takes a release back
+    for cid, each in needs.items():
+        stripes = {at: present_need(need, books.segments[at]).stripes for at, need in each.items()}
+        if is_broken(books, stripes, promised.get(cid, 0)):
+            short[cid] = max(promised.get(cid, 0), least_ms)
+    result = await keep_until(network, catalog, ledger, short)
+    broken = [*(row.content for row in result.contents if row.problem), *(each.cid for each in notes if each.cid not in needs)]
+    await asyncio.to_thread(catalog.keeping.note_checked, contents, broken)
+    return result

@@ -1,0 +1,100 @@
+"""Derives what must be paid from what was promised, and what may be released from what a catalog knows.
+
+No I/O: client/payment/executor.py sends the transactions. Source: docs/spec/catalog.md, "Promises", "Releasing".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from dds.ledger.pins import pins_of
+from dds.ledger.records import Course, SponsorEntry
+from dds.ledger.rules.rates import is_rated
+from dds.ledger.versions import Rules
+from dds.primitives.cid import CID
+from dds.primitives.errors import UnavailableError
+from dds.primitives.ids import SegmentID
+from dds.protocol.terms import LedgerSnapshot, Needs, Wish, content_end, own_end, plan_segment, wishes
+
+SLACK_EPOCHS: Final = 2  # equal terms may end this far apart; it is also the most that remains of a released term
+
+
+@dataclass(frozen=True, slots=True)
+class Promise:
+    content: CID
+    needs: Needs
+    contract: bytes  # joins where the publisher pays nothing yet
+    end_epoch: int  # 0: it is kept only for its dependents
+    dependents: Collection[CID] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Wanted:
+    ends: dict[CID, int]
+    refused: dict[CID, UnavailableError]
+    segments: dict[SegmentID, Wish]
+
+
+def wanted(books: LedgerSnapshot, promises: Collection[Promise]) -> Wanted:
+    """For each segment, the strongest promise of anything that needs it. No end gets earlier, and no object is paid in part."""
+    ends, refused = dict[CID, int](), dict[CID, UnavailableError]()
+    for each in sorted(promises, key=lambda each: len(each.dependents)):  # a dependent has fewer than what it depends on
+        inherited = max((ends.get(other, 0) for other in each.dependents), default=0)
+        if not each.end_epoch and (not inherited or is_leaving(books, each.needs)):
+            refused[each.content] = UnavailableError("nothing needs it any more")
+            continue
+        end = max(each.end_epoch, inherited, own_end(books, each.needs) or 0)
+        try:
+            for segment_id, stripes in each.needs.items():
+                plan_segment(books, segment_id, Wish(stripes, end, each.contract))
+        except UnavailableError as error:
+            refused[each.content] = error
+        else:
+            ends[each.content] = end
+    kept = ((each.needs, ends[each.content], each.contract) for each in promises if each.content in ends)
+    return Wanted(ends, refused, wishes(kept))
+
+
+def own_sponsors(books: LedgerSnapshot, segment_id: SegmentID) -> list[SponsorEntry]:
+    segment = books.segments.get(segment_id)
+    return [each for each in (segment.sponsors if segment else ()) if each.contract in books.contracts]
+
+
+def running(books: LedgerSnapshot, segment_id: SegmentID) -> list[SponsorEntry]:
+    """The publisher's sponsorships that a release would end. One that the ledger may still renew counts."""
+    segment = books.segments.get(segment_id)
+    return [
+        each
+        for each in own_sponsors(books, segment_id)
+        if each.course != Course.LEAVING and books.contracts[each.contract].cancelled_epoch < 0
+        if each.end_epoch > books.epoch or (segment and is_rated(segment))
+    ]
+
+
+def is_leaving(books: LedgerSnapshot, segments: Iterable[SegmentID]) -> bool:
+    """Whether the publisher has released one of these segments under all its contracts."""
+    return any({each.course for each in own_sponsors(books, at)} == {Course.LEAVING} for at in segments)
+
+
+def is_broken(books: LedgerSnapshot, needs: Needs, promised_ms: int) -> bool:
+    """Whether the ledger keeps an object for less than was promised. Cancelling its contract withdraws the promise."""
+    for at in needs:
+        if (own := own_sponsors(books, at)) and all(books.contracts[each.contract].cancelled_epoch >= 0 for each in own):
+            return False
+    end = max(content_end(books, needs) or 0, books.epoch)
+    return is_leaving(books, needs) or end + SLACK_EPOCHS < books.params.epoch_of(promised_ms)
+
+
+def live_pins(books: LedgerSnapshot, publisher: bytes, segment_id: SegmentID) -> set[bytes]:
+    segment = books.segments.get(segment_id)
+    return set() if segment is None or books.rules < Rules.V9 else set(pins_of(segment, publisher))
+
+
+def may_be_claimed(books: LedgerSnapshot, segment_id: SegmentID) -> bool:
+    """Whether another home may have begun to rely on the segment before there were pins."""
+    segment = books.segments.get(segment_id)
+    if segment is None or books.rules < Rules.V9:
+        return segment is not None
+    return (0 if segment.former else segment.registered_epoch) < books.rules_epoch

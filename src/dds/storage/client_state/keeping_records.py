@@ -1,0 +1,168 @@
+"""What a home has promised, what its running operations rely on, and what it may release.
+
+    refs       per object with several references: all of them (protocol/references.py)
+    promises   per object whose recorded end has become earlier: the latest end that it had
+    holds      per running operation and segment that it relies on: the pins that it may have set, if it pays for the segment
+    pins       per segment: the pins whose objects this catalog has listed, newest first (ledger/pins.py)
+    unused     per segment that lost a reference: from when it is released, unless something needs it
+
+Part of the catalog (catalog.py); older releases ignore these tables. Source: docs/spec/catalog.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from dds.primitives.cid import CID
+from dds.primitives.ids import SegmentID
+from dds.storage.client_state.compaction_journal import try_lock
+from dds.storage.client_state.term_records import DAY_MS, TermRecords
+from dds.storage.disk.database import Database
+from dds.storage.disk.fileops import disk_errors
+from dds.wire.catalog import PINS_KEY, join_pins, split_pins
+
+RESUMABLE_MS: Final = 7 * DAY_MS  # what a failed put has stored stays paid this long, so that a repetition reuses it
+TABLES: Final = (
+    "CREATE TABLE IF NOT EXISTS refs(cid BLOB PRIMARY KEY, several BLOB) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS promises(cid BLOB PRIMARY KEY, until_ms INT) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS holds(holder TEXT, segment BLOB, pins BLOB, PRIMARY KEY(holder, segment)) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS pins(segment BLOB PRIMARY KEY, pins BLOB) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS unused(segment BLOB PRIMARY KEY, cid BLOB, after_ms INT, is_own INT) WITHOUT ROWID",
+)
+_RAISE: Final = "INSERT INTO promises VALUES ({}) ON CONFLICT(cid) DO UPDATE SET until_ms = max(until_ms, excluded.until_ms)"
+TRIGGERS: Final = (  # they also see what an older release writes
+    "CREATE TRIGGER IF NOT EXISTS promise_kept AFTER UPDATE ON ends WHEN new.ends_ms < old.ends_ms "
+    f"BEGIN {_RAISE.format('old.cid, old.ends_ms')}; END",
+    "CREATE TRIGGER IF NOT EXISTS object_removed AFTER DELETE ON contents "
+    "BEGIN DELETE FROM promises WHERE cid = old.cid; DELETE FROM refs WHERE cid = old.cid; END",
+)
+AFTER_SALVAGE: Final = ("DELETE FROM pins", "DELETE FROM holds", "DELETE FROM unused")  # a lost object may need the segments
+
+
+class KeepingRecords:
+    def __init__(self, db: Database) -> None:
+        self._db, self._terms = db, TermRecords(db, db.run)
+
+    # Promises
+
+    def promised(self, only: Collection[CID] | None = None) -> dict[CID, int]:
+        """Return the latest end that each object was ever recorded with."""
+        found = {cid: end.ends_ms for cid, end in self._terms.ends(only).items()}
+        rows = self._db.run("looking up promises", lambda: self._db.rows_of("SELECT * FROM promises", "cid", only))
+        return found | {cid: max(until_ms, found.get(cid, 0)) for cid, until_ms in rows}
+
+    def promise(self, cid: CID, until_ms: int) -> None:
+        self._write(_RAISE.format("?, ?"), [(cid, until_ms)])
+
+    def withdraw_promise(self, cid: CID) -> None:
+        """From now on, the recorded end is the promise."""
+        self._write("DELETE FROM promises WHERE cid = ?", [(cid,)])
+
+    def doubt(self, cid: CID) -> None:
+        """Have the object compared with the ledger before its former segments are released."""
+        self._write("REPLACE INTO unchecked VALUES (?)", [(cid,)])
+
+    def doubted(self) -> list[CID]:
+        return [cid for (cid,) in self._rows("SELECT cid FROM unchecked")]
+
+    def note_checked(self, contents: Iterable[CID], broken: Iterable[CID] = ()) -> None:
+        """The former segments of the `broken` ones may be all that keeps them, and are not released."""
+        self._write("DELETE FROM unused WHERE cid = ?", [(cid,) for cid in broken])
+        self._write("DELETE FROM unchecked WHERE cid = ?", [(cid,) for cid in contents])
+
+    # Holds
+
+    def lock_file(self, holder: str) -> Path:
+        """A hold lasts as long as this file is locked."""
+        directory = self._db.path.with_name("holds")
+        with disk_errors(f"making {directory}"):
+            directory.mkdir(exist_ok=True)
+        return directory / holder
+
+    def hold(self, holder: str, segments: Mapping[SegmentID, Sequence[bytes] | None]) -> None:
+        rows = [(holder, at, None if pins is None else join_pins(pins)) for at, pins in segments.items()]
+        self._write("REPLACE INTO holds VALUES (?, ?, ?)", rows)
+
+    def end_hold(self, holder: str, after_ms: int) -> None:
+        """Its pins become known. What it paid for and no object needs is released after `after_ms`."""
+
+        def end() -> None:
+            rows = self._db.execute("DELETE FROM holds WHERE holder = ? RETURNING segment, pins", (holder,)).fetchall()
+            paid = {segment: pins for segment, pins in rows if pins is not None}
+            known, needed = self.pins(paid), self._terms.needed(paid)
+            self.set_pins({at: [*split_pins(pins), *known.get(at, ())] for at, pins in paid.items() if pins})
+            self.unqueue(needed)
+            self.queue(paid.keys() - needed, after_ms=after_ms)
+
+        self._db.batch("ending a hold", end)
+        with suppress(OSError):
+            self.lock_file(holder).unlink()
+
+    def held(self, now_ms: int) -> set[SegmentID]:
+        """Return what running operations rely on, after ending the holds of those that were killed."""
+        for (holder,) in self._rows("SELECT DISTINCT holder FROM holds"):
+            with try_lock(self.lock_file(holder), shared=False) as is_dead:
+                pass
+            if is_dead:
+                self.end_hold(holder, now_ms + RESUMABLE_MS)
+        return {segment for (segment,) in self._rows("SELECT segment FROM holds")}
+
+    # Pins
+
+    def pins(self, segments: Iterable[SegmentID]) -> dict[SegmentID, list[bytes]]:
+        """Omits the segments without any. Those that the network's catalog has need no row of their own."""
+        query = "SELECT pins FROM pins WHERE segment = ? UNION ALL SELECT value FROM synced WHERE key = ?"
+
+        def look() -> dict[SegmentID, list[bytes]]:
+            rows = ((at, self._db.execute(query, (at, PINS_KEY + at)).fetchall()) for at in segments)
+            return {at: split_pins(found[0][0]) for at, found in rows if found and found[0][0]}
+
+        return self._db.run("looking up pins", look)
+
+    def set_pins(self, pins: Mapping[SegmentID, Sequence[bytes]]) -> None:
+        self._write("REPLACE INTO pins VALUES (?, ?)", [(at, join_pins(each)) for at, each in pins.items()])
+        statement = "DELETE FROM pins WHERE segment = ? AND NOT EXISTS (SELECT 1 FROM synced WHERE key = ?)"
+        self._write(statement, [(at, PINS_KEY + at) for at, each in pins.items() if not each])
+
+    def forget_pins(self, dead: Mapping[SegmentID, Collection[bytes]]) -> None:
+        def forget() -> None:
+            self.set_pins({at: [pin for pin in pins if pin not in dead[at]] for at, pins in self.pins(dead).items()})
+
+        if dead := {at: pins for at, pins in dead.items() if pins}:
+            self._db.batch("deleting pins", forget)
+
+    def pinned(self) -> set[SegmentID]:
+        return {segment for (segment,) in self._rows("SELECT segment FROM pins WHERE length(pins)")}
+
+    # Unused segments
+
+    def queue(self, segments: Iterable[SegmentID], cid: CID | None = None, *, after_ms: int = 0, is_own: bool = True) -> None:
+        """`cid`: the object that needed them. `is_own`: this home has dropped the reference, and not merely heard of it."""
+        statement = (
+            "INSERT INTO unused VALUES (?, ?, ?, ?) ON CONFLICT(segment) DO UPDATE SET cid = coalesce(excluded.cid, cid), "
+            "after_ms = min(after_ms, excluded.after_ms), is_own = is_own OR excluded.is_own"
+        )
+        self._write(statement, [(segment, cid, after_ms, is_own) for segment in segments])
+
+    def queued(self, now_ms: int | None = None) -> dict[SegmentID, bool]:
+        """Return the segments, each with `is_own`: all, or those that are due."""
+        is_due = "after_ms <= ?1 AND NOT EXISTS (SELECT 1 FROM unchecked WHERE unchecked.cid = unused.cid)"
+        rows = self._rows(f"SELECT segment, is_own FROM unused WHERE ?1 IS NULL OR {is_due}", now_ms)  # noqa: S608 - a constant
+        return {segment: bool(is_own) for segment, is_own in rows}
+
+    def unqueue(self, segments: Iterable[SegmentID]) -> None:
+        self._write("DELETE FROM unused WHERE segment = ?", [(segment,) for segment in segments])
+
+    def has_work(self, now_ms: int) -> bool:
+        self.held(now_ms)
+        return bool(self.queued(now_ms) or self._rows("SELECT 1 FROM unchecked LIMIT 1"))
+
+    def _rows(self, query: str, *values: object) -> list[Any]:
+        return self._db.run("looking up what is kept", lambda: self._db.execute(query, values).fetchall())
+
+    def _write(self, statement: str, rows: Sequence[tuple[object, ...]]) -> None:
+        if rows:
+            self._db.write("recording what is kept", lambda: self._db.executemany(statement, rows))
