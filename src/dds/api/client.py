@@ -215,19 +215,17 @@ class Client:
 
     async def remove(self, *contents: str, force: bool = False) -> None:
         """Stop paying for content and remove it from this home's list. Local files are not touched. Nodes then delete it,
-        unless it shares a segment with other objects: see `compact`.
+        unless it shares a segment with other objects: see `compact`. Content that is also a version of a site or a user's
+        upload stays stored for them, unless `force` is set.
 
         Raises:
-            InputError: this home did not store it; or a site, a bucket or a gateway's user needs it, and `force` is not set.
+            InputError: this home did not store it; or only a site, a bucket or a gateway's user needs it, and `force` is not set.
         """
-        from dds.client.sites.site_parts import removal_harm
-        from dds.client.uploads.removal import harm_to_uploads
+        from dds.client.removing import remove
+        from dds.protocol.references import Role
 
-        client, _ = self._opened()
         chosen = [content_id(text) for text in contents]
-        if not force and (harm := await removal_harm(client, chosen) + await harm_to_uploads(client, chosen)):
-            raise InputError(f"{'; '.join(harm)}; nothing was removed", hint="to remove it anyway, pass force=True")
-        await client.remove(chosen)
+        await remove(self._opened()[0], chosen, how_to_force="pass force=True", force=list(Role) if force else ())
 
     async def compact(
         self, *, purge: bool = False, max_cost: str | int | None = None, progress: Callable[[Progress], None] = _silent

@@ -11,11 +11,12 @@ from dds.client.discovery.network import Network
 from dds.client.maintenance.compaction.compaction import AFTER_REMOVAL_BYTES_MAX, Compaction
 from dds.client.objects.adoption import Adoption, find_adopted
 from dds.client.objects.dependencies import Dependencies
-from dds.client.objects.home_terms import all_contents, contents_beside, count_sharing, load_terms
+from dds.client.objects.home_terms import all_contents, count_sharing, load_terms
 from dds.client.objects.recovery import Recovering, RecoveryResult
-from dds.client.objects.removal import Removal, RemovalPlan
+from dds.client.objects.removal import Removal, RemovalPlan, Which, every
 from dds.client.objects.renewal import Renewal, RenewalOffer, RenewalResult
 from dds.client.objects.segment_lock import using_segments
+from dds.client.objects.settling import relying
 from dds.client.objects.term import explain_expiry, explain_unpaid
 from dds.client.results import Progress
 from dds.client.write.local_puts import give_up, held_here, hint_of, removal_of_held
@@ -25,7 +26,9 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, NotEnoughFragments, NotFoundError
 from dds.primitives.ids import SegmentID
 from dds.protocol.compaction import CompactionResult
+from dds.protocol.references import reference_of
 from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.storage.homes.catalog_mode import catalog_mode
 from dds.storage.homes.home import Home
 from dds.storage.node_state.origin_jobs import HeldPut
 
@@ -37,7 +40,7 @@ class Lifecycle:
     async def renew(
         self, contents: Sequence[CID], term: str, confirm: Callable[[RenewalOffer], bool], *, adopt: bool
     ) -> RenewalResult:
-        async with using_segments(self._catalog):
+        async with using_segments(self._catalog), relying(self.network, self._catalog, self._ledger):
             with quoted(confirm) as limiting:
                 return await self._renew(contents, term, limiting, adopt=adopt)
 
@@ -85,9 +88,10 @@ class Lifecycle:
         confirm: Callable[[RemovalPlan], bool],
         progress: Callable[[Progress], None],
         releasing: Callable[[], AbstractAsyncContextManager[None]],
+        which: Which = every,
     ) -> RemovalPlan:
         """`releasing` wraps the part that needs the network."""
-        held = await asyncio.to_thread(held_here, self._home, contents)
+        held = await asyncio.to_thread(held_here, self._home, [cid for cid in contents if which(cid, reference_of(""))])
         stored = set(await self._stored(contents))
         only_here = [each for each in held if each.content not in stored]
         here = removal_of_held(only_here)
@@ -101,7 +105,9 @@ class Lifecycle:
             if not contents:
                 return here
         async with releasing():
-            plan = await self._remove_stored(contents, confirm, progress, [each for each in held if each not in only_here])
+            plan = await self._remove_stored(
+                contents, confirm, progress, [each for each in held if each not in only_here], which
+            )
         return replace(plan, contents=[*(note for note in here.contents if note.cid not in contents), *plan.contents])
 
     async def _remove_stored(
@@ -110,12 +116,14 @@ class Lifecycle:
         confirm: Callable[[RemovalPlan], bool],
         progress: Callable[[Progress], None],
         put_again: Sequence[HeldPut],
+        which: Which,
     ) -> RemovalPlan:
         chosen, ledger = await asyncio.to_thread(self._own, contents), self._ledger
         async with using_segments(self._catalog):
-            notes = await asyncio.to_thread(contents_beside, self._catalog, contents)
-            found = await load_terms(self.network, self._catalog, ledger, notes, wanted=contents)
-            plan = await Removal(ledger, self.network.key, self._catalog, found, chosen, confirm).run(self.network.now_ms())
+            found = await load_terms(self.network, self._catalog, ledger, chosen, wanted=contents)
+            removal = Removal(ledger, self.network.key, self._catalog, found, chosen, confirm, which, self.network)
+            removal.is_shared = catalog_mode(self._home).is_on
+            plan = await removal.run(self.network.now_ms())
         await give_up(self._home, self.network, put_again)
         if plan.shared and self._home.client_config().auto_compact:
             near = {segment for note in chosen for segment in found.needs.get(note.cid, ())}

@@ -34,7 +34,7 @@ class PutOptions:
     avoid: frozenset[NodeID] = frozenset()  # selected nodes that spares replace from the start; only with ack "all"
     previous: CID | None = None  # the version to deduplicate against; None: the newest of this name. Only with ack "all"
     by_default: bool = False  # set with the class: none was named, so the content may be widened later
-    version_name: str = ""  # a site version's name in the catalog, unless it is listed under another; only with ack "all"
+    version_name: str = ""  # names the put's reference, if that is a site's version; only with ack "all"
 
 
 def noted_geometry(options: PutOptions) -> tuple[int | None, int | None]:

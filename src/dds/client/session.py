@@ -41,10 +41,11 @@ if TYPE_CHECKING:
     from dds.client.maintenance.repair.results import ExplainedSegment, RepairResult
     from dds.client.maintenance.tiering.move import MovePlan, MoveResult
     from dds.client.maintenance.tiering.status import TierStatus
+    from dds.client.objects.checking import CheckResult
     from dds.client.objects.health import Seen
     from dds.client.objects.listing import ContentRow, HomeList
     from dds.client.objects.recovery import RecoveryResult
-    from dds.client.objects.removal import RemovalPlan
+    from dds.client.objects.removal import RemovalPlan, Which
     from dds.client.objects.renewal import RenewalOffer
     from dds.client.payment.auto_renewal import Funded
     from dds.protocol.compaction import CompactionResult
@@ -93,6 +94,7 @@ class ClientSession(ContentWriter):
         """
         from dds.client.maintenance.tiering.dependencies import DependencyRenewal
         from dds.client.maintenance.tiering.move import Move, Target
+        from dds.client.objects.home_terms import load_terms
         from dds.client.payment.put_payment import PutPayment
 
         self._catalog.check_writable()
@@ -118,6 +120,9 @@ class ClientSession(ContentWriter):
                 self.network, self._catalog, self._home.spool_dir, note, target, payment, on_plan, progress
             ).run()
             if needed is not None and moved.payment is not None:
+                if term:  # it may be shorter than the promise
+                    await load_terms(self.network, self._catalog, needed.ledger, [note])
+                    await asyncio.to_thread(self._catalog.keeping.withdraw_promise, content)
                 moved.notes.extend(await needed.extend(moved.payment.until_ms))
         return self._changed(moved)
 
@@ -249,9 +254,11 @@ class ClientSession(ContentWriter):
         *,
         confirm: Callable[[RemovalPlan], bool] = lambda plan: True,
         progress: Callable[[Progress], None] = silent,
+        which: Which = lambda content, reference: True,
     ) -> RemovalPlan:
         """Stop paying for objects and remove them from this home. Data that its other objects need stays paid, and is compacted
-        if that saves money; a failed compaction is only reported in the result.
+        if that saves money; a failed compaction is only reported in the result. `which` selects the references to remove;
+        an object with others stays. What a user asks for goes through `removing.remove`.
 
         Raises:
             InputError: an object is not this home's, or the plan was declined.
@@ -260,10 +267,10 @@ class ClientSession(ContentWriter):
         self._catalog.check_writable()
 
         async def remove_stored(stored: Sequence[CID], confirm: Callable[[RemovalPlan], bool]) -> RemovalPlan:
-            return await self._own_terms().remove(stored, confirm, progress, self.catalog_sync.releasing)
+            return await self._own_terms().remove(stored, confirm, progress, self.catalog_sync.releasing, which)
 
         if await self._log.involves(contents):
-            return await self.posts.remove(contents, confirm, remove_stored)
+            return await self.posts.remove(contents, confirm, remove_stored, which)
         return await remove_stored(contents, confirm)
 
     @upkeep
@@ -291,6 +298,34 @@ class ClientSession(ContentWriter):
         async with nullcontext() if dry_run else self.catalog_sync.releasing():
             result = await self._own_terms().compact(confirm, progress, dry_run=dry_run, only_home=only_home, purge=purge)
         return replace(result, packed=packed)
+
+    @upkeep
+    async def check_catalog(
+        self,
+        *,
+        repair: bool = False,
+        only_home: bool = False,
+        confirm: Callable[[RenewalOffer], bool] = lambda offer: True,
+        confirm_release: Callable[[int], bool] = lambda segments: True,
+    ) -> CheckResult:
+        """Compare what was promised with what the ledger pays for. `repair` extends what falls short and releases what is
+        unused. `only_home`: as in `compact`.
+
+        Raises:
+            InputError: the network has no ledger, or a repair was declined. UnavailableError, RemoteError: as `remove`.
+        """
+        from dds.client.objects.checking import Check
+
+        if (ledger := self._paying_ledger()) is None:
+            raise InputError("this network has no ledger: nothing is paid for, so there is nothing to compare")
+        self._catalog.check_writable()
+        await self.network.keep_current()
+        check = Check(self.network, self._catalog, ledger, await self.catalog_sync.is_on(), only_home)
+        await self._log.refresh()
+        if check.is_shared:  # the network's catalog must not go on listing what a repair releases
+            await (self.catalog_sync.sync() if repair else self.catalog_sync.pull(is_patient=True))
+        async with self.catalog_sync.releasing() if repair else nullcontext():
+            return await (check.repair(confirm, confirm_release) if repair else check.run())
 
     async def fund_renewals(self, limit: int) -> Funded:
         """Fill the escrow for automatic renewal, with at most `limit` base units from the account in any 30 days.

@@ -6,7 +6,7 @@ No I/O: client/payment/executor.py sends the transactions. Source: docs/spec/cat
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from dds.ledger.pins import pins_of
@@ -16,6 +16,7 @@ from dds.ledger.versions import Rules
 from dds.primitives.cid import CID
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
+from dds.protocol.renewal_forecast import after_renewals
 from dds.protocol.terms import LedgerSnapshot, Needs, Wish, content_end, own_end, plan_segment, wishes
 
 SLACK_EPOCHS: Final = 2  # equal terms may end this far apart; it is also the most that remains of a released term
@@ -85,6 +86,15 @@ def is_broken(books: LedgerSnapshot, needs: Needs, promised_ms: int) -> bool:
             return False
     end = max(content_end(books, needs) or 0, books.epoch)
     return is_leaving(books, needs) or end + SLACK_EPOCHS < books.params.epoch_of(promised_ms)
+
+
+def renewed_apart(books: LedgerSnapshot, needs: Needs, contract: bytes) -> int:
+    """Roughly until when an object is renewed with money that a copy under `contract` would not get; 0 if there is none."""
+    others = {name: each for name, each in books.contracts.items() if name != contract}
+    if books.budget is not None and books.budget.limit:  # it renews any contract
+        others = {name: each for name, each in others.items() if name in books.endowments}
+    end = own_end(after_renewals(replace(books, contracts=others, budget=None)), needs) or 0
+    return end if end > (own_end(books, needs) or 0) else 0
 
 
 def live_pins(books: LedgerSnapshot, publisher: bytes, segment_id: SegmentID) -> set[bytes]:

@@ -90,7 +90,7 @@ def name_pattern(role: Role, owner: str = "*") -> str:
     return {
         Role.CATALOG: f"{CATALOG_PREFIX}*",
         Role.VERSION: SITE_PREFIX + owner,
-        Role.ADDRESS: owner + SITE_ENDING,
+        Role.ADDRESS: owner + (HEAD_ENDING if owner == "*" else SITE_ENDING),
         Role.PACK: f"{STORE_PREFIX}{owner}/*",
         Role.INDEX: f"{STORE_PREFIX}{owner}/*{INDEX_MARK}*",
         Role.STORE_LOG: owner + STORE_ENDING,

@@ -6,7 +6,6 @@ Source: docs/spec/uploads.md, "Owners".
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -22,6 +21,7 @@ from dds.primitives.errors import InputError
 from dds.primitives.units import CHUNK_BYTES, GIB, KIB, MIB, human_bytes
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.view import View
+from dds.protocol.references import Role, reference_of
 from dds.wire.codec import decode
 from dds.wire.labels import CHECK_BYTES
 
@@ -44,7 +44,6 @@ _TOTAL: Final = "total"
 _TAG: Final = "tag"  # since the last repair
 TAG_BYTES: Final = 8  # in a catalog name: of that row, or else of the store's ID
 _DIGEST_BYTES: Final = 32
-_CATALOG_NAME: Final = re.compile(rf"upload\.[0-9a-f]{{{2 * TAG_BYTES}}}\.\w+")
 
 
 class UploadRefused(InputError):
@@ -133,7 +132,7 @@ class Upload:
 
 
 def is_upload(catalog_name: str) -> bool:
-    return _CATALOG_NAME.fullmatch(catalog_name) is not None
+    return reference_of(catalog_name).role == Role.UPLOAD
 
 
 def subject_of(catalog_name: str) -> str:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import chain
 from typing import Final
 
@@ -23,10 +24,11 @@ from dds.client.payment.holds import releasing_segments
 from dds.ledger.pins import UNRECORDED
 from dds.ledger.records import Holding, SponsorEntry
 from dds.ledger_client.client import LedgerClient
-from dds.primitives.cid import CID
+from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.keys import SigningKey
+from dds.primitives.text import counted
 from dds.protocol.compaction import CompactionResult
 from dds.protocol.keeping import live_pins, may_be_claimed, running
 from dds.protocol.references import Reference
@@ -38,10 +40,10 @@ from dds.wire.annotations import Purpose
 
 NAMED_MAX: Final = 3  # objects named in one message
 
-Which = Callable[[Reference], bool]  # selects the references to remove
+Which = Callable[[CID, Reference], bool]  # selects the references to remove
 
 
-def every(_reference: Reference) -> bool:
+def every(_content: CID, _reference: Reference) -> bool:
     return True
 
 
@@ -61,6 +63,19 @@ class RemovalPlan:
     in_log: int = 0  # set afterwards: objects that the log's holders still serve until it is packed
     elsewhere: int = 0  # segments that stay paid because another home of this key relies on them
     staying: Mapping[CID, Sequence[Reference]] = field(default_factory=dict)  # objects that other references keep
+
+    @property
+    def notes(self) -> list[str]:
+        """Why something stays, one sentence each."""
+        notes = [
+            f"{cid_text(cid)} stays stored as {', '.join(each.name for each in left)}" for cid, left in self.staying.items()
+        ]
+        if self.elsewhere:
+            notes.append(
+                f"you keep paying for {counted(self.elsewhere, 'segment')} that another home of this key may need; "
+                "see: dds catalog check"
+            )
+        return notes
 
     @property
     def refund_from(self) -> str | None:
@@ -97,7 +112,7 @@ class Release:
 
             def record() -> None:
                 for cid in going:
-                    catalog.remove_references(cid, which)
+                    catalog.remove_references(cid, partial(which, cid))
                 for segment in ending:
                     catalog.forget_segment(segment)  # so that a later put does not reuse it
                 keeping.forget_pins({at: pins.get(at, ()) for at in ending})
@@ -113,7 +128,7 @@ class Release:
         catalog = self.catalog
 
         def others() -> HomeTerms:
-            gone = {cid for cid in going if all(map(which, catalog.references(cid)))}
+            gone = {cid for cid in going if all(map(partial(which, cid), catalog.references(cid)))}
             users, unknown = catalog.terms.users(segments, len(gone) + 1)
             staying = sorted({*unknown, *chain(*users.values())} - gone)
             return HomeTerms([*filter(None, map(catalog.content, staying))], catalog.terms.needs(staying), None)
@@ -192,11 +207,11 @@ class Removal:
         """
         catalog, books, going = self.catalog, self.found.books, [note.cid for note in self.chosen]
         references = await asyncio.to_thread(lambda: {cid: catalog.references(cid) for cid in going})
-        staying = {cid: left for cid in going if (left := [each for each in references[cid] if not self.which(each)])}
+        staying = {cid: left for cid in going if (left := [each for each in references[cid] if not self.which(cid, each)])}
         if self.ledger is None or books is None:  # on an unpaid network, nodes keep everything
             plan = self._confirmed(replace(self._plan(None, [], 0), staying=staying))
             for cid in going:
-                await asyncio.to_thread(catalog.remove_references, cid, self.which)
+                await asyncio.to_thread(catalog.remove_references, cid, partial(self.which, cid))
             return plan
         own = self._segments(cid for cid in going if cid not in staying)
         foreign = self._segments(await asyncio.to_thread(catalog.posts.packed_elsewhere))  # with another home's posts

@@ -69,7 +69,7 @@ class Reviver:
             As `ended`. InputError: the account has too little, or a spending limit does not allow it.
         """
         ended = await self.ended(contents, is_unasked=True)
-        return await self._revive(ended, term, confirm) if ended else RenewalResult([], 0, 0, 0)
+        return await self.pay_again(ended, term, confirm)
 
     async def renew(
         self, contents: Sequence[CID], term: str, confirm: Confirm, renew: Renew, *, anchors: Mapping[CID, CID], adopt: bool
@@ -111,12 +111,15 @@ class Reviver:
                 offer = replace(offer, contents=[row for row in offer.contents if row.content not in hidden])
                 return limiting(offer if other is None else _together(offer, other, balance))
 
-            first = await self._revive([*hidden, *ended], term, confirm_both)
+            first = await self.pay_again([*hidden, *ended], term, confirm_both)
             second = await renew(others, accepting_up_to(agreed, limiting)) if others else RenewalResult([], 0, 0, 0)
         rows = [row for row in (*first.contents, *second.contents) if row.content not in hidden or row.problem]
         return RenewalResult(rows, first.rent + second.rent, first.fee + second.fee, first.reserve + second.reserve)
 
-    async def _revive(self, contents: Sequence[CID], term: str, confirm: Confirm) -> RenewalResult:
+    async def pay_again(self, contents: Sequence[CID], term: str, confirm: Confirm) -> RenewalResult:
+        """Revive objects that `ended` has returned."""
+        if not contents:
+            return RenewalResult([], 0, 0, 0)
         notes = await asyncio.to_thread(lambda: {cid: self.catalog.content(cid) for cid in contents})
         own, foreign = [note for note in notes.values() if note], [cid for cid, note in notes.items() if note is None]
         async with using_segments(self.catalog):

@@ -7,13 +7,16 @@ object whose segments are released. Source: docs/spec/catalog.md, "Promises", "R
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection
+import logging
+from collections.abc import AsyncIterator, Collection
+from contextlib import asynccontextmanager
 
 from dds.client.discovery.network import Network
 from dds.client.objects.home_terms import needs_of_home, present_need
 from dds.client.objects.removal import Release
 from dds.client.objects.renewal import RenewalResult, keep_until
 from dds.client.payment.books import read_books
+from dds.client.payment.holds import Hold, holding
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID
@@ -21,9 +24,12 @@ from dds.primitives.errors import DDSError
 from dds.primitives.money import format_tokens
 from dds.protocol.keeping import SLACK_EPOCHS, is_broken, running
 from dds.protocol.terms import paid_until_ms
+from dds.runtime.logs import TOLD
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.homes.catalog_mode import catalog_mode
 from dds.storage.homes.home import Home
+
+told = logging.getLogger(TOLD)
 
 
 async def settle(network: Network, catalog: Catalog, ledger: LedgerClient, *, is_shared: bool) -> list[str]:
@@ -48,13 +54,24 @@ async def settle(network: Network, catalog: Catalog, ledger: LedgerClient, *, is
     return notes
 
 
-async def settle_unshared(network: Network, catalog: Catalog, ledger: LedgerClient | None) -> list[str]:
+async def settle_unshared(network: Network, catalog: Catalog, ledger: LedgerClient | None) -> None:
     """As `settle`, unless the home's next synchronization does it. Sends nothing if there is nothing to do."""
 
     def is_due() -> bool:
         return not catalog_mode(Home(catalog.path.parent)).is_on and catalog.keeping.has_work(network.now_ms())
 
-    return await settle(network, catalog, ledger, is_shared=False) if ledger and await asyncio.to_thread(is_due) else []
+    if ledger is not None and await asyncio.to_thread(is_due):
+        for note in await settle(network, catalog, ledger, is_shared=False):
+            told.warning("%s", note)
+
+
+@asynccontextmanager
+async def relying(network: Network, catalog: Catalog, ledger: LedgerClient | None) -> AsyncIterator[Hold]:
+    """Wrap an operation that adds references. Afterwards, what it has replaced or kept from being released is released."""
+    async with holding(catalog, is_complete=True) as hold:
+        yield hold
+    if not hold.users:
+        await settle_unshared(network, catalog, ledger)
 
 
 async def keep_promises(network: Network, catalog: Catalog, ledger: LedgerClient, contents: Collection[CID]) -> RenewalResult:

@@ -178,7 +178,8 @@ class Executor:
         """End the rent of these segments, except where the ledger has a pin besides the known ones."""
         paid = [(at, entry) for at in sorted(known) for entry in running(books, at)]
         if books.rules < Rules.V9:
-            return await self.unsponsor(paid)
+            await self.unsponsor(paid)
+            return
         live = {at: live_pins(books, self.key.public, at) for at, _ in paid}
         ours = (KnownPins(at, sorted(pins.intersection(known[at]))) for at, pins in live.items())
         await self._in_batches(ReleaseSegments, [each for each in ours if each.pins or not live[SegmentID(each.segment_id)]])

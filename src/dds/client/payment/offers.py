@@ -31,6 +31,7 @@ class Offer:
     with_log: bool = False  # the quote includes the post log's anchor; if it is declined, one without the anchor follows
     per_gib: int = 0  # for a stream of unknown size: the maximum cost per GiB; `quote` is then for an empty stream
     narrowed: str = ""  # the geometry and its durability, if below the network's default
+    keeps_ms: int = 0  # a put's second quote: the end of an earlier copy, which the new one replaces and must reach
 
     @property
     def total(self) -> int:

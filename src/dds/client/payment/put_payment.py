@@ -27,7 +27,7 @@ from dds.client.payment.executor import Executor
 from dds.client.payment.holds import current_hold
 from dds.client.payment.offers import Confirm, Offer, Reserved, Spent
 from dds.client.payment.put_escrow import NO_ESCROW, PutEscrow
-from dds.client.payment.put_terms import PutTerms, settle_terms
+from dds.client.payment.put_terms import PRICE_SLACK_PPM, PutTerms, settle_terms
 from dds.client.payment.sealed_share import SEALED_ALREADY, require_seals, seals_owed
 from dds.client.payment.stored_share import Reused, Share, merged, shares_owed, sizes_of, unpaid
 from dds.client.payment.unused_reservations import Holders, UnusedReservations, left_reservations
@@ -35,6 +35,7 @@ from dds.client.results import Payment, PutOptions
 from dds.erasure.geometry import ARCHIVE_CLASS, Geometry, class_geometry, contract_class
 from dds.ledger.pins import UNRECORDED, first_pin
 from dds.ledger.records import (
+    ACCOUNTS,
     CONTRACTS,
     PARAMS,
     RENEWAL_BUDGETS,
@@ -56,7 +57,7 @@ from dds.primitives.errors import DDSError, InputError, LedgerRefused, Unavailab
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
-from dds.primitives.money import format_tokens
+from dds.primitives.money import format_tokens, share_ppm
 from dds.primitives.units import GIB
 from dds.protocol.quote import reserved_shapes, segments_of, sizes_by_index
 from dds.protocol.terms import paid_until_ms
@@ -159,6 +160,28 @@ class PutPayment:
         except BaseException:
             self.end()
             raise
+
+    async def agree_until(self, end_epoch: int, packed_bytes: int, reused: Sequence[list[StripeShape]]) -> None:
+        """Ask for a second quote, to keep so much new data and these segments until `end_epoch`. Pays nothing.
+
+        Raises:
+            InputError: it was declined, cannot be paid, or exceeds a spending limit.
+        """
+        price = self.terms.price + share_ppm(self.terms.price, PRICE_SLACK_PPM)  # an extension adds its own allowance
+        terms = replace(self.terms, epochs=end_epoch - self.terms.epoch, price=price)
+        account, contract = await self.ledger.find_many([(ACCOUNTS, self.key.public), (CONTRACTS, terms.contract)])
+        funds = 0 if contract is None else self._escrow.free(contract), 0 if account is None else account.balance
+        offer = terms.offer([*segments_of(self.geometry, packed_bytes), *reused], packed_bytes, *funds, sealed=self.sealed)
+        if not self.confirm(replace(offer, keeps_ms=terms.until_ms)):
+            raise InputError("the quote was not accepted: the earlier copy stays as it is", hint="accept it with --yes")
+        require_within(offer.total)
+
+    def add_extension(self, rent: int, fee: int, reserve: int, until_ms: int) -> None:
+        """Count what the executor has paid to keep the whole object until that time."""
+        self.spent.rent += rent
+        self.spent.fee += fee
+        self.spent.reserve += reserve
+        self._ends = {self.terms.params.epoch_of(until_ms)}
 
     def storing_cost(self, packed_bytes: int) -> int:
         """Return the maximum cost of storing `packed_bytes` in new segments at the current price."""

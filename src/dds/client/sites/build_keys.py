@@ -21,6 +21,7 @@ from dds.client.results import PutOptions
 from dds.client.session import ClientSession
 from dds.client.sites.site_head import (
     SiteHead,
+    anchors_of,
     build_head_key,
     build_identity,
     find_site,
@@ -29,7 +30,8 @@ from dds.client.sites.site_head import (
     require_published,
     write_head,
 )
-from dds.client.sites.sites import Site, pay_for, site_of
+from dds.client.sites.sites import Site, pay_for, promised_until, site_of
+from dds.client.stores.packs import anchor_ends_ms
 from dds.erasure.geometry import CUSTOM_CLASS
 from dds.ledger.records import ACCOUNTS
 from dds.primitives.cid import CID
@@ -80,7 +82,10 @@ async def create_build_key(
 
     salt = secrets.token_bytes(SALT_BYTES)
     identity, key = build_identity(client, name, salt), build_head_key(client, name, salt)
-    await client.heads.keep(key, await asyncio.to_thread(_anchor_options, client, own))
+    await client.refresh_catalog()
+    prepaid_ms, endowed_ms = await anchor_ends_ms(client.network, own.key.anchor.segment)  # the address will lead through both
+    like = await asyncio.to_thread(_anchor_options, client, own)
+    await client.heads.keep(key, replace(like, until_ms_min=max(prepaid_ms, endowed_ms)))
     history = structs.replace(own.history, parent=own.address)
     built = await write_head(client, SiteHead(key, None, History()), history, own.ttl_s)
     await write_head(client, own, structs.replace(own.history, build_salt=salt), path=f"/ipns/{key.name}")
@@ -112,7 +117,9 @@ async def revoke_build_key(
             built = require_published(await find_site(client, name), name)
             history = built.history
             if ledger is not None:
-                await pay_for(client, name, CID(history.versions[0].content), 0, confirm)
+                await client.refresh_catalog()
+                until_ms = await asyncio.to_thread(promised_until, client, name, built)
+                await pay_for(client, name, CID(history.versions[0].content), until_ms, confirm, anchors_of(own))
             await _seal(client, built, salt)  # otherwise a concurrent publication would be acknowledged and lost
         except (FormatError, UnavailableError) as error:
             error.hint = "try again, or add --discard to go back to the versions from before the key"

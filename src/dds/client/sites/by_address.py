@@ -14,6 +14,7 @@ from dds.client.session import ClientSession
 from dds.primitives.cid import CID, cid_text, parse_cid
 from dds.primitives.errors import DDSError, FormatError, NotFoundError
 from dds.primitives.ipns_names import ed25519_public
+from dds.protocol.references import Role, reference_of
 from dds.wire.heads import anchor_of
 
 if TYPE_CHECKING:
@@ -67,6 +68,8 @@ async def renew_with_sites(
         for cid, name in names.items():
             if (note := client.catalog.content(cid)) is not None and note.name == cid_text(cid):
                 client.catalog.rename(cid, name)
+            elif note is not None and all(each.role in (Role.PUT, Role.UPLOAD) for each in note.references):
+                client.catalog.add_reference(cid, reference_of(name))
 
     try:
         result = await client.renew(list(dict.fromkeys([*contents, *names])), term, confirm=confirm, adopt=True)

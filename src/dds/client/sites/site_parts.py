@@ -8,13 +8,12 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Literal
 
-from dds.client.replicated.log.logs import ANCHOR_ENDING
 from dds.client.session import ClientSession
 from dds.client.sites.site_head import SiteHead, anchors_of, find_site, label_of, recall_head
-from dds.client.sites.sites import CATALOG_PREFIX, site_names
+from dds.client.sites.sites import site_names
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError
-from dds.wire import buckets
+from dds.protocol.references import Role, reference_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +41,7 @@ async def site_parts(client: ClientSession, *, ask: bool = True) -> list[SitePar
         numbers = {CID(each.content): each.number for each in reversed(head.history.versions if head else ())}
         live = CID(head.history.versions[0].content) if head and numbers else None
         parts += [SitePart(cid, name, "live" if cid == live else other, number) for cid, number in numbers.items()]
-        stored = await asyncio.to_thread(client.catalog.named, CATALOG_PREFIX + name)
+        stored = await asyncio.to_thread(client.catalog.referred, Role.VERSION, name)
         parts += [SitePart(note.cid, name, other) for note in stored if note.cid not in numbers]
     return parts
 
@@ -59,16 +58,17 @@ async def _head(client: ClientSession, name: str, *, ask: bool) -> tuple[SiteHea
 
 async def removal_harm(client: ClientSession, contents: Sequence[CID]) -> list[str]:
     """Describe how removing these objects would harm sites and buckets, in one sentence each."""
+    parts = [part for part in await site_parts(client) if part.content in contents]
+    return await asyncio.to_thread(harm_to_buckets, client, contents) + harm_to_sites(parts)
+
+
+def harm_to_sites(parts: Sequence[SitePart]) -> list[str]:
     effects = {
         "address": "{content} is the address of the site {site}: without it the address stops working",
         "live": "{content} is the live version of the site {site}: without it the site goes offline",
         "unknown": "{content} may be the live version of the site {site}, whose address cannot be resolved now",
     }
-    return await asyncio.to_thread(harm_to_buckets, client, contents) + [
-        effects[part.role].format(content=cid_text(part.content), site=part.site)
-        for part in await site_parts(client)
-        if part.content in contents and part.role in effects
-    ]
+    return [effects[part.role].format(content=cid_text(part.content), site=part.site) for part in parts if part.role in effects]
 
 
 def harm_to_buckets(client: ClientSession, contents: Sequence[CID]) -> list[str]:
@@ -81,4 +81,4 @@ def harm_to_buckets(client: ClientSession, contents: Sequence[CID]) -> list[str]
 
 def is_of_buckets(name: str) -> bool:
     """Whether this catalog name belongs to a pack or the log of a bucket store."""
-    return name.startswith(buckets.CATALOG_PREFIX) or name.endswith(buckets.LABEL_ENDING + ANCHOR_ENDING)
+    return reference_of(name).role in (Role.PACK, Role.INDEX, Role.STORE_LOG)

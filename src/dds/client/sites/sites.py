@@ -38,6 +38,7 @@ from dds.primitives.amounts import parse_duration_ms
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError, NotFoundError
 from dds.primitives.ipns_names import ed25519_public
+from dds.protocol.references import ADDRESS_PREFIX, Role, reference_of
 from dds.runtime.dates import date_text
 from dds.storage.homes.build_home import build_site_of
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
@@ -89,8 +90,18 @@ def catalog_names(name: str) -> tuple[str, str]:
 async def site_names(client: ClientSession) -> list[str]:
     """The sites that this home's catalog knows."""
     await client.refresh_catalog(to_list=True)
-    ending = LABEL_ENDING + ANCHOR_ENDING
-    return sorted({note.name.removesuffix(ending) for note in await asyncio.to_thread(client.catalog.named, f"*{ending}")})
+    names = {note.references[0].owner for note in await asyncio.to_thread(client.catalog.referred, Role.ADDRESS)}
+    return sorted(name for name in names if not name.startswith(ADDRESS_PREFIX))
+
+
+def promised_until(client: ClientSession, name: str, head: SiteHead) -> int:
+    """Until when this identity has paid for a site: the end of the newest version that it pays for, or 0. Blocking."""
+    versions = [
+        *(CID(each.content) for each in head.history.versions),
+        *(each.cid for each in client.catalog.referred(Role.VERSION, name)),
+    ]
+    ends = client.catalog.terms.ends(versions) if head.history.versions else {}
+    return next((ends[each].ends_ms for each in versions if each in ends), 0)
 
 
 async def show_site(client: ClientSession, name: str) -> Site:
@@ -140,9 +151,8 @@ async def publish(
     head = require_unrevoked(await find_site(client, name), name)
     await _use_build_catalog(client, head)
     replaced = CID(head.history.versions[0].content) if head.history.versions else None
-    end = None if replaced is None else await asyncio.to_thread(client.catalog.terms.end, replaced)
-    if end is not None and not options.term:
-        options = replace(options, until_ms_min=end.ends_ms)
+    if not options.term:
+        options = replace(options, until_ms_min=await asyncio.to_thread(promised_until, client, name, head))
     following = replace(options, previous=replaced)
     may_be_empty = allow_empty or replaced is None or not head.history.versions[0].size_bytes
     with counting() as spent, nullcontext(accept) if confirm is accept else quoted(confirm) as limiting:
@@ -226,8 +236,7 @@ async def rollback(
     await client.ls(CID(wanted.content))  # unlike `open`, this bypasses the home's caches
     until_ms = None
     if client.network.configured_ledger() is not None:
-        newest = await asyncio.to_thread(client.catalog.terms.end, CID(head.history.versions[0].content))
-        newest_ms = 0 if newest is None else newest.ends_ms
+        newest_ms = await asyncio.to_thread(promised_until, client, name, head)
         until_ms = await pay_for(client, name, CID(wanted.content), newest_ms, confirm, anchors_of(head))
     on_ready()
 
@@ -294,6 +303,7 @@ async def pay_for(
         lambda: {each: catalog.terms.end(each) for each in (content, *anchors) if catalog.content(each)}
     )
     ends = {each: end.ends_ms for each, end in known.items() if end is not None}
+    await asyncio.to_thread(catalog.add_reference, content, reference_of(CATALOG_PREFIX + name))
     if ends.get(content, 0) >= max(until_ms, now_ms):
         return ends[content]
     new_end_ms = max(until_ms, max(ends.get(content, 0), now_ms) + usual_ms)
@@ -324,17 +334,16 @@ async def _remove_old_versions(client: ClientSession, name: str, before: SiteHea
     """Remove the versions that the site no longer keeps. A failure does not undo the publication."""
     done = Publication(site_of(name, after), before.history.versions[:1] != after.history.versions[:1])
     kept, listed = ({CID(each.content) for each in head.history.versions} for head in (after, before))
-    notes, now_ms = await asyncio.to_thread(client.catalog.named, CATALOG_PREFIX + name), client.network.now_ms()
+    notes, now_ms = await asyncio.to_thread(client.catalog.referred, Role.VERSION, name), client.network.now_ms()
     dropped = [
         each.cid for each in notes if each.cid not in kept and (each.cid in listed or each.put_ms < now_ms - ABANDONED_MS)
     ]
-    dropped = await asyncio.to_thread(lambda: [each for each in dropped if not client.catalog.posts.get(each)])  # put by hand
     if not dropped:
         return done
     if not await asyncio.to_thread(lambda: all(map(client.catalog.content, kept))):
         return replace(done, notes=["old versions stay for now: they may share data with versions from another home"])
     try:
-        await client.remove(dropped)
+        plan = await client.remove(dropped, which=lambda content, reference: reference.key == (Role.VERSION, name))
     except DDSError as error:
         return replace(done, notes=[f"old versions stay until a later publication: {error.message}"])
-    return replace(done, removed=dropped)
+    return replace(done, removed=[each for each in dropped if each not in plan.staying])

@@ -10,6 +10,7 @@ from dds.client.replicated.log.logs import ANCHOR_ENDING
 from dds.client.session import ClientSession
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError
+from dds.protocol.references import Role
 from dds.protocol.uploads import STORE_NAME, is_upload
 from dds.wire.buckets import CATALOG_PREFIX, LABEL_ENDING
 
@@ -22,11 +23,17 @@ def is_of_uploads(catalog_name: str) -> bool:
 
 
 async def harm_to_uploads(client: ClientSession, contents: Sequence[CID]) -> list[str]:
-    """Describe each loss in a sentence. A file of the operator's that a user has also uploaded is known only to the store."""
+    """Describe each loss in a sentence. An older release recorded the upload of an operator's file only in the store."""
     catalog = client.catalog
     listed = await asyncio.to_thread(lambda: [catalog.content(each) or catalog.posts.get(each) for each in contents])
-    uploaded = [each.cid for each in listed if each and is_upload(each.name)]
-    files = [each.cid for each in listed if each and each.kind == "file" and not is_of_uploads(each.name)]
+    uploaded = await asyncio.to_thread(
+        lambda: [cid for cid in contents if any(each.role == Role.UPLOAD for each in catalog.references(cid))]
+    )
+    files = [
+        each.cid
+        for each in listed
+        if each and each.kind == "file" and each.cid not in uploaded and not is_of_uploads(each.name)
+    ]
     doubts = []
     log = await asyncio.to_thread(catalog.newest_named, LOG_NAME)
     if files and log is not None:

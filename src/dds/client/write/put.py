@@ -17,19 +17,21 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from dds.client.discovery.fingerprints import Hooks
 from dds.client.discovery.network import Network
-from dds.client.objects.home_terms import note_put
 from dds.client.objects.segment_lock import using_segments
+from dds.client.objects.settling import relying
+from dds.client.payment.holds import holding
 from dds.client.payment.put_payment import PutPayment
 from dds.client.results import Payment, Progress, PutOptions, PutResult, noted_geometry
 from dds.client.write.anchor_source import anchor_tree
 from dds.client.write.dedup import NETWORK, Reuse
+from dds.client.write.earlier_copy import EarlierCopyStays, Replacement
 from dds.client.write.lookahead import LookAhead
 from dds.client.write.packer import BlockPlace, Packer, Twin
 from dds.client.write.preview import SMALL_PUT_BYTES_MAX, preview_segment
@@ -43,7 +45,7 @@ from dds.client.write.put_source import Packed as Packed
 from dds.client.write.put_source import Source as Source
 from dds.client.write.put_source import SourceReader, resume_key
 from dds.client.write.put_source import listed_name as listed_name
-from dds.client.write.renaming import name_to_list, renaming_notes
+from dds.client.write.renaming import renaming_notes
 from dds.client.write.reuse_cost import Copies
 from dds.client.write.reuse_paid import cheaper_to_copy, pay_for_reused
 from dds.client.write.stored_segments import RepairSegment, StoredSegments
@@ -58,8 +60,8 @@ from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import valid_name
 from dds.primitives.units import MIB, human_bytes
 from dds.protocol.nines import relaxed_subnets, stated_nines
+from dds.protocol.references import reference_of
 from dds.protocol.reuse import weakness_notes
-from dds.runtime.dates import date_text
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
 from dds.storage.fragments.manifest_order import parse_stored
 from dds.storage.trees.source import BuiltTree, SourceOptions
@@ -103,6 +105,7 @@ class Put:
     _packer: Packer = field(init=False)
     _segments: NewSegments = field(init=False)
     _publishing: Publishing = field(init=False)
+    _replacement: Replacement = field(init=False)
     _origin: PutOrigin | None = None
     _started: float = field(default_factory=time.monotonic)
     _stop: bool = False
@@ -114,10 +117,19 @@ class Put:
             InputError, SourceChangedError: the source cannot be read.
             NotEnoughNodes: fewer nodes than the geometry needs accepted their fragments. Running it again resumes.
         """
-        async with using_segments(self.catalog):
+        name, ledger = self.options.version_name or listed_name(source), None if self.desk is None else self.desk.ledger
+        self._replacement = Replacement(self.network, self.catalog, self.desk, self._notes)
+        async with using_segments(self.catalog), relying(self.network, self.catalog, ledger) as hold:
             with surviving_outages():
-                manifest = await self._store(source, total_bytes, block_bytes, partial(self._publish, listed_name(source)))
-            await asyncio.to_thread(self._remember, source, manifest)
+                try:
+                    manifest = await self._store(source, total_bytes, block_bytes, partial(self._publish, name))
+                except EarlierCopyStays as earlier:
+                    return await self._keep(earlier, name)
+                record = partial(self._remember, source, name, manifest)
+                await asyncio.to_thread(self.catalog.database.batch, "recording content", record)
+                await self._replacement.finish(manifest.content)
+            if reference_of(name, manifest.content_bytes).role.is_exclusive:  # its pins do not count, so none is recorded
+                await hold.disown(self._rows)
         await self.network.announce(manifest.content, self.manifest_holders)
         await self._announce_hooks()
         return self._result(manifest)
@@ -129,7 +141,7 @@ class Put:
         Raises:
             CorruptError: a local copy is damaged. Otherwise as `run`.
         """
-        async with using_segments(self.catalog):
+        async with using_segments(self.catalog), holding(self.catalog):
             with surviving_outages():
                 packed = await self._store(pack, None, block_bytes, self._finish_pack)
         await self._announce_hooks()
@@ -181,7 +193,7 @@ class Put:
             self._stop = True
             await self._cancel_all()  # before the refund, since running tasks may still reserve or register
             if self.desk is not None:
-                await self.desk.fail(self._segments.worth_keeping(error))
+                await self.desk.fail(() if isinstance(error, EarlierCopyStays) else self._segments.worth_keeping(error))
             raise
         finally:
             self._stop = True
@@ -217,11 +229,11 @@ class Put:
         return await asyncio.to_thread(preview_segment, source, self.options)
 
     async def _publish(self, name: str, built: BuiltTree) -> Manifest:
-        name = await asyncio.to_thread(name_to_list, self.catalog, built.root.cid, name, self.options.version_name)
         self._notes += await asyncio.to_thread(renaming_notes, self.catalog, built.root.cid, name)
         if self._origin is not None:
             self._origin.start_soon(built.root.cid, built.content_bytes)
         self._built = built
+        await self._replacement.decide(built.root.cid, self.options, self._packer, self._segments.stored)
         self._report("sending" if self._segments.sent_bytes else "reading", built.content_bytes, built.content_bytes)
         self._report("committing", built.content_bytes, built.content_bytes)
         manifest, self.manifest_holders = await self._publishing.publish(built)
@@ -394,40 +406,27 @@ class Put:
 
     # -- finishing --------------------------------------------------------------------------------------------------------
 
-    def _remember(self, source: Source, manifest: Manifest) -> None:
+    def _remember(self, source: Source, name: str, manifest: Manifest) -> None:
+        content, put_ms, holders = manifest.content, manifest.created_ms, tuple(self.manifest_holders)
         if isinstance(source, KeptSource) and source.is_partial:
-            self.catalog.care.note_partial(manifest.content, manifest.created_ms)
-        self.catalog.add_content(
-            ContentNote(
-                cid=manifest.content,
-                name=name_to_list(self.catalog, manifest.content, listed_name(source), self.options.version_name),
-                size_bytes=manifest.content_bytes,
-                class_name=manifest.class_name,
-                kind=manifest.kind,
-                put_ms=manifest.created_ms,
-                holders=tuple(self.manifest_holders),
-            ),
-            TierNote(*noted_geometry(self.options), self.options.archive_after_days),
-        )
-        self.catalog.care.note_manifest(manifest.content, manifest.sign(self.network.key, self.network.name))
-        note_put(self.catalog, self.network.name, manifest, self._paid_until_ms(manifest.content))
+            self.catalog.care.note_partial(content, put_ms)
+        note = ContentNote(content, name, manifest.content_bytes, manifest.class_name, manifest.kind, put_ms, holders)
+        tier = TierNote(*noted_geometry(self.options), self.options.archive_after_days)
+        ends_ms = None if self.desk is None else self.desk.payment().until_ms
+        if any(run.segment in self.packed.paid for run in self._packer.runs):
+            ends_ms = self.packed.until_ms
+        self._replacement.record(note, tier, manifest, ends_ms)
 
-    def _paid_until_ms(self, content: CID) -> int | None:
-        """Return the object's end date, or None on an unpaid network. A previous later date holds only if nothing changed."""
-        if self.desk is None:
-            return None
-        payment, before = self.desk.payment(), self.catalog.terms.end(content)
-        is_packed = any(run.segment in self.packed.paid for run in self._packer.runs)
-        until_ms = self.packed.until_ms if is_packed else payment.until_ms
-        if before is None or until_ms is None or before.ends_ms <= until_ms:
-            return until_ms
-        if not payment.segments and not payment.sponsored:
-            return before.ends_ms if is_packed else until_ms
-        self._notes.append(
-            f"this content was paid for until {date_text(before.ends_ms)}, but the newly stored data only until "
-            f"{date_text(until_ms)}: extend it with 'dds renew'"
-        )
-        return until_ms
+    async def _keep(self, earlier: EarlierCopyStays, name: str) -> PutResult:
+        """Finish with the earlier copy, which the result then describes."""
+        await self._replacement.keep(earlier.copy, name)
+        self._rows, self.manifest_holders = {}, list(earlier.copy.note.holders)
+        for at, stored in earlier.segments.items():
+            need = earlier.copy.needs[at]
+            self._rows[at], self._reused[at] = SegmentRow(at, stored.holders), Geometry(need.k, need.n - need.k)
+            self._segments.stored.relied[at] = stored.live - need.k, stored.confirmed
+        self._report_enough(earlier.manifest, self.manifest_holders)
+        return replace(self._result(earlier.manifest), class_name=earlier.copy.note.class_name)
 
     def _uploaded(self, moved_bytes: int) -> None:
         """Report the fragment bytes sent. Their total is known once the source has been read."""

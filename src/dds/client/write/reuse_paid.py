@@ -18,7 +18,7 @@ from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.storage.client_state.catalog import Catalog
 from dds.wire.ledger import BATCH_MAX
-from dds.wire.segment import INDEX_ROW_BYTES, decode_index
+from dds.wire.segment import INDEX_ROW_BYTES, StripeShape, decode_index
 
 
 async def pay_for_reused(desk: PutPayment, catalog: Catalog, network: str, runs: Sequence[PlacedRun]) -> None:
@@ -47,11 +47,20 @@ def cheaper_to_copy(stored: StoredSegments, catalog: Catalog, packer: Packer, *,
             if (segment := _segment(catalog, stored.network.name, segment_id)) is not None:
                 yield segment, rows
 
-    new_blocks = sum(run.count for run in packer.runs if isinstance(run.segment, int))
     costs = Costs(lambda segment, stripes: stored.share_cost(segment.record, stripes), payment.storing_cost, payment.cost_max)
-    new_bytes = packer.stored_bytes + new_blocks * INDEX_ROW_BYTES
+    new_bytes = packed_bytes(packer)
     copies = blocks_to_copy(reused(), new_bytes, costs)
     return sparse_blocks(reused(), new_bytes, costs) if is_replacing and not copies else copies
+
+
+def packed_bytes(packer: Packer) -> int:
+    """The size of the new blocks with their index rows."""
+    return packer.stored_bytes + INDEX_ROW_BYTES * sum(run.count for run in packer.runs if isinstance(run.segment, int))
+
+
+def reused_shapes(catalog: Catalog, network: str, runs: Sequence[PlacedRun]) -> list[list[StripeShape]]:
+    """All stripes of the reused segments, because a contract extends a segment as a whole."""
+    return [list(each.record.stripes) for at in _reused_rows(runs) if (each := _segment(catalog, network, at))]
 
 
 def _reused_rows(runs: Sequence[PlacedRun]) -> dict[SegmentID, set[int]]:

@@ -9,12 +9,9 @@ import asyncio
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from dds.client.replicated.heads.anchors import ANCHOR_ENDING
+from dds.client import removing
 from dds.client.session import ClientSession
 from dds.client.sites import sites
-from dds.client.sites.site_head import LABEL_ENDING
-from dds.client.sites.site_parts import harm_to_buckets
-from dds.client.uploads.removal import harm_to_uploads
 from dds.gateway.errors import Refusal
 from dds.gateway.page.changes import Consent, Proposal
 from dds.gateway.page.sites import OwnSite, address_cost, own_sites, removal_effects, retention_effects
@@ -23,6 +20,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.money import about_tokens, short_tokens
 from dds.primitives.text import counted
+from dds.protocol.references import Role, reference_of
 from dds.runtime.dates import date_text
 
 if TYPE_CHECKING:
@@ -50,8 +48,6 @@ async def renew_site(client: ClientSession, name: str, term: str, consent: Conse
 
 
 async def remove(client: ClientSession, content: CID, consent: Consent) -> list[str]:
-    if harm := await asyncio.to_thread(harm_to_buckets, client, [content]) + await harm_to_uploads(client, [content]):
-        raise InputError(harm[0], hint="to remove it anyway, run: dds rm --force")
     return await _remove(client, [content], await own_sites(client), [], consent)
 
 
@@ -63,24 +59,34 @@ async def remove_site(client: ClientSession, name: str, consent: Consent) -> lis
         raise Refusal(404, "this home has no such site", "reload the page")
     if isinstance(own.found, sites.Site) and own.found.has_build_key:
         raise InputError(f"{name} has a build key, which would keep it online", hint=f"first run: dds site revoke {name}")
+    references = await asyncio.to_thread(lambda: {content: client.catalog.references(content) for content in own.stored})
     needed = {content for other in every if other is not own for content in other.kept}
-    going = [content for content in own.stored if content not in needed]
+    going = [content for content in own.stored if content not in needed and len(references[content]) == 1]
     effects = [f"This removes the address and {counted(len(going), 'stored version')}."]
     if staying := set(own.kept).difference(going):
         effects.append(f"Not removed: {counted(len(staying), 'version')} stored separately, elsewhere or for another site.")
-    return await _remove(client, [*going, *own.anchors], every, effects, consent)
+    return await _remove(client, [*own.stored, *own.anchors], [own], effects, consent, name)
 
 
 async def _remove(
-    client: ClientSession, going: list[CID], every: list[OwnSite], effects: list[str], consent: Consent
+    client: ClientSession, going: list[CID], every: list[OwnSite], effects: list[str], consent: Consent, *whole: str
 ) -> list[str]:
     effects = [*effects, *(line for own in every for line in removal_effects(own, going))]
 
     def confirm(plan: RemovalPlan) -> bool:
         is_paid = client.network.configured_ledger() is not None
-        return consent.require(Proposal(0, [*effects, *_data_effects(plan, is_paid=is_paid)], _refund_lines(plan)))
+        return consent.require(
+            Proposal(
+                0,
+                [*effects, *_data_effects(plan, is_paid=is_paid), *(f"Note: {each}." for each in plan.notes)],
+                _refund_lines(plan),
+            )
+        )
 
-    plan = await client.remove(going, confirm=confirm, progress=consent.progress)
+    force = [Role.VERSION]  # the dialog has named the effects on sites
+    plan = await removing.remove(
+        client, going, how_to_force="run: dds rm --force", force=force, sites=whole, confirm=confirm, progress=consent.progress
+    )
     problems = [] if plan.compaction is None else plan.compaction.problems
     return ["Removed.", *_refund_lines(plan), *(f"Not compacted: {each}. See: dds compact" for each in problems)]
 
@@ -119,11 +125,8 @@ def _quote_lines(offer: RenewalOffer) -> list[str]:
 
 
 def _term_line(row: Renewed, verb: str = "is") -> str:
-    name = row.name
-    if name.startswith(sites.CATALOG_PREFIX):
-        name = f"This version of {name.removeprefix(sites.CATALOG_PREFIX)}"
-    elif name.endswith(ending := LABEL_ENDING + ANCHOR_ENDING):
-        name = f"The address of {name.removesuffix(ending)}"
+    role, owner, name = reference_of(row.name)
+    name = {Role.VERSION: f"This version of {owner}", Role.ADDRESS: f"The address of {owner}"}.get(role, name)
     if row.after_ms is None:
         return f"{name} cannot be renewed: {row.problem}."
     return f"{name} {verb} paid until {date_text(row.after_ms)}."

@@ -14,10 +14,11 @@ from dds.client.replicated.heads.anchors import ANCHOR_ENDING, is_anchor
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
 from dds.client.sites.site_head import label_of
-from dds.client.sites.sites import CATALOG_PREFIX, Site, show_site, site_names
+from dds.client.sites.sites import Site, show_site, site_names
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, NotFoundError
 from dds.primitives.money import short_tokens
+from dds.protocol.references import Role
 from dds.runtime.tasks import gather_all
 from dds.storage.disk.fileops import disk_errors
 from dds.wire.heads import anchor_block
@@ -30,7 +31,7 @@ LOOKUPS_AT_ONCE: Final = 8
 class OwnSite:
     name: str
     anchors: list[CID]  # those that this home pays for
-    stored: list[CID]  # the versions that this home stored for this site only
+    stored: list[CID]  # the versions that this home stored for this site
     found: Site | DDSError
 
     @property
@@ -42,7 +43,7 @@ class OwnSite:
 async def own_site(client: ClientSession, name: str) -> OwnSite:
     """Look up one of the home's sites. Raises InputError if the name is invalid."""
     anchors = await asyncio.to_thread(client.catalog.named, label_of(name) + ANCHOR_ENDING)
-    stored = await asyncio.to_thread(client.catalog.named, CATALOG_PREFIX + name)
+    stored = await asyncio.to_thread(client.catalog.referred, Role.VERSION, name)
     found: Site | DDSError
     try:
         found = await show_site(client, name)

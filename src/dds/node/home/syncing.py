@@ -56,8 +56,7 @@ async def releasing(session: HomeSession) -> AsyncIterator[None]:
     if not (await asyncio.to_thread(catalog_mode, session.home)).is_on:
         yield
         network = await session.network()
-        for note in await settle_unshared(network, await session.catalog(), session.ledger(network)):
-            event(_log, logging.WARNING, "catalog needs attention", why=note)
+        await settle_unshared(network, await session.catalog(), session.ledger(network))
         return
     async with session.client() as client, client.catalog_sync.releasing():
         yield

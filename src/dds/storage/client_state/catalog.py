@@ -12,7 +12,7 @@ Acknowledgements are not synced, so after a power loss a fragment may be sent tw
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -31,7 +31,7 @@ from dds.storage.client_state.post_index import TABLES as POST_TABLES
 from dds.storage.client_state.post_index import PostIndex
 from dds.storage.client_state.sources import TABLE as SOURCES_TABLE
 from dds.storage.client_state.sources import Sources
-from dds.storage.client_state.term_records import OWN_PREFIX, TermRecords
+from dds.storage.client_state.term_records import OWN_PREFIX, Need, TermRecords
 from dds.storage.client_state.term_records import TABLES as TERM_TABLES
 from dds.storage.disk.database import Database, Layout
 from dds.storage.disk.fileops import disk_errors
@@ -452,6 +452,11 @@ class Catalog:
                 self.forget_content(cid)
 
         self._db.batch("removing a reference", remove)
+
+    def replace_copy(self, cid: CID, needs: Mapping[SegmentID, Need]) -> None:
+        """List an object with other segments than its recorded manifest names."""
+        self._db.run("deleting a manifest", lambda: self._db.execute("DELETE FROM manifests WHERE cid = ?", (cid,)))
+        self.terms.set_needs(cid, needs)
 
     def _set_references(self, cid: CID, references: Sequence[Reference]) -> None:
         name, several = encode_references(references)

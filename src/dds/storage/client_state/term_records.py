@@ -23,6 +23,7 @@ from typing import Final, Protocol, TypeVar
 
 from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
+from dds.protocol.references import CATALOG_PREFIX
 from dds.storage.client_state.needs_index import IS_CURRENT, MOVED, NEED
 from dds.storage.disk.database import Database
 from dds.storage.disk.sqlite_file import connect_read_only
@@ -35,7 +36,7 @@ NEW_TERM_PART: Final = 10  # an end that moves by more than this fraction of the
 REPEAT_MS_MAX: Final = 20 * 3_600_000  # after this, an identical renewal is a new one, not a retry
 ENDED_TOLD_MS: Final = 7 * DAY_MS  # warning period after a term has ended
 WARNING_PATIENCE_S: Final = 0.1  # wait for another process that holds the file
-OWN_PREFIX: Final = "catalog/"  # names the objects that store the catalog on the network; no user file has such a name
+OWN_PREFIX: Final = CATALOG_PREFIX  # names the objects that store the catalog on the network; no user file has such a name
 TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS ends(cid BLOB PRIMARY KEY, since_ms INT, ends_ms INT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS needs(cid BLOB PRIMARY KEY, put_ms INT, moved_ms INT, segments BLOB) WITHOUT ROWID",

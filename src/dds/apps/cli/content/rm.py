@@ -10,7 +10,7 @@ from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.ends_notice import contents_text
 from dds.apps.cli.common.session import Session, command, command_hint, printable, progress_on, with_client
 from dds.apps.cli.content.compact import compaction_json, summary
-from dds.apps.cli.content.own_contents import ContentsArgument, own_contents, with_sites
+from dds.apps.cli.content.own_contents import ContentsArgument, named_sites, own_contents, with_sites
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError
 from dds.primitives.money import short_tokens
@@ -37,10 +37,12 @@ def rm(
 
     Local files are not touched. Copies that others have downloaded or pay for remain. Segments that your other objects
     still use are compacted if that saves more than it costs. The name of a site stands for its address and all its versions.
+    Content that is also a version of a site or a user's upload stays stored for them.
     """
     if not contents:
         raise InputError("no object to remove was given", hint="list your objects with: dds list")
     chosen = own_contents(session, with_sites(session, contents, old_versions=True))
+    sites = named_sites(session, contents)
 
     def confirm(plan: RemovalPlan) -> bool:
         import sys
@@ -51,24 +53,30 @@ def rm(
 
     async def work(client: ClientSession) -> RemovalPlan:
         from dds.client.objects.sponsoring import sponsorship_notes
-        from dds.client.sites.site_parts import removal_harm
-        from dds.client.uploads.removal import harm_to_uploads
+        from dds.client.removing import remove
+        from dds.protocol.references import Role
 
-        harm = await removal_harm(client, chosen) + await harm_to_uploads(client, chosen)
-        if harm and not force:
-            raise InputError(f"{'; '.join(harm)}; nothing was removed", hint="to remove it anyway, pass --force")
-        for line in harm:
-            session.say(f"warning: {line}")
         for line in await sponsorship_notes(client.network, chosen):
             session.say(f"note: {line}")
         with progress_on(session) as report:
-            return await client.remove(chosen, confirm=confirm, progress=report)
+            return await remove(
+                client,
+                chosen,
+                how_to_force="pass --force",
+                force=list(Role) if force else (),
+                sites=sites,
+                warn=lambda harm: session.say(f"warning: {harm}"),
+                confirm=confirm,
+                progress=report,
+            )
 
     plan = with_client(session, work)
     data = {
         "removed": [cid_text(note.cid) for note in plan.contents],
         "segments": plan.segments,
         "shared_segments": plan.shared,
+        "kept_for": {cid_text(cid): [each.name for each in left] for cid, left in plan.staying.items()},
+        "segments_of_other_homes": plan.elsewhere,
         "refund": plan.refund,
         "refund_from": plan.refund_from,
         "unread": plan.unread,
@@ -101,6 +109,7 @@ def describe(plan: RemovalPlan) -> list[str]:
             f"rent stops for {segments_text(plan.segments)} and nodes will delete the data, which stays readable until then; "
             "downloaded copies are not affected"
         )
+    lines += map(printable, plan.notes)
     if plan.others_pay:
         lines.append(f"{segments_text(plan.others_pay)} will stay on the network because others also pay for the data")
     if plan.shared:

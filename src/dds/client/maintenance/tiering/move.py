@@ -27,7 +27,7 @@ from dds.client.discovery.resolver import Found, Resolver, own_manifest
 from dds.client.discovery.segments import Segment, open_segment
 from dds.client.maintenance.tiering.holding_proof import check_new_segment
 from dds.client.maintenance.tiering.manifests import copy_manifest, names_segment, note_reencoded
-from dds.client.objects.home_terms import all_contents, needs_of_home
+from dds.client.objects.home_terms import contents_near, needs_of_home
 from dds.client.payment.put_payment import PutPayment
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.fetcher import Fetcher
@@ -322,7 +322,7 @@ class Move:
 
     async def _sharing(self, segment: SegmentID) -> list[ContentNote]:
         """Return the home's other objects in this segment."""
-        others = [note for note in await asyncio.to_thread(all_contents, self.catalog) if note.cid != self.note.cid]
+        others = [note for note in await asyncio.to_thread(contents_near, self.catalog, [segment]) if note.cid != self.note.cid]
         needs = await needs_of_home(self.network, self.catalog, others)
         return [note for note in others if segment in needs.get(note.cid, ())]
 

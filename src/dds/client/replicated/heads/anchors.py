@@ -106,7 +106,9 @@ class Anchors:
         return ledger is not None and await Reviver(self._network, self._catalog, ledger).was_removed(content)
 
     async def _put(self, key: HeadKey, like: PutOptions) -> None:
-        options = PutOptions(term=like.term, price_max=like.price_max, dedup="off", private=False)
+        options = PutOptions(
+            term=like.term, until_ms_min=like.until_ms_min, price_max=like.price_max, dedup="off", private=False
+        )
         if like.class_name == CUSTOM_CLASS:  # for a network too small for the default, with no ledger to say so
             options = replace(options, class_name=CUSTOM_CLASS, k=like.k, m=like.m)
         await self._payer.put_anchor(key.label + ANCHOR_ENDING, Room(key.signer.public), options)

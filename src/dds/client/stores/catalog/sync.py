@@ -117,8 +117,7 @@ class CatalogSync:
         """
         if not await self.is_on():
             yield
-            for note in await settle_unshared(self._network, self._catalog, self._network.configured_ledger()):
-                told.warning("%s", note)
+            await settle_unshared(self._network, self._catalog, self._network.configured_ledger())
             return
         async with self._locked(LOCK_WAIT_S):
             try:

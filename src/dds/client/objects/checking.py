@@ -1,0 +1,206 @@
+"""Recounts a home's references against the ledger, both ways, and repairs the difference: `dds catalog check`.
+
+A segment that nothing needs is released only if this catalog has a record of having used it, or the owner says that no other
+home exists. Source: docs/spec/catalog.md, "Checking".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+
+from dds.client.discovery.network import Network
+from dds.client.discovery.resolver import Resolver
+from dds.client.objects.adoption import find_foreign
+from dds.client.objects.dependencies import Dependencies
+from dds.client.objects.home_terms import HomeTerms, all_contents, load_terms, remembered_segment
+from dds.client.objects.removal import Release, holders_of
+from dds.client.objects.renewal import RenewalOffer, keep_until
+from dds.client.objects.revival import Reviver
+from dds.client.payment.books import find_all, read_books
+from dds.client.read.fetcher import Fetcher
+from dds.erasure.geometry import CUSTOM_CLASS, built_in_contracts, contract_class
+from dds.ledger.records import CONTRACTS, contract_id
+from dds.ledger_client.client import LedgerClient
+from dds.ledger_client.spending import quoted
+from dds.primitives.cid import CID
+from dds.primitives.errors import DDSError, InputError
+from dds.primitives.ids import SegmentID
+from dds.protocol.keeping import SLACK_EPOCHS, is_broken, own_sponsors, running
+from dds.protocol.terms import LedgerSnapshot, own_end, paid_until_ms
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.disk.database import damaged_copies
+from dds.wire.manifest import SegmentRow
+
+
+@dataclass(frozen=True, slots=True)
+class Shortfall:
+    content: CID
+    name: str
+    promised_ms: int
+    paid_ms: int | None  # None: the ledger no longer has all of it
+
+
+@dataclass(frozen=True, slots=True)
+class CheckResult:
+    """After a repair, the lists hold what is left."""
+
+    objects: int
+    segments: int  # that they need
+    short: list[Shortfall]  # paid for less than was promised
+    unread: list[str]  # objects whose manifest is unavailable; nothing is released while there are any
+    unused: list[SegmentID]  # paid, and known not to be needed
+    unknown: list[SegmentID]  # paid, and perhaps needed by another home
+    unlocated: int  # further sponsorships that the contracts count, but the ledger's history no longer names
+    extended: int = 0  # objects
+    released: int = 0  # segments
+    cost: int = 0  # base units
+    problems: list[str] = field(default_factory=list)
+
+    @property
+    def is_consistent(self) -> bool:
+        return not (self.short or self.unread or self.unused or self.unknown or self.unlocated)
+
+
+@dataclass(slots=True)
+class Check:
+    """`is_shared`, `only_home`: as in `Release`. The methods raise RemoteError if the ledger is unreachable."""
+
+    network: Network
+    catalog: Catalog
+    ledger: LedgerClient
+    is_shared: bool = False
+    only_home: bool = False
+    _copies: set[CID] = field(default_factory=set)  # listed objects that a segment which nothing needs may hold
+
+    async def run(self) -> CheckResult:
+        catalog, now_ms = self.catalog, self.network.now_ms()
+        held = await asyncio.to_thread(catalog.keeping.held, now_ms)
+        found = await load_terms(self.network, catalog, self.ledger, await asyncio.to_thread(all_contents, catalog))
+        needed, used = {at for each in found.needs.values() for at in each}, await asyncio.to_thread(self._used)
+        books, unlocated = await self._sponsored(needed | used | held)
+        spare = {at for at in books.segments if running(books, at)} - needed - held
+        logged = await asyncio.to_thread(catalog.posts.unpacked, 1)
+        rooms = {at for at in spare if (entry := books.segments[at]) and entry.room and (logged or at not in used)}
+        spare -= rooms  # a head or log is found from the key alone, and works without being listed
+        unknown = set() if self.only_home else (spare - used) | await self._release().relied_on_elsewhere(books, spare & used)
+        promised = await asyncio.to_thread(catalog.keeping.promised)
+        for cid, until_ms in (await self._former_copies(books, spare - unknown, found)).items():
+            promised[cid] = max(until_ms, promised.get(cid, 0))
+        unread = [
+            each.name for each in found.notes if each.cid not in found.needs and not found.terms[each.cid].has_ended(now_ms)
+        ]
+        short = _shortfalls(found, promised)
+        return CheckResult(len(found.notes), len(needed), short, unread, sorted(spare - unknown), sorted(unknown), unlocated)
+
+    async def repair(self, confirm: Callable[[RenewalOffer], bool], confirm_release: Callable[[int], bool]) -> CheckResult:
+        """Extend first: an unused segment may be the only copy of an object that cannot be extended.
+
+        Raises:
+            InputError: a quote or the release was declined, or the account has too little.
+        """
+        network, catalog = self.network, self.catalog
+        first = found = await self.run()
+        cost, problems = 0, list[str]()
+        if first.short:
+            ended = [each.content for each in first.short if each.paid_ms is None and not await self._fall_back(each.content)]
+            ends = {each.content: each.promised_ms for each in first.short}
+            with quoted(confirm) as limiting:
+                reviver = Reviver(network, catalog, self.ledger)
+                revived = await reviver.pay_again(await reviver.ended(ended), "", limiting)
+                kept = await keep_until(network, catalog, self.ledger, ends, limiting)
+            cost = sum(each.rent + each.fee + each.reserve for each in (revived, kept))
+            problems = [f"{row.name}: {row.problem}; {row.hint or 'try again later'}" for row in kept.contents if row.problem]
+            found = await self.run()
+        released = set[SegmentID]()
+        if found.unused and (found.unread or any(each.content in self._copies for each in found.short)):
+            problems.append("nothing was released, because one of these objects may need it; put them again, or remove them")
+        elif found.unused:
+            if not confirm_release(len(found.unused)):
+                raise InputError("nothing was released", hint="pass --yes to confirm")
+            released = await self._release().run(found.unused)
+        unused, extended = [at for at in found.unused if at not in released], max(0, len(first.short) - len(found.short))
+        return replace(found, unused=unused, extended=extended, released=len(released), cost=cost, problems=problems)
+
+    def _release(self) -> Release:
+        return Release(self.ledger, self.network.key, self.catalog, self.network, self.is_shared, self.only_home)
+
+    def _used(self) -> set[SegmentID]:
+        """The segments that this catalog has a record of. A rebuilt one may have lost the objects in them."""
+        catalog, keeping = self.catalog, self.catalog.keeping
+        journals = catalog.segment_ids(), catalog.compaction.forgotten(), catalog.compaction.retiring(), keeping.pinned()
+        return set(keeping.queued()).union(*(() if damaged_copies(catalog.path) else journals))
+
+    async def _sponsored(self, known: set[SegmentID]) -> tuple[LedgerSnapshot, int]:
+        """Read all segments that the key pays for, and count those not found. A contract only counts them, so its history
+        supplies the ones that are not known; each is then read with a proof.
+        """
+        publisher, clock = self.network.key.public, self.network.now_ms
+        custom = (contract_class(CUSTOM_CLASS, *each) for each in await asyncio.to_thread(self.catalog.geometries))
+        books = await read_books(self.ledger, publisher, sorted(known), clock)
+        names = {contract_id(publisher, name) for name in (*built_in_contracts(), *custom)} | books.contracts.keys()
+        names |= {row.event.contract async for row in self.ledger.all_events(account=publisher) if row.event.contract}
+        contracts = zip(sorted(names), await find_all(self.ledger, CONTRACTS, sorted(names)), strict=True)
+        counts = {
+            name: each.segments for name, each in contracts if each and each.publisher == publisher and each.cancelled_epoch < 0
+        }
+
+        def missing() -> Counter[bytes]:
+            return Counter(counts) - Counter(each.contract for at in books.segments for each in own_sponsors(books, at))
+
+        for name in missing():
+            known |= {SegmentID(row.event.segment) async for row in self.ledger.all_events(contract=name) if row.event.segment}
+        if len(known) > len(books.segments):
+            books = await read_books(self.ledger, publisher, sorted(known), clock)
+        return books, missing().total()
+
+    async def _former_copies(self, books: LedgerSnapshot, spare: Collection[SegmentID], found: HomeTerms) -> dict[CID, int]:
+        """Find the listed objects whose root is in one of these segments, each with that segment's end. An older release
+        left the longer paid copy behind when the same content was put again.
+        """
+        network, ends, resolver = self.network, dict[CID, int](), Resolver(self.network)
+        queued = await asyncio.to_thread(self.catalog.keeping.queued)  # it is on record why these are unused
+        try:
+            for at, holders in (await holders_of(network, self.ledger, books, sorted(set(spare) - queued.keys()))).items():
+                if (segment := await asyncio.to_thread(remembered_segment, self.catalog, at, network.name)) is None:
+                    with suppress(DDSError):  # nobody can read it
+                        segment = await resolver.segment(SegmentRow(at, tuple(holders)))
+                        await Fetcher(network).index(segment)
+                until_ms = paid_until_ms(books.params, max(each.end_epoch for each in running(books, at)))
+                for entry in (segment and segment.entries) or ():
+                    if entry.cid in found.terms:
+                        ends[entry.cid] = max(until_ms, ends.get(entry.cid, 0))
+        finally:
+            resolver.close()
+        self._copies = set(ends)
+        return ends
+
+    async def _fall_back(self, content: CID) -> bool:
+        """List an ended object with the copy that readers now get, if this key pays for that."""
+        with suppress(DDSError):
+            needs = (await find_foreign(self.network, self.catalog, content)).needs
+            books = await read_books(self.ledger, self.network.key.public, needs, self.network.now_ms)
+            if own_end(books, {at: need.stripes for at, need in needs.items()}):
+                await asyncio.to_thread(self.catalog.replace_copy, content, needs)
+                return True
+        return False
+
+
+def _shortfalls(found: HomeTerms, promised: dict[CID, int]) -> list[Shortfall]:
+    """A dependency is promised what its dependents are, and may reach that by automatic renewal."""
+    books, short = found.books, list[Shortfall]()
+    assert books is not None
+    least_ms = paid_until_ms(books.params, books.epoch + SLACK_EPOCHS + 1)
+    for note, dependents in Dependencies(found.notes).dependents(found.notes).items():
+        if (until_ms := max(promised.get(each, 0) for each in dependents)) > (found.terms[note.cid].last_ms or 0):
+            promised[note.cid] = max(until_ms, promised.get(note.cid, 0))
+    for note in found.notes:
+        stripes, term = {at: need.stripes for at, need in found.needs.get(note.cid, {}).items()}, found.terms[note.cid]
+        if stripes and is_broken(books, stripes, until_ms := promised.get(note.cid, 0)):
+            short.append(
+                Shortfall(note.cid, note.name, max(until_ms, least_ms), None if term.end_epoch is None else term.ends_ms)
+            )
+    return short

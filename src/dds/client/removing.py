@@ -1,0 +1,72 @@
+"""Removes what a user asks to remove, for the command line, Python and the page alike.
+
+Decides which references that means: the user's own puts, and old versions of sites. What a site, a bucket or a gateway's user
+still needs stays, unless the removal is forced. Source: docs/spec/catalog.md, "References".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Sequence
+
+from dds.client.objects.removal import RemovalPlan
+from dds.client.reader import silent
+from dds.client.results import Progress
+from dds.client.session import ClientSession
+from dds.client.sites.site_parts import harm_to_buckets, harm_to_sites, site_parts
+from dds.client.uploads.removal import harm_to_uploads
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import InputError
+from dds.protocol.references import SITE_PREFIX, Reference, Role, reference_of
+
+
+async def remove(
+    client: ClientSession,
+    contents: Sequence[CID],
+    *,
+    how_to_force: str,
+    force: Collection[Role] = (),
+    sites: Collection[str] = (),
+    warn: Callable[[str], None] = lambda harm: None,
+    confirm: Callable[[RemovalPlan], bool] = lambda plan: True,
+    progress: Callable[[Progress], None] = silent,
+) -> RemovalPlan:
+    """`force`: the roles whose owners may lose the object. `sites`: these are removed as a whole, so that of their versions
+    only their own references go.
+
+    Raises:
+        InputError: an object has no reference that may be removed. As `ClientSession.remove`.
+    """
+    catalog, parts = client.catalog, [each for each in await site_parts(client) if each.content in contents]
+    for part in parts:  # an older release recorded only one reference
+        if part.role != "address":
+            await asyncio.to_thread(catalog.add_reference, part.content, reference_of(SITE_PREFIX + part.site))
+    references = await asyncio.to_thread(lambda: {cid: catalog.references(cid) for cid in contents})
+    going = {cid: _chosen(cid, each, force, sites) for cid, each in references.items()}
+    gone = [cid for cid in contents if len(going[cid]) == len(references[cid])]
+    losing = [each for each in parts if each.content in gone or each.site in {ref.owner for ref in going[each.content]}]
+    harms = {
+        Role.PACK: await asyncio.to_thread(harm_to_buckets, client, gone),
+        Role.VERSION: harm_to_sites(losing),
+        Role.UPLOAD: await harm_to_uploads(client, gone),
+    }
+    if refused := [harm for role, each in harms.items() if role not in force for harm in each]:
+        raise InputError(f"{'; '.join(refused)}; nothing was removed", hint=f"to remove it anyway, {how_to_force}")
+    for harm in (harm for each in harms.values() for harm in each):
+        warn(harm)
+
+    def which(content: CID, reference: Reference) -> bool:
+        is_queued = content in gone and reference.role == Role.PUT  # in the daemon
+        return is_queued or reference.key in {each.key for each in going[content]}
+
+    return await client.remove(contents, confirm=confirm, progress=progress, which=which)
+
+
+def _chosen(
+    content: CID, references: Sequence[Reference], force: Collection[Role], sites: Collection[str]
+) -> Sequence[Reference]:
+    if of_sites := [each for each in references if each.owner in sites]:
+        return [*of_sites, *(each for each in references if each.name == cid_text(content))]  # a build server's, adopted
+    if any(each.role == Role.PUT for each in references):
+        return [each for each in references if each.role == Role.PUT or each.role in force]
+    return references

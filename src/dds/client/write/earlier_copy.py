@@ -1,0 +1,193 @@
+"""A put of content that is already listed: its new copy replaces the earlier one only if it is paid as long.
+
+The ContentID is known only when everything has been read, after the quote. So the put either asks for the longer term with a
+second quote, or leaves the earlier copy in place and adds its reference to that. Source: docs/spec/catalog.md, "Promises".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+
+from dds.client.discovery.network import Network
+from dds.client.discovery.resolver import Resolver, own_manifest
+from dds.client.objects.home_terms import load_terms, note_put
+from dds.client.objects.renewal import RenewalResult, keep_until
+from dds.client.objects.settling import relying
+from dds.client.payment.executor import Executor
+from dds.client.payment.put_payment import PutPayment
+from dds.client.results import PutOptions
+from dds.client.write.dedup import OFF
+from dds.client.write.packer import Packer
+from dds.client.write.reuse_paid import packed_bytes, reused_shapes
+from dds.client.write.stored_segments import Stored, StoredSegments
+from dds.erasure.geometry import SIZED_CLASSES
+from dds.ledger.versions import Rules
+from dds.ledger_client.client import LedgerClient
+from dds.primitives.cid import CID
+from dds.primitives.errors import InputError, NotFoundError, UnavailableError
+from dds.primitives.ids import SegmentID
+from dds.protocol.keeping import is_leaving, renewed_apart
+from dds.protocol.terms import own_end, paid_until_ms
+from dds.runtime.dates import date_text
+from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
+from dds.storage.client_state.term_records import Need
+from dds.wire.manifest import Manifest
+
+
+@dataclass(frozen=True, slots=True)
+class EarlierCopy:
+    note: ContentNote
+    needs: Mapping[SegmentID, Need]
+    end_epoch: int  # of this identity's prepayment; 0: none
+    renewed_epoch: int  # roughly, with the renewals that a new copy would not get
+
+
+class EarlierCopyStays(Exception):
+    """Stops a put before it publishes its manifest."""
+
+    def __init__(self, copy: EarlierCopy, manifest: Manifest, segments: Mapping[SegmentID, Stored]) -> None:
+        self.copy, self.manifest, self.segments = copy, manifest, segments
+
+
+@dataclass(slots=True)
+class Replacement:
+    """For one put: `decide` before its manifest is published, then `record` and `finish`; or `keep`."""
+
+    network: Network
+    catalog: Catalog
+    desk: PutPayment | None
+    notes: list[str]
+    until_ms: int = 0  # what the new copy must reach, if the put's term does not
+    _seen: ContentNote | None = None
+
+    async def decide(self, content: CID, options: PutOptions, packer: Packer, stored: StoredSegments) -> None:
+        """
+        Raises:
+            EarlierCopyStays. InputError: that copy is damaged, and the second quote was declined.
+        """
+        catalog, desk = self.catalog, self.desk
+        self._seen, needs = await asyncio.to_thread(lambda: (catalog.content(content), catalog.terms.needs([content])))
+        if self._seen is None or desk is None or all(run.segment in needs.get(content, ()) for run in packer.runs):
+            return
+        copy = await _find_earlier(self.network, catalog, desk, self._seen)
+        params, end = desk.terms.params, desk.terms.end_epoch + 1  # a new term starts with the next epoch
+        if max(copy.end_epoch, copy.renewed_epoch) <= end or all(run.segment in copy.needs for run in packer.runs):
+            return
+        is_default = (options.by_default or options.class_name in SIZED_CLASSES) and options.dedup != OFF and not options.sealed
+        if is_default and copy.end_epoch and (copy.end_epoch > end or not (options.term or options.until_ms_min)):
+            await _stay_if_sound(catalog, stored, copy)
+        if copy.end_epoch > end:
+            reused = await asyncio.to_thread(reused_shapes, catalog, self.network.name, packer.runs)
+            try:
+                await desk.agree_until(copy.end_epoch, packed_bytes(packer), reused)
+            except InputError:
+                await _stay_if_sound(catalog, stored, copy)
+                raise
+            self.until_ms = paid_until_ms(params, copy.end_epoch)
+            self.notes.append(f"it replaces an earlier copy, and keeps that one's term to {date_text(self.until_ms)}")
+        if copy.renewed_epoch > end:
+            self.notes.append(
+                "the escrow or endowment that renewed the earlier copy does not renew this one; see 'dds list', and "
+                "'dds renew --auto'"
+            )
+
+    def record(self, note: ContentNote, tier: TierNote, manifest: Manifest, ends_ms: int | None) -> None:
+        """List the new copy, and queue the segments of the one that it replaces. Call it in a transaction."""
+        catalog, keeping, cid = self.catalog, self.catalog.keeping, note.cid
+        before, former = catalog.content(cid), catalog.terms.needs([cid]).get(cid, {})
+        promised_ms = self.until_ms
+        if before is not None and (self._seen is None or before.put_ms != self._seen.put_ms):  # a concurrent put was first
+            promised_ms = max(promised_ms, keeping.promised([cid]).get(cid, 0))
+        catalog.add_content(note, tier)
+        catalog.care.note_manifest(cid, manifest.sign(self.network.key, self.network.name))
+        note_put(catalog, self.network.name, manifest, ends_ms)
+        if before is not None and ends_ms is not None:
+            keeping.queue(former.keys() - catalog.terms.needed(former), cid)
+            keeping.withdraw_promise(cid)
+            if promised_ms > ends_ms:
+                keeping.promise(cid, promised_ms)
+                keeping.doubt(cid)
+
+    async def finish(self, content: CID) -> None:
+        if self.desk is not None and self.until_ms:
+            self._count(await _extend(self.network, self.catalog, self.desk.ledger, content, self.until_ms))
+
+    async def keep(self, copy: EarlierCopy, name: str) -> None:
+        assert self.desk is not None
+        until_ms = paid_until_ms(self.desk.terms.params, copy.end_epoch)  # its renewals outlast the put's term
+        self._count(await refer_to(self.network, self.catalog, self.desk.ledger, copy.note.cid, name, until_ms))
+        self.notes.append(f"it is already stored for longer, in class {copy.note.class_name}, and that copy stays")
+
+    def _count(self, paid: RenewalResult) -> None:
+        assert self.desk is not None
+        for row in paid.contents:
+            self.desk.add_extension(paid.rent, paid.fee, paid.reserve, row.after_ms or 0)
+
+
+async def _find_earlier(network: Network, catalog: Catalog, desk: PutPayment, note: ContentNote) -> EarlierCopy:
+    found = await load_terms(network, catalog, desk.ledger, [note])
+    books, needs = found.books, found.needs.get(note.cid, {})
+    stripes = {at: need.stripes for at, need in needs.items()}
+    if books is None or is_leaving(books, needs):
+        return EarlierCopy(note, needs, 0, 0)
+    if not needs:  # its manifest is unavailable
+        return EarlierCopy(note, needs, books.params.epoch_of(found.terms[note.cid].ends_ms or 0), 0)
+    return EarlierCopy(note, needs, own_end(books, stripes) or 0, renewed_apart(books, stripes, desk.terms.contract))
+
+
+async def _stay_if_sound(catalog: Catalog, stored: StoredSegments, copy: EarlierCopy) -> None:
+    """Raise EarlierCopyStays if it is complete, can be found, and is as healthy as a reused segment must be."""
+    if not copy.needs or copy.note.cid in await asyncio.to_thread(catalog.care.partials):
+        return
+    await stored.hold(copy.needs)
+    segments = {at: found for at in copy.needs if (found := await stored.on_ledger(at))}
+    if not all(at in segments and segments[at].is_reusable(need.n - need.k) for at, need in copy.needs.items()):
+        return
+    resolver = Resolver(stored.network)
+    try:
+        manifest = (await own_manifest(stored.network, resolver, copy.note)).manifest
+    except NotFoundError:
+        return
+    finally:
+        resolver.close()
+    raise EarlierCopyStays(copy, manifest, segments)
+
+
+async def refer_to(
+    network: Network, catalog: Catalog, ledger: LedgerClient | None, content: CID, name: str, until_ms: int = 0
+) -> RenewalResult:
+    """Give a listed object another reference, as a put under this name would, and keep it at least until `until_ms`.
+
+    Raises:
+        UnavailableError: it was removed or replaced meanwhile, or cannot be extended. As `Renewal.run`.
+    """
+    needs, paid = await asyncio.to_thread(catalog.terms.needs, [content]), RenewalResult([], 0, 0, 0)
+    until_ms = max([until_ms, *(each.ends_ms for each in (await asyncio.to_thread(catalog.terms.ends, [content])).values())])
+
+    def record() -> None:
+        note, now = catalog.content(content), catalog.terms.needs([content])
+        if note is None or now.get(content, {}).keys() != needs.get(content, {}).keys():
+            raise UnavailableError("the same content was removed or stored again meanwhile", hint="try again")
+        again = replace(note, name=name, several=(), put_ms=max(network.now_ms(), note.put_ms + 1))
+        catalog.add_content(again, catalog.tier(content))
+        for each in now.items():
+            catalog.terms.set_needs(*each)
+
+    async with relying(network, catalog, ledger) as hold:
+        if ledger is not None:
+            await hold.add(needs.get(content, ()))
+            if ledger.upgrade.version >= Rules.V9:
+                await Executor(ledger, network.key).pin(hold, needs.get(content, ()))
+            paid = await _extend(network, catalog, ledger, content, until_ms)
+        await asyncio.to_thread(catalog.database.batch, "recording a reference", record)
+    return paid
+
+
+async def _extend(network: Network, catalog: Catalog, ledger: LedgerClient, content: CID, until_ms: int) -> RenewalResult:
+    paid = await keep_until(network, catalog, ledger, {content: until_ms})
+    for row in paid.contents:
+        if row.problem is not None:
+            raise UnavailableError(f"cannot keep {row.name} for as long as was promised: {row.problem}", hint=row.hint)
+    return paid
