@@ -219,7 +219,7 @@ class Client:
         upload stays stored for them, unless `force` is set.
 
         Raises:
-            InputError: this home did not store it; or only a site, a bucket or a gateway's user needs it, and `force` is not set.
+            InputError: this home did not store it; or it is kept for a site, a bucket or an upload, and `force` is not set.
         """
         from dds.client.removing import remove
         from dds.protocol.references import Role

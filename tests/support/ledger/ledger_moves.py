@@ -59,9 +59,11 @@ from tests.support.ledger.ledger_moves_storing import (
     convert_anchor,
     extend_segments,
     hand_over,
+    pin_segments,
     redraw,
     reencode,
     register_segments,
+    release_segments,
     report_loss,
     reserve,
     seal_stripes,
@@ -151,6 +153,8 @@ MOVES: Final[dict[str, tuple[Move, int]]] = {  # with how often
     "BeginMove": (begin_move, 1),
     "FinishMove": (finish_move, 1),
     "ReportLocations": (report_locations, 3),
+    "PinSegments": (pin_segments, 1),
+    "ReleaseSegments": (release_segments, 1),
 }
 TIERING: Final = ("SetMoveBudget", "AllowMoves", "ForbidMoves", "VoteMoves", "BeginMove", "FinishMove")
 PATRONS: Final = ("SponsorReads", "ClaimReads", "StopReads", "RefundReads", "EndowContent")
@@ -165,6 +169,8 @@ SINCE: Final = {  # moves that are not tried under older rules
     "SetRenewalBudget": Rules.V8,
     "AllowWidening": Rules.V8,
     "BoostSegment": Rules.V8,
+    "PinSegments": Rules.V9,
+    "ReleaseSegments": Rules.V9,
     **dict.fromkeys((*TIERING, *PATRONS, "ReportRefusals"), Rules.V7),
 }
 ANCHORS: Final = ("ConvertAnchor",)

@@ -14,6 +14,7 @@ import msgspec
 from dds.content.anchors import find_anchor
 from dds.ledger import rent
 from dds.ledger.awaited import awaited, members
+from dds.ledger.pins import pins_of
 from dds.ledger.records import (
     CONTRACTS,
     ENDOWMENTS,
@@ -358,6 +359,24 @@ def unsponsor(w: World, rng: Random) -> Attempt | None:
     name, contract, own = found
     chosen = rng.sample(own, rng.randint(1, min(2, len(own))))
     return w.keys[contract.publisher], wire.Unsponsor(name, sorted(key for key, _, _ in chosen))
+
+
+def _known_pins(w: World, rng: Random) -> tuple[bytes, list[wire.KnownPins]] | None:
+    found = _sponsored(w, rng) if w.state.rules >= Rules.V9 else None
+    if found is None:
+        return None
+    publisher, (key, segment, _) = found[1].publisher, rng.choice(found[2])
+    return publisher, [wire.KnownPins(key, [pin for pin in pins_of(segment, publisher) if rng.random() < 0.7])]
+
+
+def pin_segments(w: World, rng: Random) -> Attempt | None:
+    found = _known_pins(w, rng)
+    return found and (w.keys[found[0]], wire.PinSegments(rng.randbytes(8), found[1]))
+
+
+def release_segments(w: World, rng: Random) -> Attempt | None:
+    found = _known_pins(w, rng)
+    return found and (w.keys[found[0]], wire.ReleaseSegments(found[1]))
 
 
 def extend_segments(w: World, rng: Random) -> Attempt | None:

@@ -85,7 +85,7 @@ GROUPS: Final = {
     "placement": "ledgers.placement",
     "ledger": "ledgers.ledger",
     "site": "content.site",
-    "catalog": "content.catalog",
+    "catalog": "content.catalog_check",
     "policy": "content.policy",
     "tier": "content.tier",
 }

@@ -134,7 +134,7 @@ class Renewal:
         goal = await asyncio.to_thread(self._wanted, books, epochs)
         ends, refused, steps = goal.ends, goal.refused, executor.plan(books, goal.segments)
         rows = [self._row(note, books, ends, refused) for note in self.found.notes if note.cid not in self.implied]
-        offer = await self._offer(books, rows, steps, epochs)
+        offer = await self._offer(books, rows, steps, max((each.epochs for each in steps if self.until), default=0) or epochs)
         if steps:
             if not self.confirm(offer):
                 raise InputError("the quote was not accepted: nothing has changed", hint="accept it with --yes")

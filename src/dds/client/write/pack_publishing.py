@@ -16,6 +16,7 @@ from dds.client.discovery.network import Network
 from dds.client.discovery.segments import Segment
 from dds.client.objects.home_terms import need_of, remembered_segment
 from dds.client.objects.segment_lock import using_segments
+from dds.client.objects.settling import relying
 from dds.client.results import Payment, PutOptions, PutResult, noted_geometry
 from dds.client.transfer.manifest import takes_manifest
 from dds.client.write.anchor_source import has_rooms
@@ -49,7 +50,8 @@ class PackPut:
         self.packed = Packed()  # set by `store`
 
     async def run(self, key: bytes, objects: Sequence[PackObject]) -> list[PutResult | DDSError]:
-        return await self.publish(await self.store(key, objects), objects)
+        async with relying(self.put.network, self.put.catalog, self.put.network.configured_ledger()):
+            return await self.publish(await self.store(key, objects), objects)
 
     async def store(self, key: bytes, objects: Sequence[PackObject]) -> Packed:
         """Store and pay for the blocks. `key` identifies the pack, so that it can be resumed. Raises as `Put.run_pack`."""

@@ -17,6 +17,7 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 from typing import Final
 
+from dds.client.objects.settling import relying
 from dds.node.home.session import HomeSession
 from dds.node.origin.gathering import Small, close_packs, is_small, terms_of
 from dds.node.origin.jobs import Job
@@ -187,8 +188,10 @@ class OriginPacks:
         whole = [job for job in wanted if await self._is_intact(job)]
         if not any(job.is_pending for job in whole):
             return
-        with within_quotes(pack.jobs):
-            await self._send(pack, whole)
+        network = await self.session.network()
+        async with relying(network, await self.session.catalog(), self.session.ledger(network)):
+            with within_quotes(pack.jobs):
+                await self._send(pack, whole)
 
     async def _send(self, pack: Pack, whole: Sequence[Job]) -> None:
         async with self.senders:

@@ -70,8 +70,8 @@ def status(session: Session) -> None:
 def off(session: Session) -> None:
     """Stop synchronizing the catalog in this home.
 
-    A key backup then no longer brings back later objects, and 'dds rm' here can end data that other homes with the same key
-    need. What is on the network already stays there.
+    A key backup then no longer brings back later objects, and data that this home shares with another of the same key stays
+    paid until both have removed it. What is on the network already stays there.
     """
     from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
 
