@@ -405,6 +405,8 @@ def encoded(record: Message) -> bytes:
     """A record's canonical bytes. Fields added by later rules are omitted while unused, so older records keep their bytes."""
     if type(record) is Segment:
         return _encoder.encode(segment_fields(record))
+    if type(record) is Ended:  # it has no pins
+        return _encoder.encode((astuple(record.segment)[:-1], *astuple(record)[1:]))
     if type(record) is Standing and not record.refusing_ppm:
         return _encoder.encode(astuple(record)[: -1 if record.silent else -2])
     if type(record) is Reservation and not record.asks:

@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from dds.protocol.references import Role, reference_of
+
 if TYPE_CHECKING:
     from dds.wire.posts import Entry
 
@@ -24,9 +26,10 @@ def post_end_ms(put_ms: int, ends_ms: int, *, anchor_ms: int, now_ms: int, has_o
 
 
 def put_again(earlier: Entry, later: Entry) -> Entry:
-    """Return the later entry of a post, with the stronger of the two promises."""
+    """Return the later entry of a post, with the stronger of the two promises. No upload replaces the reference of a put."""
+    name = next((each.name for each in (later, earlier) if reference_of(each.name, 0).role == Role.PUT), later.name)
     longer = max(later, earlier, key=lambda each: each.ends_ms)
-    return replace(later, ends_ms=longer.ends_ms, term=longer.term if earlier.term and later.term else None)
+    return replace(later, name=name, ends_ms=longer.ends_ms, term=longer.term if earlier.term and later.term else None)
 
 
 def pack_epochs(needed: int, quoted: int, cost: Callable[[int], int], cost_max: int) -> int:

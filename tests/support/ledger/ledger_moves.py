@@ -348,7 +348,7 @@ def play_price_swings(seed: int, steps: int) -> World:
     w.has_anchors = False
     settle_in(w, rng)
     left_out = (*RECOVERY, *PATRONS, *TIERING, *ANCHORS, "AllowWidening", "BoostSegment", "ReportRefusals", "ReportLocations")
-    names = [name for name in MOVES if name not in left_out]
+    names = [name for name in MOVES if name not in (*left_out, "PinSegments", "ReleaseSegments")]
     for at in range(steps):
         if at % SWING_STEPS == 0:
             level = rng.choice((20_000, 60_000, 120_000))

@@ -15,8 +15,8 @@ import os
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Hashable, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
-from dataclasses import dataclass, replace
+from contextlib import asynccontextmanager, contextmanager, suppress
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
@@ -28,6 +28,7 @@ from dds.client.objects.paid import paid_ends
 from dds.client.payment.renewal_budget import is_supported
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
+from dds.client.write.earlier_copy import refer_to
 from dds.client.write.storing import BytesSource
 from dds.content.block import Block, Built
 from dds.content.builder import Sink
@@ -37,6 +38,7 @@ from dds.primitives.errors import ConfigError, DDSError, InputError
 from dds.primitives.ipns_names import key_text
 from dds.primitives.units import CHUNK_BYTES, MIB, human_bytes
 from dds.protocol.buckets.changes import Transaction
+from dds.protocol.references import Role
 from dds.protocol.uploads import (
     STORE_NAME,
     TAG_BYTES,
@@ -188,20 +190,25 @@ class Uploads:
             done.set()
 
     async def _put_blob(self, received: Received, content: CID) -> None:
-        """What the operator has stored is left as it is. It keeps its name in any case, so that no sweep removes it."""
+        """What is stored already gets a reference, and keeps its class and term."""
         body, name, is_one_block = received.body, self._prefix + received.digest, received.size <= CHUNK_BYTES
         listed, blob = await asyncio.to_thread(self._listed, content), self.owners.blob(received.digest)
         is_owned = blob is not None and blob.owners > 0
-        kept_name = "" if listed is None or is_upload(listed.name) else listed.name
-        if (is_owned or (kept_name and isinstance(listed, ContentNote))) and await self._is_stored(content):
-            pass
+        is_referred = any(
+            each.role == Role.UPLOAD for each in await asyncio.to_thread(self._client.catalog.references, content)
+        )
+        if ((is_owned and is_referred) or isinstance(listed, ContentNote)) and await self._is_stored(content):
+            if not (is_owned and is_referred):
+                network = self._client.network
+                await refer_to(network, self._client.catalog, network.configured_ledger(), content, name)
+                self._client.batching.changed()
         elif isinstance(body, bytes):
-            await self._client.put_small(kept_name or name, BytesSource(body), len(body), OPTIONS)
+            await self._client.put_small(name, BytesSource(body), len(body), OPTIONS)
         else:
             with disk_errors(f"renaming {body}"):
                 body = body.rename(body.with_name(name))
             async with self._photos if is_one_block else self._large:
-                await self._client.put(body, replace(OPTIONS, version_name=kept_name))
+                await self._client.put(body, OPTIONS)
         if not is_one_block:
             labelled = labelled_id(blob_label(bytes.fromhex(received.digest)), content)
             if not (is_owned and await self._is_stored(labelled)):
@@ -248,7 +255,7 @@ class Uploads:
             unused |= {each: name for each, name in page if is_upload(name) and self.owners.is_unused(each, name, self._prefix)}
             if not (notes := await asyncio.to_thread(catalog.contents, after=last, limit=ROWS_AT_ONCE)):
                 return unused
-            page, last = [(note.cid, note.name) for note in notes], notes[-1]
+            page, last = [(note.cid, each.name) for note in notes for each in note.references], notes[-1]
         self.needs_sweep = True
         return unused
 
@@ -260,10 +267,7 @@ class Uploads:
         try:
             contents = await self.commit(lambda rows: [each for each in idle if rows.is_unused(each, idle[each], self._prefix)])
             if contents:
-                async with AsyncExitStack() as stack:  # a large put could reuse a segment whose rent is about to end
-                    for _ in range(LARGE_PUTS_MAX):
-                        await stack.enter_async_context(self._large)
-                    await self._remove(contents)
+                await self._remove(contents)
         finally:
             for each in held:
                 del self._busy[each]
@@ -273,7 +277,7 @@ class Uploads:
     async def _remove(self, contents: list[CID]) -> None:
         """A removal merges the network's catalog, and may find some already gone."""
         try:
-            await self._client.remove(contents)
+            await self._client.remove(contents, which=lambda content, reference: reference.role == Role.UPLOAD)
         except InputError:
             if await asyncio.to_thread(all, map(self._listed, contents)):
                 raise

@@ -76,6 +76,12 @@ def with_sites(session: Session, named: Sequence[str], *, old_versions: bool = F
     return found
 
 
+def named_sites(session: Session, named: Sequence[str]) -> list[str]:
+    """Return the sites that `with_sites` finds in `named`."""
+    notes = _notes(session, with_held=True)
+    return [text for text in (_site_at(notes, each) or each for each in named) if _site_notes(notes, text)]
+
+
 def with_buckets(session: Session, named: Sequence[str]) -> list[str]:
     """Replace BUCKETS_NAME in `named` with the ContentIDs of the buckets' packs and log."""
     if BUCKETS_NAME not in named:
@@ -119,7 +125,7 @@ def _site_notes(notes: Sequence[ContentNote], text: str) -> list[ContentNote]:
     from dds.client.sites.sites import catalog_names
 
     names = catalog_names(text)
-    return [note for note in notes if note.name in names]
+    return [note for note in notes if any(each.name in names for each in note.references)]
 
 
 def _notes(session: Session, *, with_held: bool) -> list[ContentNote]:

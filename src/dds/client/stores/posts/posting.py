@@ -49,6 +49,7 @@ from dds.primitives.money import format_tokens
 from dds.primitives.text import valid_name
 from dds.protocol.log_anchor import anchor_bytes
 from dds.protocol.quote import packed_bytes_max
+from dds.protocol.references import reference_of
 from dds.runtime.coalescing import Coalescer, in_one_thread
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog
@@ -210,7 +211,10 @@ class Posting:
         if isinstance(source, KeptSource) and (source.packed_bytes or 0) > 2 * POST_BYTES_MAX:  # only an upper bound
             return None
         new = make_post(source, options, self._network.key, self._network.name, now_ms)
-        return None if new is None or self._catalog.content(new.manifest.content) else new
+        if new is None or self._catalog.content(new.manifest.content):
+            return None
+        logged = self._catalog.posts.get(new.manifest.content)  # a record of the log holds only one reference
+        return new if logged is None or reference_of(logged.name, 0).key == reference_of(source.name, 0).key else None
 
     async def _append(self, new: NewPost, entry: Entry, notes: list[str]) -> tuple[int, Log]:
         async def check(opened: Log) -> None:

@@ -21,7 +21,7 @@ from msgspec.structs import replace as replace_fields
 from dds.client.discovery.network import Network
 from dds.client.objects.dependencies import SITE_PREFIX
 from dds.client.objects.paid import paid_ends
-from dds.client.objects.removal import RemovalPlan
+from dds.client.objects.removal import RemovalPlan, Which, every
 from dds.client.objects.segment_lock import only_packing
 from dds.client.payment.offers import accept
 from dds.client.replicated.log.holders import count_denials
@@ -54,6 +54,7 @@ from dds.primitives.hashing import tagged_hash
 from dds.primitives.money import AMOUNT_MAX, format_tokens
 from dds.protocol.post_terms import pack_epochs
 from dds.protocol.quote import segments_of, segments_quote
+from dds.protocol.references import reference_of
 from dds.runtime.logs import TOLD
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
@@ -168,17 +169,17 @@ class Posts:
         catalog.posts.replace(end, [*missing, *(each.row for each in posts)], known)
 
     async def remove(
-        self, contents: Sequence[CID], confirm: Callable[[RemovalPlan], bool], remove_stored: RemoveStored
+        self, contents: Sequence[CID], confirm: Callable[[RemovalPlan], bool], remove_stored: RemoveStored, which: Which = every
     ) -> RemovalPlan:
         """See `ClientSession.remove`. Removing the anchor first packs the remaining posts."""
         if await self.anchor() not in contents:
-            return await self._remove(contents, confirm, remove_stored)
+            return await self._remove(contents, confirm, remove_stored, which)
         if (found := await self.log.logs.salvage(self.log.key)) is not None and found.gaps and found.silent:
             raise LogIncomplete(_missing(found.gaps, []), hint=GAP_HINT)
         with suppress(NotFoundError):  # it has expired
             await self.pack()
         try:
-            plan = await self._remove(contents, confirm, remove_stored)
+            plan = await self._remove(contents, confirm, remove_stored, which)
         finally:
             self.term.forget()
         with suppress(NotFoundError):
@@ -186,19 +187,21 @@ class Posts:
         return plan
 
     async def _remove(
-        self, contents: Sequence[CID], confirm: Callable[[RemovalPlan], bool], remove_stored: RemoveStored
+        self, contents: Sequence[CID], confirm: Callable[[RemovalPlan], bool], remove_stored: RemoveStored, which: Which = every
     ) -> RemovalPlan:
-        def find_posts() -> tuple[list[PostRow], list[ContentNote]]:
+        def find_posts() -> tuple[list[PostRow], set[CID]]:
             rows = [row for content in dict.fromkeys(contents) if (row := self._catalog.posts.get(content))]
-            return rows, notes_of_posts(row for row in rows if self._catalog.content(row.cid) is None)
+            return rows, {row.cid for row in rows if self._catalog.content(row.cid) is None}
 
-        rows, logged = await asyncio.to_thread(find_posts)
+        rows, unpacked = await asyncio.to_thread(find_posts)
+        rows = [row for row in rows if which(row.cid, reference_of(row.name, row.size_bytes))]
+        logged = notes_of_posts(row for row in rows if row.cid in unpacked)
 
         def with_logged(plan: RemovalPlan) -> RemovalPlan:
             return replace(plan, contents=[*logged, *plan.contents])
 
         plan = RemovalPlan([], 0, 0, 0, 0, None, [], [])
-        if stored := [content for content in contents if content not in {note.cid for note in logged}]:
+        if stored := [content for content in contents if content not in unpacked]:
             plan = await remove_stored(stored, lambda plan: confirm(with_logged(plan)))
         elif not confirm(with_logged(plan)):
             raise InputError("nothing was removed", hint="pass --yes to confirm")
