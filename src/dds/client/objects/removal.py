@@ -32,6 +32,7 @@ from dds.primitives.text import counted
 from dds.protocol.compaction import CompactionResult
 from dds.protocol.keeping import live_pins, may_be_claimed, running
 from dds.protocol.references import Reference
+from dds.protocol.reuse import absent_max
 from dds.protocol.terms import LedgerSnapshot, epoch_begins_ms, last_epoch_end, refund
 from dds.runtime.dates import iso_text
 from dds.storage.client_state.catalog import Catalog, ContentNote
@@ -163,9 +164,9 @@ class Release:
                 doubtful += [at] if running(books, at) and may_be_claimed(books, at) else []
         if self.is_shared or self.network is None or not doubtful:
             return known
-        claims = await own_annotations(
-            self.network, Purpose.CLAIM, await holders_of(self.network, self.ledger, books, doubtful)
-        )
+        holders = await holders_of(self.network, self.ledger, books, doubtful)
+        missed = {at: absent_max(entry.stripes[0].m) for at in doubtful if (entry := books.segments[at])}
+        claims = await own_annotations(self.network, Purpose.CLAIM, holders, missed)
         self.silent.update(at for at in doubtful if at not in claims)
         return {at: each for at, each in known.items() if at not in self.silent and not claims.get(at)}
 

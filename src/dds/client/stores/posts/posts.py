@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace as replace_fields
 
 from dds.client.discovery.network import Network
-from dds.client.objects.dependencies import SITE_PREFIX
 from dds.client.objects.paid import paid_ends
 from dds.client.objects.removal import RemovalPlan, Which, every
 from dds.client.objects.segment_lock import only_packing
@@ -33,6 +32,7 @@ from dds.client.stores.posts.listing import notes_of_posts
 from dds.client.stores.posts.post_format import PostBlocks
 from dds.client.stores.posts.post_log import AnchorTerm, LoggedPost, PostLog
 from dds.client.write.dedup import HOME, OFF
+from dds.client.write.earlier_copy import refer_to
 from dds.client.write.pack_publishing import MANIFESTS_AT_ONCE as MANIFESTS_AT_ONCE
 from dds.client.write.pack_publishing import PackObject, PackPut
 from dds.client.write.put import KeptSource
@@ -320,16 +320,20 @@ class Posts:
         for post in posts:
             ends_ms = max(post.entry.ends_ms, post.row.end_ms(anchor_ms, now_ms))
             if paid.get(post.content, 0) >= ends_ms and post.content not in unreadable:
-                await asyncio.to_thread(self._list_as_post, post)
+                await self._list_as_post(post)
             else:
                 waiting.append(post._replace(entry=replace_fields(post.entry, ends_ms=ends_ms)))
         return waiting
 
-    def _list_as_post(self, post: LoggedPost) -> None:
-        """Record a post whose bytes are stored already; a new copy might end earlier. A site's retention must not remove it."""
-        catalog, note = self._catalog, self._catalog.content(post.content)
-        if note is not None and (note.put_ms < post.entry.put_ms or note.name.startswith(SITE_PREFIX)):
-            catalog.add_content(replace(note, name=post.entry.name, put_ms=self._network.now_ms()), catalog.tier(note.cid))
+    async def _list_as_post(self, post: LoggedPost) -> None:
+        """Record a post whose bytes are stored already; a new copy might end earlier."""
+        note, name, network = await asyncio.to_thread(self._catalog.content, post.content), post.entry.name, self._network
+        if (
+            note is None
+            or note.put_ms < post.entry.put_ms
+            or all(each.key != reference_of(name, 0).key for each in note.references)
+        ):
+            await refer_to(network, self._catalog, network.configured_ledger(), post.content, name)
 
     async def _drop_denylisted(self, refused: Sequence[LoggedPost], *, must_empty: bool) -> list[int]:
         """Forget the posts that m + 1 holders of the log have on their denylists. Fewer may be lying, or holders that would
