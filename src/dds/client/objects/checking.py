@@ -106,7 +106,7 @@ class Check:
         first = found = await self.run()
         cost, problems = 0, list[str]()
         if first.short:
-            ended = [each.content for each in first.short if each.paid_ms is None and not await self._fall_back(each.content)]
+            ended = [each.content for each in first.short if not await self._fall_back(each)]
             ends = {each.content: each.promised_ms for each in first.short}
             with quoted(confirm) as limiting:
                 reviver = Reviver(network, catalog, self.ledger)
@@ -178,13 +178,14 @@ class Check:
         self._copies = set(ends)
         return ends
 
-    async def _fall_back(self, content: CID) -> bool:
-        """List an ended object with the copy that readers now get, if this key pays for that."""
+    async def _fall_back(self, short: Shortfall) -> bool:
+        """List an object with the copy that readers now get, if this key pays longer for that."""
         with suppress(DDSError):
-            needs = (await find_foreign(self.network, self.catalog, content)).needs
+            needs = (await find_foreign(self.network, self.catalog, short.content)).needs
             books = await read_books(self.ledger, self.network.key.public, needs, self.network.now_ms)
-            if own_end(books, {at: need.stripes for at, need in needs.items()}):
-                await asyncio.to_thread(self.catalog.replace_copy, content, needs)
+            end = own_end(books, {at: need.stripes for at, need in needs.items()})
+            if end and end > books.params.epoch_of(short.paid_ms or 0) + SLACK_EPOCHS:
+                await asyncio.to_thread(self.catalog.replace_copy, short.content, needs)
                 return True
         return False
 

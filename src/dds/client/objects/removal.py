@@ -18,11 +18,11 @@ from dds.client.discovery.annotations import own_annotations
 from dds.client.discovery.holders import find_addresses
 from dds.client.discovery.network import Network
 from dds.client.objects.home_terms import HomeTerms, needs_of_home, terms_of
-from dds.client.payment.books import read_books
+from dds.client.payment.books import active_holders, read_books
 from dds.client.payment.executor import Executor
 from dds.client.payment.holds import releasing_segments
 from dds.ledger.pins import UNRECORDED
-from dds.ledger.records import Holding, SponsorEntry
+from dds.ledger.records import SponsorEntry
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, UnavailableError
@@ -178,11 +178,7 @@ async def holders_of(
     network: Network, ledger: LedgerClient, books: LedgerSnapshot, segments: Iterable[SegmentID]
 ) -> dict[SegmentID, list[NodeID]]:
     """Return each segment's holders according to the ledger."""
-    holders = {}
-    for segment_id in segments:
-        entry = books.segments.get(segment_id)
-        numbers = [each.node for each in (entry.assignments if entry else ()) if each.state == Holding.ACTIVE]
-        holders[segment_id] = await ledger.node_ids(numbers)
+    holders = {at: await active_holders(ledger, books.segments.get(at)) for at in segments}
     await find_addresses(network, list({node for nodes in holders.values() for node in nodes}))
     return holders
 

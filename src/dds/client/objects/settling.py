@@ -54,11 +54,15 @@ async def settle(network: Network, catalog: Catalog, ledger: LedgerClient, *, is
     return notes
 
 
+def shares_catalog(catalog: Catalog) -> bool:
+    return catalog_mode(Home(catalog.path.parent)).is_on
+
+
 async def settle_unshared(network: Network, catalog: Catalog, ledger: LedgerClient | None) -> None:
     """As `settle`, unless the home's next synchronization does it. Sends nothing if there is nothing to do."""
 
     def is_due() -> bool:
-        return not catalog_mode(Home(catalog.path.parent)).is_on and catalog.keeping.has_work(network.now_ms())
+        return not shares_catalog(catalog) and catalog.keeping.has_work(network.now_ms())
 
     if ledger is not None and await asyncio.to_thread(is_due):
         for note in await settle(network, catalog, ledger, is_shared=False):

@@ -17,6 +17,8 @@ from dds.ledger.records import (
     SEGMENTS,
     UPGRADE,
     Contract,
+    Holding,
+    Segment,
     Table,
     Upgrade,
     contract_id,
@@ -25,7 +27,7 @@ from dds.ledger.rules.rates import is_rated, told_in_epochs
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import UnavailableError
-from dds.primitives.ids import SegmentID
+from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.terms import Budget, LedgerSnapshot
 from dds.runtime.tasks import gather_all
 from dds.storage.disk.clock import wall_clock_ms
@@ -92,3 +94,7 @@ async def read_budget(ledger: LedgerClient, publisher: bytes, known: Mapping[byt
     names = [contract_id(publisher, name) for name in built_in_contracts()] if found.limit else []
     contracts = {name: each for name, each in zip(names, await find_all(ledger, CONTRACTS, names), strict=True) if each}
     return Budget(found.limit, 0 if account is None else account.balance, {**known, **contracts})
+
+
+async def active_holders(ledger: LedgerClient, entry: Segment | None) -> list[NodeID]:
+    return await ledger.node_ids([each.node for each in (entry.assignments if entry else ()) if each.state == Holding.ACTIVE])

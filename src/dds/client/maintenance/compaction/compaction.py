@@ -16,12 +16,10 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
-from dds.client.discovery.annotations import indexed_keys, own_annotations
-from dds.client.discovery.holders import find_addresses
+from dds.client.discovery.annotations import indexed_keys
 from dds.client.discovery.network import Network
 from dds.client.maintenance.compaction.other_homes import MANIFESTS_AT_ONCE as MANIFESTS_AT_ONCE
 from dds.client.maintenance.compaction.other_homes import (
-    active_holders,
     for_each,
     later_manifests,
     learn_manifest,
@@ -31,9 +29,11 @@ from dds.client.maintenance.compaction.other_homes import (
 from dds.client.maintenance.compaction.repack import Repacked, Repacking, changed
 from dds.client.maintenance.compaction.usage import UNFINISHED, Job, Survey, may_hold_dead, plan_jobs, survey, unmeasured
 from dds.client.objects.home_terms import MANIFESTS_PATIENCE_S, HomeTerms, all_contents, contents_near, load_terms
-from dds.client.objects.removal import end_rent, needed_segments, sponsorships
+from dds.client.objects.removal import Release, holders_of, needed_segments
 from dds.client.objects.segment_lock import changing_segments, only_compaction
+from dds.client.objects.settling import shares_catalog
 from dds.client.payment.books import find_all, read_books
+from dds.client.payment.holds import holding
 from dds.client.payment.offers import Confirm, accept
 from dds.client.results import Progress
 from dds.client.transfer.manifest import takes_manifest
@@ -47,15 +47,14 @@ from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import counted
 from dds.primitives.units import GIB, MIB
 from dds.protocol.compaction import CompactionResult
+from dds.protocol.keeping import running
 from dds.protocol.replacement import may_replace, paying
-from dds.protocol.reuse import absent_max
 from dds.protocol.terms import LedgerSnapshot
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.term_records import DAY_MS, Need
 from dds.storage.disk.database import damaged_copies
 from dds.storage.fragments.manifest_order import parse_stored
-from dds.wire.annotations import Purpose
 from dds.wire.manifest import INLINE_BODY_BYTES_MAX, Manifest
 
 AFTER_REMOVAL_BYTES_MAX: Final = 64 * MIB  # copied while the user waits for a removal
@@ -109,7 +108,8 @@ class Compaction:
                     await self._require_only_home(found)
                 if jobs and not confirm(_totals(jobs)):
                     raise InputError("nothing was compacted", hint="confirm with --yes")
-                done = [job for job in jobs if await self._try(job, found)]
+                async with holding(self.catalog):
+                    done = [job for job in jobs if await self._try(job, found)]
                 return self._result(done, await self._release())
 
     def _result(self, jobs: Sequence[Job], released: int = 0) -> CompactionResult:
@@ -179,19 +179,15 @@ class Compaction:
 
     async def _claimed(self, books: LedgerSnapshot, segments: Collection[SegmentID]) -> set[SegmentID]:
         """Return the segments that another home of this identity relies on, or whose holders do not answer."""
-        if self.only_home or not segments:
-            return set()
-        missed = {each: absent_max(entry.stripes[0].m) for each in segments if (entry := books.segments.get(each))}
-        found = await own_annotations(self.network, Purpose.CLAIM, await self._holders(books, segments), missed)
-        if silent := len(segments) - len(found):
-            self._problems.append(f"too few holders of {counted(silent, 'segment')} say whether another home needs it")
-        return {each for each in segments if found.get(each, True)}
+        found = await (release := self._releasing()).relied_on_elsewhere(books, segments)
+        if release.silent:
+            self._problems.append(
+                f"too few holders of {counted(len(release.silent), 'segment')} say whether another home needs it"
+            )
+        return found
 
-    async def _holders(self, books: LedgerSnapshot, segments: Iterable[SegmentID]) -> dict[SegmentID, list[NodeID]]:
-        """Return each segment's holders according to the ledger."""
-        holders = {each: await active_holders(self.ledger, books.segments.get(each)) for each in segments}
-        await find_addresses(self.network, list({node for nodes in holders.values() for node in nodes}))
-        return holders
+    def _releasing(self) -> Release:
+        return Release(self.ledger, self.network.key, self.catalog, self.network, only_home=self.only_home)
 
     def _needed(self, found: HomeTerms) -> set[SegmentID]:
         return needed_segments(found, found.notes, self.network.now_ms(), "nothing was released")
@@ -225,8 +221,8 @@ class Compaction:
         used, forgotten, leaving = await asyncio.to_thread(
             lambda: (self.catalog.segment_ids() | set(journal.retiring()), journal.forgotten(), journal.leaving(books.epoch))
         )
-        running = {each for each, contract in books.contracts.items() if contract.cancelled_epoch < 0}
-        ours = {(segment, contract) for segment, contract in leaving if contract in running and segment not in used}
+        uncancelled = {each for each, contract in books.contracts.items() if contract.cancelled_epoch < 0}
+        ours = {(segment, contract) for segment, contract in leaving if contract in uncancelled and segment not in used}
         asked = list((used | forgotten) - {segment for segment, _ in ours})
         contracts = await find_all(self.ledger, CONTRACTS, list(books.contracts))  # read first, so a later end hides nothing
         entries = dict(zip(asked, await find_all(self.ledger, SEGMENTS, asked), strict=True))
@@ -250,7 +246,7 @@ class Compaction:
         assert found.books is not None
         parts = self.network, self.catalog, self.ledger, self.spool_dir, job, found.books.contracts[job.contract]
         try:
-            holders = await self._holders(found.books, [each.segment_id for each in job.repack.sources])
+            holders = await holders_of(self.network, self.ledger, found.books, [each.segment_id for each in job.repack.sources])
             indexed = await indexed_keys(self.network, holders)
             dates = await self._dates_to_replace(job.contents)
             repacked = await Repacking(*parts, self.pay, self.progress, self.inline_body_bytes_max, indexed, dates).run()
@@ -315,7 +311,7 @@ class Compaction:
         )
         segments = [segment for cid in pending for segment in needs.get(cid, ())]
         books = await read_books(self.ledger, self.network.key.public, segments, self.network.now_ms)
-        holders, published = await self._holders(books, segments), []
+        holders, published = await holders_of(self.network, self.ledger, books, segments), []
 
         async def publish(cid: CID) -> None:
             changing = needs.get(cid, {}).keys() & retiring.keys()
@@ -375,22 +371,24 @@ class Compaction:
         journal, now_ms = self.catalog.compaction, self.network.now_ms()
         async with changing_segments(self.catalog, LOCK_WAIT_S):
             retiring = await asyncio.to_thread(journal.retiring)
-            needed = self._needed(await self._read_terms(retiring))
-            unused = retiring.keys() - needed
-            books = await read_books(self.ledger, self.network.key.public, unused, self.network.now_ms)
-            claimed = await self._claimed(books, {segment for segment, _ in sponsorships(books, unused)})  # may be new
-            unused -= claimed
-            paid = sponsorships(books, unused)
-            await end_rent(self.ledger, self.network.key, paid)
+            unused = await self._releasing().unused(retiring)
+            needed, books = (
+                retiring.keys() - unused,
+                await read_books(self.ledger, self.network.key.public, unused, self.network.now_ms),
+            )
+            unused -= (claimed := await self._claimed(books, unused))  # a claim may be new
+            if shares_catalog(self.catalog) and not self.only_home:  # its entries on the network still need them
+                await asyncio.to_thread(self.catalog.keeping.queue, unused)
+                ended = {each for each in unused if running(books, each)}
+            else:
+                ended = await self._releasing().run(unused)
 
             def note() -> None:
-                for segment in unused:
-                    self.catalog.forget_segment(segment)
                 late = {each for each in unused if not books.segments[each] and now_ms - retiring[each] < UNREGISTERED_KEPT_MS}
                 journal.settle(retiring.keys() - late - claimed - (needed if journal.switching() else set()))
 
             await asyncio.to_thread(note)
-        return len({segment for segment, _ in paid})
+        return len(ended)
 
 
 def _overtaken(note: ContentNote) -> UnavailableError:

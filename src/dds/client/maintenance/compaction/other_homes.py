@@ -16,8 +16,9 @@ from dds.client.discovery.resolver import Resolver
 from dds.client.discovery.segments import open_segment
 from dds.client.maintenance.compaction.usage import bodies_of
 from dds.client.maintenance.repair.holdings import look_at
+from dds.client.payment.books import active_holders
 from dds.client.read.fetcher import Fetcher
-from dds.ledger.records import Holding, Segment
+from dds.ledger.records import Segment
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID
@@ -71,10 +72,6 @@ async def learn_segment(
             index = await Fetcher(network).index(segment)
             trusted = None if segment.publisher == network.key.public else ()  # blocks that a put may reuse unread
             await asyncio.to_thread(catalog.add_segment, segment_id, holders, held.encoding, index, trusted)
-
-
-async def active_holders(ledger: LedgerClient, entry: Segment | None) -> list[NodeID]:
-    return await ledger.node_ids([each.node for each in (entry.assignments if entry else ()) if each.state == Holding.ACTIVE])
 
 
 async def later_manifests(network: Network, known: Manifest, nodes: Collection[NodeID]) -> list[Manifest]:

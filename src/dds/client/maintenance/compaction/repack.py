@@ -20,8 +20,9 @@ from dds.client.maintenance.repair.segment import open_stored
 from dds.client.maintenance.tiering.holding_proof import check_new_segment
 from dds.client.maintenance.tiering.move import batches
 from dds.client.objects.home_terms import need_of, remembered_segment
-from dds.client.objects.removal import end_rent, sponsorships
+from dds.client.objects.removal import sponsorships
 from dds.client.payment.books import read_books
+from dds.client.payment.executor import Executor
 from dds.client.payment.offers import Confirm
 from dds.client.payment.put_payment import PutPayment
 from dds.client.read.content_stat import Usage
@@ -247,7 +248,7 @@ class Repacking:
         if only_selected_nodes and not await asyncio.to_thread(self.catalog.terms.needed, [row.segment_id]):
             books = await read_books(self.ledger, self.network.key.public, [row.segment_id], self.network.now_ms)
             paid = [each for each in sponsorships(books, books.segments) if each[1].contract == payment.terms.contract]
-            await end_rent(self.ledger, self.network.key, paid)
+            await Executor(self.ledger, self.network.key).unsponsor(paid)
         self._stored[row.segment_id] = segment
         return segment, row
 
