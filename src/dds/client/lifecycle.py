@@ -116,7 +116,7 @@ class Lifecycle:
         confirm: Callable[[RemovalPlan], bool],
         progress: Callable[[Progress], None],
         put_again: Sequence[HeldPut],
-        which: Which,
+        which: Which = every,
     ) -> RemovalPlan:
         chosen, ledger = await asyncio.to_thread(self._own, contents), self._ledger
         async with using_segments(self._catalog):

@@ -99,6 +99,7 @@ class ClientSession(ContentWriter):
 
         self._catalog.check_writable()
         await self.network.keep_current()
+        await self.refresh_catalog(to_list=True)
         await self.pack([content])
         note = self._catalog.content(content)
         if note is None:
@@ -315,6 +316,7 @@ class ClientSession(ContentWriter):
             InputError: the network has no ledger, or a repair was declined. UnavailableError, RemoteError: as `remove`.
         """
         from dds.client.objects.checking import Check
+        from dds.client.stores.catalog.sync import report
 
         if (ledger := self._paying_ledger()) is None:
             raise InputError("this network has no ledger: nothing is paid for, so there is nothing to compare")
@@ -322,8 +324,10 @@ class ClientSession(ContentWriter):
         await self.network.keep_current()
         check = Check(self.network, self._catalog, ledger, await self.catalog_sync.is_on(), only_home)
         await self._log.refresh()
-        if check.is_shared:  # the network's catalog must not go on listing what a repair releases
-            await (self.catalog_sync.sync() if repair else self.catalog_sync.pull(is_patient=True))
+        if check.is_shared and repair:  # the network's catalog must not go on listing what a repair releases
+            report(await self.catalog_sync.sync())
+        elif check.is_shared:
+            await self.catalog_sync.pull(is_patient=True)
         async with self.catalog_sync.releasing() if repair else nullcontext():
             return await (check.repair(confirm, confirm_release) if repair else check.run())
 

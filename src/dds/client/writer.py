@@ -329,6 +329,8 @@ class ContentWriter(Reader):
 
         self._catalog.check_writable()
         await self.network.keep_current()
+        if await asyncio.to_thread(self._catalog.content, content) is None:
+            await self.refresh_catalog(to_list=True)
         await self.pack([content])
         return await index_content(self.network, self._catalog, content, again=again)
 

@@ -113,8 +113,8 @@ async def test_the_key_backup_alone_brings_back_what_was_stored_after_it(
             assert (await client.remove([diary.content])).segments == 1
 
 
-async def test_no_home_ends_what_another_needs(tmp_path: Path) -> None:
-    async with paid_network(tmp_path, 4) as paid:
+async def test_no_home_ends_what_another_needs_before_there_are_pins(tmp_path: Path) -> None:
+    async with paid_network(tmp_path, 4, rules=8) as paid:
         one = home_on(paid, "a")
         async with open_client(one) as a, open_client(home_on(paid, "b")) as b:
 

@@ -18,6 +18,7 @@ import pytest
 
 from dds.client.maintenance.compaction import compaction, repack
 from dds.client.maintenance.compaction.compaction import Compaction
+from dds.client.payment.executor import Executor
 from dds.client.payment.put_payment import PutPayment
 from dds.client.read.get import Reading
 from dds.client.results import PutOptions
@@ -173,8 +174,8 @@ async def test_the_requests_of_a_version_do_not_grow_with_the_segments_that_it_r
         (PutPayment, "register", 1, True),
         (compaction, "takes_manifest", 1, False),
         (compaction, "takes_manifest", 2, True),
-        (compaction, "end_rent", 1, False),
-        (compaction, "end_rent", 1, True),
+        (Executor, "release", 1, False),
+        (Executor, "release", 1, True),
     ],
 )
 async def test_a_run_that_dies_at_any_step_loses_nothing_and_the_next_leaves_nothing_over(

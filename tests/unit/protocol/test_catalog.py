@@ -8,12 +8,14 @@ from msgspec.structs import replace
 from dds.client.replicated.heads.heads import NOTE_BYTES_MAX
 from dds.primitives.errors import IntegrityError, UnsupportedVersion
 from dds.protocol.catalog import WRITERS_MAX, descends, is_changed, merge, next_root, packs_kept, unread_packs
-from dds.wire.catalog import Entry, Pack, Root, encode, open_pack, open_root, seal
+from dds.wire.catalog import Entry, Pack, Root, decode_entry, encode, open_pack, open_root, seal
 
 DAY_MS = 86_400_000
-BASE = Entry("album", 10, "standard", "directory", 1000, needs=b"old", ends_ms=30 * DAY_MS)
+BASE = Entry("album", 10, "standard", "directory", 1000, needs=b"old", ends_ms=30 * DAY_MS, references=())
 AGAIN, REPACKED = replace(BASE, put_ms=2000, needs=b"again"), replace(BASE, needs=b"repacked")
 RENAMED, RENEWED = replace(BASE, name="site/blog"), replace(BASE, ends_ms=90 * DAY_MS, keep_term="30d")
+BOTH = (("put", "", "album"), ("version", "blog", "site/blog"))
+SHARED, OLD = replace(BASE, references=BOTH), replace(BASE, references=None)
 SECRET, SALT = b"s" * 32, b"t" * 16
 
 
@@ -27,13 +29,22 @@ SECRET, SALT = b"s" * 32, b"t" * 16
         (BASE, REPACKED, None, REPACKED),
         (BASE, RENAMED, RENEWED, replace(RENEWED, name="site/blog")),
         (BASE, RENAMED, REPACKED, replace(REPACKED, name="site/blog")),
-        (BASE, AGAIN, REPACKED, replace(AGAIN, needs=None, ends_ms=None)),
-        (None, RENAMED, AGAIN, AGAIN),
-        (None, RENAMED, BASE, BASE),  # what was put by hand is not left to a site's retention
+        (BASE, AGAIN, REPACKED, replace(AGAIN, needs=None, ends_ms=None, promised_ms=BASE.ends_ms)),
+        (None, RENAMED, AGAIN, replace(AGAIN, references=BOTH)),
+        (None, RENAMED, BASE, SHARED),  # what was put by hand is not left to a site's retention
+        (SHARED, BASE, RENAMED, None),  # each has removed one reference
+        (BASE, RENEWED, AGAIN, replace(AGAIN, keep_term="30d", promised_ms=RENEWED.ends_ms)),
     ],
 )
 def test_a_merge_is_the_same_in_both_homes(base: Entry | None, one: Entry, other: Entry | None, merged: Entry | None) -> None:
     assert merge(base, one, other) == merge(base, other, one) == merged
+
+
+def test_an_older_release_neither_drops_a_reference_nor_shortens_a_promise() -> None:
+    shorter = replace(OLD, put_ms=2000, needs=b"again", ends_ms=DAY_MS)
+    merged = merge(SHARED, SHARED, shorter)
+    assert merged == replace(shorter, references=BOTH, promised_ms=BASE.ends_ms) and is_changed(shorter, merged)
+    assert not is_changed(OLD, BASE)
 
 
 def test_hints_and_small_corrections_are_not_uploaded() -> None:
@@ -81,4 +92,6 @@ def test_format_1_stays_readable() -> None:
         "01747474747474747474747474747474748bf48bcb90b1198c72b6a37b5053363f59b77a3b148cb7c9706a120a8822b730c83e9fbf2f91"
         "e72e9150ce8026e5a9e340fb3c197401738ec62aa5fbaff5ec893866ec5dc79e730b3e43c3b4040309bb6475e1c60433c6dbf827a2c060f4db9b5bea0f02d5cbc760853cb116a7a9cb"
     )
-    assert open_root(SECRET, sealed) == Root(b"g", [(b"a", 1)], [Pack(b"p", 1, BASE)], {b"cx": encode(BASE), b"cy": None})
+    root = open_root(SECRET, sealed)
+    assert root == Root(b"g", [(b"a", 1)], [Pack(b"p", 1, OLD)], {b"cx": root.tail[b"cx"], b"cy": None})
+    assert decode_entry(root.tail[b"cx"]) == OLD

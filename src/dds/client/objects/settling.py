@@ -43,7 +43,11 @@ async def settle(network: Network, catalog: Catalog, ledger: LedgerClient, *, is
                 + ("was renewed" if row.problem is None else f"could not be renewed: {row.problem}; put it again")
                 for row in kept.contents
             ]
-            notes += [f"keeping the promised dates cost {format_tokens(kept.rent + kept.fee)}"] if kept.rent else []
+            notes += (
+                [f"keeping the promised dates cost {format_tokens(kept.rent + kept.fee)}"]
+                if kept.rent and not is_shared
+                else []
+            )
         if due := await asyncio.to_thread(catalog.keeping.queued, network.now_ms()):
             books = await read_books(ledger, network.key.public, due, network.now_ms)
             # Without pins, the home that dropped the reference may have stored something there again.

@@ -118,7 +118,7 @@ async def revoke_build_key(
             history = built.history
             if ledger is not None:
                 await client.refresh_catalog()
-                until_ms = await asyncio.to_thread(promised_until, client, name, built)
+                until_ms = await promised_until(client, built)
                 await pay_for(client, name, CID(history.versions[0].content), until_ms, confirm, anchors_of(own))
             await _seal(client, built, salt)  # otherwise a concurrent publication would be acknowledged and lost
         except (FormatError, UnavailableError) as error:

@@ -10,12 +10,14 @@ import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from msgspec import structs
 
 from dds.client.objects.dependencies import SITE_PREFIX
+from dds.client.payment.books import read_books
 from dds.client.payment.offers import Confirm, accept
 from dds.client.payment.put_terms import TERM
 from dds.client.reader import silent
@@ -36,9 +38,10 @@ from dds.client.sites.site_head import (
 from dds.ledger_client.spending import counting, quoted
 from dds.primitives.amounts import parse_duration_ms
 from dds.primitives.cid import CID
-from dds.primitives.errors import DDSError, InputError, NotFoundError
+from dds.primitives.errors import DDSError, InputError, InsufficientBalance, NotFoundError
 from dds.primitives.ipns_names import ed25519_public
 from dds.protocol.references import ADDRESS_PREFIX, Role, reference_of
+from dds.protocol.terms import paid_until_ms
 from dds.runtime.dates import date_text
 from dds.storage.homes.build_home import build_site_of
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
@@ -94,14 +97,21 @@ async def site_names(client: ClientSession) -> list[str]:
     return sorted(name for name in names if not name.startswith(ADDRESS_PREFIX))
 
 
-def promised_until(client: ClientSession, name: str, head: SiteHead) -> int:
-    """Until when this identity has paid for a site: the end of the newest version that it pays for, or 0. Blocking."""
-    versions = [
-        *(CID(each.content) for each in head.history.versions),
-        *(each.cid for each in client.catalog.referred(Role.VERSION, name)),
-    ]
-    ends = client.catalog.terms.ends(versions) if head.history.versions else {}
-    return next((ends[each].ends_ms for each in versions if each in ends), 0)
+async def promised_until(client: ClientSession, head: SiteHead) -> int:
+    """Until when a site is prepaid, or 0. A version that this home does not list counts only as far as the address is paid too,
+    because anybody can pay for either.
+    """
+    if (ledger := client.network.configured_ledger()) is None or not head.history.versions:
+        return 0
+    live, anchor = CID(head.history.versions[0].content), head.key.anchor.segment
+    if (end := await asyncio.to_thread(client.catalog.terms.end, live)) is not None:
+        return end.ends_ms
+    books = await read_books(ledger, client.network.key.public, [anchor], client.network.now_ms)
+    sponsors = entry.sponsors if (entry := books.segments[anchor]) else ()
+    address_ms = paid_until_ms(books.params, max((each.end_epoch for each in sponsors), default=0))
+    with suppress(DDSError):
+        return min(address_ms, (await client.stat(live)).paid_until_ms or 0)
+    return address_ms
 
 
 async def show_site(client: ClientSession, name: str) -> Site:
@@ -132,7 +142,7 @@ async def publish(
     allow_empty: bool = False,
 ) -> Publication:
     """Store a directory or file and make it the newest version of `name`. `keep` and `ttl_s` are unchanged unless given.
-    Without `options.term`, it is paid at least as long as this home has paid for the version that it replaces.
+    It is paid at least as long as the version that it replaces, unless the account can afford only `options.term`.
     `index`: see `ClientSession.index`. `allow_empty`: an empty source may replace a version.
 
     Raises:
@@ -151,18 +161,25 @@ async def publish(
     head = require_unrevoked(await find_site(client, name), name)
     await _use_build_catalog(client, head)
     replaced = CID(head.history.versions[0].content) if head.history.versions else None
-    if not options.term:
-        options = replace(options, until_ms_min=await asyncio.to_thread(promised_until, client, name, head))
-    following = replace(options, previous=replaced)
+    following = replace(options, previous=replaced, until_ms_min=await promised_until(client, head))
     may_be_empty = allow_empty or replaced is None or not head.history.versions[0].size_bytes
     with counting() as spent, nullcontext(accept) if confirm is accept else quoted(confirm) as limiting:
         with_both = await with_address(client, head, options, limiting)
-        stored = await _store(client, source, name, following, progress, with_both, may_be_empty=may_be_empty)
+        store = partial(_store, client, source, name, progress=progress, confirm=with_both, may_be_empty=may_be_empty)
+        try:
+            stored = await store(following)
+        except InsufficientBalance as error:
+            if not options.term:
+                error.hint = f"{error.hint}; or name a shorter term than the site has, with --term"
+                raise
+            stored = await store(replace(following, until_ms_min=0))
         if index:
             await client.index(stored.content)
         done = await _make_live(client, name, head, stored, options, keep, ttl_s)
     if stored.payment is not None:  # add the cost of the address
-        stored = replace(stored, payment=structs.replace(stored.payment, **spent))
+        ends = await asyncio.to_thread(client.catalog.terms.ends, anchors_of(head))  # shared data may be paid for longer
+        until_ms = min([stored.payment.until_ms, *(each.ends_ms for each in ends.values())])
+        stored = replace(stored, payment=structs.replace(stored.payment, until_ms=until_ms, **spent))
     return replace(done, stored=stored)
 
 
@@ -236,7 +253,7 @@ async def rollback(
     await client.ls(CID(wanted.content))  # unlike `open`, this bypasses the home's caches
     until_ms = None
     if client.network.configured_ledger() is not None:
-        newest_ms = await asyncio.to_thread(promised_until, client, name, head)
+        newest_ms = await promised_until(client, head)
         until_ms = await pay_for(client, name, CID(wanted.content), newest_ms, confirm, anchors_of(head))
     on_ready()
 
@@ -304,8 +321,8 @@ async def pay_for(
     )
     ends = {each: end.ends_ms for each, end in known.items() if end is not None}
     await asyncio.to_thread(catalog.add_reference, content, reference_of(CATALOG_PREFIX + name))
-    if ends.get(content, 0) >= max(until_ms, now_ms):
-        return ends[content]
+    if (paid_ms := min(ends.get(each, 0) for each in (content, *anchors))) >= max(until_ms, now_ms):
+        return paid_ms
     new_end_ms = max(until_ms, max(ends.get(content, 0), now_ms) + usual_ms)
     short = [each for each in anchors if ends.get(each, 0) < new_end_ms and not await client.heads.anchors.was_removed(each)]
     missing_ms = until_ms - max(min(ends.get(each, 0) for each in (content, *short)), now_ms)

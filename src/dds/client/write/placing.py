@@ -146,7 +146,8 @@ def without(order: Draw, taken: Collection[NodeID]) -> Draw:
         if node in taken:
             if not spares:
                 raise UnavailableError(
-                    "too many of the selected nodes already hold the segment", hint="run the move again to select other nodes"
+                    "too many of the selected nodes already hold the segment",
+                    hint="a move needs as many other nodes as its class has fragments; if the network has them, run it again",
                 )
             node = spares.pop(0)
         chosen.append(node)

@@ -90,7 +90,7 @@ class Anchors:
             raise UnavailableError(
                 f"the anchor of {label} was removed", hint=f"to bring it back: dds renew {cid_text(content)}"
             )
-        (row,) = (await self._payer.renew([content], term, adopt=True)).contents
+        (row,) = (each for each in (await self._payer.renew([content], term, adopt=True)).contents if each.content == content)
         if row.after_ms is None:
             raise UnavailableError(
                 f"the anchor of {label} cannot be renewed: {row.problem}",

@@ -80,8 +80,8 @@ class CatalogPacks:
         await self.internal.release(packs, {segment for cid in packs for segment in unpack_needs(own[cid].needs or b"")})
 
     async def revive(self, *also: CID) -> None:
-        """Revive the catalog's objects whose term has ended. `also`: objects that this home may not list."""
-        await self.internal.revive([*dict.fromkeys([*await asyncio.to_thread(self._notes.own), *also])])
+        """Revive the catalog's objects that have ended, even by a cancellation. `also`: objects that this home may not list."""
+        await self.internal.revive([*dict.fromkeys([*await asyncio.to_thread(self._notes.own), *also])], is_unasked=False)
 
     async def keep_paid(self, anchor: Anchor) -> None:
         """Prepay the catalog as long as the longest object, and its packs also as long as the anchor's endowment.

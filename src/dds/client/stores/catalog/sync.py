@@ -25,7 +25,7 @@ from dds.client.replicated.heads.heads import NOTE_BYTES_MAX, Heads
 from dds.client.replicated.heads.holders import ledger_group
 from dds.client.stores.catalog.packs import ANCHOR_NAME, CatalogPacks
 from dds.client.write.storing import Storing
-from dds.ledger_client.spending import separately
+from dds.ledger_client.spending import counting, separately
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, HeadConflict, NotFoundError, RemoteError, UnavailableError
 from dds.primitives.money import format_tokens
@@ -55,7 +55,7 @@ told = logging.getLogger(TOLD)
 class SyncResult:
     received: int  # objects that were added, changed or removed here
     sent: int  # changes
-    spent: int  # base units of rent and fees for the catalog itself
+    spent: int  # base units of rent and fees for the catalog itself, and for promises that a merge left unpaid
     notes: list[str] = field(default_factory=list)
 
 
@@ -106,7 +106,7 @@ class CatalogSync:
     async def sync_unattended(self) -> None:
         """Synchronize after a change. A failure does not undo the change; it is reported to the user, as is any cost."""
         async with _reporting_failure():
-            _report(await self.sync())
+            report(await self.sync())
 
     @asynccontextmanager
     async def releasing(self) -> AsyncIterator[None]:
@@ -127,7 +127,7 @@ class CatalogSync:
                 raise UnavailableError(message, hint=error.hint) from None
             yield
             async with _reporting_failure():
-                _report(await self._sync())
+                report(await self._sync())
 
     def _locked(self, wait_s: float) -> AbstractAsyncContextManager[None]:
         self._catalog.check_writable()
@@ -261,7 +261,10 @@ class CatalogSync:
 
     async def _settle(self) -> list[str]:
         if (ledger := self._network.configured_ledger()) is not None:
-            return await settle(self._network, self._catalog, ledger, is_shared=True)
+            with counting() as spent:
+                notes = await settle(self._network, self._catalog, ledger, is_shared=True)
+            self._packs.internal.spent += spent["rent"] + spent["fee"]
+            return notes
         await asyncio.to_thread(lambda: self._notes.note_checked(self._catalog.keeping.doubted()))
         return []
 
@@ -276,7 +279,7 @@ async def _reporting_failure() -> AsyncIterator[None]:
         told.warning("the catalog on the network may lack this change (%s); %s", why, SYNC_HINT)
 
 
-def _report(result: SyncResult) -> None:
+def report(result: SyncResult) -> None:
     if result.spent:
         told.warning("keeping the catalog on the network cost %s", format_tokens(result.spent))
     for note in result.notes:

@@ -27,6 +27,7 @@ from dds.client.replicated.log.holders import count_denials
 from dds.client.replicated.log.logs import Logs
 from dds.client.replicated.log.replay import Logged, Salvage
 from dds.client.results import PutOptions, PutResult
+from dds.client.stores.catalog.sync import CatalogSync, report
 from dds.client.stores.posts.choice import ABANDONED, noted_anchor
 from dds.client.stores.posts.listing import notes_of_posts
 from dds.client.stores.posts.post_format import PostBlocks
@@ -62,7 +63,6 @@ from dds.storage.client_state.daemon_records import Private
 from dds.storage.client_state.post_index import PostRow
 
 if TYPE_CHECKING:
-    from dds.client.stores.catalog.sync import CatalogSync
     from dds.client.write.storing import Storing
 
 LOCK_WAIT_S: Final = 600.0  # for another process that packs a full log
@@ -285,7 +285,7 @@ class Posts:
                 told.warning("%s; %s", _missing(gaps, known), GAP_HINT)
             try:
                 if is_synced:
-                    await self._sync.sync()
+                    report(await self._sync.sync())
                 start = await self.log.drop([each for each in records if not kept or each.position < min(kept)], given_up)
             except DDSError as error:
                 if not only_store:

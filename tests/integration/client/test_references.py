@@ -1,0 +1,215 @@
+"""Exactly what was promised is kept: the same bytes in several roles, homes and copies, on real nodes with a real ledger."""
+
+import asyncio
+import shutil
+from contextlib import asynccontextmanager
+from contextvars import Context
+
+import pytest
+
+from dds.client import removing
+from dds.client.payment.executor import Executor
+from dds.client.payment.put_payment import PutPayment
+from dds.client.results import PutOptions
+from dds.client.session import open_client
+from dds.client.sites.build_keys import create_build_key
+from dds.client.sites.sites import publish
+from dds.client.write.earlier_copy import Replacement
+from dds.ledger.records import Course
+from dds.primitives.errors import InputError, UnavailableError
+from dds.storage.client_state.keeping_records import RESUMABLE_MS
+from dds.storage.client_state.term_records import DAY_MS
+from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
+from dds.storage.homes.home import Home
+from dds.wire.ledger import Unsponsor
+from tests.integration.client.test_catalog_sync import album, home_on
+from tests.support.ledger.ledger_desk import BEGAN_MS
+from tests.support.network.paid_network import paid_network
+
+LONG, SHORT = PutOptions(term="400d"), PutOptions(term="10d")
+OTHER_COPY = PutOptions("custom", 1, 3, term="10d")
+
+
+@asynccontextmanager
+async def two_homes(tmp_path, mode=CatalogMode.OFF, **network):
+    async with paid_network(tmp_path, 4, **network) as paid:
+        homes = [home_on(paid, name) for name in "ab"]
+        for home in homes:
+            set_catalog_mode(home, mode)
+        async with open_client(homes[0]) as a, open_client(homes[1]) as b:
+            yield paid, a, b
+
+
+def segment_of(client, content):
+    (segment,) = client.catalog.terms.needs()[content]
+    return segment
+
+
+def is_paid(paid, segment):
+    return any(each.course != Course.LEAVING for each in paid.segment(segment).sponsors)
+
+
+async def days(client):
+    rows = (await client.contents(health=False)).contents
+    return {row.content: (row.paid_until_ms - BEGAN_MS) // DAY_MS for row in rows}
+
+
+def before(monkeypatch, owner, name, action):
+    """Run `action` once, as another process would, before the next call of a method."""
+    real = getattr(owner, name)
+
+    async def interrupted(*args, **named):
+        monkeypatch.setattr(owner, name, real)
+        await asyncio.create_task(action(), context=Context())
+        return await real(*args, **named)
+
+    monkeypatch.setattr(owner, name, interrupted)
+
+
+@pytest.mark.parametrize("rules", [8, 9])
+@pytest.mark.parametrize("step", ["register", "reuse_all"])
+async def test_a_removal_during_a_put_leaves_what_the_put_relies_on(tmp_path, monkeypatch, rules, step):
+    async with two_homes(tmp_path, rules=rules) as (paid, a, _):
+        monday = (await a.put(album(tmp_path / "monday", 1), LONG)).content
+        shared = segment_of(a, monday)
+        before(monkeypatch, PutPayment, step, lambda: a.remove([monday]))
+        tuesday = (await a.put(album(tmp_path / "tuesday", 1, 2), LONG)).content
+        assert await days(a) == {tuesday: 400} and is_paid(paid, shared)
+        await a.remove([tuesday])
+        assert not is_paid(paid, shared) and (await a.check_catalog()).is_consistent
+
+
+async def test_a_put_pays_again_if_another_home_releases_just_before_its_pin(tmp_path, monkeypatch):
+    async with two_homes(tmp_path) as (_, a, b):
+        content = (await a.put(album(tmp_path / "album", 1), LONG)).content
+        before(monkeypatch, Executor, "pin", lambda: a.remove([content]))
+        assert not (await b.put(tmp_path / "album", LONG)).sent_bytes
+        assert (await days(a), await days(b)) == ({}, {content: 400})
+
+
+@pytest.mark.parametrize("order", [1, -1])
+async def test_homes_without_a_shared_catalog_pay_until_the_last_has_removed_it(tmp_path, order):
+    async with two_homes(tmp_path) as (paid, a, b):
+        for each in (a, b):
+            content = (await each.put(album(tmp_path / "album", 1))).content
+        segment, (first, last) = segment_of(a, content), (a, b)[::order]
+        assert (await first.remove([content])).elsewhere == 1 and is_paid(paid, segment)
+        assert (await first.check_catalog(repair=True)).unknown == [segment] and is_paid(paid, segment)
+        assert (await last.remove([content])).segments == 1 and not is_paid(paid, segment)
+
+
+async def test_a_home_restored_from_a_snapshot_releases_nothing_that_it_stored_later(tmp_path):
+    async with two_homes(tmp_path) as (paid, a, _):
+        monday = (await a.put(album(tmp_path / "monday", 1))).content
+        shutil.copytree(a.home.root, tmp_path / "snapshot")
+        await a.put(album(tmp_path / "tuesday", 1, 2))
+        async with open_client(Home.open(tmp_path / "snapshot")) as restored:
+            await restored.remove([monday])
+            assert is_paid(paid, segment_of(a, monday)) and len((await restored.check_catalog()).unknown) == 2
+            assert (await restored.check_catalog(repair=True, only_home=True)).released == 2
+
+
+async def test_any_home_of_a_shared_catalog_releases_what_another_has_pinned(tmp_path):
+    async with two_homes(tmp_path, CatalogMode.ON) as (paid, a, b):
+        contents = [(await a.put(album(tmp_path / "album", photo))).content for photo in (1, 2)]
+        segments = a.catalog.terms.needs()[contents[1]]
+        await a.catalog_sync.sync()
+        await b.remove(contents)
+        assert [is_paid(paid, each) for each in segments] == [False, False]
+
+
+@pytest.mark.parametrize("accepts", [True, False])
+async def test_a_new_copy_replaces_the_earlier_one_only_if_it_is_paid_as_long(tmp_path, accepts):
+    async with two_homes(tmp_path) as (paid, a, _):
+        content = (await a.put(album(tmp_path / "album", 1), LONG)).content
+        earlier, offers = segment_of(a, content), []
+        result = await a.put(
+            tmp_path / "album", OTHER_COPY, confirm=lambda each: offers.append(each) or accepts or not each.keeps_ms
+        )
+        assert await days(a) == {content: 400} and result.payment.until_ms >= offers[1].keeps_ms
+        assert (result.class_name, is_paid(paid, earlier)) == (("custom", False) if accepts else ("small", True))
+        assert result.payment.total <= offers[1].total * accepts and (await a.check_catalog()).is_consistent
+
+
+async def test_a_put_that_dies_before_it_extends_its_copy_is_finished_by_the_next_command(tmp_path, monkeypatch):
+    async with two_homes(tmp_path) as (paid, a, _):
+        content = (await a.put(album(tmp_path / "album", 1), LONG)).content
+        earlier = segment_of(a, content)
+        before(monkeypatch, Replacement, "finish", fail)
+        with pytest.raises(UnavailableError):
+            await a.put(tmp_path / "album", OTHER_COPY)
+        assert is_paid(paid, earlier)
+        await a.put(album(tmp_path / "other", 2))
+        assert (await days(a))[content] == 400 and not is_paid(paid, earlier)
+
+
+async def fail():
+    raise UnavailableError("the link is down")
+
+
+async def test_what_a_failed_put_has_stored_stays_for_a_repetition_and_no_longer(tmp_path, monkeypatch):
+    async with two_homes(tmp_path) as (paid, a, _):
+        await a.put(album(tmp_path / "album", 1))
+        before(monkeypatch, PutPayment, "reuse_all", fail)
+        with pytest.raises(UnavailableError):
+            await a.put(album(tmp_path / "album", 2))
+        await a.compact()
+        (left,) = (await a.check_catalog()).unused
+        assert list(a.catalog.keeping.queued(a.network.now_ms() + RESUMABLE_MS + 1)) == [left]
+        assert (await a.check_catalog(repair=True)).released == 1 and not is_paid(paid, left)
+
+
+async def test_a_merge_of_two_copies_keeps_the_later_date_and_pays_for_one(tmp_path):
+    async with two_homes(tmp_path, CatalogMode.ON) as (paid, a, b):
+        content = (await a.put(album(tmp_path / "album", 1), LONG)).content
+        await a.catalog_sync.sync()
+        paid.desk.pass_epochs(1)
+        await b.put(tmp_path / "album", OTHER_COPY)
+        copies = [segment_of(each, content) for each in (a, b)]
+        await b.catalog_sync.sync()
+        assert await days(a) == await days(b) == {content: 400}
+        assert sum(is_paid(paid, each) for each in copies) == 1
+
+
+async def test_the_same_bytes_stay_until_the_put_and_both_sites_have_dropped_them(tmp_path):
+    async with two_homes(tmp_path, CatalogMode.ON) as (paid, a, b):
+        content = (await a.put(album(tmp_path / "album", 1))).content
+        segment = segment_of(a, content)
+        for name in ("blog", "notes"):
+            await publish(a, tmp_path / "album", name, keep=1)
+        await a.catalog_sync.sync()
+        assert len((await removing.remove(b, [content], how_to_force="")).staying[content]) == 2
+        with pytest.raises(InputError, match="live version"):
+            await removing.remove(b, [content], how_to_force="")
+        assert not (await publish(a, album(tmp_path / "next", 2), "blog")).removed and is_paid(paid, segment)
+        assert (await publish(b, tmp_path / "next", "notes")).removed == [content] and not is_paid(paid, segment)
+
+
+async def test_a_site_keeps_its_date_through_a_shorter_term_and_a_build_key(tmp_path):
+    async with two_homes(tmp_path) as (_, a, _):
+        await publish(a, album(tmp_path / "one", 1), "blog", LONG, keep=1)
+        await publish(a, album(tmp_path / "two", 2), "blog", SHORT)
+        await create_build_key(a, "blog", 10**12, a.home.client_config(), tmp_path / "ci")
+        assert min((await days(a)).values()) == 400
+        async with open_client(Home.open(tmp_path / "ci")) as builder:
+            await publish(builder, album(tmp_path / "three", 3), "blog")
+            assert min((await days(builder)).values()) == 400
+
+
+async def test_a_repair_restores_a_date_that_a_listing_has_since_shown_as_earlier(tmp_path):
+    async with two_homes(tmp_path) as (_, a, _):
+        stored = await a.put(album(tmp_path / "album", 1), LONG)
+        await a.ledger().submit(a.network.key, Unsponsor(stored.payment.contract, [segment_of(a, stored.content)]))
+        assert await days(a) == {stored.content: 0}
+        with pytest.raises(InputError, match="not accepted"):
+            await a.check_catalog(repair=True, confirm=lambda offer: False)
+        assert (await a.check_catalog(repair=True)).extended == 1 and await days(a) == {stored.content: 400}
+
+
+async def test_a_repair_takes_over_the_date_of_a_forgotten_copy_before_it_releases_that(tmp_path):
+    async with two_homes(tmp_path) as (paid, a, b):
+        content = (await a.put(album(tmp_path / "album", 1), LONG)).content
+        paid.desk.pass_epochs(1)
+        await b.put(tmp_path / "album", OTHER_COPY)
+        assert (await b.check_catalog(repair=True, only_home=True)).is_consistent
+        assert await days(b) == {content: 400} and is_paid(paid, segment_of(b, content))
