@@ -31,6 +31,7 @@ class Hold:
 
     def __init__(self, catalog: Catalog) -> None:
         self.catalog, self.users = catalog, 0
+        self.may_resume = True  # a repetition of the operation may need what it has left unused
         self._name, self._lock = "", ExitStack()
         self._segments: dict[SegmentID, Sequence[bytes] | None] = {}
 
@@ -57,11 +58,11 @@ class Hold:
             self._segments.update(segments)
             await asyncio.to_thread(self.catalog.keeping.hold, self._name, segments)
 
-    async def end(self, *, may_resume: bool) -> None:
+    async def end(self) -> None:
         self._lock.close()
         if self._name:
             with suppress(DDSError):  # it then counts as killed
-                after_ms = wall_clock_ms() + RESUMABLE_MS if may_resume else 0
+                after_ms = wall_clock_ms() + RESUMABLE_MS if self.may_resume else 0
                 await asyncio.to_thread(self.catalog.keeping.end_hold, self._name, after_ms)
 
 
@@ -79,16 +80,17 @@ async def holding(catalog: Catalog, *, is_complete: bool = False) -> AsyncIterat
     """
     if (hold := current_hold()) is None or hold.catalog is not catalog:
         hold = Hold(catalog)
-    token, may_resume = _hold.set(hold), True
+    token, is_outermost = _hold.set(hold), not hold.users
     hold.users += 1
     try:
         yield hold
-        may_resume = not is_complete
+        if is_outermost and is_complete:
+            hold.may_resume = False
     finally:
         _hold.reset(token)
         hold.users -= 1
         if not hold.users:
-            await hold.end(may_resume=may_resume)
+            await hold.end()
 
 
 def releasing_segments(catalog: Catalog, *, shared: bool = False) -> AbstractAsyncContextManager[None]:
