@@ -89,6 +89,7 @@ class Lifecycle:
         progress: Callable[[Progress], None],
         releasing: Callable[[], AbstractAsyncContextManager[None]],
         which: Which = every,
+        confirm_repack: Callable[[CompactionResult], bool] = lambda plan: True,
     ) -> RemovalPlan:
         """`releasing` wraps the part that needs the network."""
         held = await asyncio.to_thread(held_here, self._home, [cid for cid in contents if which(cid, reference_of(""))])
@@ -106,7 +107,7 @@ class Lifecycle:
                 return here
         async with releasing():
             plan = await self._remove_stored(
-                contents, confirm, progress, [each for each in held if each not in only_here], which
+                contents, confirm, progress, [each for each in held if each not in only_here], which, confirm_repack
             )
         return replace(plan, contents=[*(note for note in here.contents if note.cid not in contents), *plan.contents])
 
@@ -117,6 +118,7 @@ class Lifecycle:
         progress: Callable[[Progress], None],
         put_again: Sequence[HeldPut],
         which: Which = every,
+        confirm_repack: Callable[[CompactionResult], bool] = lambda plan: True,
     ) -> RemovalPlan:
         chosen, ledger = await asyncio.to_thread(self._own, contents), self._ledger
         async with using_segments(self._catalog):
@@ -127,15 +129,18 @@ class Lifecycle:
         await give_up(self._home, self.network, put_again)
         if plan.shared and self._home.client_config().auto_compact:
             near = {segment for note in chosen for segment in found.needs.get(note.cid, ())}
-            plan = replace(plan, compaction=await self._compact_near(near, progress))
+            plan = replace(plan, compaction=await self._compact_near(near, progress, confirm_repack))
         return plan
 
-    async def _compact_near(self, near: set[SegmentID], progress: Callable[[Progress], None]) -> CompactionResult:
+    async def _compact_near(
+        self, near: set[SegmentID], progress: Callable[[Progress], None], confirm: Callable[[CompactionResult], bool]
+    ) -> CompactionResult:
         """Compact after a removal, which has succeeded whatever happens here."""
         compaction = self._compaction(progress)
         compaction.bytes_max = AFTER_REMOVAL_BYTES_MAX
         try:
-            return await compaction.run(near)
+            with quoted(confirm, may_pay_for_reads=True) as limiting:
+                return await compaction.run(near, limiting)
         except DDSError as error:
             return CompactionResult(problems=[error.message])
 

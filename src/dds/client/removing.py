@@ -17,6 +17,7 @@ from dds.client.sites.site_parts import harm_to_buckets, harm_to_sites, site_par
 from dds.client.uploads.removal import harm_to_uploads
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError
+from dds.protocol.compaction import CompactionResult
 from dds.protocol.references import SITE_PREFIX, Reference, Role, reference_of
 
 
@@ -29,6 +30,7 @@ async def remove(
     sites: Collection[str] = (),
     warn: Callable[[str], None] = lambda harm: None,
     confirm: Callable[[RemovalPlan], bool] = lambda plan: True,
+    confirm_repack: Callable[[CompactionResult], bool] = lambda plan: True,
     progress: Callable[[Progress], None] = silent,
 ) -> RemovalPlan:
     """`force`: the roles whose owners may lose the object. `sites`: these are removed as a whole, so that of their versions
@@ -59,7 +61,7 @@ async def remove(
         is_queued = content in gone and reference.role == Role.PUT  # in the daemon
         return is_queued or reference.key in {each.key for each in going[content]}
 
-    return await client.remove(contents, confirm=confirm, progress=progress, which=which)
+    return await client.remove(contents, confirm=confirm, progress=progress, which=which, confirm_repack=confirm_repack)
 
 
 def _chosen(

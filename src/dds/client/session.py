@@ -256,6 +256,7 @@ class ClientSession(ContentWriter):
         confirm: Callable[[RemovalPlan], bool] = lambda plan: True,
         progress: Callable[[Progress], None] = silent,
         which: Which = lambda content, reference: True,
+        confirm_repack: Callable[[CompactionResult], bool] = lambda plan: True,
     ) -> RemovalPlan:
         """Stop paying for objects and remove them from this home. Data that its other objects need stays paid, and is compacted
         if that saves money; a failed compaction is only reported in the result. `which` selects the references to remove;
@@ -268,7 +269,7 @@ class ClientSession(ContentWriter):
         self._catalog.check_writable()
 
         async def remove_stored(stored: Sequence[CID], confirm: Callable[[RemovalPlan], bool]) -> RemovalPlan:
-            return await self._own_terms().remove(stored, confirm, progress, self.catalog_sync.releasing, which)
+            return await self._own_terms().remove(stored, confirm, progress, self.catalog_sync.releasing, which, confirm_repack)
 
         if await self._log.involves(contents):
             return await self.posts.remove(contents, confirm, remove_stored, which)

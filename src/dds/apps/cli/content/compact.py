@@ -97,6 +97,12 @@ def summary(result: CompactionResult, verb: str) -> str:
     )
 
 
+def show_quote(session: Session, plan: CompactionResult) -> bool:
+    """For a repack after a removal, which `auto_compact` has accepted in advance."""
+    session.say(f"repacking what stays; {_money(plan)}")
+    return True
+
+
 def _money(plan: CompactionResult) -> str:
     return (
         f"new rent: {short_tokens(plan.cost)}; old rent that is refunded or no longer due: {short_tokens(plan.saving)}; "

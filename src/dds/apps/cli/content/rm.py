@@ -9,7 +9,7 @@ import typer
 from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.ends_notice import contents_text
 from dds.apps.cli.common.session import Session, command, command_hint, printable, progress_on, with_client
-from dds.apps.cli.content.compact import compaction_json, summary
+from dds.apps.cli.content.compact import compaction_json, show_quote, summary
 from dds.apps.cli.content.own_contents import ContentsArgument, named_sites, own_contents, with_sites
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError
@@ -67,6 +67,7 @@ def rm(
                 sites=sites,
                 warn=lambda harm: session.say(f"warning: {harm}"),
                 confirm=confirm,
+                confirm_repack=lambda plan: show_quote(session, plan),
                 progress=report,
             )
 
