@@ -18,7 +18,8 @@ from tests.support.archives import extract
 pytestmark = [pytest.mark.e2e]
 
 SERVED = Path(__file__).parents[1] / "homes" / "fd212e7.tar.xz"  # needs an earlier clock: test_rules_change.py
-ARCHIVES = sorted(set(SERVED.parent.glob("*.tar.xz")) - {SERVED})
+SHARED = SERVED.with_name("decc4303.tar.xz")  # likewise: test_shared_home.py
+ARCHIVES = sorted(set(SERVED.parent.glob("*.tar.xz")) - {SERVED, SHARED})
 PORT = re.compile(r"(?<=127\.0\.0\.1:)\d+|(?<=port = )[1-9]\d*")
 
 
