@@ -58,6 +58,7 @@ from dds.content.names import default_name
 from dds.primitives.amounts import parse_rate
 from dds.primitives.cid import CID
 from dds.primitives.errors import ConfigError, InputError, PrivateError
+from dds.storage.client_state.selection import Selection
 from dds.storage.homes.home import Home, home_path, setup_hint
 
 CONNECT_HINT: Final = "run 'dds network join INVITATION' or 'dds devnet up', or name another home: Client(home) or DDS_HOME"
@@ -414,10 +415,14 @@ class Client:
         client, _ = self._opened()
         return await client.link(content_id(content))
 
-    async def list(self) -> list[HomeContent]:
-        """Everything stored from this home, earliest expiry first."""
+    async def list(self, name: str | None = None, *, pattern: str | None = None, limit: int | None = None) -> list[HomeContent]:
+        """Everything stored from this home, earliest expiry first.
+
+        `name` selects all versions with that name, `pattern` the names that match it as in a shell (`*.jpg`), and `limit` only
+        the newest. With any of them, the newest comes first.
+        """
         client, _ = self._opened()
-        return [home_content_of(row) for row in (await client.contents()).contents]
+        return [home_content_of(row) for row in (await client.contents(Selection(name, pattern, limit))).contents]
 
     # -- shared -----------------------------------------------------------------------------------------------------------
 

@@ -110,6 +110,7 @@ class HomeContent:
     paid_until: datetime | None
     private: bool = False
     stored_until: datetime | None = None  # with renewals and dependencies; an estimate if it is after `paid_until`
+    stored_at: datetime | None = None  # when this version was last put
 
 
 @dataclass(frozen=True, slots=True)
@@ -289,6 +290,7 @@ def home_content_of(row: ContentRow) -> HomeContent:
         moment(row.paid_until_ms),
         row.private,
         moment(row.stored_until_ms),
+        moment(row.put_ms),
     )
 
 

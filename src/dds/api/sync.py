@@ -364,9 +364,9 @@ class SyncClient:
         """As `Client.link`."""
         return self._run(self._client.link(content))
 
-    def list(self) -> list[HomeContent]:
+    def list(self, name: str | None = None, *, pattern: str | None = None, limit: int | None = None) -> list[HomeContent]:
         """As `Client.list`."""
-        return self._run(self._client.list())
+        return self._run(self._client.list(name, pattern=pattern, limit=limit))
 
 
 class RawFile(io.RawIOBase):

@@ -21,6 +21,7 @@ from dds.ledger.records import CHAIN, EARNINGS, NODES, NUMBERS, PARAMS, STANDING
 from dds.placement.roles import storage_role
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import NodeID, id_text, parse_id
+from dds.primitives.text import and_more
 from dds.primitives.units import KIB
 from dds.protocol.repair.policy import Urgency, urgency
 from dds.runtime.metrics import read_page
@@ -229,16 +230,16 @@ class Observer:
             await client.network.refresh()
             if not self._with_contents:
                 return found
-            seen = await client.look()
+            seen = await client.look(summed=True)
             listed = await client.rows_of(seen)
         except DDSError as error:
             found.notes = [*found.notes, f"cannot check the health of the content: {error.message}"]
             return found
-        found.contents = Counter(row.health for row in listed.contents)
+        found.contents = sum((Counter({row.health: row.count}) for row in listed.contents), Counter[str]())
         found.segments = segments_of(seen)
         hurt = [row for row in listed.contents if row.health in ("lost", "no-manifest", "at-risk")]
         hurt.sort(key=lambda row: row.health != "lost")
-        found.endangered = [ContentHealth(row.name, row.health, row.live, row.fragments) for row in hurt]
+        found.endangered = [ContentHealth(and_more(row.name, row.count), row.health, row.live, row.fragments) for row in hurt]
         found.notes = [*found.notes, *listed.notes]
         return found
 

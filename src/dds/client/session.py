@@ -33,6 +33,7 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError
 from dds.primitives.ids import NodeID, SegmentID, parse_id
 from dds.primitives.text import counted
+from dds.storage.client_state.selection import EVERYTHING, Selection, select
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
 from dds.storage.homes.home import Home
 
@@ -128,7 +129,7 @@ class ClientSession(ContentWriter):
         return self._changed(moved)
 
     async def stat(self, content: CID, *, as_listed: bool = False) -> ContentStat:
-        """With `as_listed`, this home's objects get the dates that `contents` shows, which needs the terms of all objects."""
+        """With `as_listed`, this home's objects get the dates that `contents` shows."""
         found = await self._log.with_term(await super().stat(content))
         return await self.with_listed_dates(found) if as_listed else found
 
@@ -140,6 +141,7 @@ class ClientSession(ContentWriter):
 
     async def with_listed_dates(self, stat: ContentStat) -> ContentStat:
         """Add the dates from the listing. Only the owner knows an object's dependencies, and what else its funds pay for."""
+        from dds.client.objects.home_terms import scope
         from dds.client.objects.term import NO_LEDGER, with_dates_of
         from dds.client.stores.posts.listing import noted_list
 
@@ -147,18 +149,19 @@ class ClientSession(ContentWriter):
         if not is_own or stat.term in ("ended", "unregistered"):
             return stat
         if not any(each.startswith(NO_LEDGER) for each in stat.findings):
-            return with_dates_of(stat, (await self.dates()).get(stat.content))
-        noted = await asyncio.to_thread(noted_list, self._catalog, self.network.now_ms(), is_paid=True)
+            return with_dates_of(stat, (await self.dates([stat.content])).get(stat.content))
+        own = await asyncio.to_thread(scope, self._catalog, [stat.content])
+        noted = await asyncio.to_thread(noted_list, self._catalog, self.network.now_ms(), is_paid=True, of=own)
         return with_dates_of(stat, next((row for row in noted.contents if row.content == stat.content), None))
 
-    async def dates(self) -> dict[CID, ContentRow]:
+    async def dates(self, only: Sequence[CID] | None = None) -> dict[CID, ContentRow]:
         """The rows of `contents` without health and sizes, for their dates; empty on a network without a ledger."""
         from dds.client.stores.posts.listing import with_posts
 
         if self._paying_ledger() is None:
             return {}
         await self.refresh_catalog()
-        found = await self.rows_of(await self.look(health=False))
+        found = await self.rows_of(await self.look(health=False, only=only))
         found = await asyncio.to_thread(with_posts, found, self._catalog, self.network.now_ms())
         return {row.content: row for row in found.contents}
 
@@ -192,30 +195,34 @@ class ClientSession(ContentWriter):
     # -- terms ------------------------------------------------------------------------------------------------------------
 
     @upkeep
-    async def contents(self, *, health: bool = True) -> HomeList:
+    async def contents(self, selection: Selection = EVERYTHING, *, health: bool = True, summed: bool = False) -> HomeList:
         """List everything put from this home, with its term, its cost and, with `health`, its reachable fragments. Uses the
-        last recorded terms if the ledger is unreachable.
+        last recorded terms if the ledger is unreachable. Without a selection, `summed` gives one row for the posts of a pack.
         """
         from dds.client.maintenance.compaction.usage import with_sizes
+        from dds.client.objects.listing import narrowed
         from dds.client.read.locations import concentration_notes
         from dds.client.stores.posts.listing import with_posts
 
         notes = await self.refresh_catalog(to_list=True)
-        seen = await self.look(health=health)
-        is_new = not (seen.terms.notes or self._catalog.refusal) and catalog_mode(self._home) == CatalogMode.UNSET
+        only = await asyncio.to_thread(select, self._catalog, selection)
+        seen = await self.look(health=health, only=only, summed=summed)
+        is_empty = not (seen.terms.notes or seen.terms.funded)
+        is_new = is_empty and not self._catalog.refusal and catalog_mode(self._home) == CatalogMode.UNSET
         if is_new and seen.terms.books is not None and await self.catalog_sync.is_on():  # its key was copied by hand
-            return await self.contents(health=health)
+            return await self.contents(selection, health=health, summed=summed)
         found = await self.rows_of(seen)  # the catalog's own objects count for the dates, but not for the sizes
         seen.terms.notes = [note for note in seen.terms.notes if not note.holds_catalog]
-        found = await with_sizes(self.network, self._catalog, seen.terms, found)
-        found = await asyncio.to_thread(with_posts, found, self._catalog, self.network.now_ms())
+        if only is None and not seen.terms.alike:  # it reads the manifest of every object
+            found = await with_sizes(self.network, self._catalog, seen.terms, found)
+        found = narrowed(await asyncio.to_thread(with_posts, found, self._catalog, self.network.now_ms()), only)
         if catalog_mode(self._home).is_on and (pending := await self.catalog_sync.pending()):
             notes.append(f"the catalog on the network lacks {counted(pending, 'change')} of this home; run: dds catalog sync")
         if health and seen.terms.books is not None and (ledger := self._paying_ledger()) is not None:
             notes += await concentration_notes(ledger, seen.terms.books.segments.values())
         return replace(found, notes=[*notes, *found.notes])
 
-    async def look(self, *, health: bool = True) -> Seen:
+    async def look(self, *, health: bool = True, only: Sequence[CID] | None = None, summed: bool = False) -> Seen:
         """Check the terms and health of this home's content, by segment. `contents` turns the result into rows."""
         from dds.client.objects.health import look
         from dds.client.objects.home_terms import LIST_PATIENCE_S
@@ -224,7 +231,9 @@ class ClientSession(ContentWriter):
         node = self._home.node.read_state()
         own = None if node is None else NodeID(parse_id(node.id))
         now_ms, ledger = self.network.now_ms(), self._paying_ledger()
-        return await look(self.network, self._catalog, ledger, now_ms, LIST_PATIENCE_S, health=health, own=own)
+        return await look(
+            self.network, self._catalog, ledger, now_ms, LIST_PATIENCE_S, health=health, own=own, only=only, summed=summed
+        )
 
     async def rows_of(self, seen: Seen) -> HomeList:
         from dds.client.maintenance.tiering.upgrade import upgrade_notes

@@ -27,6 +27,11 @@ def valid_name(name: str) -> str:
     return "".join(_shown(char) if unicodedata.category(char) == "Cs" else char for char in name)
 
 
+def and_more(first: str, count: int) -> str:
+    """Name `count` things by the first: `a.txt and 2 more`."""
+    return first if count == 1 else f"{first} and {count - 1:,} more"
+
+
 def counted(count: int, noun: str) -> str:
     """`1 node`, `1,200 nodes`."""
     return f"{count:,} {noun}{'' if count == 1 else 's'}"

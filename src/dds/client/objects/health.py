@@ -8,14 +8,14 @@ keeping.py renews.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from dds.client.discovery.network import Network
 from dds.client.discovery.own_manifests import without_manifest
 from dds.client.discovery.upkeep import upkeep
 from dds.client.objects.expiry import RECOVER, RESCUE, UNREGISTERED
-from dds.client.objects.home_terms import HomeTerms, all_contents, load_terms, noted_terms
+from dds.client.objects.home_terms import HomeTerms, needs_of_home, noted_terms, scope, terms_of
 from dds.client.objects.listing import ContentRow, health_of, list_rows, live_fragments, look_of, renew_command, word_for
 from dds.client.objects.stored_until import is_estimate, until_text
 from dds.ledger_client.client import LedgerClient
@@ -50,18 +50,21 @@ async def look(
     *,
     health: bool = True,
     own: NodeID | None = None,
+    only: Collection[CID] | None = None,
+    summed: bool = False,
 ) -> Seen:
-    """Check and record the terms of all the home's content and, with `health`, how many fragments are reachable.
+    """Check and record the terms of the home's content and, with `health`, how many fragments are reachable.
 
     Uses the last recorded terms if the ledger is unreachable. `patience_s`: the timeout for manifests not read before. `own`:
-    the home's own node, which answers even when the network is down.
+    the home's own node, which answers even when the network is down. `only`, `summed`: as in `scope`.
     """
-    notes, said = await asyncio.to_thread(all_contents, catalog), []
+    found, said = await asyncio.to_thread(scope, catalog, only, summed=summed), []
+    found.needs = await needs_of_home(network, catalog, found.notes, patience_s)
     try:
-        found = await load_terms(network, catalog, ledger, notes, patience_s)
+        found = await terms_of(catalog, ledger, network.key.public, found, network.now_ms)
     except DDSError as error:
         said = [f"showing the last known terms: {error.message}"]
-        found = await load_terms(network, catalog, None, notes, 0)
+        found = await terms_of(catalog, None, network.key.public, found, network.now_ms)
     if not health:
         return Seen(found, None, said)
     answers: dict[NodeID, bool] = {}
@@ -70,11 +73,12 @@ async def look(
     if is_offline and live:
         said = [*said, "no node is reachable"]
     if not is_offline:
-        looks = {cid: look_of(needs, live, now_ms) for cid, needs in found.needs.items()}
-        await asyncio.to_thread(catalog.care.note_looks, {cid: each for cid, each in looks.items() if each is not None})
-        readable = [note for note in notes if (each := looks.get(note.cid)) is not None and each.live >= each.k]
+        await asyncio.to_thread(catalog.care.note_health, live, now_ms)
+        readable = [note for note in found.notes if (at := look_of(found.needs.get(note.cid), live, 0)) and at.live >= at.k]
         found.unfindable = await without_manifest(network, readable, {node for node, said in answers.items() if said})
-        await asyncio.to_thread(catalog.care.note_unfindable, found.unfindable)
+        if found.alike.keys() & found.unfindable:  # the posts of a pack share a manifest as a rule, but not always
+            return await look(network, catalog, ledger, now_ms, 0, own=own)
+        await asyncio.to_thread(catalog.care.note_unfindable, found.unfindable, found.terms)
     return Seen(found, live, said, is_offline, answers)
 
 
@@ -89,10 +93,10 @@ class Trouble:
     todo: str = ""
 
 
-def troubles(catalog: Catalog, now_ms: int, *, is_paid: bool) -> list[Trouble]:
-    """Return warnings from the home's records, without using the network."""
-    found = noted_terms(catalog)
-    begun = {cid: end.since_ms for cid, end in catalog.terms.ends().items()}
+def troubles(catalog: Catalog, now_ms: int, *, is_paid: bool, of: HomeTerms | None = None) -> list[Trouble]:
+    """Return warnings from the home's records, without using the network. `of`: as in `noted_terms`."""
+    found = noted_terms(catalog, of)
+    begun = {cid: end.since_ms for cid, end in catalog.terms.ends(found.terms).items()}
     rows = list_rows(found, None, now_ms, is_paid=is_paid).contents
     return [trouble for row in rows for trouble in of_row(row, begun.get(row.content, 0), now_ms)]
 

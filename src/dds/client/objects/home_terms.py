@@ -10,12 +10,13 @@ import asyncio
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import chain, islice
-from typing import Final
+from typing import Final, TypeVar
 
 from dds.client.discovery.network import Network
 from dds.client.discovery.resolver import Found, Resolver, own_manifest
 from dds.client.discovery.segments import Segment, open_segment, stripes_of
 from dds.client.discovery.upkeep import upkeep
+from dds.client.objects.dependencies import LOG_ENDING, Dependencies
 from dds.client.payment.books import ENTRIES_AT_ONCE as ENTRIES_AT_ONCE
 from dds.client.payment.books import QUERIES_AT_ONCE as QUERIES_AT_ONCE
 from dds.client.payment.books import find_all as find_all
@@ -44,6 +45,7 @@ from dds.protocol.terms import LedgerSnapshot, content_end, paid_until_ms
 from dds.runtime.tasks import cancel_all
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.daemon_records import HealthRecord, Private, RenewalSetting
+from dds.storage.client_state.selection import Alike, sharers, sum_up
 from dds.storage.client_state.term_records import Kept, Need, RenewalState
 from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.manifest import Manifest, SegmentRow
@@ -54,6 +56,7 @@ MANIFESTS_PATIENCE_S: Final = 20.0  # for all unread manifests together; the nex
 LIST_PATIENCE_S: Final = 5.0  # shorter, for commands that only display
 CONTENTS_PER_PAGE: Final = 1000
 
+T = TypeVar("T")
 HomeNeeds = Mapping[CID, Mapping[SegmentID, Need]]
 
 
@@ -62,14 +65,14 @@ def all_contents(catalog: Catalog) -> list[ContentNote]:
     found = page = catalog.contents(limit=CONTENTS_PER_PAGE, with_own=True)
     while page:
         page = catalog.contents(after=page[-1], limit=CONTENTS_PER_PAGE, with_own=True)
-        found = found + page
+        found += page
     return found
 
 
 def contents_near(catalog: Catalog, segments: Collection[SegmentID]) -> list[ContentNote]:
     """Return the objects that need or may need these segments. Loading all terms of a large home takes minutes."""
     users, unknown = catalog.terms.users(segments)
-    return _newest_first(catalog, {*unknown, *chain(*users.values())})
+    return catalog.contents_of({*unknown, *chain(*users.values())})
 
 
 def contents_beside(catalog: Catalog, contents: Collection[CID]) -> list[ContentNote]:
@@ -77,9 +80,9 @@ def contents_beside(catalog: Catalog, contents: Collection[CID]) -> list[Content
     needs = catalog.terms.needs(chosen := set(contents))
     if len(needs) < len(chosen):
         return all_contents(catalog)
-    users, unknown = catalog.terms.users({segment for each in needs.values() for segment in each})
+    users, unknown = catalog.terms.users({segment for each in needs.values() for segment in each}, len(chosen) + 1)
     others = (islice((each for each in sharing if each not in chosen), 1) for sharing in users.values())
-    return _newest_first(catalog, {*chosen, *unknown, *chain(*others)})
+    return catalog.contents_of({*chosen, *unknown, *chain(*others)})
 
 
 def count_sharing(catalog: Catalog, needs: Mapping[CID, Collection[SegmentID]]) -> int:
@@ -88,8 +91,18 @@ def count_sharing(catalog: Catalog, needs: Mapping[CID, Collection[SegmentID]]) 
     return len(set(chain(*users.values())) - needs.keys())
 
 
-def _newest_first(catalog: Catalog, contents: Collection[CID]) -> list[ContentNote]:
-    return sorted(filter(None, map(catalog.content, sorted(contents))), key=lambda note: -note.put_ms)
+def scope(catalog: Catalog, only: Collection[CID] | None = None, *, summed: bool = False) -> HomeTerms:
+    """Return the objects to load for a listing: `only` these and their dependencies, or all, or all with posts `summed` up."""
+    if only is not None:
+        notes = catalog.contents_of(only)
+        log = catalog.named("posts" + LOG_ENDING) if len(notes) < len(only) else []  # the others are posts in it
+        notes = list(dict.fromkeys([*notes, *log, *Dependencies.read(catalog).dependents(notes)]))
+        others = sharers(catalog, chain(*catalog.terms.needs(only).values()), [note.cid for note in notes])
+        return HomeTerms(notes, {}, None, sharers=others, funded=catalog.terms.segments())
+    if not summed:
+        return HomeTerms(all_contents(catalog), {}, None)
+    contents, alike = sum_up(catalog)
+    return HomeTerms(catalog.contents_of(contents), {}, None, alike=alike)
 
 
 # -- the stripes that objects need ------------------------------------------------------------------------------------------
@@ -297,6 +310,16 @@ class HomeTerms:
     privates: Mapping[CID, Private] = field(default_factory=dict)
     partials: Collection[CID] = ()  # objects that are only partly stored
     unfindable: Collection[CID] = ()  # no node had their manifest at the last health check
+    alike: Mapping[CID, Alike] = field(default_factory=dict)  # the posts that one of `notes` stands for
+    sharers: Sequence[tuple[Mapping[SegmentID, Need], int]] = ()  # needs and sizes of other objects that share the rent
+    funded: Collection[SegmentID] = ()  # other segments that the same money renews; without them a forecast errs short
+
+    def count(self, content: CID) -> int:
+        return self.alike[content].count if content in self.alike else 1
+
+    def spread(self, values: Mapping[CID, T]) -> dict[CID, T]:
+        """Give each value to all objects that its object stands for."""
+        return {each: values[cid] for cid in values for each in (self.alike[cid].contents() if cid in self.alike else (cid,))}
 
 
 async def load_terms(
@@ -321,17 +344,25 @@ async def terms_of(
 ) -> HomeTerms:
     """Like `load_terms`, for objects whose stripes are known. Contacts no node."""
     if ledger is not None:
-        books = await read_books(ledger, publisher, [segment for each in found.needs.values() for segment in each], clock_ms)
-        found = replace(found, books=books, needs=await asyncio.to_thread(_following_moves, catalog, found.needs, books))
-        await note_unregistered(ledger, catalog, publisher, found.needs, books)
+        books = await read_books(ledger, publisher, chain(*found.needs.values(), found.funded), clock_ms)
+        found = replace(found, books=books, needs=await asyncio.to_thread(_following_moves, catalog, found, books))
+        lost = await note_unregistered(ledger, catalog, publisher, found.needs, books)
+        if found.alike:
+            await asyncio.to_thread(_spread_unregistered, catalog, found, lost)
     return await asyncio.to_thread(_with_terms, catalog, found, clock_ms())
 
 
-def _following_moves(catalog: Catalog, needs: HomeNeeds, books: LedgerSnapshot) -> HomeNeeds:
+def _spread_unregistered(catalog: Catalog, found: HomeTerms, lost: Collection[CID]) -> None:
+    if catalog.terms.unregistered():
+        catalog.terms.note_unregistered(found.spread(found.needs), set(found.spread(dict.fromkeys(lost))))
+
+
+def _following_moves(catalog: Catalog, found: HomeTerms, books: LedgerSnapshot) -> HomeNeeds:
     """Update the needs of segments that their holders have re-encoded since the needs were recorded."""
+    needs = found.needs
     present = {cid: {at: present_need(need, books.segments[at]) for at, need in each.items()} for cid, each in needs.items()}
-    for cid in [cid for cid in needs if present[cid] != needs[cid]]:
-        catalog.terms.set_needs(cid, present[cid])
+    for cid, moved in found.spread({cid: each for cid, each in present.items() if each != needs[cid]}).items():
+        catalog.terms.set_needs(cid, moved)
     return present
 
 
@@ -345,18 +376,20 @@ def present_need(need: Need, entry: LedgerSegment | None) -> Need:
     return Need((1 << count) - 1 & ~entry.released, *max(shapes))
 
 
-def noted_terms(catalog: Catalog) -> HomeTerms:
-    """Return the last recorded state of all the home's objects, for offline use."""
-    return _with_terms(catalog, HomeTerms(all_contents(catalog), catalog.terms.needs(), None), 0)
+def noted_terms(catalog: Catalog, of: HomeTerms | None = None) -> HomeTerms:
+    """Return the last recorded state of a `scope`, or of all the home's objects, for offline use."""
+    of = of or scope(catalog)
+    return _with_terms(catalog, replace(of, needs=catalog.terms.needs(_if_few(of.notes)), books=None), 0)
 
 
 def _with_terms(catalog: Catalog, found: HomeTerms, now_ms: int) -> HomeTerms:
-    only = _if_few(found.notes)
+    only, found.terms = _if_few(found.notes), {}
     found.looks, found.keeps, found.privates = catalog.care.looks(only), catalog.care.kept(only), catalog.care.privates(only)
     found.partials, found.unfindable = catalog.care.partials(), catalog.care.unfindable()
     noted, kept, unregistered = catalog.terms.ends(only), catalog.terms.kept(only), catalog.terms.unregistered()
     ahead = None if found.books is None else after_renewals(found.books)
-    fresh: dict[CID, int] = {}
+    changed: dict[CID, int] = {}
+    by_stripes: dict[tuple[tuple[SegmentID, int], ...], Term | None] = {}
     for note in found.notes:
         needs, last = found.needs.get(note.cid), noted.get(note.cid)
         ends_ms = None if last is None else last.ends_ms
@@ -366,19 +399,25 @@ def _with_terms(catalog: Catalog, found: HomeTerms, now_ms: int) -> HomeTerms:
         if found.books is None or ahead is None or needs is None:
             found.terms[note.cid] = _noted_term(ends_ms, kept.get(note.cid))
             continue
-        stripes = {segment: need.stripes for segment, need in needs.items()}
-        end = content_end(found.books, stripes)
-        if end is None:
-            found.terms[note.cid] = _over(ends_ms, kept.get(note.cid))
-            continue
-        fresh[note.cid] = paid_until_ms(found.books.params, end)
-        kept_ms, grace = kept_until_ms(found.books, ahead, stripes), in_grace(found.books, stripes)
-        found.terms[note.cid] = Term(fresh[note.cid], end, end <= found.books.epoch, kept_ms=kept_ms, in_grace=grace)
-    if fresh:
-        catalog.terms.note_ends(fresh, now_ms)
-    if found.books is not None:
-        catalog.terms.note_kept(dict(_kept_of(found.terms, kept)))
+        stripes = tuple((segment, need.stripes) for segment, need in needs.items())
+        if stripes not in by_stripes:
+            by_stripes[stripes] = _paid_term(found.books, ahead, dict(stripes))
+        term = found.terms[note.cid] = by_stripes[stripes] or _over(ends_ms, kept.get(note.cid))
+        if term.ends_ms is not None and term.ends_ms != ends_ms:
+            changed[note.cid] = term.ends_ms
+    catalog.terms.note_ends(found.spread(changed), now_ms)
+    forecasts = {cid: each for cid, each in _kept_of(found.terms, kept) if cid in changed or each != kept.get(cid)}
+    moved = [cid for cid, each in forecasts.items() if cid not in changed and cid in kept and kept[cid].state == each.state]
+    catalog.terms.move_kept(found.spread({cid: forecasts.pop(cid).kept_ms for cid in moved}))
+    catalog.terms.note_kept(found.spread(forecasts))
     return found
+
+
+def _paid_term(books: LedgerSnapshot, ahead: LedgerSnapshot, stripes: Mapping[SegmentID, int]) -> Term | None:
+    if (end := content_end(books, stripes)) is None:
+        return None
+    kept_ms, grace = kept_until_ms(books, ahead, stripes), in_grace(books, stripes)
+    return Term(paid_until_ms(books.params, end), end, end <= books.epoch, kept_ms=kept_ms, in_grace=grace)
 
 
 def _noted_term(ends_ms: int | None, kept: Kept | None) -> Term:

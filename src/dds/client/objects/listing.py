@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import shlex
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, Literal
 
@@ -34,6 +34,7 @@ from dds.runtime.dates import date_text, iso_text
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.daemon_records import HealthRecord
+from dds.storage.client_state.daemon_records import look_of as look_of
 from dds.storage.client_state.term_records import Need
 
 NODES_ASKED_AT_ONCE: Final = 64
@@ -79,6 +80,11 @@ class ContentRow:
     room_bytes: int | None = None  # the log's capacity
     stored_until: str | None = None  # with its renewals and its dependencies; an estimate if it is after `paid_until`
     stored_until_ms: int | None = None
+    posts: int = 0  # in a summary: the posts that this one stands for; `size_bytes` and `rent_month` are their totals
+
+    @property
+    def count(self) -> int:
+        return self.posts or 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,16 +104,13 @@ def list_rows(found: HomeTerms, live: Mapping[SegmentID, int] | None, now_ms: in
     """Build the listing. `live`: reachable fragments per segment, or None to use the last recorded health check."""
     until = stored_until(found.notes, found.terms, now_ms) if is_paid else {}
     found = replace(found, notes=[note for note in found.notes if not note.holds_catalog])
-    known = {note.cid: note.size_bytes for note in found.notes if note.cid in found.needs}
+    known = {note.cid: found.alike.get(note.cid, note).size_bytes for note in found.notes if note.cid in found.needs}
     rents: dict[CID, int] = {}
     if found.books is not None:
-        stripes = [{segment: need.stripes for segment, need in found.needs[cid].items()} for cid in known]
-        rents = dict(zip(known, month_rents(found.books, stripes, list(known.values())), strict=True))
-    rows = [_row(note, found, live, rents.get(note.cid), now_ms, is_paid=is_paid) for note in found.notes]
-    rows = [
-        replace(row, stored_until=iso_text(end), stored_until_ms=end) if (end := until.get(row.content)) else row
-        for row in rows
-    ]
+        payers = [*((found.needs[cid], size) for cid, size in known.items()), *found.sharers]
+        stripes = [{segment: need.stripes for segment, need in needs.items()} for needs, _ in payers]
+        rents = dict(zip(known, month_rents(found.books, stripes, [size for _, size in payers]), strict=False))
+    rows = [_row(note, found, live, rents.get(note.cid), until.get(note.cid), now_ms, is_paid=is_paid) for note in found.notes]
     names = Counter(row.name for row in rows)  # commands reject an ambiguous name
     rows = [
         replace(row, todo=f"dds renew {cid_text(row.content)}") if row.renews is False and names[row.name] > 1 else row
@@ -130,6 +133,17 @@ def list_rows(found: HomeTerms, live: Mapping[SegmentID, int] | None, now_ms: in
     )
 
 
+def narrowed(found: HomeList, only: Collection[CID] | None) -> HomeList:
+    """Keep only the rows of these objects, in their order. Advice names them by ContentID, since a namesake may be hidden."""
+    if only is None:
+        return found
+    listed = {row.content: row for row in found.contents}
+    rows = [listed[cid] for cid in only if cid in listed]
+    rows = [replace(row, todo=f"dds renew {cid_text(row.content)}") if row.renews is False else row for row in rows]
+    month = None if found.rent_month is None else sum(row.rent_month or 0 for row in rows)
+    return replace(found, contents=rows, size_bytes=sum(row.size_bytes for row in rows), rent_month=month)
+
+
 def end_order(row: ContentRow) -> tuple[bool, int, int]:
     end = row.stored_until_ms or row.paid_until_ms
     return end is None, end or 0, -row.put_ms
@@ -140,6 +154,7 @@ def _row(
     found: HomeTerms,
     live: Mapping[SegmentID, int] | None,
     rent_month: int | None,
+    until_ms: int | None,
     now_ms: int,
     *,
     is_paid: bool,
@@ -157,7 +172,7 @@ def _row(
         name=note.name,
         kind=inside.kind,
         class_name=note.class_name,
-        size_bytes=inside.size_bytes if log_bytes is None else 0,
+        size_bytes=found.alike.get(note.cid, inside).size_bytes if log_bytes is None else 0,
         put_ms=note.put_ms,
         health=_health(note.cid, look, found, state),
         live=None if look is None else look.live,
@@ -180,6 +195,9 @@ def _row(
         private=note.cid in found.privates,
         room=None if log_bytes is None else "log" if log_bytes else "head",
         room_bytes=log_bytes or None,
+        stored_until=iso_text(until_ms) if until_ms else None,
+        stored_until_ms=until_ms or None,
+        posts=found.count(note.cid) if note.cid in found.alike else 0,
     )
 
 
@@ -222,19 +240,6 @@ def _state(term: Term, now_ms: int) -> TermState:
     return "unknown" if term.ends_ms is None or (term.is_noted and term.ends_ms <= now_ms) else "paid"
 
 
-def look_of(needs: Mapping[SegmentID, Need] | None, live: Mapping[SegmentID, int], now_ms: int) -> HealthRecord | None:
-    """Return the health of the object's worst segment. None if its segments are unknown, or if a segment that may be the worst
-    has no known holder.
-    """
-    known = [(live[segment], need) for segment, need in (needs or {}).items() if segment in live]
-    if not known:
-        return None
-    held, need = min(known, key=lambda each: each[0] - each[1].k)
-    if len(known) < len(needs or {}) and held >= need.k:
-        return None
-    return HealthRecord(now_ms, min(need.n, held), need.k, need.n)
-
-
 def health_of(need: Need, live: int) -> Health:
     """Classify a segment with `live` reachable fragments."""
     if live < need.k:
@@ -263,7 +268,8 @@ async def live_fragments(
             asked.setdefault(node, {})[segment_id] = None
     if ledger is not None and found.books is not None:
         for segment_id, node in await assigned_nodes(ledger, found.books):
-            asked.setdefault(node, {})[segment_id] = None
+            if segment_id in k:
+                asked.setdefault(node, {})[segment_id] = None
     room = asyncio.Semaphore(NODES_ASKED_AT_ONCE)
     said = await gather_all([_ask(network, room, node, list(named)) for node, named in asked.items()])
     if answers is not None:

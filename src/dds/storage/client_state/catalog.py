@@ -314,8 +314,7 @@ class Catalog:
         def look() -> set[SegmentID]:
             return {SegmentID(segment) for (segment,) in self._db.execute("SELECT segment FROM segments")}
 
-        needed = (segment for needs in self.terms.needs().values() for segment in needs)
-        return self._db.run("looking up segments", look).union(needed)
+        return self._db.run("looking up segments", look).union(self.terms.segments())
 
     def forget_segment(self, segment_id: SegmentID) -> None:
         """Forget a lost or unreadable segment, and its chunks."""
@@ -480,6 +479,15 @@ class Catalog:
         page = self._contents(where + "ORDER BY put_ms DESC, cid LIMIT ?", (*values, limit))
         self._db.check_intact()  # a damaged catalog must not look empty
         return page
+
+    def contents_of(self, cids: Iterable[CID]) -> list[ContentNote]:
+        """Return those of these objects that are listed, newest first."""
+        wanted, found = sorted(set(cids)), list[ContentNote]()
+        for at in range(0, len(wanted), _CIDS_PER_QUERY):
+            some = tuple(wanted[at : at + _CIDS_PER_QUERY])
+            found += self._contents(f"WHERE cid IN ({', '.join('?' * len(some))})", some)
+        self._db.check_intact()
+        return sorted(found, key=lambda note: (-note.put_ms, note.cid))
 
     def named(self, pattern: str) -> list[ContentNote]:
         """List the objects whose name matches a GLOB pattern, newest first."""

@@ -1,6 +1,7 @@
 """The records that a home's daemon works from: the last health checks, renewal settings, and job schedules.
 
-    looks       per object: the fragments of its worst segment at the last health check
+    health      per segment: its reachable fragments at the last health check
+    looks       per object: a later check of its worst segment, as older releases record it
     keeps       per automatically renewed object: the renewal term and the last error
     deposits    per deposit for automatic renewal; they count against the monthly limit
     rounds      per daemon job: when it is due, so that a restart keeps the schedule
@@ -25,11 +26,12 @@ from typing import Final
 from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
 from dds.primitives.text import valid_name
-from dds.storage.client_state.term_records import Run
+from dds.storage.client_state.term_records import Need, Run, TermRecords
 from dds.storage.disk.database import Database
 from dds.storage.disk.sqlite_file import in_transaction
 
 TABLES: Final = (
+    "CREATE TABLE IF NOT EXISTS health(segment BLOB PRIMARY KEY, looked_ms INT, live INT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS looks(cid BLOB PRIMARY KEY, looked_ms INT, live INT, k INT, n INT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS keeps(cid BLOB PRIMARY KEY, term TEXT, paying_ms INT, problem TEXT, hint TEXT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS deposits(at_ms INT, amount INT)",
@@ -74,6 +76,19 @@ class Private:
     size_bytes: int
 
 
+def look_of(needs: Mapping[SegmentID, Need] | None, live: Mapping[SegmentID, int], now_ms: int) -> HealthRecord | None:
+    """Return the health of the object's worst segment. None if its segments are unknown, or if a segment that may be the worst
+    has no known holder.
+    """
+    known = [(live[segment], need) for segment, need in (needs or {}).items() if segment in live]
+    if not known:
+        return None
+    held, need = min(known, key=lambda each: each[0] - each[1].k)
+    if len(known) < len(needs or {}) and held >= need.k:
+        return None
+    return HealthRecord(now_ms, min(need.n, held), need.k, need.n)
+
+
 class DaemonRecords:
     """Owned by the catalog, which passes in `run` for database access."""
 
@@ -82,14 +97,38 @@ class DaemonRecords:
 
     # Health checks
 
+    def note_health(self, live: Mapping[SegmentID, int], now_ms: int) -> None:
+        """Record the reachable fragments of these segments, which gives the health of every object in them."""
+        outdated = "DELETE FROM looks WHERE cid IN (SELECT cid FROM segment_users WHERE segment = ?)"
+
+        def note() -> None:
+            self._db.executemany("REPLACE INTO health VALUES (?, ?, ?)", [(each, now_ms, live[each]) for each in live])
+            self._db.execute("DELETE FROM health WHERE NOT EXISTS (SELECT 1 FROM segment_users WHERE segment = health.segment)")
+            if self._db.execute("SELECT 1 FROM looks").fetchone():
+                self._db.executemany(outdated, [(each,) for each in live])
+
+        if live:
+            self._db.write("recording content health", note)
+
     def note_looks(self, found: Mapping[CID, HealthRecord]) -> None:
         rows = [(cid, look.looked_ms, look.live, look.k, look.n) for cid, look in found.items()]
         statement = "INSERT OR REPLACE INTO looks VALUES (?, ?, ?, ?, ?)"
         self._run("recording content health", lambda: self._db.executemany(statement, rows))
 
     def looks(self, only: Iterable[CID] | None = None) -> dict[CID, HealthRecord]:
+        """Return each object's last known health, dated by the oldest check among its segments."""
+        only = None if only is None else list(only)
+        needs = TermRecords(self._db, self._run).needs(only)
+        segments = {segment for each in needs.values() for segment in each}
+        rows = self._run("looking up content health", lambda: self._db.rows_of("SELECT * FROM health", "segment", segments))
+        when, live = {row[0]: row[1] for row in rows}, {row[0]: row[2] for row in rows}
+        found = {
+            cid: look
+            for cid, each in needs.items()
+            if (look := look_of(each, live, min((when[at] for at in each if at in when), default=0)))
+        }
         rows = self._run("looking up content health", lambda: self._db.rows_of("SELECT * FROM looks", "cid", only))
-        return {CID(cid): HealthRecord(*row) for cid, *row in rows}
+        return found | {CID(cid): HealthRecord(*row) for cid, *row in rows}
 
     # Automatic renewal
 
@@ -166,15 +205,15 @@ class DaemonRecords:
         query = "SELECT cid FROM partials CROSS JOIN contents USING(cid, put_ms)"
         return {CID(cid) for (cid,) in self._run("looking up partial content", lambda: self._db.execute(query).fetchall())}
 
-    def note_unfindable(self, cids: Iterable[CID]) -> None:
-        """Replace the set of objects whose manifest no node has."""
-        rows = [(cid,) for cid in cids]
+    def note_unfindable(self, cids: Iterable[CID], among: Iterable[CID] | None = None) -> None:
+        """Replace the set of objects whose manifest no node has. `among`: the objects that were checked, if not all."""
+        rows = [(cid,) for cid in {*cids, *(() if among is None else self.unfindable().difference(among))}]
 
         def note() -> None:
             self._db.execute("DELETE FROM unfindable")
             self._db.executemany("REPLACE INTO unfindable SELECT cid, put_ms FROM contents WHERE cid = ?", rows)
 
-        self._run("recording missing manifests", note)
+        self._db.write("recording missing manifests", note)
 
     def unfindable(self) -> set[CID]:
         query = "SELECT cid FROM unfindable CROSS JOIN contents USING(cid, put_ms)"

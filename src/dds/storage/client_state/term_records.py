@@ -44,7 +44,7 @@ TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS unregistered(cid BLOB PRIMARY KEY) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS begun(cid BLOB PRIMARY KEY, epochs INT, end_epoch INT, began_ms INT) WITHOUT ROWID",
 )
-_USERS: Final = f"segment_users CROSS JOIN contents USING(cid) CROSS JOIN needs ON {IS_CURRENT} WHERE segment = ?"
+_USERS: Final = f"segment_users CROSS JOIN contents USING(cid) CROSS JOIN needs ON {IS_CURRENT}"
 
 
 class Run(Protocol):
@@ -120,8 +120,14 @@ class TermRecords:
             "ON CONFLICT(cid) DO UPDATE SET ends_ms = :ends, "
             "since_ms = CASE WHEN :ends - ends_ms > (ends_ms - since_ms) / :part THEN :now ELSE since_ms END"
         )
-        rows = [{"cid": cid, "now": now_ms, "ends": ends_ms, "part": NEW_TERM_PART} for cid, ends_ms in ends.items()]
-        self._run("recording terms", lambda: self._db.executemany(statement, rows))
+        statement += " WHERE ends_ms != :ends"
+
+        def note() -> None:
+            rows = ({"cid": cid, "now": now_ms, "ends": ends[cid], "part": NEW_TERM_PART} for cid in sorted(ends))
+            self._db.executemany(statement, rows)
+
+        if ends:
+            self._db.write("recording terms", note)
 
     def end(self, cid: CID) -> End | None:
         """Return None if no end was recorded."""
@@ -136,8 +142,21 @@ class TermRecords:
     def note_kept(self, kept: Mapping[CID, Kept]) -> None:
         """Record forecasts for objects with a recorded end. Each is valid until that end changes."""
         statement = "INSERT OR REPLACE INTO aheads SELECT cid, ends_ms, ?, ? FROM ends WHERE cid = ?"
-        rows = [(each.kept_ms, int(each.state), cid) for cid, each in kept.items()]
-        self._run("recording renewal forecasts", lambda: self._db.executemany(statement, rows))
+
+        def note() -> None:
+            self._db.executemany(statement, ((kept[cid].kept_ms, int(kept[cid].state), cid) for cid in sorted(kept)))
+
+        if kept:
+            self._db.write("recording renewal forecasts", note)
+
+    def move_kept(self, kept_ms: Mapping[CID, int]) -> None:
+        """Change only the dates of recorded forecasts, which is several times faster. Every payment moves all of them."""
+
+        def note() -> None:
+            self._db.executemany("UPDATE aheads SET kept_ms = ? WHERE cid = ?", ((kept_ms[at], at) for at in sorted(kept_ms)))
+
+        if kept_ms:
+            self._db.write("recording renewal forecasts", note)
 
     def kept(self, only: Iterable[CID] | None = None) -> dict[CID, Kept]:
         """Return the forecasts of the objects that the ledger renews from escrow."""
@@ -158,7 +177,7 @@ class TermRecords:
         }
         for statement, cids in changes.items():
             if cids:
-                self._run("recording terms", partial(self._db.executemany, statement, [(cid,) for cid in cids]))
+                self._db.write("recording terms", partial(self._db.executemany, statement, [(cid,) for cid in cids]))
 
     def begin(self, ends: Mapping[CID, int], epochs: int, now_ms: int) -> None:
         """Record renewals by `epochs`, up to the given epochs, before paying, so that an interrupted one can be resumed."""
@@ -191,7 +210,7 @@ class TermRecords:
 
     def users(self, segments: Collection[SegmentID], limit: int = -1) -> tuple[dict[SegmentID, list[CID]], list[CID]]:
         """Return the objects that need each of these segments (at most `limit` each), and those whose needs are unknown."""
-        query = f"SELECT contents.cid FROM {_USERS} LIMIT ?"  # noqa: S608 - our own text
+        query = f"SELECT contents.cid FROM {_USERS} WHERE segment = ? LIMIT ?"  # noqa: S608 - our own text
 
         def look() -> tuple[dict[SegmentID, list[CID]], list[CID]]:
             with self._db.snapshot():  # else an object whose needs are being recorded could be in neither
@@ -204,6 +223,18 @@ class TermRecords:
         """Return those that a listed object is known to need. Objects with unknown needs (see `users`) may need others."""
         return {segment for segment, users in self.users(list(segments), limit=1)[0].items() if users}
 
+    def segments(self) -> list[SegmentID]:
+        """List the segments that listed objects need, seeking from each to the next in the index."""
+        query = f"SELECT segment FROM {_USERS} WHERE segment > ? ORDER BY segment LIMIT 1"  # noqa: S608 - our own text
+
+        def look() -> list[SegmentID]:
+            found = [SegmentID(b"")]
+            while row := self._db.execute(query, found[-1:]).fetchone():
+                found += row
+            return found[1:]
+
+        return self._run("looking up segments", look)
+
     def segments_beside(self, segment: SegmentID) -> list[SegmentID]:
         """List the segments of the newest object that needs this one, rotated to start with it. This is only a hint."""
         query = "SELECT segments FROM segment_users CROSS JOIN needs USING(cid) WHERE segment = ? ORDER BY put_ms DESC LIMIT 1"
@@ -214,6 +245,10 @@ class TermRecords:
 
     def forget(self, cid: CID) -> None:
         """Call inside a catalog transaction."""
+        alone = "NOT EXISTS (SELECT 1 FROM segment_users WHERE segment = ?1 AND cid != ?2)"
+        for (packed,) in self._db.execute("SELECT segments FROM needs WHERE cid = ?", (cid,)).fetchall():
+            rows = [(segment, cid) for segment in unpack_needs(packed)]  # if it is stored again, it has other holders
+            self._db.executemany(f"DELETE FROM health WHERE segment = ?1 AND {alone}", rows)  # noqa: S608 - our own text
         for table in ("ends", "needs", "aheads", "begun", "unregistered"):
             self._db.execute(f"DELETE FROM {table} WHERE cid = ?", (cid,))  # noqa: S608 - our own names
 
@@ -227,6 +262,16 @@ def unpack_needs(packed: bytes) -> dict[SegmentID, Need]:
     return {SegmentID(segment): Need(stripes, k, n) for segment, stripes, k, n in NEED.iter_unpack(packed)}
 
 
+_SOON: Final = f"""
+WITH due AS (
+    SELECT cid, ends_ms, kept_ms, state FROM ends LEFT JOIN aheads USING(cid, ends_ms)
+    WHERE ends_ms <= :soon AND (state IS NOT {RenewalState.PAID:d} OR kept_ms <= :soon)
+    UNION ALL SELECT cid, ends_ms, kept_ms, state FROM aheads WHERE state = {RenewalState.GRACE:d} AND ends_ms > :soon
+) SELECT ends_ms, since_ms, kept_ms, state FROM due CROSS JOIN ends USING(cid, ends_ms) CROSS JOIN contents USING(cid)
+WHERE cid NOT IN (SELECT cid FROM contents WHERE name GLOB '{OWN_PREFIX}*')
+"""  # noqa: S608 - constants. A grace period is always reported, however long it is
+
+
 def ends_soon(catalog_file: Path, now_ms: int) -> ExpirySummary:
     """Summarize the terms to warn about. The result is empty if the catalog is missing or locked."""
     if not catalog_file.exists():
@@ -235,13 +280,9 @@ def ends_soon(catalog_file: Path, now_ms: int) -> ExpirySummary:
         db = connect_read_only(catalog_file, patience_s=WARNING_PATIENCE_S)
         try:
             tables = {name for (name,) in db.execute("SELECT name FROM sqlite_master")}
-            kept = "kept_ms, state" if "aheads" in tables else "NULL, NULL"
-            join = "LEFT JOIN aheads USING(cid, ends_ms)" if "aheads" in tables else ""
-            query = f"SELECT ends_ms, since_ms, {kept} FROM ends JOIN contents USING(cid) {join}"  # noqa: S608 - our own names
-            query += f" WHERE name NOT GLOB '{OWN_PREFIX}*'"
-            rows = db.execute(query + " AND ends_ms <= ?", (now_ms + SOON_MS,)).fetchall()
-            if "aheads" in tables:  # a grace period is always reported, however long it is
-                rows += db.execute(query + " AND state = ? AND +ends_ms > ?", (RenewalState.GRACE, now_ms + SOON_MS)).fetchall()
+            if "aheads" not in tables:
+                db.execute("CREATE TEMP VIEW aheads(cid, ends_ms, kept_ms, state) AS SELECT 0, 0, 0, 0 WHERE 0")
+            rows = db.execute(_SOON, {"soon": now_ms + SOON_MS}).fetchall()
             failed = db.execute("SELECT count(*) FROM keeps WHERE problem > ''").fetchone()[0] if "keeps" in tables else 0
         finally:
             db.close()

@@ -46,6 +46,7 @@ from dds.wire.codec import UPGRADE_HINT, newer
 T = TypeVar("T")
 LOCKED_RETRIES_MAX: Final = 20
 LOCKED_PAUSE_S: Final = 0.05
+SCAN_CACHE_KIB: Final = 24 << 10
 _LOGS: Final = ("-wal", "-journal")
 _REBUILD_HINT: Final = "free some space and make its directory writable, then start again"
 
@@ -198,6 +199,16 @@ class Database:
         finally:
             if self.in_transaction:  # some errors end it
                 self.execute("RELEASE snapshot")
+
+    @contextmanager
+    def scanning(self) -> Iterator[None]:
+        """Use a larger cache for work that visits every row out of order. Use it inside an operation."""
+        (usual,) = self.execute("PRAGMA cache_size").fetchone()
+        self.execute(f"PRAGMA cache_size = -{SCAN_CACHE_KIB}")
+        try:
+            yield
+        finally:
+            self.execute(f"PRAGMA cache_size = {usual}")
 
     def execute(self, statement: str, values: Any = ()) -> sqlite3.Cursor:
         return self._connection.execute(statement, values)

@@ -22,6 +22,7 @@ from dds.primitives.text import counted
 from dds.primitives.units import GIB, human_bytes
 
 if TYPE_CHECKING:
+    from dds.client.objects.home_terms import HomeTerms
     from dds.client.objects.listing import ContentRow
     from dds.primitives.ids import NodeID
     from dds.protocol.terms import LedgerSnapshot
@@ -151,6 +152,7 @@ def check_disk(home: Home) -> Check:
 def check_contents(home: Home) -> Iterator[Check]:
     """Check the home's records of its stored content. Only the ledger is queried, for the terms."""
     from dds.client.objects.health import troubles
+    from dds.client.objects.home_terms import scope
     from dds.client.objects.stored_until import earliest_text, first_to_end, until_fields
     from dds.client.stores.posts.listing import noted_list
     from dds.storage.client_state.catalog import LOSS_ADVICE, Catalog
@@ -161,10 +163,11 @@ def check_contents(home: Home) -> Iterator[Check]:
         return
     try:
         with Catalog(home.catalog_file) as catalog:
-            books = run_async(note_lost_contents(home, catalog))
+            own = scope(catalog, summed=True)
+            books = run_async(note_lost_contents(home, catalog, own))
             now_ms, is_paid = wall_clock_ms(), bool(home.client_config().ledger)
-            found = troubles(catalog, now_ms, is_paid=is_paid)
-            paid = [row for row in noted_list(catalog, now_ms, is_paid=is_paid).contents if row.term == "paid"]
+            found = troubles(catalog, now_ms, is_paid=is_paid, of=own)
+            paid = [row for row in noted_list(catalog, now_ms, is_paid=is_paid, of=own).contents if row.term == "paid"]
     except DDSError as error:
         yield Check("contents", "fail", error.message, error.hint or "")
         return
@@ -172,7 +175,7 @@ def check_contents(home: Home) -> Iterator[Check]:
         found_text = f"the catalog was damaged and rebuilt; the damaged file is {kept[-1]}"
         yield Check("catalog", "warn", found_text, f"{LOSS_ADVICE}. Then move the damaged file out of the home")
     if soonest := first_to_end(paid):
-        until = f"stored until {earliest_text(soonest, now_ms, len(paid))}"
+        until = f"stored until {earliest_text(soonest, now_ms, sum(row.count for row in paid))}"
         problem = _renewal_problem(paid, books)
         found_text, todo = (f"{until}; {problem[0]}", problem[1]) if problem else (until, "")
         yield Check("renewal", "warn" if problem else "ok", found_text, todo, until_fields(soonest))
@@ -181,7 +184,7 @@ def check_contents(home: Home) -> Iterator[Check]:
         yield Check("contents", "ok", "no stored object needed attention at the last check")
         return
     first = next((each for each in urgent if each.code == "unregistered"), urgent[0])
-    more = len({each.content for each in urgent}) - 1
+    more = sum(map(own.count, {each.content for each in urgent})) - 1
     others = f"; {more:,} more in 'dds list'" if more else ""
     grade: Grade = "fail" if first.code == "unregistered" else "warn"
     yield Check("contents", grade, f"{printable(first.name)}: {first.says}{others}", first.todo)
@@ -196,7 +199,7 @@ def _renewal_problem(paid: list[ContentRow], books: LedgerSnapshot | None) -> tu
     if books.budget is not None and (problem := budget_problem(books, books.budget)):
         found, _, todo = problem.partition(": ")
         return found, todo
-    if not (count := sum(not row.renews and not row.kept_term for row in paid)):
+    if not (count := sum(row.count for row in paid if not row.renews and not row.kept_term)):
         return None
     if books.budget is not None and books.budget.limit:
         return (
@@ -206,21 +209,20 @@ def _renewal_problem(paid: list[ContentRow], books: LedgerSnapshot | None) -> tu
     return "automatic renewal is off", "turn it on: dds renew --auto AMOUNT"
 
 
-async def note_lost_contents(home: Home, catalog: Catalog) -> LedgerSnapshot | None:
+async def note_lost_contents(home: Home, catalog: Catalog, of: HomeTerms | None = None) -> LedgerSnapshot | None:
     """Record the current terms, and which objects the ledger has lost. None if it does not answer: another check says so."""
     import asyncio
     from contextlib import suppress
 
-    from dds.client.objects.home_terms import HomeTerms, noted_terms, terms_of
+    from dds.client.objects.home_terms import noted_terms, terms_of
     from dds.ledger_client.client import open_ledger
     from dds.storage.disk.clock import wall_clock_ms
 
-    config, found = home.client_config(), noted_terms(catalog)
+    config, found = home.client_config(), noted_terms(catalog, of)
     if config.ledger and found.needs:
         with suppress(DDSError, TimeoutError):
             async with asyncio.timeout(LEDGER_TIMEOUT_S), open_ledger(config.ledger_access, network=config.network) as ledger:
-                known = HomeTerms(found.notes, found.needs, None)
-                return (await terms_of(catalog, ledger, home.identity().public, known, wall_clock_ms)).books
+                return (await terms_of(catalog, ledger, home.identity().public, found, wall_clock_ms)).books
     return None
 
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import sys
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
 from dds.apps.cli.common.ends_notice import contents_text
+from dds.apps.cli.common.links import objects_named
 from dds.apps.cli.common.session import Session, command, command_hint, fields, printable, with_client
 from dds.apps.cli.content.held import held_lines, held_rows
 from dds.apps.cli.content.own_contents import BUCKETS_NAME
@@ -14,13 +16,15 @@ from dds.primitives.cid import cid_text
 from dds.primitives.errors import UnavailableError
 from dds.primitives.money import largest, short_tokens
 from dds.primitives.units import human_bytes
+from dds.runtime.dates import date_text
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
     from dds.client.objects.listing import ContentRow, HomeList
     from dds.client.session import ClientSession
     from dds.client.sites.site_parts import SitePart
+    from dds.storage.client_state.selection import Selection
 
 HEALTH: Final = {
     "healthy": "healthy",
@@ -42,13 +46,26 @@ def list_contents(
     health: Annotated[
         bool, typer.Option("--health/--no-health", help="Query the nodes for the current health of each object.")
     ] = True,
+    name: Annotated[
+        str | None, typer.Argument(metavar="NAME", help="Only the versions with this name; if there are none, it is a pattern.")
+    ] = None,
+    pattern: Annotated[
+        str | None, typer.Option("--pattern", metavar="PATTERN", help="Only names that match, as in a shell: '*.jpg'.")
+    ] = None,
+    limit: Annotated[int | None, typer.Option("--limit", metavar="N", help="Only the N newest objects.")] = None,
 ) -> None:
     """List your objects with their health, cost and end date.
 
-    "Stored until" includes the renewals that there is money for. The object that ends first is listed first.
+    "Stored until" includes the renewals that there is money for. The object that ends first is listed first; with a name,
+    pattern or limit, the newest. Without those, a terminal shows many posts as one row. Pipes and --json get every post.
     """
     from dds.storage.client_state.catalog import LOSS_ADVICE
+    from dds.storage.client_state.selection import EVERYTHING, Selection
     from dds.storage.disk.database import damaged_copies
+
+    is_pattern = name and pattern is None and any(mark in name for mark in "*?[") and not objects_named(session, name)
+    selection = Selection(None, name, limit) if is_pattern else Selection(name, pattern, limit)
+    summed = selection == EVERYTHING and not session.json and sys.stdout.isatty()
 
     async def work(client: ClientSession) -> tuple[HomeList, list[SitePart]]:
         from dataclasses import replace
@@ -56,20 +73,23 @@ def list_contents(
         from dds.client.sites.by_address import outdated_sites
         from dds.client.sites.site_parts import site_parts
 
-        found = await client.contents(health=health)
+        found = await client.contents(selection, health=health, summed=summed)
         outdated = await outdated_sites(client) if health else []
         return replace(found, notes=[*found.notes, *outdated]), await site_parts(client, ask=health)
 
     try:
         found, parts = with_client(session, work)
     except UnavailableError as error:
-        found, parts = _as_noted(session, error), []
-    held = held_rows(session)
+        found, parts = _as_noted(session, error, selection, summed=summed), []
+    held = [row for row in held_rows(session) if selection.matches(row["name"])][-(limit or 0) :]
     damaged = damaged_copies(session.open_home().catalog_file)
     empty = "the catalog lists no objects" if damaged else "nothing has been stored from this home"
-    lines = [describe(found, parts)] if found.contents else [] if held else [empty]
-    data = {**fields(found), "on_this_machine_only": held, "site_parts": parts}
-    session.result(data, "\n".join([*lines, *held_lines(held, session)]))
+    if session.json:
+        session.result({**fields(found), "on_this_machine_only": held, "site_parts": parts}, "")
+        return
+    empty = empty if name is None and pattern is None else "no object matches"
+    lines = [describe(found, parts, summed=summed)] if found.contents else [] if held else [empty]
+    session.result(None, "\n".join([*lines, *held_lines(held, session)]))
     if row := next((row for row in found.contents if row.health == "healthy" and row.live != row.fragments), None):
         session.say(
             f"healthy {row.live}/{row.fragments}: {row.live} of {row.fragments} fragments are reachable, which is enough"
@@ -93,25 +113,29 @@ def _is_wasteful(live_bytes: int, paid_bytes: int) -> bool:
     return (paid_bytes - live_bytes) * WASTE_PART > paid_bytes
 
 
-def _as_noted(session: Session, error: UnavailableError) -> HomeList:
+def _as_noted(session: Session, error: UnavailableError, selection: Selection, *, summed: bool) -> HomeList:
     """List from the home's own records, for when the network does not answer."""
     from dataclasses import replace
 
+    from dds.client.objects.home_terms import scope
+    from dds.client.objects.listing import narrowed
     from dds.client.stores.posts.listing import noted_list
     from dds.storage.client_state.catalog import Catalog
+    from dds.storage.client_state.selection import select
     from dds.storage.disk.clock import wall_clock_ms
     from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
 
     home = session.open_home()
     with Catalog(home.catalog_file) as catalog:
-        found = noted_list(catalog, wall_clock_ms(), is_paid=bool(home.client_config().ledger))
+        only, is_paid = select(catalog, selection), bool(home.client_config().ledger)
+        found = narrowed(noted_list(catalog, wall_clock_ms(), is_paid=is_paid, of=scope(catalog, only, summed=summed)), only)
     if not found.contents and catalog_mode(home) == CatalogMode.RESTORING:  # an empty list would mislead
         raise error
     return replace(found, notes=[f"showing the last known terms: {error.message}", *found.notes])
 
 
-def describe(found: HomeList, parts: Sequence[SitePart] = ()) -> str:
-    """The table, and the totals below it."""
+def describe(found: HomeList, parts: Sequence[SitePart] = (), *, summed: bool = False) -> str:
+    """The table, and the totals below it. `summed` merges the rows of posts, if there are many."""
     from dds.apps.cli.common.ledger_text import table
 
     found = _without_addresses(found, parts)
@@ -121,19 +145,31 @@ def describe(found: HomeList, parts: Sequence[SitePart] = ()) -> str:
     for part in parts:
         marks[part.content] = marks.get(part.content, "") + _site_mark(part)
     rows = []
-    for group in _grouped(found.contents):
+    for group in _grouped(found.contents, summed=summed):
         cells = _cells(_merged(group), marks.get(group[0].content, ""), is_paid=is_paid)
-        rows.append(cells if len(group) == 1 else [*cells[:-1], f"{len(group):,} objects, see --json"])
+        see = "--json" if _group_name(group[0]) else "--limit, --pattern"
+        rows.append(cells if _count(group) == 1 else [*cells[:-1], f"{_count(group):,} objects, see {see}"])
     right = (1, 3 + len(terms)) if is_paid else (1,)
-    head = ["name", "size", "class", "health", *terms, "ContentID"]
+    head = ["name", "size", "class", "health", *terms, "stored on", "ContentID"]
     return "\n".join([table(head, rows, right=right, unit_of=largest([found.rent_month])), "", totals(found)])
 
 
-def _grouped(rows: Sequence[ContentRow]) -> list[list[ContentRow]]:
-    """Merge what a server stores into one row per state."""
+def _count(rows: Iterable[ContentRow]) -> int:
+    return sum(row.count for row in rows)
+
+
+def _is_post(row: ContentRow) -> bool:
+    return row.posts > 0 or row.class_name == "log"
+
+
+def _grouped(rows: Sequence[ContentRow], *, summed: bool) -> list[list[ContentRow]]:
+    """Merge what a server stores, and with `summed` the posts, into one row per state."""
+    from dds.storage.client_state.selection import POSTS_SHOWN_MAX
+
+    summed = summed and _count(filter(_is_post, rows)) > POSTS_SHOWN_MAX
     groups: dict[object, list[ContentRow]] = {}
     for number, row in enumerate(rows):
-        name = _group_name(row)
+        name = _group_name(row) or (summed and _is_post(row))
         groups.setdefault((name, row.health, row.term, row.in_grace) if name else number, []).append(row)
     return list(groups.values())
 
@@ -149,12 +185,15 @@ def _merged(group: Sequence[ContentRow]) -> ContentRow:
     """Merge rows, of which the first ends first."""
     from dataclasses import replace
 
-    if len(group) == 1:
+    if _count(group) == 1:
         return group[0]
     worst, rents = min(group, key=lambda row: (row.live or 0) - (row.fragments or 0)), [row.rent_month for row in group]
     return replace(
         group[0],
-        name=_group_name(group[0]),
+        name=_group_name(group[0]) or "posts",
+        kind="file",
+        private=False,
+        put_ms=max(row.put_ms for row in group),
         class_name="+".join(sorted({row.class_name for row in group})),
         size_bytes=sum(row.size_bytes for row in group),
         room=None,
@@ -202,6 +241,7 @@ def _cells(row: ContentRow, mark: str, *, is_paid: bool) -> list[object]:
         row.class_name,
         HEALTH[row.health] + live,
         *([_until(row), cost] if is_paid else []),
+        date_text(row.put_ms),
         cid_text(row.content),
     ]
 
@@ -224,22 +264,22 @@ def totals(found: HomeList) -> str:
     from dds.client.objects.expiry import RECOVER
     from dds.client.objects.stored_until import first_to_end
 
-    parts = [f"{contents_text(len(found.contents))}, {human_bytes(found.size_bytes)}"]
+    parts = [f"{contents_text(_count(found.contents))}, {human_bytes(found.size_bytes)}"]
     if found.live_bytes is not None and found.paid_bytes:
         parts.append(f"{human_bytes(found.live_bytes)} live of {human_bytes(found.paid_bytes)} paid for")
     if found.rent_month is not None:
         parts.append(f"{short_tokens(found.rent_month)} per month")
     if first := first_to_end(row for row in found.contents if row.term == "paid"):
-        parts.append(f"stored until {_until(first, len(found.contents))}")
+        parts.append(f"stored until {_until(first, _count(found.contents))}")
     grace = [row for row in found.contents if row.in_grace and row.todo]
     if grace:
-        todo = grace[0].todo if len(grace) == 1 else "dds renew"
-        parts.append(f"{len(grace):,} in the grace period, paid from the repair reserve: renew with '{todo}'")
-    short = sum(row.renews is False and not row.in_grace for row in found.contents)
+        todo = grace[0].todo if _count(grace) == 1 else "dds renew"
+        parts.append(f"{_count(grace):,} in the grace period, paid from the repair reserve: renew with '{todo}'")
+    short = _count(row for row in found.contents if row.renews is False and not row.in_grace)
     if short:
         problem = f"{short:,} will not renew automatically" if found.renew_limit != 0 else "automatic renewal is off"
         parts.append(f"{problem}: see 'dds renew --help'")
-    if unregistered := sum(row.term == "unregistered" for row in found.contents):
+    if unregistered := _count(row for row in found.contents if row.term == "unregistered"):
         parts.append(f"{unregistered:,} paid for, but no longer known to the ledger: {RECOVER}")
     ended = [row for row in found.contents if row.term == "ended"]
     return "; ".join([*parts, *([_ended(ended)] if ended else [])])
@@ -249,14 +289,13 @@ def _ended(rows: Sequence[ContentRow]) -> str:
     """Nodes keep expired content for a while; an owner without another copy needs to know how long."""
     from dds.client.objects.expiry import RESCUE, REVIVE
     from dds.protocol.terms import PUT_AGAIN
-    from dds.runtime.dates import date_text
     from dds.storage.disk.clock import wall_clock_ms
 
-    count, there = f"{len(rows):,} expired", [row for row in rows if row.health != "lost"]
+    count, there = f"{_count(rows):,} expired", [row for row in rows if row.health != "lost"]
     if not there:
         return f"{count}: {PUT_AGAIN}"
     held = [row.held_until_ms for row in there if row.held_until_ms is not None and row.held_until_ms > wall_clock_ms()]
     if not held:
         return f"{count}: {RESCUE}"
-    first = "still readable until about" if len(rows) == 1 else "the first still readable until about"
+    first = "still readable until about" if _count(rows) == 1 else "the first still readable until about"
     return f"{count}, {first} {date_text(min(held))}: {REVIVE}"

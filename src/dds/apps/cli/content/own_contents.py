@@ -40,7 +40,8 @@ def own_contents(session: Session, named: Sequence[str], *, everything: bool = F
     """
     if named or everything:
         refresh_catalog(session)  # another home may have added an object, or given its name to a second one
-    notes = [note for note in _notes(session, with_held=not everything) if with_catalog or not note.holds_catalog]
+    found = _notes(session, with_held=not everything, among=None if everything else named)
+    notes = [note for note in found if with_catalog or not note.holds_catalog]
     if everything:
         return [note.cid for note in notes]
     return list(dict.fromkeys(_find(notes, valid_name(text), session) for text in named))
@@ -56,7 +57,7 @@ def with_sites(session: Session, named: Sequence[str], *, old_versions: bool = F
     """
     from dds.client.sites.sites import site_contents
 
-    notes, found = _notes(session, with_held=True), list[str]()
+    notes, found = _notes(session, with_held=True, among=named), list[str]()
     for given in named:
         text = _site_at(notes, given) or given
         parts = [note.cid for note in _site_notes(notes, text)]
@@ -71,7 +72,7 @@ def with_sites(session: Session, named: Sequence[str], *, old_versions: bool = F
         if parts and not old_versions:
             parts = with_client(replace(session, quiet=True), partial(site_contents, name=text))
         elif parts:
-            parts += _adopted_versions(session, notes, text)
+            parts += _adopted_versions(session, _notes(session, with_held=True), text)
         found += [cid_text(each) for each in parts] or [text]
     return found
 
@@ -128,9 +129,9 @@ def _site_notes(notes: Sequence[ContentNote], text: str) -> list[ContentNote]:
     return [note for note in notes if any(each.name in names for each in note.references)]
 
 
-def _notes(session: Session, *, with_held: bool) -> list[ContentNote]:
-    """`with_held` includes the objects that are still queued in the home's daemon."""
-    from dds.client.objects.home_terms import all_contents
+def _notes(session: Session, *, with_held: bool, among: Sequence[str] | None = None) -> list[ContentNote]:
+    """`with_held` includes the objects that are still queued in the home's daemon. `among`: see `candidates`."""
+    from dds.apps.cli.content.candidates import candidates
     from dds.client.stores.posts.listing import notes_of_posts
     from dds.client.write.local_puts import held_here, notes_of
     from dds.storage.client_state.catalog import Catalog
@@ -138,7 +139,7 @@ def _notes(session: Session, *, with_held: bool) -> list[ContentNote]:
     home = session.open_home()
     home.client_config()  # fails with a hint if the home has no network
     with Catalog(home.catalog_file) as catalog:
-        notes = [*notes_of_posts(catalog.posts.unpacked()), *all_contents(catalog)]
+        notes = [*notes_of_posts(catalog.posts.unpacked()), *candidates(catalog, among)]
     known = {note.cid for note in notes}
     return notes + [note for note in notes_of(held_here(home) if with_held else []) if note.cid not in known]
 

@@ -45,8 +45,8 @@ def list_sites(session: Session) -> None:
         from dds.client.sites.sites import site_names
 
         names = await site_names(client)
-        dates = await client.dates() if names else {}
-        needed = [part for part in await site_parts(client) if part.role in ("address", "live")] if dates else []
+        needed = [part for part in await site_parts(client) if part.role in ("address", "live")]
+        dates = await client.dates([part.content for part in needed]) if needed else {}
         return [
             (
                 name,
@@ -79,7 +79,7 @@ def history(session: Session, name: NameArgument) -> None:
     async def work(client: ClientSession) -> tuple[Site, list[int], dict[CID, ContentRow]]:
         site = await show_site(client, name)
         elsewhere = [each.number for each in site.versions if client.catalog.content(CID(each.content)) is None]
-        return site, elsewhere, await client.dates()
+        return site, elsewhere, await client.dates([CID(each.content) for each in site.versions])
 
     site, elsewhere, dates = with_client(with_build_key(session), work)
     rows = [

@@ -39,7 +39,6 @@ from dds.protocol.repair.policy import Urgency
 from dds.protocol.terms import PUT_AGAIN
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import CachedSegment, Catalog, ContentNote
-from dds.storage.client_state.daemon_records import HealthRecord
 from dds.wire.manifest import open_manifest
 from dds.wire.segment import decode_index
 
@@ -114,7 +113,7 @@ class Repair:
         if self._hooks:
             Hooks(self.network).announce(self._hooks)
         rows = [self._row(subject) for subject in subjects]
-        await asyncio.to_thread(self._record_health, subjects)
+        await asyncio.to_thread(self._record_health)
         return RepairResult(
             contents=rows,
             segments=len(named),
@@ -336,17 +335,10 @@ class Repair:
         live, needed, width = (None, None, None) if worst is None else (worst.there, worst.k, worst.width)
         return RepairedContent(subject.cid, name, state, len(subject.segments), made, live, needed, width, problem, hint)
 
-    def _record_health(self, subjects: Sequence[_Subject]) -> None:
-        """Record the objects' current health, for `dds list` and the daemon."""
-        if self.catalog.refusal:
-            return
-        now_ms, found = self.network.now_ms(), {}
-        for subject in subjects:
-            states = [self._states[each] for each in subject.segments if each in self._states]
-            if subject.note is not None and states and len(states) == len(subject.segments) and not self.only:
-                worst = min(states, key=lambda each: each.there - each.k)
-                found[subject.cid] = HealthRecord(now_ms, worst.there, worst.k, worst.width)
-        self.catalog.care.note_looks(found)
+    def _record_health(self) -> None:
+        """Record the segments' current health, for `dds list` and the daemon."""
+        if not (self.catalog.refusal or self.only):
+            self.catalog.care.note_health({at: each.there for at, each in self._states.items()}, self.network.now_ms())
 
 
 def _root_segments(manifest: bytes, network: str) -> list[SegmentID]:

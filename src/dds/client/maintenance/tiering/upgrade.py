@@ -63,7 +63,7 @@ async def upgrade_notes(ledger: LedgerClient | None, found: HomeTerms) -> list[s
     sized = replace(found, notes=[note for note in found.notes if note.class_name in SIZED_CLASSES])
     if ledger is not None and found.books is not None and sized.notes:
         with suppress(DDSError):
-            return (await _plan(ledger, sized)).notes()
+            return (await _plan(ledger, sized)).notes(found.count)
     return []
 
 

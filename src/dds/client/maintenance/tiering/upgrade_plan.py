@@ -5,6 +5,7 @@ Source: docs/manual/network.md, "Growth".
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -19,8 +20,10 @@ from dds.ledger.tiering import data_bytes, sponsorship_obstacle
 from dds.placement.policy import FALLBACK_CLASS
 from dds.placement.roles import SSN
 from dds.placement.sizing import WIDE_BYTES_MIN, DefaultClass, default_class, nodes_to_move, upgrade_class, widest_geometry
+from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
 from dds.primitives.money import share_ppm
+from dds.primitives.text import and_more
 from dds.protocol.quote import reserved_shapes, segments_quote
 from dds.protocol.terms import LedgerSnapshot
 from dds.storage.client_state.catalog import ContentNote
@@ -56,8 +59,8 @@ class UpgradePlan:
     def total(self) -> int:
         return sum(step.total for step in self.steps)
 
-    def notes(self) -> list[str]:
-        """Return the notes for a listing."""
+    def notes(self, count: Callable[[CID], int] = lambda content: 1) -> list[str]:
+        """Return the notes for a listing. `count`: how many objects each stands for."""
         groups: dict[str, list[ContentNote]] = {}
         if self.steps:
             approval = "" if all(step.is_within_limit for step in self.steps) else " (the cost needs your approval)"
@@ -65,7 +68,7 @@ class UpgradePlan:
         for note, reason in self.waiting.items():
             groups.setdefault(reason, []).append(note)
         return [
-            f"{first.name}{f' and {len(more):,} more' if more else ''}: {reason}" for reason, (first, *more) in groups.items()
+            f"{and_more(notes[0].name, sum(count(each.cid) for each in notes))}: {reason}" for reason, notes in groups.items()
         ]
 
 

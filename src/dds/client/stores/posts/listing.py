@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace
 
-from dds.client.objects.home_terms import noted_terms
+from dds.client.objects.home_terms import HomeTerms, noted_terms
 from dds.client.objects.listing import ContentRow, HomeList, end_order, list_rows
 from dds.client.stores.posts.choice import noted_anchor
 from dds.runtime.dates import iso_text
@@ -18,16 +18,16 @@ def notes_of_posts(rows: Iterable[PostRow]) -> list[ContentNote]:
     return [ContentNote(row.cid, row.name, row.size_bytes, LOGGED_CLASS, row.kind, row.put_ms) for row in rows]
 
 
-def noted_list(catalog: Catalog, now_ms: int, *, is_paid: bool) -> HomeList:
+def noted_list(catalog: Catalog, now_ms: int, *, is_paid: bool, of: HomeTerms | None = None) -> HomeList:
     """The home's list as it was last recorded."""
-    return with_posts(list_rows(noted_terms(catalog), None, now_ms, is_paid=is_paid), catalog, now_ms)
+    return with_posts(list_rows(noted_terms(catalog, of), None, now_ms, is_paid=is_paid), catalog, now_ms)
 
 
 def with_posts(found: HomeList, catalog: Catalog, now_ms: int) -> HomeList:
     """Add the posts to a listing. A post has the health of the log's anchor."""
     if not (posts := catalog.posts.unpacked()):
         return found
-    content, privates = noted_anchor(catalog), catalog.care.privates()
+    content, privates = noted_anchor(catalog), catalog.care.privates([post.cid for post in posts])
     anchor = next((row for row in found.contents if row.content == content), None)
     rows = [
         replace(
