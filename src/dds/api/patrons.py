@@ -74,7 +74,7 @@ async def endow(client: ClientSession, content: CID | str, amount: object) -> En
     body = await patronage.endowing(client.network, ledger, found, gift.rest)
     for each in (*gift.anchors, body):
         await ledger.submit(client.network.key, each)
-    await prepay_replaceable(client)
+    await prepay_replaceable(client, [found.note.cid])
     contract = endowed_contract_id(content, body.parts)
     (pool,) = await ledger.find_many([(ENDOWMENTS, contract)])
     return Endowed(cid_text(content), id_text(contract), pool.given, pool.spent, pool.pool)

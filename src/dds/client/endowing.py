@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from dds.client.objects import sponsoring as patronage
 from dds.client.objects.adoption import Adopted
 from dds.client.objects.dependencies import Dependencies, is_replaceable
-from dds.client.objects.home_terms import all_contents, contract_of
+from dds.client.objects.home_terms import all_contents, contents_near, contract_of
 from dds.client.payment.books import find_all
 from dds.client.session import ClientSession
 from dds.client.stores.packs import InternalPacks
@@ -65,10 +65,11 @@ async def gift_for_contract(client: ClientSession, contract: bytes, amount: int)
     return await _divide(client, amount, Pool(max(1, cost), 0 if pool is None else pool.pool), anchors)
 
 
-async def prepay_replaceable(client: ClientSession) -> None:
+async def prepay_replaceable(client: ClientSession, endowed: Sequence[CID] | None = None) -> None:
     """After a gift, prepay the packs of the catalog and of bucket indexes to match their anchors. A failure only warns."""
     catalog = client.catalog
-    indexes, needs = await asyncio.to_thread(lambda: (Dependencies.read(catalog).indexes(), catalog.terms.needs()))
+    indexes = (await asyncio.to_thread(Dependencies.read, catalog)).indexes()
+    needs = await asyncio.to_thread(catalog.terms.needs, indexes)
     for log, layers in indexes.items():
         try:
             for segment in needs.get(log, ()):
@@ -78,7 +79,10 @@ async def prepay_replaceable(client: ClientSession) -> None:
     if catalog_mode(client.home).is_on:
         await client.catalog_sync.sync_unattended()
     with suppress(DDSError):  # otherwise the home keeps warning about the old end dates
-        await client.look(health=False)
+        if endowed is not None:  # the gift also keeps the other objects in their segments
+            segments = {at for each in (await asyncio.to_thread(catalog.terms.needs, endowed)).values() for at in each}
+            endowed = [note.cid for note in await asyncio.to_thread(contents_near, catalog, segments)]
+        await client.look(health=False, only=endowed, summed=True)
 
 
 async def _divide(client: ClientSession, amount: int, main: Pool, anchors: Sequence[CID]) -> Gift:

@@ -64,6 +64,7 @@ _INDEXES = (
     "CREATE INDEX IF NOT EXISTS posts_position ON posts(position)",
     "CREATE INDEX IF NOT EXISTS ends_ms ON ends(ends_ms)",
     "CREATE INDEX IF NOT EXISTS aheads_state ON aheads(state)",
+    "CREATE INDEX IF NOT EXISTS contents_class ON contents(class)",
     "CREATE INDEX IF NOT EXISTS keeps_problem ON keeps(problem)",
 )
 _MOVES = "CREATE TABLE IF NOT EXISTS moves(cid BLOB PRIMARY KEY, class TEXT, moved_ms INT) WITHOUT ROWID"

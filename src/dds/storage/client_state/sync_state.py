@@ -54,9 +54,12 @@ SELECT ends_ms FROM ends CROSS JOIN contents USING(cid) WHERE name NOT GLOB :own
 _LAST_FORECAST: Final = """
 WITH own AS MATERIALIZED (SELECT DISTINCT class, k, m FROM contents LEFT JOIN tiers USING(cid) WHERE name GLOB :own)
 SELECT max(kept_ms)
-FROM aheads CROSS JOIN ends USING(cid, ends_ms) CROSS JOIN contents c USING(cid) LEFT JOIN tiers t USING(cid)
+FROM aheads CROSS JOIN ends USING(cid, ends_ms) CROSS JOIN contents USING(cid)
 WHERE kept_ms > :end AND name NOT GLOB :own
-AND EXISTS (SELECT 1 FROM own WHERE (own.class, own.k, own.m) IS NOT (c.class, t.k, t.m))
+AND aheads.cid IN (
+    SELECT cid FROM own CROSS JOIN contents c WHERE c.class < own.class OR c.class > own.class
+    UNION ALL SELECT cid FROM own CROSS JOIN tiers t WHERE t.k IS NOT own.k OR t.m IS NOT own.m
+)
 """
 _RELEASED: Final = "SELECT segment FROM forgotten UNION SELECT segment FROM retiring"
 _ROWS: Final = ("contents", "tiers", "moves", "needs", "ends", "privates", "partials")  # the tables that an entry replaces

@@ -181,7 +181,7 @@ def _for_content(session: Session, contents: Sequence[CID], units: int | None, w
 
     with_ledger(session, give, wallet=wallet)
     if gift.has_anchors or found.is_known:
-        with_client(session, prepay_replaceable)
+        with_client(session, lambda client: prepay_replaceable(client, contents))
 
 
 def _sharing(session: Session, found: Adopted) -> int:
