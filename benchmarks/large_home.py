@@ -2,7 +2,7 @@
 
     python -m benchmarks.large_home [POSTS]
 
-Real commands on a devnet of 8 nodes with production parameters, automatic renewal, and the catalog on the network. Only the
+Real commands on a devnet of 10 nodes with production parameters, automatic renewal, and the catalog on the network. Only the
 command's own process is measured.
 
 Most posts are not stored, since that would take too long. Each pack of 300 is one real, paid object in its own segment, and 299
@@ -36,7 +36,8 @@ POSTS: Final = 100_000
 PACK_POSTS: Final = 300
 REAL_POSTS: Final = 30  # in the pack that commands about one object use
 POST_BYTES: Final = 2000
-NODES: Final = 8
+FILL_CACHE_KIB: Final = 400_000
+NODES: Final = 10
 EPOCH_MS: Final = 3_600_000
 ONE_RATIO_MAX, ALL_RATIO_MAX = 1.5, 5.0
 PEAK_MB_MAX: Final = 150
@@ -73,7 +74,8 @@ def add_copies(catalog: Catalog, content: CID, count: int) -> None:
     catalog.database.batch("adding posts", add)
 
 
-async def grow(bench: Bench, start: int, end: int) -> None:
+async def store(bench: Bench, start: int, end: int) -> dict[CID, int]:
+    """Put the real objects, and return how many copies each needs."""
     async with open_client(bench.home) as client:
         stored = {}
         for at in range(start + REAL_POSTS, end, PACK_POSTS):
@@ -81,9 +83,18 @@ async def grow(bench: Bench, start: int, end: int) -> None:
         for number in range(REAL_POSTS):
             await client.put(random_file(bench.scratch / f"post-{end}-{number}", POST_BYTES), PutOptions(log=True))
         await client.pack()
-        for at, put in stored.items():
-            add_copies(client.catalog, put.content, min(PACK_POSTS, end - at) - 1)
-        await client.catalog_sync.sync()
+    return {put.content: min(PACK_POSTS, end - at) - 1 for at, put in stored.items()}
+
+
+def fill(bench: Bench, copies: dict[CID, int]) -> None:
+    with Catalog(bench.home.catalog_file) as catalog:
+
+        def add() -> None:
+            catalog.database.execute(f"PRAGMA cache_size = -{FILL_CACHE_KIB}")
+            for content, count in copies.items():
+                add_copies(catalog, content, count)
+
+        catalog.database.batch("adding posts", add)
 
 
 def cost_of(bench: Bench, command: str) -> Cost:
@@ -116,9 +127,9 @@ COMMANDS: Final = {  # each payment changes the forecast of every post, which th
 
 
 def measure(bench: Bench, start: int, end: int) -> Iterator[Cost]:
-    uvloop.run(grow(bench, start, end))
+    fill(bench, uvloop.run(store(bench, start, end)))
     random_file(bench.scratch / f"post-{end}.new", POST_BYTES)
-    for command in ("renew --auto 10 --yes", "list")[bool(start) :]:
+    for command in ("renew --auto 10 --yes", "list", "catalog sync")[bool(start) :]:
         cost_of(bench, command)
     for command in COMMANDS:
         yield cost_of(bench, command.replace("POST", f"post-{end}"))

@@ -235,7 +235,7 @@ class Observer:
         except DDSError as error:
             found.notes = [*found.notes, f"cannot check the health of the content: {error.message}"]
             return found
-        found.contents = sum((Counter({row.health: row.count}) for row in listed.contents), Counter[str]())
+        found.contents = sum((Counter[str]({row.health: row.count}) for row in listed.contents), Counter[str]())
         found.segments = segments_of(seen)
         hurt = [row for row in listed.contents if row.health in ("lost", "no-manifest", "at-risk")]
         hurt.sort(key=lambda row: row.health != "lost")

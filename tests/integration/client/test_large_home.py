@@ -46,13 +46,11 @@ async def home_with_pack(tmp_path):
 
 @contextmanager
 def counting(client):
-    """Count the rows that reach Python, the rows written, and SQLite's steps."""
+    """Count the rows that reach Python, and the rows written."""
     db, work = client.catalog.database.execute("SELECT 1").connection, Counter()
     db.row_factory, written = lambda _, row: work.update(["rows"]) or row, db.total_changes
-    db.set_progress_handler(lambda: work.update(["steps"]), 1)
     yield work
     db.row_factory, work["written"] = None, db.total_changes - written
-    db.set_progress_handler(None, 1)
 
 
 async def test_ten_times_the_posts_in_a_pack_add_no_work_in_python_to_a_summary_or_to_another_object(tmp_path):
@@ -126,7 +124,7 @@ def test_only_a_terminal_sums_up_and_a_selection_has_the_dates_of_the_whole_list
         assert desk.run("list", "--no-health", *argv) == 0
         return capsys.readouterr().out
 
-    with ledger_desk(tmp_path) as desk:
+    with ledger_desk(tmp_path, rules=2) as desk:
         desk.run("contract", "open", "custom", "-k", "2", "-m", "1", "--deposit", "0.01", "--term", "100", "-y")
         store(desk, "pack", "other")
         posts = [content(desk, f"post-{number}", pack=1) for number in range(COPIES)]

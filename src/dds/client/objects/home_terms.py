@@ -253,7 +253,7 @@ async def note_unregistered(
             if is_recovering:  # objects with automatic renewal have probably been renewed
                 paid |= {
                     cid
-                    for cid, each in catalog.terms.kept().items()
+                    for cid, each in catalog.terms.kept(missing).items()
                     if each.state != RenewalState.ENDED and each.kept_ms > now_ms
                 }
             notes = [note for cid in missing if cid in paid and (note := catalog.content(cid))]

@@ -50,7 +50,7 @@ async def add_term(stat: ContentStat, ledger: LedgerClient | None, catalog: Cata
     needs = {segment.segment: sum(1 << stripe for stripe in segment.used_stripes) for segment in stat.segments}
     noted = await asyncio.to_thread(catalog.terms.end, stat.content)
     ends_ms, is_gone = None if noted is None else noted.ends_ms, False
-    is_unsure = stat.content in await asyncio.to_thread(catalog.terms.kept)  # it may have been renewed since
+    is_unsure = bool(await asyncio.to_thread(catalog.terms.kept, [stat.content]))  # it may have been renewed since
     if needs and all(needs.values()):
         try:
             books = await read_books(ledger, stat.publisher, needs)

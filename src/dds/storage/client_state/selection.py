@@ -13,11 +13,11 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import Final
 
-from dds.primitives.cid import CID, CID_BYTES
+from dds.primitives.cid import CID
 from dds.primitives.errors import InputError
 from dds.primitives.ids import SegmentID
 from dds.primitives.text import valid_name
-from dds.primitives.units import MIB
+from dds.primitives.units import CID_BYTES, MIB
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.needs_index import IS_CURRENT, NEED
 from dds.storage.client_state.term_records import OWN_PREFIX, Need, unpack_needs
