@@ -20,6 +20,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
 from typing import Final, NamedTuple
 
 import uvloop
@@ -41,10 +42,11 @@ NODES: Final = 10
 EPOCH_MS: Final = 3_600_000
 ONE_RATIO_MAX, ALL_RATIO_MAX = 1.5, 5.0
 PEAK_MB_MAX: Final = 150
+DDS: Final = str(Path(sys.executable).with_name("dds"))
 # A child's peak memory starts at its parent's, so a small process starts the command and reports on it.
 _METER: Final = """
 import os, sys
-_, status, used = os.wait4(os.posix_spawn(sys.executable, [sys.executable, "-m", "dds", *sys.argv[1:]], os.environ), 0)
+_, status, used = os.wait4(os.posix_spawn(sys.executable, [sys.executable, *sys.argv[1:]], os.environ), 0)
 print(used.ru_utime + used.ru_stime, used.ru_maxrss * 1024 / 1e6, file=sys.stderr)
 sys.exit(bool(status))
 """
@@ -100,7 +102,7 @@ def fill(bench: Bench, copies: dict[CID, int]) -> None:
 def cost_of(bench: Bench, command: str) -> Cost:
     """Run a command on a terminal or, if it ends with "|", into a pipe."""
     ours, theirs = os.pipe() if command.endswith("|") else pty.openpty()
-    argv = [sys.executable, "-c", _METER, "--home", str(bench.home.root), *command.removesuffix("|").split()]
+    argv = [sys.executable, "-c", _METER, DDS, "--home", str(bench.home.root), *command.removesuffix("|").split()]
     with subprocess.Popen(argv, cwd=bench.scratch, stdin=subprocess.DEVNULL, stdout=theirs, stderr=subprocess.PIPE) as child:
         os.close(theirs)
         with open(ours, "rb", buffering=0) as output, suppress(OSError):  # a terminal ends with an error

@@ -141,7 +141,7 @@ class ClientSession(ContentWriter):
 
     async def with_listed_dates(self, stat: ContentStat) -> ContentStat:
         """Add the dates from the listing. Only the owner knows an object's dependencies, and what else its funds pay for."""
-        from dds.client.objects.home_terms import scope
+        from dds.client.objects.listing import scope
         from dds.client.objects.term import NO_LEDGER, with_dates_of
         from dds.client.stores.posts.listing import noted_list
 

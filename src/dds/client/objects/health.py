@@ -15,8 +15,8 @@ from dds.client.discovery.network import Network
 from dds.client.discovery.own_manifests import without_manifest
 from dds.client.discovery.upkeep import upkeep
 from dds.client.objects.expiry import RECOVER, RESCUE, UNREGISTERED
-from dds.client.objects.home_terms import HomeTerms, needs_of_home, noted_terms, scope, terms_of
-from dds.client.objects.listing import ContentRow, health_of, list_rows, live_fragments, look_of, renew_command, word_for
+from dds.client.objects.home_terms import HomeTerms, needs_of_home, noted_terms, terms_of
+from dds.client.objects.listing import ContentRow, health_of, list_rows, live_fragments, look_of, renew_command, scope, word_for
 from dds.client.objects.stored_until import is_estimate, until_text
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID

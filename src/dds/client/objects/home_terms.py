@@ -16,7 +16,6 @@ from dds.client.discovery.network import Network
 from dds.client.discovery.resolver import Found, Resolver, own_manifest
 from dds.client.discovery.segments import Segment, open_segment, stripes_of
 from dds.client.discovery.upkeep import upkeep
-from dds.client.objects.dependencies import LOG_ENDING, Dependencies
 from dds.client.payment.books import ENTRIES_AT_ONCE as ENTRIES_AT_ONCE
 from dds.client.payment.books import QUERIES_AT_ONCE as QUERIES_AT_ONCE
 from dds.client.payment.books import find_all as find_all
@@ -45,7 +44,7 @@ from dds.protocol.terms import LedgerSnapshot, content_end, paid_until_ms
 from dds.runtime.tasks import cancel_all
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.daemon_records import HealthRecord, Private, RenewalSetting
-from dds.storage.client_state.selection import Alike, sharers, sum_up
+from dds.storage.client_state.selection import Alike
 from dds.storage.client_state.term_records import Kept, Need, RenewalState
 from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.manifest import Manifest, SegmentRow
@@ -89,20 +88,6 @@ def count_sharing(catalog: Catalog, needs: Mapping[CID, Collection[SegmentID]]) 
     """Count the home's other objects that need one of the segments of these."""
     users, _ = catalog.terms.users({segment for each in needs.values() for segment in each})
     return len(set(chain(*users.values())) - needs.keys())
-
-
-def scope(catalog: Catalog, only: Collection[CID] | None = None, *, summed: bool = False) -> HomeTerms:
-    """Return the objects to load for a listing: `only` these and their dependencies, or all, or all with posts `summed` up."""
-    if only is not None:
-        notes = catalog.contents_of(only)
-        log = catalog.named("posts" + LOG_ENDING) if len(notes) < len(only) else []  # the others are posts in it
-        notes = list(dict.fromkeys([*notes, *log, *Dependencies.read(catalog).dependents(notes)]))
-        others = sharers(catalog, chain(*catalog.terms.needs(only).values()), [note.cid for note in notes])
-        return HomeTerms(notes, {}, None, sharers=others, funded=catalog.terms.segments())
-    if not summed:
-        return HomeTerms(all_contents(catalog), {}, None)
-    contents, alike = sum_up(catalog)
-    return HomeTerms(catalog.contents_of(contents), {}, None, alike=alike)
 
 
 # -- the stripes that objects need ------------------------------------------------------------------------------------------
@@ -377,8 +362,8 @@ def present_need(need: Need, entry: LedgerSegment | None) -> Need:
 
 
 def noted_terms(catalog: Catalog, of: HomeTerms | None = None) -> HomeTerms:
-    """Return the last recorded state of a `scope`, or of all the home's objects, for offline use."""
-    of = of or scope(catalog)
+    """Return the last recorded state of a `listing.scope`, or of all the home's objects, for offline use."""
+    of = of or HomeTerms(all_contents(catalog), {}, None)
     return _with_terms(catalog, replace(of, needs=catalog.terms.needs(_if_few(of.notes)), books=None), 0)
 
 

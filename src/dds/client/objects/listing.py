@@ -12,14 +12,15 @@ import shlex
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import chain
 from typing import Final, Literal
 
 from dds.client.discovery.holders import held_anywhere, holders_by_index
 from dds.client.discovery.network import Network
 from dds.client.discovery.queries import held_by
-from dds.client.objects.dependencies import stored_until
+from dds.client.objects.dependencies import LOG_ENDING, Dependencies, stored_until
 from dds.client.objects.expiry import held_until_ms
-from dds.client.objects.home_terms import HomeTerms, Term
+from dds.client.objects.home_terms import HomeTerms, Term, all_contents
 from dds.client.payment.books import find_all
 from dds.client.payment.renewal_budget import budget_problem
 from dds.content.anchors import ANCHOR_ROOMS, ROOT_DATA_BYTES, anchor_bytes
@@ -35,6 +36,7 @@ from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.daemon_records import HealthRecord
 from dds.storage.client_state.daemon_records import look_of as look_of
+from dds.storage.client_state.selection import sharers, sum_up
 from dds.storage.client_state.term_records import Need
 
 NODES_ASKED_AT_ONCE: Final = 64
@@ -98,6 +100,20 @@ class HomeList:
     live_bytes: int | None = None  # the part of `paid_bytes` that is in use; both as stored, without parity
     paid_bytes: int | None = None
     renew_limit: int | None = None  # the renewal budget's limit; None if there is none or the ledger was not queried
+
+
+def scope(catalog: Catalog, only: Collection[CID] | None = None, *, summed: bool = False) -> HomeTerms:
+    """Return the objects to load for a listing: `only` these and their dependencies, or all, or all with posts `summed` up."""
+    if only is not None:
+        notes = catalog.contents_of(only)
+        log = catalog.named("posts" + LOG_ENDING) if len(notes) < len(only) else []  # the others are posts in it
+        notes = list(dict.fromkeys([*notes, *log, *Dependencies.read(catalog).dependents(notes)]))
+        others = sharers(catalog, chain(*catalog.terms.needs(only).values()), [note.cid for note in notes])
+        return HomeTerms(notes, {}, None, sharers=others, funded=catalog.terms.segments())
+    if not summed:
+        return HomeTerms(all_contents(catalog), {}, None)
+    contents, alike = sum_up(catalog)
+    return HomeTerms(catalog.contents_of(contents), {}, None, alike=alike)
 
 
 def list_rows(found: HomeTerms, live: Mapping[SegmentID, int] | None, now_ms: int, *, is_paid: bool) -> HomeList:

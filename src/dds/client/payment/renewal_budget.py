@@ -96,8 +96,7 @@ async def read_budget_books(ledger: LedgerClient, key: SigningKey, catalog: Cata
     books = await _read_with_custom(ledger, key, catalog, ())
     if books.budget is None or not budget_problem(books, books.budget):
         return books
-    needs = await asyncio.to_thread(catalog.terms.needs)
-    return await _read_with_custom(ledger, key, catalog, [segment for each in needs.values() for segment in each])
+    return await _read_with_custom(ledger, key, catalog, await asyncio.to_thread(catalog.terms.segments))
 
 
 async def _read_with_custom(

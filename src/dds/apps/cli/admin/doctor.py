@@ -152,7 +152,7 @@ def check_disk(home: Home) -> Check:
 def check_contents(home: Home) -> Iterator[Check]:
     """Check the home's records of its stored content. Only the ledger is queried, for the terms."""
     from dds.client.objects.health import troubles
-    from dds.client.objects.home_terms import scope
+    from dds.client.objects.listing import scope
     from dds.client.objects.stored_until import earliest_text, first_to_end, until_fields
     from dds.client.stores.posts.listing import noted_list
     from dds.storage.client_state.catalog import LOSS_ADVICE, Catalog

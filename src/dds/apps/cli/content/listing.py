@@ -117,8 +117,7 @@ def _as_noted(session: Session, error: UnavailableError, selection: Selection, *
     """List from the home's own records, for when the network does not answer."""
     from dataclasses import replace
 
-    from dds.client.objects.home_terms import scope
-    from dds.client.objects.listing import narrowed
+    from dds.client.objects.listing import narrowed, scope
     from dds.client.stores.posts.listing import noted_list
     from dds.storage.client_state.catalog import Catalog
     from dds.storage.client_state.selection import select
