@@ -14,6 +14,7 @@ from dds.apps.cli.admin.doctor import check_contents
 from dds.client.results import PutOptions
 from dds.primitives.cid import RAW, cid_of
 from dds.primitives.errors import InputError
+from dds.protocol.references import reference_of
 from dds.runtime.dates import date_text
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.daemon_records import HealthRecord
@@ -111,11 +112,14 @@ async def test_a_summary_checks_every_manifest_if_one_is_missing_and_a_selection
 
 
 async def test_python_selects_by_name_pattern_and_limit(tmp_path):
-    async with home_with_pack(tmp_path) as (_, client, _), Client(home=client.home.root) as python:
+    async with home_with_pack(tmp_path) as (_, client, post), Client(home=client.home.root) as python:
         versions = [round(each.stored_at.timestamp() * 1000) for each in await python.list("notes[1].txt")]
         assert versions == [note.put_ms for note in client.catalog.named("notes*")]
         assert [each.name for each in await python.list(pattern="p*", limit=1)] == ["post"]
         assert len(await python.list()) == COPIES + 3
+        client.catalog.add_reference(post, reference_of("site/blog"))
+        assert [each.name for each in await python.list("blog")] == ["post"]
+        assert not await python.list("*")
 
 
 def test_only_a_terminal_sums_up_and_a_selection_has_the_dates_of_the_whole_list(tmp_path, capsys, monkeypatch):

@@ -18,7 +18,7 @@ from typing import Final, Literal
 from dds.client.discovery.holders import held_anywhere, holders_by_index
 from dds.client.discovery.network import Network
 from dds.client.discovery.queries import held_by
-from dds.client.objects.dependencies import LOG_ENDING, Dependencies, stored_until
+from dds.client.objects.dependencies import Dependencies, stored_until
 from dds.client.objects.expiry import held_until_ms
 from dds.client.objects.home_terms import HomeTerms, Term, all_contents
 from dds.client.payment.books import find_all
@@ -29,6 +29,7 @@ from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.money import format_tokens
+from dds.protocol.references import POSTS_NAME
 from dds.protocol.repair.policy import live_count
 from dds.protocol.terms import LedgerSnapshot, month_rents
 from dds.runtime.dates import date_text, iso_text
@@ -106,7 +107,7 @@ def scope(catalog: Catalog, only: Collection[CID] | None = None, *, summed: bool
     """Return the objects to load for a listing: `only` these and their dependencies, or all, or all with posts `summed` up."""
     if only is not None:
         notes = catalog.contents_of(only)
-        log = catalog.named("posts" + LOG_ENDING) if len(notes) < len(only) else []  # the others are posts in it
+        log = catalog.named(POSTS_NAME) if len(notes) < len(only) else []  # the others are posts in it
         notes = list(dict.fromkeys([*notes, *log, *Dependencies.read(catalog).dependents(notes)]))
         others = sharers(catalog, chain(*catalog.terms.needs(only).values()), [note.cid for note in notes])
         return HomeTerms(notes, {}, None, sharers=others, funded=catalog.terms.segments())

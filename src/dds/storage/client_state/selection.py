@@ -7,6 +7,7 @@ so a listing's work in Python and on the network depends on the number of packs.
 
 from __future__ import annotations
 
+import glob
 import re
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
@@ -18,6 +19,7 @@ from dds.primitives.errors import InputError
 from dds.primitives.ids import SegmentID
 from dds.primitives.text import valid_name
 from dds.primitives.units import CID_BYTES, MIB
+from dds.protocol.references import Role
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.needs_index import IS_CURRENT, NEED
 from dds.storage.client_state.term_records import OWN_PREFIX, Need, unpack_needs
@@ -29,9 +31,9 @@ _ROWS_MAX: Final = 2**63 - 1  # SQLite's largest integer
 
 _IS_POST: Final = f"""
 length(segments) = {NEED.size} AND contents.size <= {PACKED_BYTES_MAX}
-AND NOT instr(name, '/') AND name NOT GLOB '*.head' AND name NOT GLOB '*.buckets.log'
+AND NOT instr(name, '/') AND contents.cid NOT IN (SELECT cid FROM refs)
 AND contents.cid NOT IN (SELECT cid FROM unfindable UNION ALL SELECT cid FROM partials WHERE put_ms IS NOT NULL)
-"""  # names with a role have other dependencies, or are one
+"""  # the parts of sites and buckets have other dependencies
 _ALIKE: Final = f"""
 SELECT contents.cid, max(contents.put_ms), sum(coalesce(p.size, contents.size)), group_concat(hex(contents.cid), ''),
     CASE WHEN {_IS_POST} THEN segments ELSE needs.cid END AS pack
@@ -56,8 +58,8 @@ class Selection:
             raise InputError(f"the limit is {self.limit!r}", hint="give a whole number of at least 1")
         if not all(each is None or (isinstance(each, str) and "\0" not in each) for each in (self.name, self.pattern)):
             raise InputError("a name or pattern must be a string without NUL characters")
-        if len(self.pattern or "") > PATTERN_CHARS_MAX:
-            raise InputError("the pattern is too long", hint=f"use at most {PATTERN_CHARS_MAX:,} characters")
+        if max(len(self.name or ""), len(self.pattern or "")) > PATTERN_CHARS_MAX:
+            raise InputError("the name or pattern is too long", hint=f"use at most {PATTERN_CHARS_MAX:,} characters")
 
     def matches(self, name: str) -> bool:
         """For objects that the catalog does not list yet."""
@@ -89,8 +91,9 @@ def select(catalog: Catalog, selection: Selection) -> list[CID] | None:
         return None
     where, values = f"name NOT GLOB '{OWN_PREFIX}*'", dict[str, object](limit=min(selection.limit or -1, _ROWS_MAX))
     if selection.name is not None:
-        where += " AND name IN (:name, 'site/' || :name)"
-        values["name"] = valid_name(selection.name).rstrip("/")
+        values["name"] = name = valid_name(selection.name).rstrip("/")
+        versions = [f"x'{note.cid.hex()}'" for note in catalog.referred(Role.VERSION, glob.escape(name))]
+        where += f" AND (name = :name OR cid IN ({', '.join(versions)}))" if versions else " AND name = :name"
     if selection.pattern is not None:
         where += " AND name GLOB :pattern"
         values["pattern"] = re.sub(r"\[!(.[^]]*\])", r"[^\1", valid_name(selection.pattern))

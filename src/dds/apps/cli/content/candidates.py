@@ -8,10 +8,10 @@ from contextlib import suppress
 
 from dds.apps.cli.common.links import whole_content
 from dds.client.named_links import find_name
-from dds.client.objects.dependencies import SITE_ENDING, SITE_PREFIX
 from dds.client.objects.home_terms import all_contents
 from dds.primitives.errors import InputError
 from dds.primitives.text import valid_name
+from dds.protocol.references import SITE_ENDING, Role
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.selection import PATTERN_CHARS_MAX
 
@@ -24,6 +24,7 @@ def candidates(catalog: Catalog, texts: Sequence[str] | None) -> list[ContentNot
     for text in map(valid_name, texts):
         with suppress(InputError):
             found += catalog.contents_of([whole_content(text)])
-        for name in (text.rstrip("/"), SITE_PREFIX + text, text + SITE_ENDING):
+        found += catalog.referred(Role.VERSION, text)
+        for name in (text.rstrip("/"), text + SITE_ENDING):
             found += catalog.named(glob.escape(name))
     return list({note.cid: note for note in found}.values())

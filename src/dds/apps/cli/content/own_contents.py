@@ -79,7 +79,7 @@ def with_sites(session: Session, named: Sequence[str], *, old_versions: bool = F
 
 def named_sites(session: Session, named: Sequence[str]) -> list[str]:
     """Return the sites that `with_sites` finds in `named`."""
-    notes = _notes(session, with_held=True)
+    notes = _notes(session, with_held=True, among=named)
     return [text for text in (_site_at(notes, each) or each for each in named) if _site_notes(notes, text)]
 
 
