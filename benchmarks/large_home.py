@@ -29,7 +29,7 @@ from benchmarks.network import Bench, random_file, running_devnet
 from benchmarks.rows import Row, print_head, print_rows
 from dds.client.results import PutOptions
 from dds.client.session import open_client
-from dds.primitives.cid import CID, RAW, cid_of
+from dds.primitives.cid import CID, RAW, cid_of, cid_text
 from dds.storage.client_state.catalog import Catalog
 
 POSTS_FEW: Final = 1000
@@ -115,7 +115,7 @@ def cost_of(bench: Bench, command: str) -> Cost:
 
 COMMANDS: Final = {  # each payment changes the forecast of every post, which the next summary records
     "stat POST-0": ONE_RATIO_MAX,
-    "get POST-0 -o POST.copy": ONE_RATIO_MAX,
+    "get CONTENTID -o POST.copy": ONE_RATIO_MAX,
     "list POST-0": ONE_RATIO_MAX,
     "list --limit 10": ONE_RATIO_MAX,
     "put POST.new --yes": ONE_RATIO_MAX,
@@ -133,8 +133,9 @@ def measure(bench: Bench, start: int, end: int) -> Iterator[Cost]:
     random_file(bench.scratch / f"post-{end}.new", POST_BYTES)
     for command in ("renew --auto 10 --yes", "list", "catalog sync")[bool(start) :]:
         cost_of(bench, command)
+    content = cid_text(cid_of((bench.scratch / f"post-{end}-0").read_bytes(), RAW))
     for command in COMMANDS:
-        yield cost_of(bench, command.replace("POST", f"post-{end}"))
+        yield cost_of(bench, command.replace("POST", f"post-{end}").replace("CONTENTID", content))
 
 
 def run(posts: int = POSTS) -> Iterator[Row]:
