@@ -172,7 +172,7 @@ class Run:
             await self._changes.audited_day()
         if len(world.nodes) <= AUDITED_DAY_NODES_MAX and random.random() < LAST_ABSENCE_CHANCE:
             await self._changes.absence(LAST_ABSENCE_DAYS)
-            await self._payments.check(self._faults, with_audit=False)
+            await self._quiet_point()
         # A recovery leaves out nodes that are exiting, or that never saw the lost blocks.
         self._reading.is_all_sound = not self._faults.damaged and not (self._faults.rollbacks and self._is_mixed)
         for user in users.all:
@@ -185,7 +185,7 @@ class Run:
         for number in range(steps):
             await self._faults.step()
             if not world.steps_running:
-                await self._payments.check(self._faults, with_audit=False)
+                await self._quiet_point()
                 if random.random() < PAUSE_CHANCE:
                     await world.leap(random.uniform(*PAUSE_S))
             if self._traffic is not None:  # a server has clients all the time
@@ -197,7 +197,11 @@ class Run:
         await world.drain()
         await self._faults.end()
         world.history.note("all faults are over")
-        await self._payments.check(self._faults, with_audit=True)
+        await self._quiet_point(with_audit=True)
+
+    async def _quiet_point(self, *, with_audit: bool = False) -> None:
+        if self._rules >= Rules.V8:  # before, the ledger does not tell heads and logs from data
+            await self._payments.check(self._faults, with_audit=with_audit)
 
     def _calm(self) -> int:
         """Return the number of the only running step if nothing is broken, or else 0."""
