@@ -32,7 +32,9 @@ class Expiry:
         await self._stop_paying(user.homes[0], cancel=is_cancelled)
         world.history.note("the owner is away until all terms have ended")
         await world.pass_epochs(AWAY_EPOCHS)
-        home = user.homes[0] if users.random.random() < 1 / 2 else await users.restore(user)
+        home = user.homes[0]
+        if users.random.random() >= 1 / 2:
+            user.homes.append(home := await users.restore(user))
         if paid := [row["name"] for row in await self._rows(home) if row["term"] != "ended"]:
             raise Violation(f"{paid[0]} is not listed as ended")
         self._buckets.term = term

@@ -22,14 +22,18 @@ class History(logging.Handler):
         super().__init__()
         self.lines: list[str] = []
         self.counts = Counter[str]()
+        self.payers: dict[bytes, str] = {}  # who last paid for each segment, and when
         self.violation = ""
         self.on_violation: Callable[[], object] = lambda: None
         self._now_s, self._who, self._detail = now_s, who, detail
 
     def note(self, text: str) -> None:
+        self.lines.append(f"{self.time()}  {text}")
+
+    def time(self) -> str:
         minutes, seconds = divmod(self._now_s(), 60)
         hours, minutes = divmod(int(minutes), 60)
-        self.lines.append(f"day {hours // 24} {hours % 24:02}:{minutes:02}:{seconds:06.3f}  {text}")
+        return f"day {hours // 24} {hours % 24:02}:{minutes:02}:{seconds:06.3f}"
 
     def fail(self, what: str, error: BaseException | None = None) -> None:
         if isinstance(error, Violation):

@@ -74,7 +74,6 @@ class Payments:
         self._stores: dict[Process, FragmentStore] = {}
         self._engines: dict[Process, EmbeddedEngine] = {}
         self._needed: dict[User, set[bytes]] = defaultdict(set)  # segments that were needed since the last audit
-        self._contents: dict[bytes, str] = {}  # an object of each segment, for messages
         _note_instances(FragmentStore, self._stores, self._world)
         _note_instances(EmbeddedEngine, self._engines, self._world)
 
@@ -152,7 +151,6 @@ class Payments:
             own = [_segments(each) for each in manifests if id_text(each.publisher) == user.account]
             for copy in [each for each in own if each <= paid][:1] or map(_segments, manifests):
                 needed |= copy
-                self._contents |= dict.fromkeys(copy, content)
         self._needed[user] |= needed
         return sorted(paid - needed)
 
@@ -182,8 +180,7 @@ class Payments:
                 return ""
         if user.is_split:  # such a home keeps paying when it is unsure
             return ""
-        once = f" (once of {self._contents[orphans[0]]})" if orphans[0] in self._contents else ""
-        return f"{user.name} pays for segment {id_text(orphans[0])[:16]}{once}, which nothing that it lists needs"
+        return f"{user.name} pays for a segment that nothing listed needs (from {self._world.history.payers.get(orphans[0])})"
 
     def _mislisted(self, user: User, home: Host, rows: dict[str, Any]) -> Iterator[str]:
         """A listing counts stripes and dependencies, which `_unpaid` does not."""

@@ -103,6 +103,10 @@ class Quotes:
     def _billing(self, submit_many: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
         async def billed(ledger: LedgerClient, key: SigningKey, *args: Any, **named: Any) -> Any:
             outcomes, process = await submit_many(ledger, key, *args, **named), self._world.scheduler.current
+            paid = (
+                event.segment for each in outcomes if isinstance(each, TxDone) for event in each.events if event.name == "rent"
+            )
+            self._world.history.payers |= dict.fromkeys(paid, f"{process.name}, {self._world.history.time()}")
             if _payer.get() == "command" and process in self._world.words:
                 self._commands[process].add(outcomes)
             elif _payer.get() == "catalog":
