@@ -13,7 +13,7 @@ from dds.client.payment.put_payment import PutPayment
 from dds.client.results import PutOptions
 from dds.client.session import open_client
 from dds.client.sites.build_keys import create_build_key
-from dds.client.sites.sites import publish
+from dds.client.sites.sites import publish, site_contents
 from dds.client.write.earlier_copy import Replacement
 from dds.ledger.records import Course
 from dds.primitives.errors import InputError, UnavailableError
@@ -213,3 +213,22 @@ async def test_a_repair_takes_over_the_date_of_a_forgotten_copy_before_it_releas
         await b.put(tmp_path / "album", OTHER_COPY)
         assert (await b.check_catalog(repair=True, only_home=True)).is_consistent
         assert await days(b) == {content: 400} and is_paid(paid, segment_of(b, content))
+
+
+@pytest.mark.parametrize("rules", [8, 9])
+async def test_a_home_keeps_what_it_has_renewed_when_the_home_that_stored_it_removes_it(tmp_path, rules):
+    async with two_homes(tmp_path, rules=rules) as (_, a, b):
+        content = (await a.put(album(tmp_path / "album", 1), SHORT)).content
+        await b.renew([content], "390d", adopt=True)
+        assert (await a.remove([content])).elsewhere == 1 and await days(b) == {content: 400}
+
+
+async def test_a_build_server_inherits_what_the_owner_has_prepaid_since_its_last_build(tmp_path):
+    async with two_homes(tmp_path) as (_, a, _):
+        await publish(a, album(tmp_path / "one", 1), "blog", keep=1)
+        await create_build_key(a, "blog", 10**12, a.home.client_config(), tmp_path / "ci")
+        async with open_client(Home.open(tmp_path / "ci")) as builder:
+            await publish(builder, album(tmp_path / "two", 2), "blog")
+            await a.renew(await site_contents(a, "blog"), "400d", adopt=True)
+            done = await publish(builder, album(tmp_path / "three", 3), "blog")
+            assert (await days(builder))[done.stored.content] == 400

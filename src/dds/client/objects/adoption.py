@@ -20,6 +20,7 @@ from dds.client.discovery.resolver import Found, Resolver
 from dds.client.discovery.upkeep import upkeep
 from dds.client.objects.expiry import RESCUE
 from dds.client.objects.home_terms import HomeTerms, Term, contract_of, needs_by, present_need
+from dds.client.objects.removal import claim
 from dds.client.objects.renewal import RenewalResult
 from dds.client.payment.books import find_all, read_books
 from dds.client.read.completeness import by_best_manifest
@@ -172,6 +173,9 @@ class Adoption:
             NotEnoughNodes: too few nodes accepted a manifest.
         """
         for each in self.contents:
+            if each.manifest.publisher == self.network.key.public:
+                for segment in sorted(each.needs.keys() - await asyncio.to_thread(self.catalog.terms.needed, each.needs)):
+                    await claim(self.network, self.catalog, self.ledger, segment)
             await take_over(self.network, self.catalog, each, self.contracts[each.note.cid])
 
     async def end(self, result: RenewalResult) -> None:

@@ -16,7 +16,7 @@ from dds.client.discovery.network import Network
 from dds.client.discovery.resolver import Resolver
 from dds.client.objects.adoption import find_foreign
 from dds.client.objects.dependencies import Dependencies
-from dds.client.objects.home_terms import HomeTerms, all_contents, load_terms, remembered_segment
+from dds.client.objects.home_terms import HomeTerms, all_contents, contract_of, load_terms, remembered_segment
 from dds.client.objects.removal import Release, holders_of
 from dds.client.objects.renewal import RenewalOffer, keep_until
 from dds.client.objects.revival import Reviver
@@ -93,7 +93,7 @@ class Check:
         unread = [
             each.name for each in found.notes if each.cid not in found.needs and not found.terms[each.cid].has_ended(now_ms)
         ]
-        short = _shortfalls(found, promised)
+        short = [each for each in _shortfalls(found, promised) if not await self._was_cancelled(each)]
         return CheckResult(len(found.notes), len(needed), short, unread, sorted(spare - unknown), sorted(unknown), unlocated)
 
     async def repair(self, confirm: Callable[[RenewalOffer], bool], confirm_release: Callable[[int], bool]) -> CheckResult:
@@ -124,6 +124,15 @@ class Check:
             released = await self._release().run(found.unused)
         unused, extended = [at for at in found.unused if at not in released], max(0, len(first.short) - len(found.short))
         return replace(found, unused=unused, extended=extended, released=len(released), cost=cost, problems=problems)
+
+    async def _was_cancelled(self, short: Shortfall) -> bool:
+        """Whether an object has left the ledger because its contract was cancelled."""
+        if short.paid_ms is not None or (note := await asyncio.to_thread(self.catalog.content, short.content)) is None:
+            return False
+        contract = await self.ledger.find(
+            CONTRACTS, await asyncio.to_thread(contract_of, self.catalog, self.network.key.public, note)
+        )
+        return contract is not None and contract.cancelled_epoch >= 0
 
     def _release(self) -> Release:
         return Release(self.ledger, self.network.key, self.catalog, self.network, self.is_shared, self.only_home)

@@ -8,21 +8,23 @@ never pays for content that it has no record of. Source: docs/spec/catalog.md, "
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import chain
 from typing import Final
 
-from dds.client.discovery.annotations import own_annotations
+from dds.client.discovery.annotations import annotate, own_annotations
 from dds.client.discovery.holders import find_addresses
 from dds.client.discovery.network import Network
 from dds.client.objects.home_terms import HomeTerms, needs_of_home, terms_of
-from dds.client.payment.books import active_holders, read_books
+from dds.client.payment.books import active_holders, find_all, read_books
 from dds.client.payment.executor import Executor
 from dds.client.payment.holds import releasing_segments
-from dds.ledger.pins import UNRECORDED
-from dds.ledger.records import SponsorEntry
+from dds.ledger.pins import UNRECORDED, pins_of
+from dds.ledger.records import CONTRACTS, SEGMENTS, UPGRADE, SponsorEntry
+from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, UnavailableError
@@ -32,12 +34,14 @@ from dds.primitives.text import counted
 from dds.protocol.compaction import CompactionResult
 from dds.protocol.keeping import live_pins, may_be_claimed, running
 from dds.protocol.references import Reference
+from dds.protocol.replacement import paying
 from dds.protocol.reuse import absent_max
 from dds.protocol.terms import LedgerSnapshot, epoch_begins_ms, last_epoch_end, refund
 from dds.runtime.dates import iso_text
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.disk.clock import wall_clock_ms
-from dds.wire.annotations import Purpose
+from dds.wire.annotations import Annotation, Purpose
+from dds.wire.bodies.storage import PIN_BYTES
 
 NAMED_MAX: Final = 3  # objects named in one message
 
@@ -172,6 +176,26 @@ class Release:
 
     def _now_ms(self) -> int:
         return wall_clock_ms() if self.network is None else self.network.now_ms()
+
+
+async def claim(
+    network: Network, catalog: Catalog, ledger: LedgerClient, segment: SegmentID, holders: Sequence[NodeID] = ()
+) -> bool:
+    """Call before first relying on a segment that another home of this key may have stored without a pin. Returns False if
+    one of the holders, by default the ledger's, has not taken the claim that this needs before rules 9.
+    """
+    entry, upgrade = await ledger.find_many([(SEGMENTS, segment), (UPGRADE, b"")])
+    if entry is None or entry.room or UNRECORDED not in pins_of(entry, network.key.public):
+        return True
+    contracts = await find_all(ledger, CONTRACTS, [each.contract for each in paying(entry)])
+    if not any(each and each.publisher == network.key.public for each in contracts):
+        return True
+    if upgrade is not None and upgrade.version >= Rules.V9:  # a catalog without any pin of it would take UNRECORDED for its own
+        keeping = catalog.keeping
+        await asyncio.to_thread(lambda: keeping.set_pins(keeping.pins([segment]) or {segment: [os.urandom(PIN_BYTES)]}))
+        return True
+    holders = holders or await active_holders(ledger, entry)
+    return await annotate(network, Annotation(Purpose.CLAIM, segment), holders) == len(holders)
 
 
 async def holders_of(

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Collection
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Collection, Iterator
+from contextlib import asynccontextmanager, contextmanager
 
 from dds.client.discovery.network import Network
 from dds.client.objects.home_terms import needs_of_home, present_need
@@ -23,7 +23,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.money import format_tokens
 from dds.protocol.keeping import SLACK_EPOCHS, is_broken, running
-from dds.protocol.terms import paid_until_ms
+from dds.protocol.terms import is_unpaid, paid_until_ms
 from dds.runtime.logs import TOLD
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.homes.catalog_mode import catalog_mode
@@ -35,7 +35,7 @@ told = logging.getLogger(TOLD)
 async def settle(network: Network, catalog: Catalog, ledger: LedgerClient, *, is_shared: bool) -> list[str]:
     """Return notes for the user. What fails is left for the next time."""
     notes = list[str]()
-    try:
+    with _noting_failure(notes):
         if doubted := await asyncio.to_thread(catalog.keeping.doubted):
             kept = await keep_promises(network, catalog, ledger, doubted)
             notes += [
@@ -48,14 +48,21 @@ async def settle(network: Network, catalog: Catalog, ledger: LedgerClient, *, is
                 if kept.rent and not is_shared
                 else []
             )
+    with _noting_failure(notes):
         if due := await asyncio.to_thread(catalog.keeping.queued, network.now_ms()):
             books = await read_books(ledger, network.key.public, due, network.now_ms)
             # Without pins, the home that dropped the reference may have stored something there again.
             certain = [at for at, is_own in due.items() if is_own or books.rules >= Rules.V9 or not running(books, at)]
             await Release(ledger, network.key, catalog, network, is_shared).run(certain)
+    return notes
+
+
+@contextmanager
+def _noting_failure(notes: list[str]) -> Iterator[None]:
+    try:
+        yield
     except DDSError as error:
         notes.append(f"the ledger may not match this home's objects yet: {error.message}; see: dds catalog check")
-    return notes
 
 
 def shares_catalog(catalog: Catalog) -> bool:
@@ -84,17 +91,25 @@ async def relying(network: Network, catalog: Catalog, ledger: LedgerClient | Non
 
 async def keep_promises(network: Network, catalog: Catalog, ledger: LedgerClient, contents: Collection[CID]) -> RenewalResult:
     """Extend those objects that the ledger keeps for less than was promised. Raises as `Renewal.run`."""
-    notes, promised = await asyncio.to_thread(
-        lambda: ([*filter(None, map(catalog.content, contents))], catalog.keeping.promised(contents))
+    keeping, now_ms = catalog.keeping, network.now_ms()
+    notes, former = await asyncio.to_thread(
+        lambda: ([*filter(None, map(catalog.content, contents))], keeping.replaced_elsewhere())
     )
     needs = await needs_of_home(network, catalog, notes)
-    books = await read_books(ledger, network.key.public, (at for each in needs.values() for at in each), network.now_ms)
+    segments = [*(at for each in needs.values() for at in each), *(at for _, at in former)]
+    books = await read_books(ledger, network.key.public, segments, network.now_ms)
+    for cid in {cid for cid, at in former if not running(books, at)}:  # that home had removed it first
+        await asyncio.to_thread(keeping.withdraw_promise, cid)
+    promised = await asyncio.to_thread(keeping.promised, contents)
     least_ms, short = paid_until_ms(books.params, books.epoch + SLACK_EPOCHS + 1), dict[CID, int]()  # takes a release back
     for cid, each in needs.items():
         stripes = {at: present_need(need, books.segments[at]).stripes for at, need in each.items()}
         if is_broken(books, stripes, promised.get(cid, 0)):
             short[cid] = max(promised.get(cid, 0), least_ms)
     result = await keep_until(network, catalog, ledger, short)
-    broken = [*(row.content for row in result.contents if row.problem), *(each.cid for each in notes if each.cid not in needs)]
-    await asyncio.to_thread(catalog.keeping.note_checked, contents, broken)
+    broken = {*(row.content for row in result.contents if row.problem), *(each.cid for each in notes if each.cid not in needs)}
+    again = {
+        cid for cid in broken if promised.get(cid, 0) > now_ms and not any(is_unpaid(books, at) for at in needs.get(cid, ()))
+    }
+    await asyncio.to_thread(keeping.note_checked, set(contents) - again, broken - again)
     return result

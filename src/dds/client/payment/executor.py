@@ -18,7 +18,7 @@ from msgspec.structs import replace as replace_fields
 from dds.client.payment.books import find_all, read_books
 from dds.client.payment.holds import Hold
 from dds.client.payment.put_escrow import NO_ESCROW
-from dds.ledger.pins import UNRECORDED, pins_of
+from dds.ledger.pins import pins_of
 from dds.ledger.records import SEGMENTS, Contract, SponsorEntry
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient, TxDone
@@ -161,9 +161,7 @@ class Executor:
         `only_unpinned` skips those with a pin that this catalog knows, which suffices for an object that it already lists.
         """
         catalog, pin, wanted = hold.catalog, os.urandom(PIN_BYTES), sorted(segments)
-        known = await asyncio.to_thread(
-            lambda: {at: [UNRECORDED] for at in catalog.terms.needed(wanted)} | catalog.keeping.pins(wanted)
-        )
+        known = await asyncio.to_thread(catalog.keeping.relied_pins, wanted)
         replaced, dead = dict[SegmentID, list[bytes]](), dict[SegmentID, list[bytes]]()
         for at, entry in zip(wanted, await find_all(self.ledger, SEGMENTS, wanted), strict=True):
             if entry is not None and entry.room is None:

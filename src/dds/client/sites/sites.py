@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import structs
 
+from dds.client.objects.adoption import find_foreign
 from dds.client.objects.dependencies import SITE_PREFIX
 from dds.client.payment.books import read_books
 from dds.client.payment.offers import Confirm, accept
@@ -41,6 +42,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError, InsufficientBalance, NotFoundError
 from dds.primitives.ipns_names import ed25519_public
 from dds.protocol.references import ADDRESS_PREFIX, Role, reference_of
+from dds.protocol.replacement import paying
 from dds.protocol.terms import paid_until_ms
 from dds.runtime.dates import date_text
 from dds.storage.homes.build_home import build_site_of
@@ -98,20 +100,23 @@ async def site_names(client: ClientSession) -> list[str]:
 
 
 async def promised_until(client: ClientSession, head: SiteHead) -> int:
-    """Until when a site is prepaid, or 0. A version that this home does not list counts only as far as the address is paid too,
-    because anybody can pay for either.
+    """Until when a site is prepaid, or 0. Other identities' payments count only while it has a build key, whose account
+    and the owner's both pay, and only as far as they cover the address too.
     """
-    if (ledger := client.network.configured_ledger()) is None or not head.history.versions:
+    network, catalog = client.network, client.catalog
+    if (ledger := network.configured_ledger()) is None or not head.history.versions:
         return 0
-    live, anchor = CID(head.history.versions[0].content), head.key.anchor.segment
-    if (end := await asyncio.to_thread(client.catalog.terms.end, live)) is not None:
-        return end.ends_ms
-    books = await read_books(ledger, client.network.key.public, [anchor], client.network.now_ms)
-    sponsors = entry.sponsors if (entry := books.segments[anchor]) else ()
-    address_ms = paid_until_ms(books.params, max((each.end_epoch for each in sponsors), default=0))
+    live = CID(head.history.versions[0].content)
+    noted, needs = await asyncio.to_thread(lambda: (catalog.terms.end(live), catalog.terms.needs([live])))
+    segments = [head.key.anchor.segment, *needs.get(live, ())]
     with suppress(DDSError):
-        return min(address_ms, (await client.stat(live)).paid_until_ms or 0)
-    return address_ms
+        segments += [] if needs else (await find_foreign(network, catalog, live)).needs
+    books = await read_books(ledger, network.key.public, segments, network.now_ms)
+    end = min(
+        max((each.end_epoch for each in paying(entry) if head.history.parent or each.contract in books.contracts), default=0)
+        for entry in books.segments.values()
+    )
+    return max(paid_until_ms(books.params, end), 0 if noted is None else noted.ends_ms)
 
 
 async def show_site(client: ClientSession, name: str) -> Site:

@@ -39,6 +39,7 @@ from dds.primitives.ipns_names import key_text
 from dds.primitives.units import CHUNK_BYTES, MIB, human_bytes
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.references import Role
+from dds.protocol.terms import MONTH_MS
 from dds.protocol.uploads import (
     STORE_NAME,
     TAG_BYTES,
@@ -190,7 +191,7 @@ class Uploads:
             done.set()
 
     async def _put_blob(self, received: Received, content: CID) -> None:
-        """What is stored already gets a reference, and keeps its class and term."""
+        """What is stored already gets a reference, and keeps its class and any longer term."""
         body, name, is_one_block = received.body, self._prefix + received.digest, received.size <= CHUNK_BYTES
         listed, blob = await asyncio.to_thread(self._listed, content), self.owners.blob(received.digest)
         is_owned = blob is not None and blob.owners > 0
@@ -200,7 +201,9 @@ class Uploads:
         if ((is_owned and is_referred) or isinstance(listed, ContentNote)) and await self._is_stored(content):
             if not (is_owned and is_referred):
                 network = self._client.network
-                await refer_to(network, self._client.catalog, network.configured_ledger(), content, name)
+                await refer_to(
+                    network, self._client.catalog, network.configured_ledger(), content, name, network.now_ms() + MONTH_MS
+                )
                 self._client.batching.changed()
         elif isinstance(body, bytes):
             await self._client.put_small(name, BytesSource(body), len(body), OPTIONS)

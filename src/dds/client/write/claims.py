@@ -8,15 +8,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from dds.client.discovery.annotations import annotate
+from dds.client.objects.removal import claim
+from dds.client.objects.settling import shares_catalog
 from dds.client.write.stored_segments import StoredSegments
-from dds.ledger.pins import UNRECORDED, pins_of
-from dds.ledger.records import SEGMENTS, Course
 from dds.primitives.ids import NodeID, SegmentID
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.homes.catalog_mode import catalog_mode
-from dds.storage.homes.home import Home
-from dds.wire.annotations import Annotation, Purpose
 
 
 async def claim_if_borrowed(
@@ -27,21 +23,11 @@ async def claim_if_borrowed(
         return True
     if await asyncio.to_thread(_is_known, catalog, segment_id):
         return True
-    entry = await payment.ledger.find(SEGMENTS, segment_id)
-    if entry is None or UNRECORDED not in pins_of(entry, payment.key.public):  # the put's pin will do
-        return True
-    if not any(each.contract == payment.terms.contract and each.course != Course.LEAVING for each in entry.sponsors):
-        return True
-    return await annotate(segments.network, Annotation(Purpose.CLAIM, segment_id), holders) == len(holders)
-
-
-def is_shared(catalog: Catalog) -> bool:
-    """Whether its home synchronizes it with the key's other homes."""
-    return catalog_mode(Home(catalog.path.parent)).is_on
+    return await claim(segments.network, catalog, payment.ledger, segment_id, holders)
 
 
 def _is_known(catalog: Catalog, segment_id: SegmentID) -> bool:
     """Homes that share a catalog learn from it what the others need. A claim would keep them all from repacking, for good."""
     if catalog.holders([segment_id]) or segment_id in catalog.compaction.retiring():
         return True
-    return is_shared(catalog) and bool(catalog.terms.needed([segment_id]))
+    return shares_catalog(catalog) and bool(catalog.terms.needed([segment_id]))

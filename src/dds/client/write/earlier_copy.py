@@ -61,6 +61,7 @@ class Replacement:
     notes: list[str]
     until_ms: int = 0  # what the new copy must reach, if the put's term does not
     _seen: ContentNote | None = None
+    _is_same: bool = False  # the put reuses exactly the listed copy
 
     async def decide(self, content: CID, options: PutOptions, packer: Packer, stored: StoredSegments) -> None:
         """
@@ -69,14 +70,16 @@ class Replacement:
         """
         catalog, desk = self.catalog, self.desk
         self._seen, needs = await asyncio.to_thread(lambda: (catalog.content(content), catalog.terms.needs([content])))
-        if self._seen is None or desk is None or all(run.segment in needs.get(content, ()) for run in packer.runs):
+        segments = {run.segment for run in packer.runs}  # without those of a large manifest, which are not packed yet
+        self._is_same = segments == needs.get(content, {}).keys()
+        if self._seen is None or desk is None or self._is_same:
             return
         copy = await _find_earlier(self.network, catalog, desk, self._seen)
         params, end = desk.terms.params, desk.terms.end_epoch + 1  # a new term starts with the next epoch
-        if max(copy.end_epoch, copy.renewed_epoch) <= end or all(run.segment in copy.needs for run in packer.runs):
+        if max(copy.end_epoch, copy.renewed_epoch) <= end or segments == copy.needs.keys():
             return
         is_default = (options.by_default or options.class_name in SIZED_CLASSES) and options.dedup != OFF and not options.sealed
-        if is_default and copy.end_epoch and (copy.end_epoch > end or not (options.term or options.until_ms_min)):
+        if is_default and (copy.end_epoch > end or not (options.term or options.until_ms_min)):
             await _stay_if_sound(catalog, stored, copy)
         if copy.end_epoch > end:
             reused = await asyncio.to_thread(reused_shapes, catalog, self.network.name, packer.runs)
@@ -98,7 +101,8 @@ class Replacement:
         catalog, keeping, cid = self.catalog, self.catalog.keeping, note.cid
         before, former = catalog.content(cid), catalog.terms.needs([cid]).get(cid, {})
         promised_ms = self.until_ms
-        if before is not None and (self._seen is None or before.put_ms != self._seen.put_ms):  # a concurrent put was first
+        is_overtaken = before is not None and (self._seen is None or before.put_ms != self._seen.put_ms)  # by another put
+        if is_overtaken or (self._is_same and manifest.sections):
             promised_ms = max(promised_ms, keeping.promised([cid]).get(cid, 0))
         catalog.add_content(note, tier)
         catalog.care.note_manifest(cid, manifest.sign(self.network.key, self.network.name))

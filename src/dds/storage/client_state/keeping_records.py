@@ -16,6 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
+from dds.ledger.pins import UNRECORDED
 from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
 from dds.storage.client_state.compaction_journal import try_lock
@@ -122,6 +123,10 @@ class KeepingRecords:
 
         return self._db.run("looking up pins", look)
 
+    def relied_pins(self, segments: Collection[SegmentID]) -> dict[SegmentID, list[bytes]]:
+        """As `pins`. A segment that is needed and has none dates from before rules 9."""
+        return {at: [UNRECORDED] for at in self._terms.needed(segments)} | self.pins(segments)
+
     def set_pins(self, pins: Mapping[SegmentID, Sequence[bytes]]) -> None:
         self._write("REPLACE INTO pins VALUES (?, ?)", [(at, join_pins(each)) for at, each in pins.items()])
         statement = "DELETE FROM pins WHERE segment = ? AND NOT EXISTS (SELECT 1 FROM synced WHERE key = ?)"
@@ -152,6 +157,10 @@ class KeepingRecords:
         is_due = "after_ms <= ?1 AND NOT EXISTS (SELECT 1 FROM unchecked WHERE unchecked.cid = unused.cid)"
         rows = self._rows(f"SELECT segment, is_own FROM unused WHERE ?1 IS NULL OR {is_due}", now_ms)  # noqa: S608 - a constant
         return {segment: bool(is_own) for segment, is_own in rows}
+
+    def replaced_elsewhere(self) -> list[tuple[CID, SegmentID]]:
+        """Return the doubted objects that another home has stored again, with their former segments."""
+        return self._rows("SELECT cid, segment FROM unused JOIN unchecked USING(cid) WHERE NOT is_own")
 
     def unqueue(self, segments: Iterable[SegmentID]) -> None:
         self._write("DELETE FROM unused WHERE segment = ?", [(segment,) for segment in segments])

@@ -111,7 +111,8 @@ class SyncState:
                 self._db.execute("DELETE FROM synced")
             theirs = Changes.fromkeys(key for (key,) in self._db.execute("SELECT key FROM synced")) if is_complete else {}
             released = {segment for (segment,) in self._db.execute(_RELEASED)}
-            count = sum(self._receive(key, value, released) for key, value in (theirs | changes).items())
+            pins_first = sorted((theirs | changes).items(), key=lambda each: not each[0].startswith(PINS_KEY))
+            count = sum(self._receive(key, value, released) for key, value in pins_first)
             pending, lost = self._differences()
             set_touched(self._db, [*pending, *lost])
             for cid, entry in [*((CID(key[1:]), decode_entry(value)) for key, value in lost.items()), *own.items()]:
@@ -222,7 +223,7 @@ class SyncState:
             return False
         if key.startswith(PINS_KEY):
             segment = SegmentID(key[1:])
-            pins = merge_pins(base_raw, join_pins(self._keeping.pins([segment]).get(segment, ())), value)
+            pins = merge_pins(base_raw, join_pins(self._keeping.relied_pins([segment]).get(segment, ())), value)
             self._note(key, value)
             self._keeping.set_pins({segment: split_pins(pins)})
             return False
@@ -247,15 +248,13 @@ class SyncState:
     def _queue_replaced(
         self, cid: CID, base: Entry | None, ours: Entry | None, theirs: Entry | None, merged: Entry | None
     ) -> None:
-        """Queue the segments that a merge leaves behind. If it is unclear which copy counts, or another home has shortened the
-        term all by itself, they stay until `dds catalog check`.
-        """
+        """Queue the segments that a merge leaves behind. If it is unclear which copy counts, they stay until a check."""
         is_conflict = ours is not None and (base is None or is_changed(base, ours))
         copies = {each.needs or b"" for each in (ours, theirs) if each is not None}
         if merged is not None:
-            if is_conflict and len(copies) > 1:
+            if (is_conflict or merged.promised_ms) and len(copies) > 1:
                 self._keeping.doubt(cid)
-            if merged.needs is None or (merged.promised_ms and not is_conflict):
+            if merged.needs is None:
                 return
         left = unpack_needs(b"".join(copies)).keys() - unpack_needs((merged and merged.needs) or b"").keys()
         self._keeping.queue(sorted(left), cid, is_own=is_conflict)

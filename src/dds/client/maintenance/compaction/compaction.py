@@ -37,7 +37,6 @@ from dds.client.payment.holds import holding
 from dds.client.payment.offers import Confirm, accept
 from dds.client.results import Progress
 from dds.client.transfer.manifest import takes_manifest
-from dds.client.write.claims import is_shared
 from dds.ledger.records import CONTRACTS, SEGMENTS, Course
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.outage import surviving_outages
@@ -164,7 +163,9 @@ class Compaction:
         if books is None or catalog.refusal:
             return False
         entries = {each: entry for each in unmeasured(books, seen) if (entry := books.segments[each])}
-        if not (self.only_home or await asyncio.to_thread(is_shared, catalog)):  # blocks that seem dead may be another home's
+        if not (
+            self.only_home or await asyncio.to_thread(shares_catalog, catalog)
+        ):  # blocks that seem dead may be another home's
             entries = {each: entry for each, entry in entries.items() if each in seen.live}
         known = {*seen.manifest_bytes, *await asyncio.to_thread(catalog.compaction.switching)}
         notes = {note.cid: note for each in entries for note in seen.users[each] if note.cid not in known}
