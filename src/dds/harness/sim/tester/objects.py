@@ -17,7 +17,7 @@ from dds.wire.log import LOGGED_CLASS, POST_BYTES_MAX
 PUT_OPTIONS: Final = ((), (), (), ("--private",), ("--index",), ("--dedup", "off"), ("--chunker", "fastcdc"), ("--sealed",))
 AGAIN_OPTIONS: Final = ((), (), ("--append-log",), ("--dedup", "off"))
 SLOW_UPLINK: Final = ("--limit-rate", "200kB")
-RACE_S_MAX: Final = 3.0  # about as long as a put takes on that uplink
+RACE_S_MAX: Final = 2.0  # about as long as a put takes on that uplink
 CLASS_NODES_MIN: Final = {"standard": 16, "hot": 20}
 
 
@@ -68,8 +68,10 @@ class Objects:
 
     async def rotate(self) -> None:
         """Put the next version of an object, while any home removes the previous one."""
-        users, user = self._users, self._users.pick()[0]
-        if (old := await self._of(user)) is None:
+        users, (user, home) = self._users, self._users.pick()
+        is_new = self._random.random() < 1 / 2  # and large enough that the next version shares it
+        old = await (self._put(user, home, {"kept": users.data(LARGE_BYTES[1:3])}) if is_new else self._of(user))
+        if old is None or not old.content:
             return
         home = self._home_of(user, old)
         files = {**{path or "kept": data for path, data in old.files.items()}, "new": users.data(LARGE_BYTES[:2])}

@@ -63,7 +63,7 @@ LONG_NODES_MAX: Final = 5
 ROUND_STEPS: Final = 40  # after so many, all faults end and the payments are audited
 LAST_ABSENCE_CHANCE: Final = 0.4  # on a small network, so that nodes have deleted all that is unpaid before the last reading
 LAST_ABSENCE_DAYS: Final = (16, 28, 43, 360)  # long enough to delete; most end just before a term does
-NO_BACKUP_CHANCE: Final = 0.2
+NO_BACKUP_CHANCE: Final = 0.25
 PYTHON_CHANCES: Final = (0, 0.2, 0.7)
 POOL_CHANCES: Final = (0.1, 0.4, 0.7)
 FAULT_CHANCE: Final = 0.35  # per step
@@ -248,7 +248,7 @@ class Run:
                 objects.put: 7,
                 objects.put_part: 1,
                 objects.put_again: 4,
-                objects.rotate: 2,
+                objects.rotate: 3,
                 objects.remove: 4,
                 objects.move: 4,
                 objects.compact: 1,
