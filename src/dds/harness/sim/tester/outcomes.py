@@ -16,7 +16,7 @@ REFUSALS: Final = {
     "tier move": "other publishers also pay for it|was stored in the current epoch",
     "site rollback": "keeps no (earlier )?version",
     "gateway deletion": "has not uploaded this blob",
-    "rm": "nothing was removed",
+    "put": "was private when",
 }
 
 
