@@ -281,7 +281,8 @@ def _not_found_error(content: CID, hints: Sequence[NodeID], asked: set[NodeID], 
 
 
 async def own_manifest(network: Network, resolver: Resolver, note: ContentNote, noted: bytes | None = None) -> Found:
-    """Find the manifest that this home signed. `noted`, from its catalog, overrides a node's copy from before a compaction.
+    """Find the manifest that this home signed. `noted`, from its catalog, overrides a node's copy from before a compaction,
+    and another home's later manifest while the node still serves both.
 
     Raises:
         NotFoundError: no queried node has it.
@@ -291,8 +292,9 @@ async def own_manifest(network: Network, resolver: Resolver, note: ContentNote, 
         async for found in manifests:
             if found.manifest.publisher == network.key.public:
                 own = found.manifest if noted is None else open_manifest(noted, network.name)
-                is_stale = own.dag_bytes == found.manifest.dag_bytes and own.created_ms > found.manifest.created_ms
-                return replace(found, manifest=own, raw=noted) if noted is not None and is_stale else found
+                is_current = own.created_ms > found.manifest.created_ms or noted in found.reply.manifests
+                overrides = is_current and own.dag_bytes == found.manifest.dag_bytes
+                return replace(found, manifest=own, raw=noted) if noted is not None and overrides else found
             seen += 1
             if seen == MANIFESTS_LOOKED_AT_MAX:
                 break

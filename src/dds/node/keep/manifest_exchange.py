@@ -11,12 +11,13 @@ import asyncio
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Executor
 
-from dds.node.keep.service import NodeService
+from dds.node.keep.service import NodeService, own_manifest
 from dds.primitives.cid import CID, parse_cid
 from dds.primitives.errors import ContentRefused, NotFoundError
 from dds.primitives.ids import SegmentID
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.manifest_anchors import Anchored, anchored, catch_up, digest_of
+from dds.storage.fragments.manifest_fallbacks import is_fallback
 from dds.storage.fragments.manifest_index import Rank
 from dds.storage.fragments.pack_members import members
 from dds.storage.fragments.pointers import pointed_to
@@ -101,8 +102,8 @@ class ManifestExchange:
         manifests: list[bytes] = []
         size = 0
         for cursor, each in self._differing(digests, asked.after):
-            raw = self._store.read_back(each.blob) if self._is_served(each.cid) else None
-            if raw is not None:
+            raw = self._store.read_back(each.blob)
+            if raw is not None and self._is_served(own_manifest(raw).content if is_fallback(each.cid) else each.cid):
                 manifests.append(raw)
                 size += len(raw)
             if size >= PAGE_BYTES or len(manifests) == ITEMS_MAX:

@@ -3,9 +3,10 @@
 - A manifest is deleted if none of its segments is here, not even in the trash.
 - It is kept (Rank.OWNED) if its publisher encoded or pays for one of its segments here.
 - On a paid node it is deleted if the ledger shows that only others pay for its segments here.
+- Of a fallback and the manifest that superseded it, one is deleted if the ledger shows that the other has outlived it.
 
 A manifest is deleted only if it qualifies in two checks a full round apart, because a put sends its manifest before it pays and
-a released share may be restored. Nothing is deleted if the ledger is unreachable or does not know the segments. On an unpaid
+a released share may be restored. Nothing is deleted if the ledger is unreachable or knows none of the segments. On an unpaid
 network a manifest sent without a segment is kept, within a small quota (storage/fragments/commit.py): it may be the only
 manifest of content made entirely of other publishers' segments.
 
@@ -34,6 +35,7 @@ from dds.runtime.workers import NOW, Wait, Worker
 from dds.storage.fragments import strangers
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.manifest_anchors import unsettled_after
+from dds.storage.fragments.manifest_fallbacks import is_fallback
 from dds.storage.fragments.manifest_index import Rank
 from dds.wire.manifest import Manifest
 
@@ -44,6 +46,7 @@ MANIFESTS_PER_CONTENT: Final = 32  # checked per round; 8 MiB in memory
 STEP_PAUSE_S: Final = 0.1
 SUSPECTS_MAX: Final = 1 << 16  # remembered from one round to the next; the rest waits for a later one
 SEGMENTS_ASKED_MAX: Final = 16  # per manifest, looked up on the ledger
+SEGMENTS_COMPARED_MAX: Final = 512  # the same for fallbacks; more than a put lists in a root section
 
 _log: Final = logging.getLogger("dds.manifests")
 
@@ -101,12 +104,42 @@ class ManifestKeeper(Part):
             raws = await asyncio.to_thread(self._store.manifests, content, MANIFESTS_PER_CONTENT, self._seed)
         except CorruptError:
             return 0  # the scrub reports it
-        return sum([await self._judge(raw, before) for raw in raws])
+        return sum([await self._judge(content, raw, before) or await self._drop_outlived(content, raw, before) for raw in raws])
 
-    async def _judge(self, raw: bytes, before: set[bytes]) -> bool:
-        """Returns whether the manifest was deleted."""
+    async def _drop_outlived(self, name: CID, raw: bytes, before: set[bytes]) -> bool:
+        """Compare a fallback with its publisher's preferred manifest. Returns whether either was deleted."""
+        if not is_fallback(name):
+            return False
+        old = own_manifest(raw)
+        if (preferred := await asyncio.to_thread(self._store.manifest_of, old.content, old.publisher)) is None:
+            return False
+        new = own_manifest(preferred)
+        old_gaps, new_gaps = await self._unregistered(old), await self._unregistered(new)
+        if old_gaps is None or new_gaps is None or bool(old_gaps) == bool(new_gaps):
+            return False
+        if await asyncio.to_thread(self._store.known, old_gaps or new_gaps):  # its put may resume, or it may be recovered
+            return False
+        ended = (name, old.publisher, raw) if old_gaps else (new.content, new.publisher, preferred)
+        return self._suspected(ended[0] + ended[2], before) and await asyncio.to_thread(
+            strangers.drop_ended, self._store, *ended
+        )
+
+    async def _unregistered(self, manifest: Manifest) -> list[SegmentID] | None:
+        """Return the manifest's segments that are not on the ledger; None if that is unknown."""
+        named = named_segments(manifest)
+        if self._ledger is None or len(named) > SEGMENTS_COMPARED_MAX or self._is_rolled_back():
+            return None
+        try:
+            entries = await self._ledger.find_many([(SEGMENTS, segment) for segment in named])
+        except DDSError as error:
+            event(_log, logging.WARNING, "a manifest's segments could not be looked up", error=error)
+            return None
+        return [segment for segment, entry in zip(named, entries, strict=True) if entry is None]
+
+    async def _judge(self, name: CID, raw: bytes, before: set[bytes]) -> bool:
+        """Returns whether the manifest was deleted. `name` is its ContentID, or its name as a fallback."""
         manifest = own_manifest(raw)
-        named, key = named_segments(manifest), (manifest.content, manifest.publisher)
+        named, key = named_segments(manifest), (name, manifest.publisher)
         held = await asyncio.to_thread(self._store.known, named)
         if not held:
             return self._suspected(raw, before) and await asyncio.to_thread(

@@ -210,7 +210,7 @@ class NodeService:
     # ---- reading
 
     def content(self, cid: CID) -> ContentReply:
-        """Return each publisher's newest manifest of an object, those with data here first, and its segments if they are small.
+        """Return an object's manifests, the newest of publishers with data here first, and its segments if they are small.
 
         Raises:
             NotFoundError: the object is unknown. ContentRefused: it is on the denylist.

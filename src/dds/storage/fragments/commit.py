@@ -19,6 +19,7 @@ from dds.storage.fragments import manifest_index
 from dds.storage.fragments.image import Image
 from dds.storage.fragments.index import Blob, Index
 from dds.storage.fragments.journal import Encoding, Hold, Manifest, Reserve
+from dds.storage.fragments.manifest_fallbacks import set_aside
 from dds.storage.fragments.manifest_index import Rank
 from dds.storage.fragments.manifest_order import named_segments, parse_stored
 from dds.storage.fragments.writer import Draft
@@ -173,7 +174,7 @@ class CommitPlan:
 def manifest_ops(
     index: Index, manifest: ManifestNote, draft: Draft[T], rank: Rank, read_back: ReadBack, *, is_own_word: bool = False
 ) -> bool:
-    """Draft the operations that store a manifest if it qualifies, and return whether it is held afterwards.
+    """Draft the operations that store a manifest if it qualifies, and return whether it is its publisher's preferred one.
 
     A publisher that stores a segment with it, or has stored one that it lists, always gets a slot. All others share a few slots
     per object. One publisher's manifest never evicts another's, because anyone can sign any ContentID with any date and could
@@ -182,9 +183,13 @@ def manifest_ops(
     held = index.manifest_of(manifest.cid, manifest.publisher)
     crc = crc32(manifest.raw)
     is_same = held is not None and (held[0], held[1].crc, held[1].length) == (manifest.created_ms, crc, len(manifest.raw))
-    if not is_same and held is not None and not _replaces(index, manifest, held[0], read_back(held[1]), is_own_word):
-        return False
     before = manifest_index.rank_of(index.db, manifest.cid, manifest.publisher)
+    if not is_same and held is not None:
+        held_raw = read_back(held[1])
+        if not _replaces(index, manifest, held[0], held_raw, is_own_word):
+            set_aside(index, draft, held_raw, manifest.raw, max(before, rank), read_back)
+            return False
+        set_aside(index, draft, manifest.raw, held_raw, before, read_back)
     if held is None and rank == Rank.ALONE and manifest_index.strangers(index.db, manifest.cid) >= MANIFESTS_PER_CONTENT_MAX:
         return False
     if rank == Rank.OWNED:

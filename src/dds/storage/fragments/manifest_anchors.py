@@ -20,6 +20,7 @@ from dds.primitives.units import KIB
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.index import Blob, Index
+from dds.storage.fragments.manifest_fallbacks import is_fallback
 from dds.storage.fragments.manifest_index import Rank
 from dds.storage.fragments.manifest_order import named_segments, parse_stored
 from dds.storage.fragments.pack_members import file_members
@@ -36,7 +37,7 @@ PER_SEGMENT_MAX: Final = 1 << 16  # manifests examined; a segment has fewer bloc
 class Anchored(NamedTuple):
     """One manifest of a segment."""
 
-    cid: CID
+    cid: CID  # or the name of a fallback
     publisher: bytes
     created_ms: int
     blob: Blob
@@ -118,7 +119,7 @@ def digest_of(manifests: Iterable[Anchored]) -> bytes:
 
 def unsettled_after(store: FragmentStore, cid: bytes, limit: int) -> tuple[list[CID], CID | None]:
     """Scan the next `limit` manifests after a ContentID. Returns the objects whose manifest arrived alone or has no anchor
-    here, and the last ContentID scanned (None at the end).
+    here, the names of all fallbacks, and the last ContentID scanned (None at the end).
 
     Raises:
         StorageError
@@ -130,4 +131,5 @@ def unsettled_after(store: FragmentStore, cid: bytes, limit: int) -> tuple[list[
         "ORDER BY cid"
     )
     rows = store.query(query, (cid, limit))
-    return list(dict.fromkeys(CID(each) for each, is_settled in rows if not is_settled)), CID(rows[-1][0]) if rows else None
+    unsettled = (CID(each) for each, is_settled in rows if not is_settled or is_fallback(each))
+    return list(dict.fromkeys(unsettled)), CID(rows[-1][0]) if rows else None

@@ -12,6 +12,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import CorruptError, FormatError
 from dds.primitives.hashing import sha256
 from dds.storage.fragments.index import Index
+from dds.storage.fragments.manifest_fallbacks import name_range
 from dds.storage.fragments.manifest_index import Rank
 from dds.storage.fragments.manifest_order import parse_stored
 from dds.storage.fragments.reader import MANIFESTS_READ_MAX, FragmentReader
@@ -55,11 +56,36 @@ def members(store: FragmentReader, content: CID, limit: int, seed: bytes = b"", 
         "LEFT JOIN manifest_ranks USING(cid, publisher) "
         "WHERE content = ? AND publisher = ifnull(?, publisher) GROUP BY publisher ORDER BY 1 DESC LIMIT ?"
     )
-    rows, found = store.query(query, (content, publisher, MANIFESTS_READ_MAX)), []
-    for rank, signer, name, number, _ in sorted(rows, key=lambda row: (-row[0], sha256(seed + row[1])))[:limit]:
+    rows = store.query(query, (content, publisher, MANIFESTS_READ_MAX))
+    return _read(store, content, [row[:4] for row in rows], limit, seed)
+
+
+def _superseded(store: FragmentReader, content: CID, limit: int, seed: bytes) -> list[Ranked]:
+    """Return the object's fallbacks, and its members of packs where a publisher has several. Beyond `limit`, those with
+    a live share are preferred, then the oldest.
+    """
+    query = (
+        "WITH packed AS (SELECT cid, publisher, number FROM pack_members JOIN pack_manifests ON id = manifest "
+        "WHERE content = ?) SELECT ifnull(rank, 0), publisher, cid, number FROM (SELECT * FROM packed "
+        "WHERE publisher IN (SELECT publisher FROM packed GROUP BY 1 HAVING count(*) > 1) "
+        "UNION ALL SELECT cid, publisher, NULL FROM manifests WHERE cid BETWEEN ? AND ?) "
+        "CROSS JOIN manifests m USING(cid, publisher) LEFT JOIN manifest_ranks USING(cid, publisher) "
+        "ORDER BY 1 DESC, NOT EXISTS(SELECT 1 FROM manifest_anchors a CROSS JOIN holds USING(segment) "
+        "WHERE a.cid = m.cid AND a.publisher = m.publisher AND released_ms IS NULL), created_ms LIMIT ?"
+    )
+    return _read(store, content, store.query(query, (content, *name_range(content), MANIFESTS_READ_MAX)), limit, seed)
+
+
+def _read(
+    store: FragmentReader, content: CID, rows: list[tuple[int, bytes, CID, int | None]], limit: int, seed: bytes
+) -> list[Ranked]:
+    """Each row is a rank, a publisher, a name in the store and, for a pack, the member's number."""
+    found = []
+    for rank, signer, name, number in sorted(rows, key=lambda row: (-row[0], sha256(seed + row[1])))[:limit]:
         with suppress(FormatError):  # the pack was replaced, and is not indexed again yet
-            if (pack := parse_stored(store.manifest_of(name, signer))) is not None:
-                found.append(Ranked(*expand_member(pack, number), Rank(rank)))
+            if (raw := store.manifest_of(name, signer)) and (manifest := parse_stored(raw)):
+                signed = (manifest, raw) if number is None else expand_member(manifest, number)
+                found.append(Ranked(*signed, Rank(rank)))
     return [each for each in found if each.manifest.content == content]
 
 
@@ -75,7 +101,20 @@ def highest_between(store: FragmentReader, low: CID, high: CID) -> list[tuple[by
 
 
 def all_manifests(store: FragmentReader, content: CID, limit: int, seed: bytes = b"") -> list[bytes]:
-    """As `FragmentReader.manifests`, including members of packs. A publisher may have one of each kind."""
+    """As `FragmentReader.manifests`, including members of packs. Superseded manifests fill the remaining places."""
+    preferred = []
+    try:
+        preferred = _preferred(store, content, limit, seed)
+    except CorruptError:
+        if not _superseded(store, content, limit, seed):
+            raise
+    others = [each for each in _superseded(store, content, limit, seed) if each.raw not in preferred][: limit - len(preferred)]
+    others.sort(key=lambda each: (-each.manifest.dag_bytes, -each.manifest.created_ms))
+    return [*preferred, *(each.raw for each in others)]
+
+
+def _preferred(store: FragmentReader, content: CID, limit: int, seed: bytes) -> list[bytes]:
+    """A publisher may have one in a pack, and one outside."""
     if not (found := members(store, content, limit, seed)):
         return store.manifests(content, limit, seed)
     with suppress(CorruptError):

@@ -19,6 +19,7 @@ from dds.storage.fragments import manifest_index
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.index import Index
 from dds.storage.fragments.journal import DropManifest, Op, Unstage
+from dds.storage.fragments.manifest_fallbacks import fallback_rows, promote
 from dds.storage.fragments.manifest_index import Rank
 from dds.storage.fragments.pack_members import is_member
 from dds.storage.fragments.writer import Draft
@@ -75,14 +76,15 @@ def release(store: FragmentStore, key: bytes) -> int:
 
 def drop_unused(store: FragmentStore, cid: CID, publisher: PublisherID, raw: bytes, segments: Sequence[SegmentID]) -> bool:
     """Delete this manifest if none of its `segments` is here, even in the trash. Returns whether it was deleted. One that
-    supersedes a member of a pack stays as long as that pack.
+    supersedes a fallback or a member of a pack stays as long as that does.
 
     Raises:
         StorageError
     """
 
     def is_unused(index: Index) -> bool:
-        return not any(index.holds_of(segment) for segment in segments) and not is_member(index, cid, publisher)
+        supersedes = is_member(index, cid, publisher) or fallback_rows(index, cid, publisher)
+        return not supersedes and not any(index.holds_of(segment) for segment in segments)
 
     return _drop(store, cid, publisher, raw, is_unused)
 
@@ -96,13 +98,25 @@ def drop_unpaid(store: FragmentStore, cid: CID, publisher: PublisherID, raw: byt
     return _drop(store, cid, publisher, raw, lambda index: manifest_index.rank_of(index.db, cid, publisher) == Rank.ALONE)
 
 
+def drop_ended(store: FragmentStore, cid: CID, publisher: PublisherID, raw: bytes) -> bool:
+    """Delete this manifest, which another of its publisher has outlived. Returns whether it was deleted.
+
+    Raises:
+        StorageError
+    """
+    return _drop(store, cid, publisher, raw, lambda index: True)
+
+
 def _drop(store: FragmentStore, cid: CID, publisher: PublisherID, raw: bytes, is_due: Callable[[Index], bool]) -> bool:
     def prepare(index: Index) -> Draft[bool]:
         held = index.manifest_of(cid, publisher)
         is_same = held is not None and (held[1].length, held[1].crc) == (len(raw), crc32(raw))
         if not is_same or not is_due(index):
             return Draft(False)
-        return Draft(True, [DropManifest(cid, publisher)])
+        draft = Draft(True)
+        if not promote(index, draft, cid, publisher, store.read_back):
+            draft.operations.append(DropManifest(cid, publisher))
+        return draft
 
     with disk_errors("dropping a manifest"):
         return store.writer.submit(prepare)
