@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Sequence
-from contextlib import aclosing, suppress
+from contextlib import aclosing, nullcontext, suppress
 from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
@@ -34,6 +34,7 @@ from dds.storage.homes.home import Home
 from dds.storage.trees.named_path import readable
 
 if TYPE_CHECKING:
+    from dds.client.maintenance.tiering.consent import AutoTiering
     from dds.client.objects.adoption import Adopted
     from dds.client.objects.renewal import RenewalOffer, RenewalResult
     from dds.client.replicated.heads.heads import Heads
@@ -58,6 +59,7 @@ class ContentWriter(Reader):
     def __init__(self, network: Network, catalog: Catalog, home: Home) -> None:
         super().__init__(network, catalog, home)
         self._claims, self._standing = EscrowClaims(), StandingTerms(home.terms_dir)
+        self._group_consent = asyncio.Lock()  # so that only one member of a pack reads it back
         self.batching = SyncScheduler(lambda: self.catalog_sync.sync_unattended(), home)
 
     @cached_property
@@ -220,8 +222,31 @@ class ContentWriter(Reader):
         if isinstance(opened, Path) and not opened.is_relative_to(self._home.spool_dir):
             with suppress(DDSError):  # it is stored, and an unknown source is safe
                 await asyncio.to_thread(self._catalog.sources.note, result.content, opened)
-        is_in_segments = result.on_network and result.class_name != LOGGED_CLASS
-        return self._changed(await self._log.keep_date(result)) if is_in_segments else result
+        if not result.on_network:
+            return result
+        if result.class_name != LOGGED_CLASS:
+            result = self._changed(await self._log.keep_date(result))
+        async with self._group_consent if size else nullcontext():
+            return await self._tiered(result)
+
+    async def _tiered(self, result: PutResult) -> PutResult:
+        return replace(result, notes=[*result.notes, *await self.allow_moves(result.content)])
+
+    async def allow_moves(self, content: CID) -> list[str]:
+        """Put a new object under automatic tiering, if its policy rule or config.toml asks for that. Returns notes."""
+        config = self._home.client_config()
+        if not config.ledger or not (config.archive_after_days or self._catalog.tier(content).archive_after_days):
+            return []
+        return await self.auto_tiering().allow_new(content)
+
+    def auto_tiering(self, progress: Callable[[Progress], None] = silent) -> AutoTiering:
+        """This home's consents and budget for moves. It must have a ledger."""
+        from dds.client.maintenance.tiering.consent import AutoTiering
+        from dds.erasure.geometry import ARCHIVES
+
+        config = self._home.client_config()
+        ledger = self.network.ledger(config.ledger_access)
+        return AutoTiering(self.network, self._catalog, ledger, ARCHIVES[config.archive], config.archive_after_days, progress)
 
     async def post(self, name: str, data: bytes, options: PutOptions, confirm: Confirm = accept) -> PutResult | None:
         """Like `put` of a file with this name, from memory, if this session has the log of posts open and the log takes it.
@@ -232,7 +257,7 @@ class ContentWriter(Reader):
     async def put_small(self, name: str, block: Blocks, size: int, options: PutOptions) -> PutResult:
         """Put an object of one block under any name, through the log of posts if possible, without a quote. Raises as `put`."""
         posted = await self.posting.put_block(name, block, size, options, accept, may_pay=True)
-        return posted or self._changed(await self.storing.put_blocks(name, block, size, options))
+        return posted or await self._tiered(self._changed(await self.storing.put_blocks(name, block, size, options)))
 
     async def put_anchor(self, name: str, room: Room, options: PutOptions) -> PutResult:
         """For `heads.keep`. Raises as `put`."""
@@ -314,7 +339,7 @@ class ContentWriter(Reader):
         roots = self.storing.import_car(source, options or PutOptions(), progress, confirm, gaps=partial)
         async with aclosing(roots):
             async for root in roots:
-                yield self._changed(root)
+                yield replace(root, result=await self._tiered(self._changed(root.result)))
 
     @upkeep
     async def index(self, content: CID, *, again: bool = False) -> int:

@@ -141,6 +141,8 @@ class BucketPacks:
             with paying():
                 is_narrow = await self._outage.put(lambda options: put(replace(options, until_ms_min=until_ms)))
         catalog, content = self._client.catalog, CID(draft.content)
+        if not is_layer:
+            await self._client.allow_moves(content)
         note, tier = await asyncio.to_thread(lambda: (catalog.content(content), catalog.tier(content)))
         assert note is not None
         entry = Entry(name, note.size_bytes, note.class_name, note.kind, note.put_ms, tier=(tier.k, tier.m, *(None,) * 4))

@@ -13,7 +13,6 @@ from dds.apps.cli.common.session import Session, command, fields, progress_on, w
 from dds.apps.cli.content.auto_renew import is_first_put, offer_auto_renewal
 from dds.apps.cli.content.cid import ExcludeOption, FollowOption, HiddenOption, QuietOption
 from dds.apps.cli.content.put import ClassName, IndexOption, parse_price_max, put_options, quote_prompt, summary
-from dds.apps.cli.content.tier_auto import allow_after_put
 from dds.primitives.amounts import parse_duration_ms
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.text import counted
@@ -90,8 +89,6 @@ def publish(
                 index=index,
                 allow_empty=allow_empty,
             )
-        if done.stored is not None:
-            await allow_after_put(session, client, done.stored.content)
         versions = [CID(each.content) for each in done.site.versions]
         return replace(done, notes=[*done.notes, *await sponsorship_notes(client.network, done.removed, versions)])
 

@@ -23,7 +23,6 @@ from dds.apps.cli.content.cid import (
     check_paths,
 )
 from dds.apps.cli.content.own_contents import newest_private, older_versions
-from dds.apps.cli.content.tier_auto import allow_after_put
 from dds.primitives.errors import InputError
 from dds.primitives.ids import id_text
 from dds.primitives.money import short_tokens
@@ -181,8 +180,6 @@ def put(
             session.say(line)
         if options.private:
             session.say(PRIVATE_NOTE)
-        if result.on_network:
-            await allow_after_put(session, client, result.content)
         return 0 if result.payment is None else result.payment.total
 
     async def work(client: ClientSession) -> int:

@@ -10,18 +10,15 @@ import typer
 from dds.apps.cli.common import ledger_session
 from dds.apps.cli.common.session import Session, command_hint, fields, progress_on, with_client
 from dds.primitives.cid import cid_text
-from dds.primitives.errors import DDSError, InputError, NotFoundError
+from dds.primitives.errors import InputError, NotFoundError
 from dds.primitives.ids import id_text
 from dds.primitives.money import MILLION, parse_tokens, short_tokens
 from dds.primitives.text import counted
 from dds.primitives.units import ARCHIVE_AFTER_DAYS_MAX, human_bytes
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from dds.client.maintenance.tiering.boost import Boosts
-    from dds.client.maintenance.tiering.consent import AutoTiering, Consents
-    from dds.client.results import Progress
+    from dds.client.maintenance.tiering.consent import Consents
     from dds.client.session import ClientSession
     from dds.ledger.records import MoveBudget
     from dds.ledger_client.client import LedgerEvent
@@ -87,7 +84,7 @@ def auto(
     amount, rules = parse_tokens(budget) if budget else None, load_policy(home).rules
 
     async def work(client: ClientSession) -> tuple[Consents, Boosts, MoveBudget | None]:
-        before, after_epochs = await _tiering(session, client).budget(), await _epochs(session, client, after)
+        before, after_epochs = await client.auto_tiering().budget(), await _epochs(session, client, after)
         pool = 0 if before is None else before.pool
         if amount is None and not pool:
             raise InputError("automatic tiering needs a budget", hint="for example: dds tier auto --budget 0.1")
@@ -96,7 +93,7 @@ def auto(
         with suppress(NotFoundError):  # the log has expired
             await client.pack(chosen or None)
         with progress_on(session) as report:
-            tiering = _tiering(session, client, report)
+            tiering = client.auto_tiering(report)
             done = await tiering.allow(chosen, after_epochs)
         if amount is not None or rent_limit is not None:
             await tiering.set_budget(amount, None if rent_limit is None else rent_limit * MILLION // 100)
@@ -131,7 +128,7 @@ def auto(
 
 def _withdraw(session: Session, chosen: list[CID]) -> None:
     async def work(client: ClientSession) -> tuple[int, int]:
-        tiering = _tiering(session, client)
+        tiering = client.auto_tiering()
         before = await tiering.budget()
         returned = 0 if chosen or before is None else before.pool
         if returned:
@@ -144,41 +141,6 @@ def _withdraw(session: Session, chosen: list[CID]) -> None:
     session.result({"segments": segments, "returned": returned}, text)
 
 
-async def allow_after_put(session: Session, client: ClientSession, content: CID) -> None:
-    """Give a new object the consent that its policy rule or config.toml asks for, if the identity has a tiering budget."""
-    config = session.open_home().client_config()
-    if not config.ledger or not (config.archive_after_days or client.catalog.tier(content).archive_after_days):
-        return
-    from dds.client.maintenance.tiering.consent import NO_WAIT
-    from dds.ledger.records import MOVE_BUDGETS
-
-    tiering = _tiering(session, client)
-    try:
-        budget = await tiering.ledger.find(MOVE_BUDGETS, client.network.key.public)
-        if budget is None or not budget.pool:
-            return
-        if client.catalog.content(content) is None and client.catalog.posts.get(content):
-            raise InputError("it is in the log of small objects; 'dds tier auto' packs and includes it")
-        done = await tiering.allow([content])
-    except DDSError as error:
-        why = error.message
-    else:
-        why = done.failed[content].message if done.failed else done.left.get(content, "")
-    if why != NO_WAIT:
-        session.say(f"note: not under automatic tiering: {why}" if why else "it moves to the archive and back automatically")
-
-
-def _tiering(
-    session: Session, client: ClientSession, progress: Callable[[Progress], None] = lambda progress: None
-) -> AutoTiering:
-    from dds.client.maintenance.tiering.consent import AutoTiering
-    from dds.erasure.geometry import ARCHIVES
-
-    config = session.open_home().client_config()
-    ledger = client.network.ledger(config.ledger_access)
-    return AutoTiering(client.network, client.catalog, ledger, ARCHIVES[config.archive], config.archive_after_days, progress)
-
-
 async def _epochs(session: Session, client: ClientSession, text: str) -> int | None:
     from dds.ledger.records import PARAMS
     from dds.primitives.amounts import parse_epochs
@@ -186,7 +148,7 @@ async def _epochs(session: Session, client: ClientSession, text: str) -> int | N
 
     if not text:
         return None
-    (params,) = await _tiering(session, client).ledger.find_many([(PARAMS, b"")])
+    (params,) = await client.auto_tiering().ledger.find_many([(PARAMS, b"")])
     epochs = parse_epochs(text, params.epoch_ms)
     if (epochs - 1) * params.epoch_ms >= ARCHIVE_AFTER_DAYS_MAX * DAY_MS:
         raise InputError(f"--after must be at most {ARCHIVE_AFTER_DAYS_MAX} days", hint="nodes remember reads no longer")

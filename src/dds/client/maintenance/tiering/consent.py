@@ -39,6 +39,7 @@ from dds.wire.segment import EncodingRecord
 
 ARCHIVE_RENT_PPM: Final = MILLION  # unless the publisher says otherwise, archiving never raises the rent
 NO_WAIT: Final = "no policy rule or archive_after_days archives it; pass --after"
+AUTOMATIC: Final = "it moves to the archive and back automatically"
 SHARED: Final = "it shares a segment with another object that is not to be archived"
 
 
@@ -91,17 +92,19 @@ class AutoTiering:
         """
         chosen, needs = await self._needs(contents)
         segments = {segment: None for content in chosen for segment in needs.get(content, ())}
-        books, users = await read_books(self.ledger, self.network.key.public, segments), _users(needs)
+        books = await read_books(self.ledger, self.network.key.public, segments)
+        consented = {each for each in segments if (own := own_consent(books.segments[each], books)) and own.after_epochs}
+        if contents:
+            needs = {**needs, **await self._neighbours(segments.keys() - (consented if after_epochs is None else set()))}
+        users = _users(needs)
         days = await asyncio.to_thread(self._days, [*needs])
         waits = {content: -(-each * DAY_MS // books.params.epoch_ms) for content, each in days.items()}
         waits |= {} if after_epochs is None else dict.fromkeys(chosen, after_epochs)
         done, outcomes = Consents(), dict[SegmentID, str | DDSError]()
         for segment_id in segments:
-            entry = books.segments[segment_id]
-            has_consent = (consent := own_consent(entry, books)) is not None and consent.after_epochs > 0
             wanted = [waits[user] for user in users[segment_id]]
             try:
-                if has_consent and (after_epochs is None or not all(wanted)):
+                if segment_id in consented and (after_epochs is None or not all(wanted)):
                     outcomes[segment_id] = ""
                 elif not all(wanted):
                     outcomes[segment_id] = SHARED
@@ -112,6 +115,20 @@ class AutoTiering:
         for content in chosen:
             _note(done, content, None if content not in needs else [outcomes[each] for each in needs[content]], waits)
         return done
+
+    async def allow_new(self, content: CID) -> list[str]:
+        """Consent for a newly stored object, if there is a budget. Returns notes for its put, which succeeds anyway."""
+        try:
+            budget = await self.ledger.find(MOVE_BUDGETS, self.network.key.public)
+            if budget is None or not budget.pool:
+                return []
+            if await asyncio.to_thread(lambda: not self.catalog.content(content) and self.catalog.posts.get(content)):
+                raise InputError("it is in the log of small objects; 'dds tier auto' packs and includes it")
+            done = await self.allow([content])
+            why = done.failed[content].message if done.failed else done.left.get(content, "")
+        except DDSError as error:
+            why = error.message
+        return [] if why == NO_WAIT else [f"not under automatic tiering: {why}" if why else AUTOMATIC]
 
     async def forbid(self, contents: Collection[CID] = ()) -> int:
         """Withdraw the consent for these objects, or for all. Returns the number of segments that had one."""
@@ -126,14 +143,23 @@ class AutoTiering:
         return len(allowed)
 
     async def _needs(self, contents: Collection[CID]) -> tuple[list[CID], HomeNeeds]:
-        """Return the chosen objects and every object's segments, since an immovable object pins the segments it shares."""
-        notes = await asyncio.to_thread(all_contents, self.catalog)
+        """Return the chosen objects and their segments."""
+        notes = await asyncio.to_thread(lambda: self._notes(contents) if contents else all_contents(self.catalog))
         listed = [note.cid for note in notes if not _stays(note)]
         if foreign := set(contents).difference(note.cid for note in notes):
             raise InputError(f"{cid_text(min(foreign))} was not put from this home", hint="see: dds tier status")
         if staying := set(contents).difference(listed):
             raise InputError(f"{cid_text(min(staying))} anchors a head or holds the catalog", hint="leave it in its class")
         return list(contents) or listed, await needs_of_home(self.network, self.catalog, notes, wanted=contents)
+
+    async def _neighbours(self, segments: Collection[SegmentID]) -> HomeNeeds:
+        """Return the needs of all objects that may be in these segments, since an immovable object pins those it shares."""
+        users, unknown = await asyncio.to_thread(self.catalog.terms.users, segments)
+        notes = await asyncio.to_thread(self._notes, set(unknown).union(*users.values()))
+        return await needs_of_home(self.network, self.catalog, notes)
+
+    def _notes(self, contents: Collection[CID]) -> list[ContentNote]:
+        return [note for content in sorted(contents) if (note := self.catalog.content(content))]
 
     def _days(self, contents: list[CID]) -> dict[CID, int]:
         """Return each object's idle days before archiving; 0 means never."""
