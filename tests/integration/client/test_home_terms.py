@@ -23,7 +23,6 @@ from dds.apps.cli.content.renew import quote_lines, result_line
 from dds.client.objects.renewal import RenewalOffer, Renewed
 from dds.client.payment.books import read_books
 from dds.ledger.params import Params
-from dds.ledger.pins import pins_of
 from dds.ledger.records import ACCOUNTS, CONTRACTS, SEGMENTS, SponsorEntry, contract_id
 from dds.ledger.rent import rent
 from dds.ledger_client.client import LedgerClient, open_ledger
@@ -71,8 +70,6 @@ def store(desk: LedgerDesk, *names: str) -> None:
     """Segments of two stripes each, paid for TERM epochs from the next one on."""
     for name in names:
         desk.store("custom-2-1", name.encode())
-    with Catalog(desk.home.catalog_file) as catalog:  # as a put records them
-        catalog.keeping.set_pins({at: pins_of(desk.replica.find(SEGMENTS, at), CREATOR.public) for at in map(segment, names)})
 
 
 def content(desk: LedgerDesk, name: str, **stripes: int) -> CID:

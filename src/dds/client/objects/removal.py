@@ -98,6 +98,7 @@ class Release:
     is_shared: bool = False  # the catalog of all homes has just been read, which settles claims
     only_home: bool = False  # the owner states that this catalog lists all that the key stores
     exclusive: Collection[SegmentID] = ()  # the same, for these segments
+    is_asked: bool = False  # by a user, who must be able to stop paying for data whose holders are gone
     silent: set[SegmentID] = field(default_factory=set)  # no holder said whether they are claimed
 
     async def run(self, segments: Collection[SegmentID], going: Collection[CID] = (), which: Which = every) -> set[SegmentID]:
@@ -171,7 +172,7 @@ class Release:
         holders = await holders_of(self.network, self.ledger, books, doubtful)
         missed = {at: absent_max(entry.stripes[0].m) for at in doubtful if (entry := books.segments[at])}
         claims = await own_annotations(self.network, Purpose.CLAIM, holders, missed)
-        self.silent.update(at for at in doubtful if at not in claims)
+        self.silent.update(at for at in doubtful if at not in claims and not self.is_asked)
         return {at: each for at, each in known.items() if at not in self.silent and not claims.get(at)}
 
     def _now_ms(self) -> int:
@@ -238,7 +239,7 @@ class Removal:
         foreign = self._segments(await asyncio.to_thread(catalog.posts.packed_elsewhere))  # with another home's posts
         exclusive = self._segments(note.cid for note in self.chosen if note.role.is_exclusive)
         exclusive |= {at for at in own if (entry := books.segments.get(at)) and entry.room}
-        release = Release(self.ledger, self.key, catalog, self.network, self.is_shared, exclusive=exclusive)
+        release = Release(self.ledger, self.key, catalog, self.network, self.is_shared, exclusive=exclusive, is_asked=True)
         unused = await release.unused(own - foreign, going, self.which) - await asyncio.to_thread(catalog.keeping.held, now_ms)
         elsewhere = await release.relied_on_elsewhere(books, unused)
         plan = self._plan(books, sponsorships(books, unused - elsewhere), len(own - unused))
