@@ -42,8 +42,8 @@ async def contents_at(client: ClientSession, address: str) -> list[CID]:
 
 async def outdated_sites(client: ClientSession) -> list[str]:
     """Return a note for each site that this home renewed by its address, and whose live version it does not pay for."""
-    names, notes = {each.name for each in await asyncio.to_thread(client.catalog.named, f"{ADDRESS_PREFIX}*")}, []
-    for name in sorted(each for each in names if not each.endswith(HEAD_ENDING)):
+    names, notes = {each.references[0].owner for each in await asyncio.to_thread(client.catalog.referred, Role.ADDRESS)}, []
+    for name in sorted(each for each in names if each.startswith(ADDRESS_PREFIX)):
         with suppress(DDSError):
             live, *_ = await contents_at(client, name.removeprefix(ADDRESS_PREFIX))
             if await asyncio.to_thread(client.catalog.content, live) is None:

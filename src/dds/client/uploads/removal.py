@@ -10,16 +10,17 @@ from dds.client.replicated.log.logs import ANCHOR_ENDING
 from dds.client.session import ClientSession
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError
-from dds.protocol.references import Role
-from dds.protocol.uploads import STORE_NAME, is_upload
-from dds.wire.buckets import CATALOG_PREFIX, LABEL_ENDING
+from dds.protocol.references import Role, reference_of
+from dds.protocol.uploads import STORE_NAME
+from dds.wire.buckets import LABEL_ENDING
 
 LOG_NAME: Final = STORE_NAME + LABEL_ENDING + ANCHOR_ENDING  # in the catalog
 
 
 def is_of_uploads(catalog_name: str) -> bool:
     """Whether this is an upload, or a pack or the log of the store of owners."""
-    return is_upload(catalog_name) or catalog_name == LOG_NAME or catalog_name.startswith(f"{CATALOG_PREFIX}{STORE_NAME}/")
+    role, owner, _ = reference_of(catalog_name)
+    return role == Role.UPLOAD or (owner == STORE_NAME and role in (Role.PACK, Role.INDEX, Role.STORE_LOG))
 
 
 async def harm_to_uploads(client: ClientSession, contents: Sequence[CID]) -> list[str]:

@@ -110,16 +110,15 @@ def _adopted_versions(session: Session, notes: Sequence[ContentNote], name: str)
 
 def _site_at(notes: Sequence[ContentNote], text: str) -> str:
     """Return the name of this home's site with that address; empty if there is none."""
-    from dds.client.replicated.heads.anchors import ANCHOR_ENDING
-    from dds.client.sites.site_head import LABEL_ENDING
     from dds.primitives.ipns_names import ed25519_public
+    from dds.protocol.references import ADDRESS_PREFIX, Role
     from dds.wire.heads import anchor_of
 
-    ending = LABEL_ENDING + ANCHOR_ENDING
     if (public := ed25519_public(find_address(text))) is None:
         return ""
     anchor = anchor_of(public).content
-    return next((note.name.removesuffix(ending) for note in notes if note.cid == anchor and note.name.endswith(ending)), "")
+    site = next((note.references[0].owner for note in notes if note.cid == anchor and note.role == Role.ADDRESS), "")
+    return "" if site.startswith(ADDRESS_PREFIX) else site
 
 
 def _site_notes(notes: Sequence[ContentNote], text: str) -> list[ContentNote]:
