@@ -104,6 +104,7 @@ async def test_a_home_of_rules_8_opens_whole_and_no_date_becomes_earlier(
 
             async with Client(home) as client:
                 other = await client.put(write(tmp_path / "wednesday", {"photo": PHOTO}), term="2d")
+                await client.put(write(tmp_path / "tuesday", FILES["tuesday"]), term="2d")
                 await client.remove(other.content)
                 for name in ("monday", "packed-1", "logged-1"):
                     await stored.remove(client, name)
