@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from dds.runtime.pidfds import open_pidfd
 from tests.e2e import warm_dds
 from tests.e2e.devnet_cli import Program
 from tests.support.pages import shell_blocks
@@ -63,7 +64,7 @@ class Machine:
 
 
 def _converse(terminal: int, shell: subprocess.Popen[bytes]) -> str:
-    shown, answered, exited = b"", 0, os.pidfd_open(shell.pid)
+    shown, answered, exited = b"", 0, open_pidfd(shell.pid)
     try:
         while terminal in (ready := select.select([terminal, exited], [], [], HANG_S)[0]):
             shown += os.read(terminal, 1 << 16)

@@ -23,6 +23,7 @@ from functools import cache
 from importlib import import_module
 from pathlib import Path
 
+from dds.runtime.pidfds import open_pidfd
 from dds.storage.homes.home import NodeConfig
 from tests.support.patience import HANG_S
 
@@ -106,7 +107,7 @@ def serve(requests: socket.socket) -> int:
                     _run(main.main)
                 for file in files[:3]:
                     os.close(file)
-                selector.register(os.pidfd_open(pid), selectors.EVENT_READ, (pid, files[3]))
+                selector.register(open_pidfd(pid), selectors.EVENT_READ, (pid, files[3]))
 
 
 def _run(main: Callable[[], None]) -> None:
