@@ -20,6 +20,7 @@ LINUX_ONLY = {
 
 
 async def test_put_and_get_without_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "process_cpu_count", os.cpu_count, raising=False)  # as without sched_getaffinity
     for module, names in LINUX_ONLY.items():
         for name in names.split():
             monkeypatch.delattr(module, name, raising=False)
