@@ -8,15 +8,11 @@ Source: docs/spec/ledger.md, "Pins".
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from typing import Final
 
 from msgspec.structs import replace
 
 from dds.ledger.segment_records import Pins, Segment
-from dds.wire.bodies.storage import PIN_BYTES, PINS_MAX
-
-UNRECORDED: Final = bytes(PIN_BYTES)  # stands for a sponsorship that began before rules 9
-OVERFLOW: Final = b"\xff" * PIN_BYTES  # stands for those that did not fit; no catalog knows it
+from dds.wire.pins import OVERFLOW, PIN_BYTES, PINS_MAX, UNRECORDED
 
 
 def first_pin(reservation: bytes) -> bytes:

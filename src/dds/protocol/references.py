@@ -11,9 +11,6 @@ from collections.abc import Iterable, Sequence
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-from dds.protocol.log_anchor import is_anchor_size
-from dds.wire.heads import ANCHOR_BYTES
-
 CATALOG_PREFIX: Final = "catalog/"  # a file's name has no slash, so it never begins like these
 SITE_PREFIX: Final = "site/"
 ADDRESS_PREFIX: Final = "/ipns/"  # another publisher's site that this one renews
@@ -60,12 +57,20 @@ class Reference(NamedTuple):
         return self.role, self.owner
 
 
-def reference_of(name: str, size_bytes: int = ANCHOR_BYTES) -> Reference:
+def reference_of(name: str, size_bytes: int | None = None) -> Reference:
     """Decode a name. The size tells an anchor from a file that is only named like one."""
-    return Reference(*_owner_of(name, size_bytes == ANCHOR_BYTES or is_anchor_size(size_bytes)), name)
+    is_anchor = name.endswith((HEAD_ENDING, LOG_ENDING)) and (size_bytes is None or _fits_anchor(size_bytes))
+    return Reference(*_owner_of(name, is_anchor), name)
 
 
-def _owner_of(name: str, may_be_anchor: bool) -> Owner:
+def _fits_anchor(size_bytes: int) -> bool:
+    from dds.protocol.log_anchor import is_anchor_size  # a read does not need these modules
+    from dds.wire.heads import ANCHOR_BYTES
+
+    return size_bytes == ANCHOR_BYTES or is_anchor_size(size_bytes)
+
+
+def _owner_of(name: str, is_anchor: bool) -> Owner:
     if name.startswith(CATALOG_PREFIX):
         return Role.CATALOG, ""
     if name.startswith(SITE_PREFIX):
@@ -74,11 +79,11 @@ def _owner_of(name: str, may_be_anchor: bool) -> Owner:
         return Role.ADDRESS if name.endswith(HEAD_ENDING) else Role.VERSION, name.removesuffix(HEAD_ENDING)
     if name.startswith(STORE_PREFIX):
         return Role.INDEX if INDEX_MARK in name.split("/", 2)[-1] else Role.PACK, name.split("/")[1]
-    if may_be_anchor and name.endswith(SITE_ENDING):
+    if is_anchor and name.endswith(SITE_ENDING):
         return Role.ADDRESS, name.removesuffix(SITE_ENDING)
-    if may_be_anchor and name.endswith(STORE_ENDING):
+    if is_anchor and name.endswith(STORE_ENDING):
         return Role.STORE_LOG, name.removesuffix(STORE_ENDING)
-    if may_be_anchor and name.endswith((HEAD_ENDING, LOG_ENDING)):
+    if is_anchor:
         return Role.ANCHOR, name
     return (Role.UPLOAD, name) if _UPLOAD.fullmatch(name) else (Role.PUT, "")
 

@@ -6,19 +6,18 @@ Source: docs/spec/catalog.md, "Format".
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
 import zstandard
-from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
 from dds.primitives.errors import FormatError, IntegrityError, LimitError, UnsupportedVersion
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.units import GIB
-from dds.wire.bodies.storage import PIN_BYTES, PINS_MAX
 from dds.wire.codec import UPGRADE_HINT, building_lock, newer
+
+if TYPE_CHECKING:
+    from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
 T = TypeVar("T")
 VERSION: Final = 1
@@ -88,14 +87,6 @@ def decode_several(raw: bytes | None) -> Several:
     return _decode(_SEVERAL, raw) if raw else ()
 
 
-def split_pins(raw: bytes | None) -> list[bytes]:
-    return [raw[at : at + PIN_BYTES] for at in range(0, len(raw), PIN_BYTES)] if raw else []
-
-
-def join_pins(pins: Iterable[bytes]) -> bytes:
-    return b"".join([*dict.fromkeys(pins)][:PINS_MAX])
-
-
 def decode_root(raw: bytes) -> Root:
     return _decode(_ROOT, raw)
 
@@ -126,10 +117,14 @@ def open_pack(secret: bytes, sealed: bytes) -> Changes:
 
 
 def _cipher(secret: bytes, header: bytes, is_root: bool) -> ChaCha20Poly1305:
+    from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305  # every read loads this module, but not that
+
     return ChaCha20Poly1305(tagged_hash(b"dds/catalog-root/v1" if is_root else b"dds/catalog-pack/v1", secret, header))
 
 
 def _open(secret: bytes, sealed: bytes, *, is_root: bool) -> bytes:
+    from cryptography.exceptions import InvalidTag
+
     header, body = sealed[: 1 + SALT_BYTES], sealed[1 + SALT_BYTES :]
     if header and header[0] > VERSION:
         raise UnsupportedVersion(newer("the catalog on the network", header[0], VERSION), hint=UPGRADE_HINT)

@@ -47,7 +47,7 @@ async def test_put_get(tmp_path: Path) -> None:
         assert len(holders_of(nodes, result.content)) == 5
 
 
-async def test_what_lost_a_holder_is_held_by_as_many_as_before_when_it_is_put_again(tmp_path: Path) -> None:
+async def test_what_lost_too_many_holders_is_held_by_as_many_as_before_when_it_is_put_again(tmp_path: Path) -> None:
     source = tmp_path / "file"
     source.write_bytes(b"a blog post")
     async with sites(tmp_path, 8) as nodes, reader(nodes) as network:
@@ -55,9 +55,12 @@ async def test_what_lost_a_holder_is_held_by_as_many_as_before_when_it_is_put_ag
         holders = holders_of(nodes, first.content)
         assert len(holders) == 4
         await holders[0].stop()
+        reused = await put(network, tmp_path / "home", source, SMALL)
+        assert (reused.sent_bytes, reused.losses_survived) == (0, 2)
+        await holders[1].stop()
         again = await put(network, tmp_path / "home", source, SMALL)
         assert again.content == first.content
-        assert len({node.node_id for node in holders_of(nodes, first.content)} - {holders[0].node_id}) >= 4
+        assert len({node.node_id for node in holders_of(nodes, first.content)} - {each.node_id for each in holders[:2]}) >= 4
         assert (await put(network, tmp_path / "home", source, SMALL)).sent_bytes == 0
 
 

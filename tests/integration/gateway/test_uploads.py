@@ -138,7 +138,9 @@ async def test_blobs_and_their_owners_outlive_the_gateway_that_took_them(tmp_pat
             note = first.client.catalog.content(cid_of(own))
             answers = [await first.upload(FIRST, each) for each in (page, photo, film, own)]
             assert [each.status for each in answers] == [201] * 4
-            assert first.client.catalog.content(cid_of(own)) == note, "the operator's file keeps its name and class"
+            shared = first.client.catalog.content(cid_of(own))
+            assert [each.role for each in shared.references] == ["put", "upload"]
+            assert replace(shared, put_ms=note.put_ms, several=()) == note, "the operator's file keeps its name and class"
             private = (await first.client.put(io.BytesIO(b"only the operator's"), PutOptions("custom", 1, 2))).content
             harm = await harm_to_uploads(first.client, [cid_of(page), cid_of(photo), cid_of(own), private])
             assert [each.split()[0] for each in harm] == [cid_text(cid_of(each)) for each in (page, photo, own)]

@@ -22,7 +22,7 @@ from dds.client.objects.home_terms import HomeTerms, needs_of_home, terms_of
 from dds.client.payment.books import active_holders, find_all, read_books
 from dds.client.payment.executor import Executor
 from dds.client.payment.holds import releasing_segments
-from dds.ledger.pins import UNRECORDED, pins_of
+from dds.ledger.pins import pins_of
 from dds.ledger.records import CONTRACTS, SEGMENTS, UPGRADE, SponsorEntry
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
@@ -41,7 +41,7 @@ from dds.runtime.dates import iso_text
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.annotations import Annotation, Purpose
-from dds.wire.bodies.storage import PIN_BYTES
+from dds.wire.pins import PIN_BYTES, UNRECORDED
 
 NAMED_MAX: Final = 3  # objects named in one message
 
@@ -151,7 +151,7 @@ class Release:
 
     async def relied_on_elsewhere(self, books: LedgerSnapshot, segments: Collection[SegmentID]) -> set[SegmentID]:
         """Return the paid segments that a release would not end, because of another home or a running put."""
-        await asyncio.to_thread(self.catalog.keeping.held, self._now_ms())
+        await asyncio.to_thread(self.catalog.keeping.end_dead_holds, self._now_ms())
         known = await self._known_pins(books, segments, await asyncio.to_thread(self.catalog.keeping.pins, segments))
         paid = (at for at in segments if running(books, at))
         return {at for at in paid if at not in known or live_pins(books, self.key.public, at) - known[at]}

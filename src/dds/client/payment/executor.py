@@ -28,7 +28,6 @@ from dds.primitives.keys import SigningKey
 from dds.protocol.keeping import live_pins, running
 from dds.protocol.terms import LedgerSnapshot, Step, Wish, plan_segment
 from dds.storage.disk.clock import wall_clock_ms
-from dds.wire.bodies.storage import PIN_BYTES
 from dds.wire.ledger import (
     BATCH_MAX,
     AnyBody,
@@ -42,6 +41,7 @@ from dds.wire.ledger import (
     TopUp,
     Unsponsor,
 )
+from dds.wire.pins import PIN_BYTES
 
 T = TypeVar("T")
 FEES: Final = ("fee", "fee-burned")

@@ -33,7 +33,7 @@ from dds.client.payment.stored_share import Reused, Share, merged, shares_owed, 
 from dds.client.payment.unused_reservations import Holders, UnusedReservations, left_reservations
 from dds.client.results import Payment, PutOptions
 from dds.erasure.geometry import ARCHIVE_CLASS, Geometry, class_geometry, contract_class
-from dds.ledger.pins import UNRECORDED, first_pin
+from dds.ledger.pins import first_pin
 from dds.ledger.records import (
     ACCOUNTS,
     CONTRACTS,
@@ -75,6 +75,7 @@ from dds.wire.ledger import (
     WithdrawEscrow,
     stripe_runs,
 )
+from dds.wire.pins import UNRECORDED
 from dds.wire.segment import EncodingRecord, StripeShape
 
 T = TypeVar("T")

@@ -58,6 +58,7 @@ _INDEXES = (
     f"CREATE INDEX IF NOT EXISTS contents_anchors ON contents(put_ms DESC, cid) WHERE {_IS_ANCHOR}",
     "CREATE INDEX IF NOT EXISTS contents_versions ON contents(name, put_ms DESC)",
     "DROP INDEX IF EXISTS contents_name",
+    "CREATE INDEX IF NOT EXISTS unused_due ON unused(after_ms)",
     "CREATE INDEX IF NOT EXISTS tiers_now ON tiers(k, m) WHERE k IS NOT NULL",
     "CREATE INDEX IF NOT EXISTS tiers_before ON tiers(before_k, before_m) WHERE before_k IS NOT NULL",
     "CREATE INDEX IF NOT EXISTS contents_newest ON contents(put_ms DESC, cid)",

@@ -16,14 +16,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from dds.ledger.pins import UNRECORDED
 from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
 from dds.storage.client_state.compaction_journal import try_lock
 from dds.storage.client_state.term_records import DAY_MS, TermRecords
 from dds.storage.disk.database import Database
 from dds.storage.disk.fileops import disk_errors
-from dds.wire.catalog import PINS_KEY, join_pins, split_pins
+from dds.wire.catalog import PINS_KEY
+from dds.wire.pins import UNRECORDED, join_pins, split_pins
 
 RESUMABLE_MS: Final = 7 * DAY_MS  # what a failed put has stored stays paid this long, so that a repetition reuses it
 TABLES: Final = (
@@ -103,13 +103,17 @@ class KeepingRecords:
             self.lock_file(holder).unlink()
 
     def held(self, now_ms: int) -> set[SegmentID]:
-        """Return what running operations rely on, after ending the holds of those that were killed."""
-        for (holder,) in self._rows("SELECT DISTINCT holder FROM holds"):
+        """Return what running operations rely on."""
+        self.end_dead_holds(now_ms)
+        return {segment for (segment,) in self._rows("SELECT segment FROM holds")}
+
+    def end_dead_holds(self, now_ms: int) -> None:
+        holder = ""
+        while holder := self._rows("SELECT min(holder) FROM holds WHERE holder > ?", holder)[0][0]:
             with try_lock(self.lock_file(holder), shared=False) as is_dead:
                 pass
             if is_dead:
                 self.end_hold(holder, now_ms + RESUMABLE_MS)
-        return {segment for (segment,) in self._rows("SELECT segment FROM holds")}
 
     # Pins
 
@@ -154,8 +158,9 @@ class KeepingRecords:
 
     def queued(self, now_ms: int | None = None) -> dict[SegmentID, bool]:
         """Return the segments, each with `is_own`: all, or those that are due."""
-        is_due = "after_ms <= ?1 AND NOT EXISTS (SELECT 1 FROM unchecked WHERE unchecked.cid = unused.cid)"
-        rows = self._rows(f"SELECT segment, is_own FROM unused WHERE ?1 IS NULL OR {is_due}", now_ms)  # noqa: S608 - a constant
+        query = "SELECT segment, is_own FROM unused"
+        if_due = " WHERE after_ms <= ? AND NOT EXISTS (SELECT 1 FROM unchecked WHERE unchecked.cid = unused.cid)"
+        rows = self._rows(query) if now_ms is None else self._rows(query + if_due, now_ms)
         return {segment: bool(is_own) for segment, is_own in rows}
 
     def replaced_elsewhere(self) -> list[tuple[CID, SegmentID]]:
@@ -166,8 +171,8 @@ class KeepingRecords:
         self._write("DELETE FROM unused WHERE segment = ?", [(segment,) for segment in segments])
 
     def has_work(self, now_ms: int) -> bool:
-        self.held(now_ms)
-        return bool(self.queued(now_ms) or self._rows("SELECT 1 FROM unchecked LIMIT 1"))
+        self.end_dead_holds(now_ms)
+        return bool(self.queued(now_ms) or self._rows("SELECT min(cid) FROM unchecked")[0][0])
 
     def _rows(self, query: str, *values: object) -> list[Any]:
         return self._db.run("looking up what is kept", lambda: self._db.execute(query, values).fetchall())

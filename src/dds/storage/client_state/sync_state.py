@@ -32,9 +32,8 @@ from dds.wire.catalog import (
     decode_root,
     decode_several,
     encode,
-    join_pins,
-    split_pins,
 )
+from dds.wire.pins import join_pins, split_pins
 
 HOLDERS_SHARED_MAX: Final = 3
 WRITER_BYTES: Final = 8

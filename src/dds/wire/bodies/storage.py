@@ -28,11 +28,10 @@ from dds.wire.bodies.base import (
     StripeMap,
 )
 from dds.wire.codec import Message
+from dds.wire.pins import PIN_BYTES, PINS_MAX
 from dds.wire.rooms import Room
 from dds.wire.segment import StripeShape
 
-PIN_BYTES: Final = 8
-PINS_MAX: Final = 32  # of one publisher on one segment
 Pin = Annotated[bytes, Meta(min_length=PIN_BYTES, max_length=PIN_BYTES)]
 _RUN: Final = struct.Struct(">HHHI")
 

@@ -224,7 +224,7 @@ class CatalogSync:
 
     async def _changes(self) -> Changes:
         """Return the pending changes, with each object's segments if its manifest is readable: releases elsewhere need them."""
-        await asyncio.to_thread(self._catalog.keeping.held, self._network.now_ms())  # adds the pins of killed puts
+        await asyncio.to_thread(self._catalog.keeping.end_dead_holds, self._network.now_ms())  # adds their pins
         changes = await asyncio.to_thread(self._notes.pending, with_pins=True)
         entries = ((CID(key[1:]), raw) for key, raw in changes.items() if raw and key.startswith(CONTENT_KEY))
         unknown = [cid for cid, raw in entries if decode_entry(raw).needs is None]
