@@ -11,6 +11,7 @@ from dds.harness.sim.tester.history import Violation
 TRIES_MIN: Final = 15  # of one operation, before its rate counts
 SUCCESS_PERCENT_MIN: Final = 30
 FAILED: Final = " failed"  # ends the name of the counter of an operation's failures
+UNRATED: Final = ("dds catalog check", "dds node fsck")  # run only after damage, which their exit status reports
 # What users may be told although nothing is broken, by command: the tester does not know enough to avoid asking.
 REFUSALS: Final = {
     "tier move": "other publishers also pay for it|was stored in the current epoch",
@@ -32,5 +33,5 @@ def rarely_successful(counts: Counter[str]) -> list[str]:
     return [
         f"{name} failed {failed} times of {tries}"
         for name, failed in failures.items()
-        if (tries := counts[name]) >= TRIES_MIN and 100 * (tries - failed) < SUCCESS_PERCENT_MIN * tries
+        if name not in UNRATED and (tries := counts[name]) >= TRIES_MIN and 100 * (tries - failed) < SUCCESS_PERCENT_MIN * tries
     ]

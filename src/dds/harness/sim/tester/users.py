@@ -24,6 +24,7 @@ TERMS: Final[tuple[str, ...]] = ("10d", "45d", "1y", "2y")
 NAMES: Final = ("photo", "export", "blog")  # of files; the last is also a site's
 POOL: Final = 3  # contents of each range of sizes that come up again and again, in every role and for every user
 KILL_S_MAX: Final = 1.5  # most commands are over by then
+UNKNOWN_SEGMENTS: Final = "that this home does not know"
 UNSYNCHRONIZED: Final = "the catalog on the network may lack this change"
 
 
@@ -123,6 +124,8 @@ class Users:
             or '"over-limit"' in answer.stderr
         ):
             self.interrupted(home)
+        if UNKNOWN_SEGMENTS in answer.error:  # true after an interruption, or without a shared catalog
+            is_valid &= all(user.is_tidy and not user.is_split for user in self.all if home in user.homes)
         if is_valid and not answer.ok and self.stayed(calm):
             check_refusal(command, answer.error or f"{answer.stderr} {answer.results}")
         return answer
