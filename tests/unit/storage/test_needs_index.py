@@ -9,7 +9,8 @@ import pytest
 from dds.protocol.tiering import Tier
 from dds.storage.client_state import needs_index
 from dds.storage.client_state.catalog import Catalog, ContentNote
-from dds.storage.client_state.term_records import Need, pack_needs
+from dds.storage.client_state.sync_state import SyncState
+from dds.storage.client_state.term_records import Kept, Need, pack_needs
 from dds.storage.disk.read_only import open_read_only
 
 SEGMENTS = [bytes([number]) * 32 for number in range(5)]
@@ -101,3 +102,17 @@ def test_lookups_and_removals_do_not_read_the_other_objects_of_a_pack(path):
 
     with Catalog(path) as catalog:
         assert steps_with(10) >= steps_with(500)
+
+
+@pytest.mark.parametrize("usual", ["standard", "archive"])
+def test_the_last_forecast_of_another_class_than_the_catalogs_is_found_among_many(tmp_path, usual):
+    def fill():
+        catalog.add_content(ContentNote(b"own", "catalog/head", 1, "standard", "file", 1))
+        for number, class_name in enumerate([*[usual] * 600, "archive", "standard"]):
+            catalog.add_content(ContentNote(cid := number.to_bytes(2), "post", 1, class_name, "file", 1))
+            catalog.terms.note_end(cid, 5, 1)
+            catalog.terms.note_kept({cid: Kept(number)})
+
+    with Catalog(tmp_path / "catalog") as catalog:
+        catalog.database.batch("filling", fill)
+        assert SyncState(catalog.database).last_end_ms(1000) == 600

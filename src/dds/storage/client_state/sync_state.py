@@ -53,13 +53,15 @@ SELECT ends_ms FROM ends CROSS JOIN contents USING(cid) WHERE name NOT GLOB :own
 _LAST_FORECAST: Final = """
 WITH own AS MATERIALIZED (SELECT DISTINCT class, k, m FROM contents LEFT JOIN tiers USING(cid) WHERE name GLOB :own)
 SELECT max(kept_ms)
-FROM aheads CROSS JOIN ends USING(cid, ends_ms) CROSS JOIN contents USING(cid)
+FROM {} CROSS JOIN ends USING(cid, ends_ms) CROSS JOIN contents c USING(cid) LEFT JOIN tiers t USING(cid)
 WHERE kept_ms > :end AND name NOT GLOB :own
-AND aheads.cid IN (
+AND EXISTS (SELECT 1 FROM own WHERE (own.class, own.k, own.m) IS NOT (c.class, t.k, t.m))
+"""
+_SAMPLE: Final = "(SELECT * FROM aheads LIMIT 500)"
+_OTHER_CLASSES: Final = """(SELECT * FROM aheads WHERE cid IN (
     SELECT cid FROM own CROSS JOIN contents c WHERE c.class < own.class OR c.class > own.class
     UNION ALL SELECT cid FROM own CROSS JOIN tiers t WHERE t.k IS NOT own.k OR t.m IS NOT own.m
-)
-"""
+))"""
 _RELEASED: Final = "SELECT segment FROM forgotten UNION SELECT segment FROM retiring"
 _ROWS: Final = ("contents", "tiers", "moves", "needs", "ends", "privates", "partials")  # the tables that an entry replaces
 _FINDINGS: Final = ("aheads", "begun", "unregistered", "looks", "keeps", "manifests", "unfindable")
@@ -186,10 +188,15 @@ class SyncState:
         is under the same contract and so is renewed with the object.
         """
 
+        def last_forecast(rows: str, after_ms: int) -> int:
+            values = {"own": OWN_PREFIX + "*", "end": after_ms}
+            return int(self._db.execute(_LAST_FORECAST.format(rows), values).fetchone()[0] or 0)
+
         def look() -> int:
             (end_ms,) = self._db.execute(_LAST_END, {"own": OWN_PREFIX + "*"}).fetchone() or (0,)
-            (kept_ms,) = self._db.execute(_LAST_FORECAST, {"own": OWN_PREFIX + "*", "end": end_ms}).fetchone()
-            return int(max(end_ms, min(kept_ms or 0, kept_ms_max)))
+            sampled_ms = last_forecast(_SAMPLE, 0)  # either few objects last longer than this, or few are in another class
+            kept_ms = max(sampled_ms, last_forecast("aheads" if sampled_ms else _OTHER_CLASSES, max(sampled_ms, end_ms)))
+            return int(max(end_ms, min(kept_ms, kept_ms_max)))
 
         return self._db.run("looking up terms", look)
 
