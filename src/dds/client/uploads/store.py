@@ -275,7 +275,7 @@ class Uploads:
             for each in held:
                 del self._busy[each]
             done.set()
-        return len(contents)
+        return await asyncio.to_thread(lambda: sum(self._listed(each) is None for each in contents))
 
     async def _remove(self, contents: list[CID]) -> None:
         """A removal merges the network's catalog, and may find some already gone."""
