@@ -58,6 +58,7 @@ from dds.content.names import default_name
 from dds.primitives.amounts import parse_rate
 from dds.primitives.cid import CID
 from dds.primitives.errors import ConfigError, InputError, PrivateError
+from dds.primitives.money import AMOUNT_MAX
 from dds.storage.client_state.selection import Selection
 from dds.storage.homes.home import Home, home_path, setup_hint
 
@@ -214,10 +215,11 @@ class Client:
             result = await patrons.renew(client, [*map(site_or_content, contents)], checked_term(term), confirm)
         return [renewed_of(row) for row in result.contents]
 
-    async def remove(self, *contents: str, force: bool = False) -> None:
+    async def remove(self, *contents: str, force: bool = False, max_cost: str | int | None = None) -> None:
         """Stop paying for content and remove it from this home's list. Local files are not touched. Nodes then delete it,
         unless it shares a segment with other objects: see `compact`. Content that is also a version of a site or a user's
-        upload stays stored for them, unless `force` is set.
+        upload stays stored for them, unless `force` is set. What it shared is repacked if that saves more than it costs,
+        and costs at most `max_cost`.
 
         Raises:
             InputError: this home did not store it; or it is kept for a site, a bucket or an upload, and `force` is not set.
@@ -226,7 +228,11 @@ class Client:
         from dds.protocol.references import Role
 
         chosen = [content_id(text) for text in contents]
-        await remove(self._opened()[0], chosen, how_to_force="pass force=True", force=list(Role) if force else ())
+        client, home = self._opened()
+        with accepting(home, AMOUNT_MAX if max_cost is None else max_cost, "repacking") as confirm:
+            await remove(
+                client, chosen, how_to_force="pass force=True", force=list(Role) if force else (), confirm_repack=confirm
+            )
 
     async def compact(
         self, *, purge: bool = False, max_cost: str | int | None = None, progress: Callable[[Progress], None] = _silent

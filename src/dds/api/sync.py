@@ -246,9 +246,9 @@ class SyncClient:
         """As `Client.renew`."""
         return self._run(self._client.renew(*contents, term=term, max_cost=max_cost))
 
-    def remove(self, *contents: str, force: bool = False) -> None:
+    def remove(self, *contents: str, force: bool = False, max_cost: str | int | None = None) -> None:
         """As `Client.remove`."""
-        self._run(self._client.remove(*contents, force=force))
+        self._run(self._client.remove(*contents, force=force, max_cost=max_cost))
 
     def compact(
         self, *, purge: bool = False, max_cost: str | int | None = None, progress: Callable[[Progress], None] = lambda _: None

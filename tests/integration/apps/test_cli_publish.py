@@ -169,7 +169,7 @@ def keep_the_site_up(world: World, home: Home, address: str) -> None:
     said = world.said(
         home, "publish", str(world.paid.directory / "public" / "index.html"), "--name", "blog", "-y", "--term=90m"
     )
-    assert "for 90 months write 90mo" in said and "this version is paid only until" in said
+    assert "for 90 months write 90mo" in said and world.paid_until_ms(home, "blog") >= prepaid_ms
     assert world.said(home, "get", "-q", address, "-fo", str(home.root / "page")) == f"{home.root / 'page'}\n"
 
 

@@ -232,3 +232,13 @@ async def test_a_build_server_inherits_what_the_owner_has_prepaid_since_its_last
             await a.renew(await site_contents(a, "blog"), "400d", adopt=True)
             done = await publish(builder, album(tmp_path / "three", 3), "blog")
             assert (await days(builder))[done.stored.content] == 400
+
+
+async def test_a_shorter_term_applies_only_if_the_account_cannot_afford_the_sites_date(tmp_path):
+    async with two_homes(tmp_path) as (_, a, _):
+        first = await publish(a, album(tmp_path / "one", 1), "blog", LONG)
+        await create_build_key(a, "blog", first.stored.payment.total // 4, a.home.client_config(), tmp_path / "ci")
+        async with open_client(Home.open(tmp_path / "ci")) as builder:
+            with pytest.raises(InputError, match="insufficient balance"):
+                await publish(builder, album(tmp_path / "two", 2), "blog")
+            assert "paid only until" in (await publish(builder, tmp_path / "two", "blog", SHORT)).notes[0]

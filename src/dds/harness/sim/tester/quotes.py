@@ -11,18 +11,22 @@ from __future__ import annotations
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from inspect import getmembers, iscoroutinefunction
 from typing import Any, Final
 
+from dds.api import client as python
+from dds.api.costs import accepting
 from dds.apps.cli.content import compact, put, renew, tier
 from dds.client.stores.catalog.sync import CatalogSync
 from dds.client.stores.posts.posts import Posts
 from dds.harness.sim.tester.users import UNSYNCHRONIZED, Users
 from dds.harness.sim.tester.world import Answer, Program
 from dds.harness.sim.virtual.process import Process
+from dds.harness.sim.virtual.system import patch
 from dds.ledger_client.client import LedgerClient, TxDone
 from dds.node.origin.sending import Sending
 from dds.primitives.errors import LedgerRefused
@@ -33,7 +37,6 @@ from dds.storage.homes.home import Home
 
 # The user names the amount in these. Every other command may spend only what it has quoted.
 AMOUNT_NAMED: Final = ("wallet", "contract", "stake", "node", "ledger", "endow", "sponsor", "site key", "tier auto")
-UNLIMITED: Final = ("Client publish", "Client renew", "Client compact")  # Python has no quote for them
 COSTS: Final = ("rent", "fee", "fee-burned", "repair-reserve")
 CATALOG_COST: Final = re.compile(r"keeping the catalog on the network cost ([\d.,]+)")
 
@@ -81,6 +84,7 @@ class Quotes:
         for name, _ in getmembers(Sending, iscoroutinefunction):
             setattr(Sending, name, _paid_by("daemon", getattr(Sending, name)))
         setattr(LedgerClient, "submit_many", self._billing(LedgerClient.submit_many))  # noqa: B010 - mypy refuses the assignment
+        patch(python, accepting=self._accepting)
         self._world.on_answer.append(self._check)
         users.library.on_quote = self._quoted
 
@@ -99,6 +103,12 @@ class Quotes:
             return show(offer)
 
         return shown
+
+    @contextmanager
+    def _accepting(self, home: Home, max_cost: Any, what: str) -> Iterator[Callable[[Any], object]]:
+        """Python shows no quotes, but compares each with `max_cost`. That of a put was asked for beforehand."""
+        with accepting(home, max_cost, what) as confirm:
+            yield confirm if what == "storing" else self._showing(confirm)
 
     def _billing(self, submit_many: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
         async def billed(ledger: LedgerClient, key: SigningKey, *args: Any, **named: Any) -> Any:
@@ -139,7 +149,7 @@ class Quotes:
     def _check(self, command: str, program: Program, answer: Answer) -> None:
         self._check_catalog(command, program, answer)
         bill = self._commands.pop(program.process, Bill())
-        if bill.quoted or not command.startswith(AMOUNT_NAMED + UNLIMITED):
+        if bill.quoted or not command.startswith(AMOUNT_NAMED):
             self._world.history.counts["quotes checked"] += bill.quoted > 0
             if excess := bill.excess():
                 self._world.history.fail(f"{program.process.name} {excess}")
