@@ -21,6 +21,7 @@ from dds.harness.sim.tester.changes import NODES_MAX
 from dds.harness.sim.tester.outcomes import rarely_successful
 from dds.harness.sim.tester.pool import play_seeds
 from dds.harness.sim.tester.run import FAULTS, FEATURES, Options
+from dds.harness.sim.tester.stories import STORIES
 from dds.placement.sizing import NODES_MIN
 from dds.runtime.processes import python_command
 from dds.runtime.signals import end_like_ctrl_c
@@ -58,7 +59,9 @@ def run(seeds: range, options: Options, workers: int, *, stop_early: bool) -> bo
         chosen = {"feature": options.features, "fault": options.faults}
         words = [f"--{option} {value}" for option, values in chosen.items() for value in values]
         words += [f"--nodes {options.nodes}"] * bool(options.nodes) + ["--sampled"] * options.is_sampled
-        words += [f"--steps {options.steps}"] * bool(options.steps)
+        words += [f"--steps {options.steps}"] * bool(options.steps) + [f"--story {options.story}"] * bool(options.story)
+        words += {None: [], True: ["--backup"], False: ["--no-backup"]}[options.is_backed_up]
+        words += ["--no-python"] * (not options.uses_python)
         print(f"to replay the first one: make sim SEED={min(failed)}" + (f' ARGS="{" ".join(words)}"' if words else ""))
     return not (failed or rare)
 
@@ -76,6 +79,10 @@ def main(argv: Sequence[str] | None = None) -> int:
     )  # both are always on
     parser.add_argument("--nodes", type=int, default=0, help="begin every run with so many nodes")
     parser.add_argument("--steps", type=int, default=0, help="give every run so many steps")
+    stories = [story for each in STORIES.values() for story in each]
+    parser.add_argument("--story", choices=stories, default="", help="use only this step, and only the faults that are named")
+    parser.add_argument("--backup", action=argparse.BooleanOptionalAction, help="whether users back up keys and share catalogs")
+    parser.add_argument("--no-python", action="store_true", help="users run only commands, which show their quotes")
     parser.add_argument("--sampled", action="store_true", help="clients know only a few nodes, as on a large network")
     parser.add_argument("--log", choices=("debug", "info", "warning"), help="add the product's log to the history")
     arguments = parser.parse_args(argv)
@@ -87,7 +94,15 @@ def main(argv: Sequence[str] | None = None) -> int:
         parser.error("--steps must not be negative")
     level = logging.getLevelNamesMapping()[(arguments.log or "critical").upper()]
     options = Options(
-        tuple(arguments.feature), tuple(arguments.fault), level, arguments.nodes, arguments.sampled, arguments.steps
+        tuple(arguments.feature),
+        tuple(arguments.fault),
+        level,
+        arguments.nodes,
+        arguments.sampled,
+        arguments.steps,
+        arguments.story,
+        arguments.backup,
+        not arguments.no_python,
     )
     end_like_ctrl_c()
     try:

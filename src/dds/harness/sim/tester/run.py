@@ -32,6 +32,7 @@ from dds.harness.sim.tester.quotes import Quotes
 from dds.harness.sim.tester.reading import Reading
 from dds.harness.sim.tester.sampling import know_only_samples
 from dds.harness.sim.tester.sites import Sites
+from dds.harness.sim.tester.stories import STORIES, Stories
 from dds.harness.sim.tester.subnets import Subnets
 from dds.harness.sim.tester.unattended import Unattended
 from dds.harness.sim.tester.uploads import Uploads
@@ -86,6 +87,9 @@ class Options:
     nodes: int = 0  # at the start, instead of what the seed chooses
     is_sampled: bool = False  # see sampling.py
     steps: int = 0  # instead of what the seed chooses
+    story: str = ""  # the only operation; there are then no faults besides `faults`
+    is_backed_up: bool | None = None  # for every user
+    uses_python: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,6 +145,8 @@ class Run:
         self._features = self._options.features or random.sample(FEATURES, random.choice((1, 2, 2, 3)))
         kinds = [each for each in FAULTS if each not in COSTLY_FAULTS or random.random() < COSTLY_CHANCE]
         self._kinds = self._options.faults or random.sample(kinds, random.choice((1, 2, 2, 3)))
+        if story := self._options.story:
+            self._features, self._kinds = [name for name in STORIES if story in STORIES[name]], self._options.faults
         self._payments = Payments(users)
         await self._found()
         buckets = Buckets(users, users.all[0], random.choice(("30d", "2y")))
@@ -153,7 +159,7 @@ class Run:
         if self._expires and self._rules >= Rules.V8 and len(world.nodes) <= AUDITED_DAY_NODES_MAX:
             await (Expiry if random.random() < 1 / 2 else Unattended)(users, buckets).play()
         users.python_chance, users.pool_chance, users.calm = (
-            random.choice(PYTHON_CHANCES),
+            random.choice(PYTHON_CHANCES) * self._options.uses_python,
             random.choice(POOL_CHANCES),
             self._calm,
         )
@@ -216,7 +222,9 @@ class Run:
         await world.found(nodes, rules)
         for name in ("owner", "stranger")[: random.choice((1, 1, 2))]:
             world.connect(home := world.new_host(name))
-            user = await users.add(name, home, is_backed_up="expiry" in self._kinds or random.random() >= NO_BACKUP_CHANCE)
+            if (is_backed_up := self._options.is_backed_up) is None:
+                is_backed_up = random.random() >= NO_BACKUP_CHANCE
+            user = await users.add(name, home, is_backed_up=is_backed_up or "expiry" in self._kinds)
             user.promises.is_funded = "money" not in self._kinds
 
     async def _fund(self) -> None:
@@ -318,6 +326,10 @@ class Run:
         stories = changes.grow_unattended, crowd, rack, hosts.vote, hosts.appointment
         self._alone, self._once = (*self._alone, *stories), (*self._once, *stories)
         weights = [each for table in (upkeep, *(by_feature[name] for name in features)) for each in table.items()]
+        teller = Stories(self._users, sites, uploads)
+        weights += [(getattr(teller, story), 1) for name in features for story in STORIES.get(name, ())]
+        if self._options.story:
+            weights, self._traffic = [(getattr(teller, self._options.story), 1)], None
         self._world.history.note(f"features: {', '.join(features)}; faults: {', '.join(kinds)}")
         return [step for step, weight in weights for _ in range(weight)], [step for kind in kinds for step in by_kind[kind]]
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from dds.apps.cli.common import exits
-from dds.harness.sim.tester.oracle import Site, instant
+from dds.harness.sim.tester.oracle import Files, Site, instant
 from dds.harness.sim.tester.users import Users
 from dds.harness.sim.tester.world import Host
 from dds.primitives.amounts import parse_duration_ms
@@ -30,12 +30,14 @@ class Sites:
         builder = self._builders.get(site) if random.random() < 1 / 2 else None
         trees = [each for each in self._users.known_files() if "" not in each]
         files, term = random.choice(trees) if trees and random.random() < 1 / 4 else self._users.tree(), self._users.term()
-        keep = keep or random.choice((0, 1, 2))
+        await self.publish_files(site, builder or home, files, term, keep=keep or random.choice((0, 1, 2)))
+
+    async def publish_files(self, site: Site, home: Host, files: Files, term: str, *, keep: int = 0) -> None:
         options = ("--name", site.name, "--term", term, *(("--keep", keep) if keep else ()))
         site.renewed_ms = 0  # an endowment or a patron pays for one version
         site.tried.append(files)
         write, began_ms = site.shows.begin(files), self._world.now_ms()
-        answer = await self._users.dds(builder or home, "publish", self._users.write(files, "site"), *options, "--yes")
+        answer = await self._users.dds(home, "publish", self._users.write(files, "site"), *options, "--yes")
         if answer.ok:
             result = answer.results[0]
             site.versions[result["content"]] = files

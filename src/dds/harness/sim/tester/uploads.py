@@ -114,7 +114,10 @@ class Uploads:
             data = self._random.choice(list(blobs.values()))
         else:
             data = self._users.data(SMALL_BYTES * 2 + LARGE_BYTES)
-        blobs[digest := sha256(data).hex()] = data
+        await self.upload_blob(key, data)
+
+    async def upload_blob(self, key: str, data: bytes) -> None:
+        self._promised.blobs[digest := sha256(data).hex()] = data
 
         async def upload(uploads: store.Uploads) -> None:
             with uploads.admit(key, len(data), digest), tempfile.TemporaryDirectory(dir=self._world.root) as directory:
@@ -126,10 +129,11 @@ class Uploads:
 
     async def delete(self) -> None:
         if self._promised.owners:
-            (key, digest), owns = self._random.choice(list(self._promised.owners.items()))
-            await self._write(
-                f"deletion of {digest[:8]} by {key[0]}", lambda uploads: uploads.delete(key, digest), owns.begin(False)
-            )
+            await self.delete_blob(*self._random.choice(list(self._promised.owners)))
+
+    async def delete_blob(self, key: str, digest: str) -> None:
+        write = self._promised.owners[key, digest].begin(False)
+        await self._write(f"deletion of {digest[:8]} by {key[0]}", lambda uploads: uploads.delete(key, digest), write)
 
     async def publish(self) -> None:
         self._sequence += 1
