@@ -27,6 +27,7 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from queue import SimpleQueue
 from time import monotonic
@@ -182,14 +183,25 @@ class Workspace:
         return BROKEN, f"the tests did not run: {log.read_text(encoding='utf-8')[-1000:] if log.exists() else process.exitcode}"
 
     def simulate(self, mutant: Mutant) -> tuple[str, str]:
-        command = [sys.executable, "-m", "dds.harness.simulate", "--stop", "--jobs", "1", *mutant.tester.split()]
-        environment = {**os.environ, "PYTHONPATH": str(self.root)}
-        done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+        done = run_tester(self.root, mutant.tester)
         if done.returncode == 0:
             return SURVIVED, "every seed passed"
-        if violation := re.search(rf"^seed \d+: .*({mutant.found}).*", done.stdout, re.MULTILINE):
+        if violation := re.search(rf"^seed (\d+): .*({mutant.found}).*", done.stdout, re.MULTILINE):
+            if not passes_unchanged(f"{mutant.tester} --seed {violation[1]} --runs 1"):
+                return BROKEN, f"it also fails without the mutant: {violation[0]}"
             return KILLED, violation[0]
         return BROKEN, f"something else went wrong: {(done.stdout + done.stderr)[-1000:]}"
+
+
+def run_tester(root: Path, arguments: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-m", "dds.harness.simulate", "--stop", "--jobs", "1", *arguments.split()]
+    environment = {**os.environ, "PYTHONPATH": str(root), "PYTHONHASHSEED": "0"}  # or it would start twice
+    return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+
+
+@cache
+def passes_unchanged(arguments: str) -> bool:
+    return run_tester(PACKAGE.parent, arguments).returncode == 0
 
 
 def all_tests() -> list[str]:
