@@ -180,6 +180,8 @@ class Faults:
             user.give_up_unlisted()
             for home in user.homes:
                 await world.dds(home, "recover", "--yes")
+                if world.scheduler.now_s > DAY_S:  # a term may then depend on an extension that the ledger has lost
+                    await world.dds(home, "catalog check", "--repair", "--yes")
 
     async def home_offline(self) -> None:
         machine = self._users.pick()[1].machine
