@@ -221,7 +221,7 @@ class TermRecords:
 
     def needed(self, segments: Iterable[SegmentID]) -> set[SegmentID]:
         """Return those that a listed object is known to need. Objects with unknown needs (see `users`) may need others."""
-        query, wanted = f"SELECT 1 FROM {_USERS} LIMIT 1", list(segments)  # noqa: S608 - our own text
+        query, wanted = f"SELECT 1 FROM {_USERS} WHERE segment = ? LIMIT 1", list(segments)  # noqa: S608 - our own text
         return self._run("looking up segments", lambda: {at for at in wanted if self._db.execute(query, (at,)).fetchall()})
 
     def segments(self) -> list[SegmentID]:
