@@ -82,7 +82,7 @@ def test_a_seed_keeps_every_promise_and_replays_exactly():
 
 
 def test_what_has_expired_is_revived_when_its_owner_returns():
-    done = sim("--seed", "4", "--nodes", "5", "--fault", "expiry", "--feature", "objects", "--steps", "1")
+    done = sim("--seed", "1", "--nodes", "5", "--fault", "expiry", "--feature", "objects", "--steps", "1")
     assert done.returncode == exits.OK and "revivals" in done.stdout, done.stdout + done.stderr
 
 
