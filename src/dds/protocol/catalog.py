@@ -99,7 +99,8 @@ def _stored(base: Entry | None, ours: Entry, theirs: Entry) -> Entry:
         return replace(later, ends_ms=max(ours.ends_ms or 0, theirs.ends_ms or 0) or None)
     if base is not None and place(base) in (place(ours), place(theirs)):
         return theirs if place(base) == place(ours) else ours
-    if None in (ours.needs, theirs.needs) or ours.needs == theirs.needs or (base is None and ours.put_ms != theirs.put_ms):
+    is_ordered = base is None or theirs.references is not None  # an older release's repack may override a later put
+    if None in (ours.needs, theirs.needs) or ours.needs == theirs.needs or (is_ordered and ours.put_ms != theirs.put_ms):
         return later
     return replace(later, needs=None, ends_ms=None)
 

@@ -29,7 +29,8 @@ SECRET, SALT = b"s" * 32, b"t" * 16
         (BASE, REPACKED, None, REPACKED),
         (BASE, RENAMED, RENEWED, replace(RENEWED, name="site/blog")),
         (BASE, RENAMED, REPACKED, replace(REPACKED, name="site/blog")),
-        (BASE, AGAIN, REPACKED, replace(AGAIN, needs=None, ends_ms=None, promised_ms=BASE.ends_ms)),
+        (BASE, AGAIN, REPACKED, AGAIN),
+        (BASE, replace(BASE, needs=b"other"), REPACKED, replace(BASE, needs=None, ends_ms=None, promised_ms=BASE.ends_ms)),
         (None, RENAMED, AGAIN, replace(AGAIN, references=BOTH)),
         (None, RENAMED, BASE, SHARED),  # what was put by hand is not left to a site's retention
         (SHARED, BASE, RENAMED, None),  # each has removed one reference
