@@ -254,7 +254,6 @@ class Run:
         by_feature: dict[str, Mapping[Step, int]] = {
             "objects": {
                 objects.put: 7,
-                objects.put_part: 1,
                 objects.put_again: 4,
                 objects.rotate: 3,
                 objects.remove: 4,

@@ -191,7 +191,7 @@ class Stories(Objects):
 
 
 STORIES: Final = {  # by feature
-    "objects": ("share", "overtake", "overtake_elsewhere", "trim", "replace", "replace_elsewhere"),
+    "objects": ("put_part", "share", "overtake", "overtake_elsewhere", "trim", "replace", "replace_elsewhere"),
     "sites": ("retire_version", "retire_version_elsewhere", "remove_published", "delegate"),
     "uploads": ("sweep_shared",),
 }
