@@ -9,7 +9,9 @@ from dds.primitives.hashing import sha256
 from dds.wire.ledger import AcceptRules, KnownPins, PinSegments, ReleaseSegments, Sponsor
 from dds.wire.pins import OVERFLOW, PINS_MAX, UNRECORDED
 from tests.support.ledger.ledger_storage import ALL
+from tests.unit.ledger import test_ledger_revival as ended
 from tests.unit.ledger.test_ledger_reencoding import Archive
+from tests.unit.ledger.test_ledger_tiering import Tiered
 
 ONE, LAPTOP, SERVER = sha256(b"one"), b"a laptop", b"a server"
 
@@ -84,3 +86,16 @@ def test_a_sponsorship_from_before_rules_9_counts_as_a_pin():
     ledger.pass_until(ledger.epoch + ledger.params.unbonding_epochs + 1)
     ledger.ok(ledger.anna, pin(LAPTOP))
     assert [release(ledger, each) for each in (LAPTOP, UNRECORDED)] == [[False], [True]]
+
+
+def test_pins_outlast_a_move_by_the_holders():
+    before = (ledger := Tiered(Rules.V9)).segment().pins
+    ledger.move()
+    assert before and ledger.segment().pins == before
+
+
+def test_a_revived_segment_begins_without_pins():
+    ledger, holders = ended.stored(Rules.V9)
+    ended.run_out(ledger)
+    ledger.ok(ledger.anna, ended.revival(ledger, holders))
+    assert release(ledger) == [True]

@@ -45,9 +45,9 @@ WARM = Encoding("standard", ROOT, RECORD, list(STRIPES), bytes(64))
 class Tiered(Storage):
     """Anna has allowed moves of her one segment, which may go to the archive now."""
 
-    def __init__(self) -> None:
+    def __init__(self, rules: int = Rules.V7) -> None:
         params = small_params(reservation_epochs=LEASE, repair_turn_epochs=1)
-        super().__init__(12, params=params, storing_roles=("asn", "ssn"), rules=Rules.V7)
+        super().__init__(12, params=params, storing_roles=("asn", "ssn"), rules=rules)
         self.open(term=TERM)
         self.store()
         self.ok(self.anna, SetMoveBudget(TOKEN, 2 * MILLION))

@@ -160,7 +160,7 @@ class Executor:
         """Rules 9: keep other homes from releasing these segments. One may just have done so: look at the ledger afterwards.
         `only_unpinned` skips those with a pin that this catalog knows, which suffices for an object that it already lists.
         """
-        catalog, pin, wanted = hold.catalog, os.urandom(PIN_BYTES), sorted(segments)
+        catalog, pin, wanted = hold.catalog, os.urandom(PIN_BYTES), sorted(set(segments) - hold.pinned)
         known = await asyncio.to_thread(catalog.keeping.relied_pins, wanted)
         replaced, dead = dict[SegmentID, list[bytes]](), dict[SegmentID, list[bytes]]()
         for at, entry in zip(wanted, await find_all(self.ledger, SEGMENTS, wanted), strict=True):
@@ -169,7 +169,8 @@ class Executor:
                 if not (only_unpinned and live):
                     replaced[at], dead[at] = live, [each for each in known.get(at, ()) if each not in live][REPLACED_PINS_KEPT:]
         await hold.paying({at: [pin, *each] for at, each in replaced.items()})
-        await self._in_batches(partial(PinSegments, pin), [KnownPins(*each) for each in replaced.items()])
+        missed = await self._in_batches(partial(PinSegments, pin), [KnownPins(*each) for each in replaced.items()])
+        hold.pinned.update(replaced.keys() - {each.segment_id for each in missed})
         await asyncio.to_thread(catalog.keeping.forget_pins, dead)
 
     async def release(self, books: LedgerSnapshot, known: Mapping[SegmentID, Collection[bytes]]) -> None:
@@ -187,15 +188,20 @@ class Executor:
             segments: list[bytes] = sorted(segment for segment, entry in paid if entry.contract == contract)
             await self._in_batches(partial(Unsponsor, contract), segments)
 
-    async def _in_batches(self, body_of: Callable[[list[T]], AnyBody], items: list[T]) -> None:
-        """A refused batch is sent again item by item, ignoring the segments that have ended meanwhile."""
+    async def _in_batches(self, body_of: Callable[[list[T]], AnyBody], items: list[T]) -> list[T]:
+        """A refused batch is sent again item by item. Returns the items whose sponsorship has ended."""
+        missed = []
         for at in range(0, len(items), BATCH_MAX):
             try:
                 await self.ledger.submit(self.key, body_of(part := items[at : at + BATCH_MAX]))
             except LedgerRefused:
-                for outcome in await self.ledger.submit_many(self.key, [body_of([item]) for item in part]):
-                    if isinstance(outcome, LedgerRefused) and outcome.refusal not in TOO_LATE:
-                        raise outcome from None
+                outcomes = await self.ledger.submit_many(self.key, [body_of([item]) for item in part])
+                for item, outcome in zip(part, outcomes, strict=True):
+                    if isinstance(outcome, LedgerRefused):
+                        if outcome.refusal not in TOO_LATE:
+                            raise outcome from None
+                        missed.append(item)
+        return missed
 
 
 def shortfalls(books: LedgerSnapshot, steps: Sequence[Step]) -> dict[bytes, int]:

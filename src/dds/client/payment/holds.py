@@ -32,6 +32,7 @@ class Hold:
     def __init__(self, catalog: Catalog) -> None:
         self.catalog, self.users = catalog, 0
         self.may_resume = True  # a repetition of the operation may need what it has left unused
+        self.pinned: set[SegmentID] = set()  # once is enough, also for all objects of a pack
         self._name, self._lock = "", ExitStack()
         self._segments: dict[SegmentID, Sequence[bytes] | None] = {}
 

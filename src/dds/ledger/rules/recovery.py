@@ -211,6 +211,7 @@ def _with_holders(state: State, segment_id: bytes, paid: Segment, last: Segment,
         assignments=paid.assignments,
         sponsors=paid.sponsors,
         charged=paid.charged,
+        pins=paid.pins,
         registered_epoch=state.epoch if last.room is None else last.registered_epoch,
     )
     for index in [each for each in willing if rent.stripes_bytes(segment.stripes, each, segment.released)]:

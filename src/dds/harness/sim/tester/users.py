@@ -26,6 +26,7 @@ POOL: Final = 3  # contents of each range of sizes that come up again and again,
 KILL_S_MAX: Final = 1.5  # most commands are over by then
 UNKNOWN_SEGMENTS: Final = "that this home does not know"
 UNSYNCHRONIZED: Final = "the catalog on the network may lack this change"
+UNFINISHED: Final = (UNSYNCHRONIZED, "the catalog may expire", "the ledger may not match")  # each says what to run
 
 
 @dataclass(eq=False)
@@ -120,7 +121,7 @@ class Users:
         answer = await self.world.finish(program or self.world.launch(home, command, *words), kill_after_s)
         if (
             answer.status not in (exits.OK, exits.BAD_INPUT)
-            or UNSYNCHRONIZED in answer.stderr
+            or any(each in answer.stderr + str(answer.results) for each in UNFINISHED)
             or '"over-limit"' in answer.stderr
         ):
             self.interrupted(home)
