@@ -170,6 +170,9 @@ class Run:
         )
         steps = self._options.steps or random.randint(*(LONG_STEPS if is_long else STEPS))
         world.history.counts["long runs"] += steps >= LONG_STEPS[0]
+        if {"bucket", "growth", "ledger-restore"} <= {*self._features, *self._kinds} and random.random() < 2 / 3:
+            events.remove(self._faults.ledger_restored)
+            await self._forgotten_growth(buckets)
         for done in range(0, steps, ROUND_STEPS):
             if done:
                 await self._changes.absence()
@@ -353,6 +356,12 @@ class Run:
     async def _repair_store(self, store: Buckets | Uploads) -> None:
         if self._faults.is_survivable:  # otherwise it would, as documented, drop data on offline nodes
             await store.repair()
+
+    async def _forgotten_growth(self, buckets: Buckets) -> None:
+        """Move a store's log to new holders, between the ledger's backup and its restore."""
+        await buckets.put_small()
+        await self._faults.ledger_restored()
+        await self._growth(Objects(self._users), buckets)
 
     async def _growth(self, objects: Objects, buckets: Buckets | None) -> None:
         """In the next epoch, re-encode content as the daemon would, while clients keep writing."""
