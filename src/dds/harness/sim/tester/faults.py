@@ -11,6 +11,7 @@ import shutil
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from inspect import isawaitable
+from math import inf
 from typing import Final
 
 from dds.harness.sim.tester.buckets import Buckets
@@ -67,6 +68,7 @@ class Faults:
         self._step += 1
         while due := next((each for each in self._pending if each[0] < self._step), None):
             self._pending.remove(due)
+            self._settled_s = inf  # a restore is the fault itself
             if isawaitable(done := due[1]()):
                 await done
             self._settled_s = self._world.scheduler.now_s + SETTLING_S
