@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from dds.client.discovery import network
-from dds.client.objects.renewal import Renewal
+from dds.client.payment.executor import Executor
 from dds.client.results import PutOptions, PutResult
 from dds.client.session import open_client
 from dds.client.write import dedup
@@ -216,7 +216,7 @@ def test_puts_and_reads_while_holders_then_more_nodes_then_the_ledger_are_lost(d
     try:
         again = dds.json("put", *weak, path)
         assert (again["payment"]["segments"], again["payment"]["sponsored"]) == (1, 0)
-        assert any("this content was paid for until" in note for note in again["notes"])  # and is so no more
+        assert again["payment"]["until_ms"] >= lost["payment"]["until_ms"], "the new copy keeps the date"
         (segment,) = dds.json_when(lambda told: told["segments"][0]["live"] == 3, "stat", again["content"])["segments"]
         assert holders_on_ledger(dds, segment) == {holder["node"] for holder in segment["holders"] if holder["live"]}
         off = dds.json("put", *weak, "--dedup", "off", path)  # finds what is whole, and relies on that
@@ -319,7 +319,7 @@ def test_who_was_cut_off_before_paying_for_anothers_content_goes_on(
             await client.renew([parse_cid(content)], "30d", adopt=True)
 
     with monkeypatch.context() as patch:
-        patch.setattr(Renewal, "_fund", cut_off)
+        patch.setattr(Executor, "pay", cut_off)
         with pytest.raises(KeyboardInterrupt):
             asyncio.run(begin())
     (left,) = reader.json("list")["contents"]

@@ -7,6 +7,7 @@ Source: docs/spec/heads.md, "Sites".
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field, replace
@@ -45,6 +46,7 @@ from dds.protocol.references import ADDRESS_PREFIX, Role, reference_of
 from dds.protocol.replacement import paying
 from dds.protocol.terms import paid_until_ms
 from dds.runtime.dates import date_text
+from dds.runtime.logs import TOLD
 from dds.storage.homes.build_home import build_site_of
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
 from dds.storage.trees.named_path import readable
@@ -58,6 +60,8 @@ if TYPE_CHECKING:
 CATALOG_PREFIX: Final = SITE_PREFIX  # marks versions that retention may remove
 TERM_SLACK_MS: Final = 3_600_000  # terms are whole epochs, so equal ones may end an epoch apart
 ABANDONED_MS: Final = 24 * 3_600_000  # until then, an unlisted version may belong to a running publication
+
+told = logging.getLogger(TOLD)
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +116,8 @@ async def promised_until(client: ClientSession, head: SiteHead) -> int:
     with suppress(DDSError):
         segments += [] if needs else (await find_foreign(network, catalog, live)).needs
     books = await read_books(ledger, network.key.public, segments, network.now_ms)
+    if any(each.contract in books.endowed for at in segments[1:] for each in paying(books.segments[at])):
+        told.warning("the endowment of the live version does not pass to another version; to endow that too, run 'dds endow'")
     end = min(
         max((each.end_epoch for each in paying(entry) if head.history.parent or each.contract in books.contracts), default=0)
         for entry in books.segments.values()
