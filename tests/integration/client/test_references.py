@@ -242,3 +242,10 @@ async def test_a_shorter_term_applies_only_if_the_account_cannot_afford_the_site
             with pytest.raises(InputError, match="insufficient balance"):
                 await publish(builder, album(tmp_path / "two", 2), "blog")
             assert "paid only until" in (await publish(builder, tmp_path / "two", "blog", SHORT)).notes[0]
+
+
+async def test_an_empty_file_is_stored_again_where_sharing_would_exceed_its_quote(tmp_path):
+    async with two_homes(tmp_path) as (_, a, _):
+        (empty := album(tmp_path / "album", 1) / "empty").touch()
+        await a.put(tmp_path / "album", SHORT)
+        assert (await a.put(empty, LONG, confirm=lambda offer: True)).payment.segments == 1

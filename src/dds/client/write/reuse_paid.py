@@ -39,7 +39,7 @@ async def pay_for_reused(desk: PutPayment, catalog: Catalog, network: str, runs:
 def cheaper_to_copy(stored: StoredSegments, catalog: Catalog, packer: Packer, *, is_replacing: bool = False) -> Copies:
     """Return the reused blocks to store again, once the packer has seen all blocks. Blocking; call it in a thread."""
     payment = stored.desk
-    if payment is None or not packer.reused_bytes:
+    if payment is None or all(isinstance(run.segment, int) for run in packer.runs):
         return {}
 
     def reused() -> Iterator[tuple[Segment, set[int]]]:
