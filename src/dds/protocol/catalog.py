@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from dds.protocol.references import Reference, decode_references, encode_references, united
+from dds.protocol.references import Reference, Role, decode_references, encode_references, united
 from dds.wire.catalog import Changes, Entry, Pack, Root
 from dds.wire.pins import join_pins, split_pins
 
@@ -57,15 +57,15 @@ def merge(base: Entry | None, ours: Entry | None, theirs: Entry | None) -> Entry
             keep_term=_pick(base and base.keep_term, ours.keep_term, theirs.keep_term, ours.keep_term or theirs.keep_term),
             private=ours.private or theirs.private,
         )
-    if not (references := _references(base, ours, theirs)):
-        return None
-    name, several = encode_references(references)
+    name, several = encode_references(_references(base, ours, theirs))
     until_ms = max(promised_ms(ours), promised_ms(theirs))
     return replace(merged, name=name, references=several, promised_ms=until_ms if until_ms > (merged.ends_ms or 0) else 0)
 
 
 def _references(base: Entry | None, ours: Entry, theirs: Entry) -> tuple[Reference, ...]:
-    """One side's removal of a reference holds, unless the other side has put the object again."""
+    """One side's removal of a reference holds, unless the other side has put the object again. Neither side
+    has removed the object, so if none is left, those of sites and gateways stay for their owners to remove.
+    """
 
     def of(entry: Entry) -> set[Reference]:
         several = ours.references if entry.references is None and entry is theirs else entry.references
@@ -73,7 +73,8 @@ def _references(base: Entry | None, ours: Entry, theirs: Entry) -> tuple[Referen
 
     before, here, there = of(base) if base else set(), of(ours), of(theirs)
     kept = (here & there).union(*(of(side) for side in (ours, theirs) if base is None or side.put_ms != base.put_ms))
-    return united([*sorted(kept), *sorted(there - before), *sorted(here - before)])
+    left = [*sorted(kept), *sorted(there - before), *sorted(here - before)]
+    return united(left or (each for each in here | there if each.role != Role.PUT))
 
 
 def merge_pins(base: bytes | None, ours: bytes | None, theirs: bytes | None) -> bytes:

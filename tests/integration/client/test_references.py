@@ -2,7 +2,8 @@
 
 import asyncio
 import shutil
-from contextlib import asynccontextmanager
+import sqlite3
+from contextlib import asynccontextmanager, closing
 from contextvars import Context
 
 import pytest
@@ -249,3 +250,21 @@ async def test_an_empty_file_is_stored_again_where_sharing_would_exceed_its_quot
         (empty := album(tmp_path / "album", 1) / "empty").touch()
         await a.put(tmp_path / "album", SHORT)
         assert (await a.put(empty, LONG, confirm=lambda offer: True)).payment.segments == 1
+
+
+@pytest.mark.parametrize("who", [0, 1])
+async def test_an_upgraded_home_keeps_the_references_that_its_older_release_did_not_record(tmp_path, who):
+    async with two_homes(tmp_path, CatalogMode.ON) as (paid, a, b):
+        content = (await a.put(album(tmp_path / "album", 1), LONG)).content
+        await publish(a, tmp_path / "album", "blog", SHORT)
+        await a.catalog_sync.sync()
+        await b.catalog_sync.sync()
+        assert (await a.dates())[content].stored_until_ms >= BEGAN_MS + 400 * DAY_MS
+        assert (await a.check_catalog()).is_consistent
+        with closing(sqlite3.connect(b.catalog.path)) as db:  # as that release leaves a merge
+            db.executescript("DELETE FROM refs; DELETE FROM touched")
+        await (a, b)[who].remove([content], which=lambda _, reference: reference.role == "put")
+        for each in (b, a):
+            await each.catalog_sync.sync()
+            assert [one.name for one in each.catalog.references(content)] == ["site/blog"]
+        assert is_paid(paid, segment_of(a, content))

@@ -33,7 +33,7 @@ SECRET, SALT = b"s" * 32, b"t" * 16
         (BASE, replace(BASE, needs=b"other"), REPACKED, replace(BASE, needs=None, ends_ms=None, promised_ms=BASE.ends_ms)),
         (None, RENAMED, AGAIN, replace(AGAIN, references=BOTH)),
         (None, RENAMED, BASE, SHARED),  # what was put by hand is not left to a site's retention
-        (SHARED, BASE, RENAMED, None),  # each has removed one reference
+        (SHARED, BASE, RENAMED, RENAMED),  # each has removed one reference
         (BASE, RENEWED, AGAIN, replace(AGAIN, keep_term="30d", promised_ms=RENEWED.ends_ms)),
     ],
 )

@@ -30,6 +30,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError
 from dds.primitives.ids import SegmentID
 from dds.protocol.keeping import SLACK_EPOCHS, is_broken, own_sponsors, running
+from dds.protocol.references import Role
 from dds.protocol.terms import LedgerSnapshot, own_end, paid_until_ms
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.disk.database import damaged_copies
@@ -94,7 +95,15 @@ class Check:
             each.name for each in found.notes if each.cid not in found.needs and not found.terms[each.cid].has_ended(now_ms)
         ]
         short = [each for each in _shortfalls(found, promised) if not await self._was_cancelled(each)]
-        return CheckResult(len(found.notes), len(needed), short, unread, sorted(spare - unknown), sorted(unknown), unlocated)
+        return CheckResult(
+            sum(not each.holds_catalog for each in found.notes),
+            len(needed),
+            short,
+            unread,
+            sorted(spare - unknown),
+            sorted(unknown),
+            unlocated,
+        )
 
     async def repair(self, confirm: Callable[[RenewalOffer], bool], confirm_release: Callable[[int], bool]) -> CheckResult:
         """Extend first: an unused segment may be the only copy of an object that cannot be extended.
@@ -205,7 +214,10 @@ def _shortfalls(found: HomeTerms, promised: dict[CID, int]) -> list[Shortfall]:
     assert books is not None
     least_ms = paid_until_ms(books.params, books.epoch + SLACK_EPOCHS + 1)
     for note, dependents in Dependencies(found.notes).dependents(found.notes).items():
-        if (until_ms := max(promised.get(each, 0) for each in dependents)) > (found.terms[note.cid].last_ms or 0):
+        until_ms = max(promised.get(each, 0) for each in dependents)
+        if note.role == Role.ADDRESS:  # a version may share data that is paid for longer than its site
+            until_ms = min(until_ms, max(promised.get(each.cid, 0) for each in found.notes if each.name == note.name))
+        if until_ms > (found.terms[note.cid].last_ms or 0):
             promised[note.cid] = max(until_ms, promised.get(note.cid, 0))
     for note in found.notes:
         stripes, term = {at: need.stripes for at, need in found.needs.get(note.cid, {}).items()}, found.terms[note.cid]

@@ -45,9 +45,13 @@ class Dependencies:
         roles = Role.CATALOG, Role.ADDRESS, Role.STORE_LOG, Role.INDEX
         return cls(note for role in roles for note in catalog.referred(role))
 
+    def by_reference(self, note: ContentNote) -> list[list[ContentNote]]:
+        return [
+            [each for group in references.needed_by(one) for each in self._groups.get(group, ())] for one in note.references
+        ]
+
     def of(self, note: ContentNote) -> list[ContentNote]:
-        groups = dict.fromkeys(group for each in note.references for group in references.needed_by(each))
-        return [each for group in groups for each in self._groups.get(group, ())]
+        return list({each.cid: each for needed in self.by_reference(note) for each in needed}.values())
 
     @classmethod
     def needed_by(cls, catalog: Catalog, contents: Collection[CID]) -> list[ContentNote]:
@@ -80,14 +84,14 @@ def is_replaceable(note: ContentNote) -> bool:
 
 
 def stored_until(notes: Sequence[ContentNote], terms: Mapping[CID, Term], now_ms: int) -> dict[CID, int]:
-    """Return until when each object and all its dependencies are paid for or will be renewed.
+    """Return until when each object and all dependencies of one of its references are paid for or will be renewed.
 
     A dependency that has already ended is ignored here and reported separately.
     """
     last = {cid: end for cid, term in terms.items() if (end := term.last_ms) is not None and not term.is_over}
     dependencies = Dependencies(note for note in notes if last.get(note.cid, 0) > now_ms)
     return {
-        note.cid: min([last[note.cid], *(last[each.cid] for each in dependencies.of(note))])
+        note.cid: max(min(last[each.cid] for each in (note, *needed)) for needed in dependencies.by_reference(note))
         for note in notes
         if note.cid in last
     }

@@ -37,7 +37,7 @@ from dds.storage.disk.database import Database, Layout
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.disk.read_only import add_table, not_writable, open_read_only, refusal
 from dds.storage.disk.sqlite_file import SMALL_PAGE_BYTES, Durability
-from dds.wire.catalog import Several, decode_several, encode
+from dds.wire.catalog import Several, decode_several
 from dds.wire.segment import decode_index
 
 CATALOG_VERSION = 1
@@ -422,7 +422,8 @@ class Catalog:
     def references(self, cid: CID) -> tuple[Reference, ...]:
         """Return an object's references, including that of its post in the log."""
         note, post = self.content(cid), self.posts.get(cid)
-        return united([*([reference_of(post.name, post.size_bytes)] if post else ()), *(note.references if note else ())])
+        listed = decode_references(note.name, note.size_bytes, self.keeping.several(cid)) if note else ()
+        return united([*([reference_of(post.name, post.size_bytes)] if post else ()), *listed])
 
     def referred(self, role: Role, owner: str = "*") -> list[ContentNote]:
         """List the objects with such a reference, newest first. The posts in the log are left out."""
@@ -462,9 +463,7 @@ class Catalog:
     def _set_references(self, cid: CID, references: Sequence[Reference]) -> None:
         name, several = encode_references(references)
         self.rename(cid, name)
-        self._db.execute("DELETE FROM refs WHERE cid = ?", (cid,))
-        if several:
-            self._db.execute("INSERT INTO refs SELECT cid, ? FROM contents WHERE cid = ?", (encode(several), cid))
+        self.keeping.set_several(cid, several)
 
     def content(self, cid: CID) -> ContentNote | None:
         rows = self._contents("WHERE cid = ?", (cid,))

@@ -22,7 +22,7 @@ from dds.storage.client_state.compaction_journal import try_lock
 from dds.storage.client_state.term_records import DAY_MS, TermRecords
 from dds.storage.disk.database import Database
 from dds.storage.disk.fileops import disk_errors
-from dds.wire.catalog import PINS_KEY
+from dds.wire.catalog import CONTENT_KEY, PINS_KEY, Several, decode_entry, decode_several, encode
 from dds.wire.pins import UNRECORDED, join_pins, split_pins
 
 RESUMABLE_MS: Final = 7 * DAY_MS  # what a failed put has stored stays paid this long, so that a repetition reuses it
@@ -46,6 +46,23 @@ AFTER_SALVAGE: Final = ("DELETE FROM pins", "DELETE FROM holds", "DELETE FROM un
 class KeepingRecords:
     def __init__(self, db: Database) -> None:
         self._db, self._terms = db, TermRecords(db, db.run)
+
+    # References
+
+    def several(self, cid: CID) -> Several:
+        """An older release merges an entry without its references. Their absence must not count as their removal."""
+        rows = self._rows("SELECT several FROM refs WHERE cid = ?", cid)
+        return decode_several(rows[0][0]) if rows else self._several_on_network(cid)
+
+    def set_several(self, cid: CID, several: Several) -> None:
+        if several or self._several_on_network(cid):
+            self._write("REPLACE INTO refs SELECT cid, ? FROM contents WHERE cid = ?", [(encode(several), cid)])
+        else:
+            self._write("DELETE FROM refs WHERE cid = ?", [(cid,)])
+
+    def _several_on_network(self, cid: CID) -> Several:
+        rows = self._rows("SELECT value FROM synced WHERE key = ? AND NOT is_removed", CONTENT_KEY + cid)
+        return (decode_entry(rows[0][0]).references or ()) if rows else ()
 
     # Promises
 

@@ -14,6 +14,8 @@ import os
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from dds.primitives.cid import CID
 from dds.primitives.ids import ID_BYTES, SegmentID
 from dds.protocol.catalog import descends, is_changed, is_stored_again, merge, merge_pins
@@ -30,7 +32,6 @@ from dds.wire.catalog import (
     Root,
     decode_entry,
     decode_root,
-    decode_several,
     encode,
 )
 from dds.wire.pins import join_pins, split_pins
@@ -41,7 +42,7 @@ _ENTRIES: Final = f"""
 SELECT c.cid, c.name, c.size, c.class, c.kind, c.put_ms, substr(c.holders, 1, {HOLDERS_SHARED_MAX * ID_BYTES}), n.segments,
     e.ends_ms, k.term, p.salt, p.kind, p.size, a.cid IS NOT NULL, m.class, m.moved_ms,
     t.k, t.m, t.archive_after_days, t.before_class, t.before_k, t.before_m,
-    (SELECT several FROM refs WHERE cid = c.cid), (SELECT until_ms FROM promises WHERE cid = c.cid)
+    (SELECT until_ms FROM promises WHERE cid = c.cid)
 FROM contents c LEFT JOIN moves m ON m.cid = c.cid
 LEFT JOIN needs n ON n.cid = c.cid AND n.put_ms = c.put_ms AND n.moved_ms = coalesce(m.moved_ms, 0)
 LEFT JOIN ends e ON e.cid = n.cid LEFT JOIN keeps k ON k.cid = c.cid LEFT JOIN privates p ON p.cid = c.cid
@@ -108,6 +109,9 @@ class SyncState:
         """Merge changes from the network, and return how many objects changed. `is_complete` marks a full catalog."""
 
         def write() -> int:
+            for cid in (CID(key[1:]) for key in touched_keys(self._db) if key.startswith(CONTENT_KEY)):
+                if several := self._keeping.several(cid):  # for listings, after an upgrade
+                    self._keeping.set_several(cid, several)
             if not descends(root, self._root()):  # absence then proves nothing, so take the union
                 self._db.execute("DELETE FROM synced")
             theirs = Changes.fromkeys(key for (key,) in self._db.execute("SELECT key FROM synced")) if is_complete else {}
@@ -245,6 +249,7 @@ class SyncState:
         self._note(key, value, is_removed=merged is None)
         self._queue_replaced(cid, base, ours, theirs, merged)
         if merged == ours:
+            self._keeping.set_several(cid, (ours and ours.references) or ())  # the network's may have changed
             return False
         self._write(cid, ours, merged)
         if released and merged is not None and not released.isdisjoint(unpack_needs(merged.needs or b"")):
@@ -279,8 +284,7 @@ class SyncState:
         row = cid, entry.name, entry.size_bytes, entry.class_name, entry.kind, entry.put_ms, entry.holders
         run("REPLACE INTO contents VALUES (?, ?, ?, ?, ?, ?, ?)", row)
         run("REPLACE INTO tiers VALUES (?, ?, ?, ?, ?, ?, ?)", (cid, *entry.tier))
-        if entry.references:
-            run("REPLACE INTO refs VALUES (?, ?)", (cid, encode(entry.references)))
+        self._keeping.set_several(cid, entry.references or ())
         if entry.promised_ms:
             self._keeping.promise(cid, entry.promised_ms)
         if entry.move is None:
@@ -302,7 +306,8 @@ class SyncState:
             run("DELETE FROM keeps WHERE cid = ?", (cid,))
 
     def _entry(self, cid: CID) -> Entry | None:
-        return self._entries("WHERE c.cid = ?", cid).get(cid)
+        entry = self._entries("WHERE c.cid = ?", cid).get(cid)
+        return entry and replace(entry, references=self._keeping.several(cid))
 
     def _entries(self, where: str, value: object) -> dict[CID, Entry]:
         return {CID(row[0]): _entry_of(row) for row in self._db.execute(_ENTRIES + where, (value,))}
@@ -345,6 +350,6 @@ def _entry_of(row: Any) -> Entry:
         is_partial=bool(row[13]),
         move=None if row[14] is None else row[14:16],
         tier=row[16:22],
-        references=decode_several(row[22]),
-        promised_ms=row[23] if (row[23] or 0) > (row[8] or 0) else 0,
+        references=(),
+        promised_ms=row[22] if (row[22] or 0) > (row[8] or 0) else 0,
     )
