@@ -14,7 +14,7 @@ from dds.client.reader import silent
 from dds.client.results import Progress
 from dds.client.session import ClientSession
 from dds.client.sites.site_parts import harm_to_buckets, harm_to_sites, site_parts
-from dds.client.uploads.removal import harm_to_uploads
+from dds.client.uploads.removal import harm_to_owners, record_uploads
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError
 from dds.protocol.compaction import CompactionResult
@@ -43,6 +43,7 @@ async def remove(
     for part in parts:  # an older release recorded only one reference
         if part.role != "address":
             await asyncio.to_thread(catalog.add_reference, part.content, reference_of(SITE_PREFIX + part.site))
+    doubts = await record_uploads(client, contents)
     references = await asyncio.to_thread(lambda: {cid: catalog.references(cid) for cid in contents})
     going = {cid: _chosen(cid, each, force, sites) for cid, each in references.items()}
     gone = [cid for cid in contents if len(going[cid]) == len(references[cid])]
@@ -50,7 +51,7 @@ async def remove(
     harms = {
         Role.PACK: await asyncio.to_thread(harm_to_buckets, client, gone),
         Role.VERSION: harm_to_sites(losing),
-        Role.UPLOAD: await harm_to_uploads(client, gone),
+        Role.UPLOAD: harm_to_owners([cid for cid in contents if any(each.role == Role.UPLOAD for each in going[cid])]) + doubts,
     }
     if refused := [harm for role, each in harms.items() if role not in force for harm in each]:
         raise InputError(f"{'; '.join(refused)}; nothing was removed", hint=f"to remove it anyway, {how_to_force}")

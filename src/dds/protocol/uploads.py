@@ -157,8 +157,11 @@ class Owners:
         """The SHA-256 of a blob of several blocks."""
         return self._view.setting(_DIGEST + content.hex())
 
+    def blob_digest(self, content: CID) -> str:
+        return (self.digest_of(content) or content[-_DIGEST_BYTES:]).hex()
+
     def is_owned(self, content: CID) -> bool:
-        blob = self.blob((self.digest_of(content) or content[-_DIGEST_BYTES:]).hex())
+        blob = self.blob(self.blob_digest(content))
         return blob is not None and blob.content == content and blob.owners > 0
 
     def name_prefix(self, store_id: bytes) -> str:

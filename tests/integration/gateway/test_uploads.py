@@ -18,6 +18,7 @@ import pytest
 
 from dds.apps.cli.content.listing import describe
 from dds.apps.cli.main import run
+from dds.client import removing
 from dds.client.objects.paid import paid_ends
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession, open_client
@@ -360,3 +361,14 @@ async def test_what_is_not_allowed_is_refused_before_its_body(tmp_path: Path, mo
         told = await asyncio.to_thread(Program(own.client.home.root).json, "gateway", "users")
         users = {row["key"]: (row["access"], row["used_bytes"]) for row in told["users"]}
         assert users == {FIRST.key: ("blocked", 0), SECOND.key: ("admitted", KIB), SECOND.name: ("admitted", 0)}
+
+
+async def test_removing_the_operators_file_leaves_an_upload_that_only_the_store_of_owners_records(tmp_path: Path) -> None:
+    (tmp_path / "own").write_bytes(own := random.Random(3).randbytes(70 * KIB))
+    async with paid_network(tmp_path, 4) as paid, gateway(paid, "first", ANYONE) as first:
+        content = (await first.client.put(tmp_path / "own")).content
+        await first.upload(FIRST, own)
+        first.client.catalog.remove_references(content, lambda each: each.role == "upload")  # as an older release left it
+        plan = await removing.remove(first.client, [content], how_to_force="")
+        assert not plan.segments and [each.role for each in plan.staying[content]] == ["upload"]
+        assert await first.uploads.sweep() == 0

@@ -65,14 +65,18 @@ class InternalPacks:
         for cid in packs:
             await asyncio.to_thread(self._catalog.forget_content, cid)
 
-    async def revive(self, packs: Sequence[CID], term: str = "", *, is_unasked: bool = True) -> list[Renewed]:
-        """Pay again for the packs whose term has ended, and return the failures. Sends nothing if all are known to be paid."""
+    async def revive(self, packs: Sequence[CID], term: str = "", *, is_cancelled: bool = False) -> list[Renewed]:
+        """Pay again for the packs whose term has ended, and return the failures. Sends nothing if all are known to be paid,
+        unless `is_cancelled`: their contract may have ended them early.
+        """
         ledger, ends = self._network.configured_ledger(), await asyncio.to_thread(self._catalog.terms.ends, packs)
-        due = [cid for cid in packs if cid not in ends or ends[cid].ends_ms <= self._network.now_ms()]
+        due = [cid for cid in packs if is_cancelled or cid not in ends or ends[cid].ends_ms <= self._network.now_ms()]
         if ledger is None or not due:
             return []
         reviver = Reviver(self._network, self._catalog, ledger)
-        self.count(result := await reviver.pay_again(await reviver.ended(due, is_unasked=is_unasked), term, lambda offer: True))
+        self.count(
+            result := await reviver.pay_again(await reviver.ended(due, is_unasked=not is_cancelled), term, lambda offer: True)
+        )
         return [row for row in result.contents if row.problem is not None]
 
     async def prepay(self, packs: Collection[CID], until_ms: int, failure: str) -> None:

@@ -11,7 +11,7 @@ from dds.client.session import ClientSession
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError
 from dds.protocol.references import Role, reference_of
-from dds.protocol.uploads import STORE_NAME
+from dds.protocol.uploads import STORE_NAME, TAG_BYTES
 from dds.wire.buckets import LABEL_ENDING
 
 LOG_NAME: Final = STORE_NAME + LABEL_ENDING + ANCHOR_ENDING  # in the catalog
@@ -23,27 +23,41 @@ def is_of_uploads(catalog_name: str) -> bool:
     return role == Role.UPLOAD or (owner == STORE_NAME and role in (Role.PACK, Role.INDEX, Role.STORE_LOG))
 
 
-async def harm_to_uploads(client: ClientSession, contents: Sequence[CID]) -> list[str]:
-    """Describe each loss in a sentence. An older release recorded the upload of an operator's file only in the store."""
+async def record_uploads(client: ClientSession, contents: Sequence[CID]) -> list[str]:
+    """Add the reference of an upload where only the store of owners has it: an older release recorded one reference for each
+    object, and so does the log of posts. Returns a sentence if the store cannot be read.
+    """
     catalog = client.catalog
-    listed = await asyncio.to_thread(lambda: [catalog.content(each) or catalog.posts.get(each) for each in contents])
-    uploaded = await asyncio.to_thread(
-        lambda: [cid for cid in contents if any(each.role == Role.UPLOAD for each in catalog.references(cid))]
-    )
-    files = [
-        each.cid
-        for each in listed
-        if each and each.kind == "file" and each.cid not in uploaded and not is_of_uploads(each.name)
-    ]
-    doubts = []
-    log = await asyncio.to_thread(catalog.newest_named, LOG_NAME)
-    if files and log is not None:
-        from dds.client.uploads.store import read_owners
 
-        try:
-            async with read_owners(client) as owners:
-                uploaded += filter(owners.is_owned, files)
-        except DDSError as error:
-            doubts.append(f"a user of your gateway may have uploaded the same file, which cannot be checked: {error.message}")
+    def is_plain_file(content: CID) -> bool:
+        listed, roles = (
+            catalog.content(content) or catalog.posts.get(content),
+            {each.role for each in catalog.references(content)},
+        )
+        return listed is not None and listed.kind == "file" and roles <= {Role.PUT, Role.VERSION}
+
+    files = await asyncio.to_thread(lambda: [*filter(is_plain_file, contents)])
+    if not files or not await asyncio.to_thread(catalog.referred, Role.STORE_LOG, STORE_NAME):
+        return []
+    from dds.client.uploads.store import read_owners
+
+    try:
+        async with read_owners(client) as owners:
+            prefix = owners.name_prefix(bytes(TAG_BYTES))  # under any prefix, a blob's row decides when it is swept
+            names = {each: prefix + owners.blob_digest(each) for each in files if owners.is_owned(each)}
+        await client.pack(list(names))
+    except DDSError as error:
+        return [f"a user of your gateway may have uploaded the same file, which cannot be checked: {error.message}"]
+    for content, name in names.items():
+        await asyncio.to_thread(catalog.add_reference, content, reference_of(name))
+    return harm_to_owners(await asyncio.to_thread(lambda: [each for each in names if catalog.content(each) is None]))
+
+
+def harm_to_owners(uploads: Sequence[CID]) -> list[str]:
     effect = "was uploaded by a user of your gateway, who loses it (see 'dds gateway block' and 'refuse' instead)"
-    return [f"{cid_text(each)} {effect}" for each in uploaded] + doubts
+    return [f"{cid_text(each)} {effect}" for each in uploads]
+
+
+async def harm_to_uploads(client: ClientSession, contents: Sequence[CID]) -> list[str]:  # released name
+    doubts, references = await record_uploads(client, contents), client.catalog.references
+    return harm_to_owners([cid for cid in contents if any(each.role == Role.UPLOAD for each in references(cid))]) + doubts

@@ -79,9 +79,11 @@ class CatalogPacks:
         own = await asyncio.to_thread(self._notes.own)
         await self.internal.release(packs, {segment for cid in packs for segment in unpack_needs(own[cid].needs or b"")})
 
-    async def revive(self, *also: CID) -> None:
-        """Revive the catalog's objects that have ended, even by a cancellation. `also`: objects that this home may not list."""
-        await self.internal.revive([*dict.fromkeys([*await asyncio.to_thread(self._notes.own), *also])], is_unasked=False)
+    async def revive(self, *also: CID, is_cancelled: bool = False) -> None:
+        """Revive the catalog's objects that have ended. `also`: objects that this home may not list."""
+        await self.internal.revive(
+            [*dict.fromkeys([*await asyncio.to_thread(self._notes.own), *also])], is_cancelled=is_cancelled
+        )
 
     async def keep_paid(self, anchor: Anchor) -> None:
         """Prepay the catalog as long as the longest object, and its packs also as long as the anchor's endowment.

@@ -13,6 +13,7 @@ import random
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -212,8 +213,13 @@ class CatalogSync:
         writer = await asyncio.to_thread(self._notes.writer)
         root, note = await self._fit(next_root(known or Root(os.urandom(GENERATION_BYTES)), writer, changes))
         await asyncio.to_thread(self._notes.begin, changes)
+        update = partial(self._heads.update, self._key, record, f"/ipfs/{cid_text(self._key.anchor.content)}", note=note)
         try:
-            await self._heads.update(self._key, record, f"/ipfs/{cid_text(self._key.anchor.content)}", note=note)
+            try:
+                await update()
+            except NotFoundError:
+                await self._packs.revive(self._key.anchor.content, is_cancelled=True)
+                await update()
         except NotFoundError:
             hint = "after a ledger restore run 'dds recover'; an expired catalog is stored again once nodes have deleted it"
             raise UnavailableError("the ledger does not know the catalog on the network", hint=hint) from None

@@ -17,6 +17,7 @@ REFUSALS: Final = {
     "tier move": "other publishers also pay for it|was stored in the current epoch",
     "site rollback": "keeps no (earlier )?version",
     "gateway deletion": "has not uploaded this blob",
+    "compact": "an endowment or another payer keeps it|it is sealed|it is boosted",  # a purge
     "put": "was private when",
 }
 
