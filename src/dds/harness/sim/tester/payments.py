@@ -49,7 +49,7 @@ class Books:
             key[1:]: decoded(key, value) for key, value in replica.store.entries() if key[:1] == SEGMENTS.prefix
         }
 
-    def sponsors(self, segment: bytes, account: str | None) -> Iterator[SponsorEntry]:
+    def sponsors(self, segment: bytes, account: str | None, *, with_endowments: bool = False) -> Iterator[SponsorEntry]:
         """Yield the sponsorships that were not ended, of one account or of all."""
         for entry in self.segments[segment].sponsors if segment in self.segments else ():
             contract = self._replica.find(CONTRACTS, entry.contract)
@@ -57,12 +57,14 @@ class Books:
             if (
                 entry.course != Course.LEAVING
                 and contract.cancelled_epoch < 0
-                and account in (None, id_text(contract.publisher))
+                and (
+                    account in (None, id_text(contract.publisher)) or (with_endowments and contract.publisher == entry.contract)
+                )
             ):
                 yield entry
 
     def until_ms(self, segment: bytes, account: str | None) -> int:
-        ends = (each.end_epoch + self._behind for each in self.sponsors(segment, account))
+        ends = (each.end_epoch + self._behind for each in self.sponsors(segment, account, with_endowments=True))
         return paid_until_ms(self._replica.params, max(ends, default=0))
 
 
