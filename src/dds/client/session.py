@@ -42,7 +42,6 @@ if TYPE_CHECKING:
     from dds.client.maintenance.repair.results import ExplainedSegment, RepairResult
     from dds.client.maintenance.tiering.move import MovePlan, MoveResult
     from dds.client.maintenance.tiering.status import TierStatus
-    from dds.client.objects.checking import CheckResult
     from dds.client.objects.health import Seen
     from dds.client.objects.listing import ContentRow, HomeList
     from dds.client.objects.recovery import RecoveryResult
@@ -166,7 +165,7 @@ class ClientSession(ContentWriter):
         return {row.content: row for row in found.contents}
 
     async def audit(self, content: CID, *, read: bool = False, progress: Callable[[Progress], None] = silent) -> AuditResult:
-        await self.pack([content])
+        await self._pack_own(content)
         return await super().audit(content, read=read, progress=progress)
 
     async def repair(self, contents: Sequence[CID], progress: Callable[[Progress], None] = silent) -> RepairResult:
@@ -309,37 +308,6 @@ class ClientSession(ContentWriter):
         async with nullcontext() if dry_run else self.catalog_sync.releasing():
             result = await self._own_terms().compact(confirm, progress, dry_run=dry_run, only_home=only_home, purge=purge)
         return replace(result, packed=packed)
-
-    @upkeep
-    async def check_catalog(
-        self,
-        *,
-        repair: bool = False,
-        only_home: bool = False,
-        confirm: Callable[[RenewalOffer], bool] = lambda offer: True,
-        confirm_release: Callable[[int], bool] = lambda segments: True,
-    ) -> CheckResult:
-        """Compare what was promised with what the ledger pays for. `repair` extends what falls short and releases what is
-        unused. `only_home`: as in `compact`.
-
-        Raises:
-            InputError: the network has no ledger, or a repair was declined. UnavailableError, RemoteError: as `remove`.
-        """
-        from dds.client.objects.checking import Check
-        from dds.client.stores.catalog.sync import report
-
-        if (ledger := self._paying_ledger()) is None:
-            raise InputError("this network has no ledger: nothing is paid for, so there is nothing to compare")
-        self._catalog.check_writable()
-        await self.network.keep_current()
-        check = Check(self.network, self._catalog, ledger, await self.catalog_sync.is_on(), only_home)
-        await self._log.refresh()
-        if check.is_shared and repair:  # the network's catalog must not go on listing what a repair releases
-            report(await self.catalog_sync.sync())
-        elif check.is_shared:
-            await self.catalog_sync.pull(is_patient=True)
-        async with self.catalog_sync.releasing() if repair else nullcontext():
-            return await (check.repair(confirm, confirm_release) if repair else check.run())
 
     async def fund_renewals(self, limit: int) -> Funded:
         """Fill the escrow for automatic renewal, with at most `limit` base units from the account in any 30 days.

@@ -125,8 +125,18 @@ class ContentWriter(Reader):
         """
         from dds.client.objects.sponsoring import locate
 
-        await self.pack([content])
+        await self._pack_own(content)
         return await locate(self.network, self._catalog, content)
+
+    async def _pack_own(self, content: CID) -> None:
+        """As `pack`, also if another home of this key has just put the object."""
+        await self._look_for([content])
+        await self.pack([content])
+
+    async def _look_for(self, contents: Sequence[CID]) -> None:
+        if await asyncio.to_thread(lambda: any(self._catalog.content(each) is None for each in contents)):
+            with suppress(DDSError):  # they may be anybody's
+                await self.refresh_catalog(to_list=True)
 
     @cached_property
     def heads(self) -> Heads:
@@ -354,9 +364,7 @@ class ContentWriter(Reader):
 
         self._catalog.check_writable()
         await self.network.keep_current()
-        if await asyncio.to_thread(self._catalog.content, content) is None:
-            await self.refresh_catalog(to_list=True)
-        await self.pack([content])
+        await self._pack_own(content)
         return await index_content(self.network, self._catalog, content, again=again)
 
     @upkeep
@@ -388,6 +396,7 @@ class ContentWriter(Reader):
 
         if (ledger := self._paying_ledger()) is None:
             return self._changed(await renew(contents, confirm))
+        await self._look_for(contents)
         contents = await self._log.to_renew(contents)
         logged = await self._log.logged(contents)
         anchors = dict.fromkeys(logged, await self.posts.anchor()) if logged else {}

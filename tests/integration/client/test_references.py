@@ -9,6 +9,8 @@ from contextvars import Context
 import pytest
 
 from dds.client import removing
+from dds.client.buckets.store import open_store
+from dds.client.catalog_check import check_catalog
 from dds.client.payment.executor import Executor
 from dds.client.payment.put_payment import PutPayment
 from dds.client.results import PutOptions
@@ -77,7 +79,7 @@ async def test_a_removal_during_a_put_leaves_what_the_put_relies_on(tmp_path, mo
         tuesday = (await a.put(album(tmp_path / "tuesday", 1, 2), LONG)).content
         assert await days(a) == {tuesday: 400} and is_paid(paid, shared)
         await a.remove([tuesday])
-        assert not is_paid(paid, shared) and (await a.check_catalog()).is_consistent
+        assert not is_paid(paid, shared) and (await check_catalog(a)).is_consistent
 
 
 async def test_a_put_pays_again_if_another_home_releases_just_before_its_pin(tmp_path, monkeypatch):
@@ -95,7 +97,7 @@ async def test_homes_without_a_shared_catalog_pay_until_the_last_has_removed_it(
             content = (await each.put(album(tmp_path / "album", 1))).content
         segment, (first, last) = segment_of(a, content), (a, b)[::order]
         assert (await first.remove([content])).elsewhere == 1 and is_paid(paid, segment)
-        assert (await first.check_catalog(repair=True)).unknown == [segment] and is_paid(paid, segment)
+        assert (await check_catalog(first, repair=True)).unknown == [segment] and is_paid(paid, segment)
         assert (await last.remove([content])).segments == 1 and not is_paid(paid, segment)
 
 
@@ -106,8 +108,22 @@ async def test_a_home_restored_from_a_snapshot_releases_nothing_that_it_stored_l
         await a.put(album(tmp_path / "tuesday", 1, 2))
         async with open_client(Home.open(tmp_path / "snapshot")) as restored:
             await restored.remove([monday])
-            assert is_paid(paid, segment_of(a, monday)) and len((await restored.check_catalog()).unknown) == 2
-            assert (await restored.check_catalog(repair=True, only_home=True)).released == 2
+            assert is_paid(paid, segment_of(a, monday)) and len((await check_catalog(restored)).unknown) == 2
+            assert (await check_catalog(restored, repair=True, only_home=True)).released == 2
+
+
+async def test_giving_up_a_lost_home_keeps_its_buckets(tmp_path):
+    async def body():
+        yield bytes(range(256)) * 100
+
+    async with two_homes(tmp_path) as (paid, lost, b):
+        async with open_store(lost) as store:
+            await store.create_bucket("media")
+            await store.put("media", "a", await store.receive(body()))
+            await store.maintain()
+        assert len(packs := (await check_catalog(b)).unknown) >= 2
+        assert (await check_catalog(b, repair=True, only_home=True)).released == 0
+        assert all(is_paid(paid, each) for each in packs)
 
 
 async def test_any_home_of_a_shared_catalog_releases_what_another_has_pinned(tmp_path):
@@ -129,7 +145,7 @@ async def test_a_new_copy_replaces_the_earlier_one_only_if_it_is_paid_as_long(tm
         )
         assert await days(a) == {content: 400} and result.payment.until_ms >= offers[1].keeps_ms
         assert (result.class_name, is_paid(paid, earlier)) == (("custom", False) if accepts else ("small", True))
-        assert result.payment.total <= offers[1].total * accepts and (await a.check_catalog()).is_consistent
+        assert result.payment.total <= offers[1].total * accepts and (await check_catalog(a)).is_consistent
 
 
 async def test_a_put_that_dies_before_it_extends_its_copy_is_finished_by_the_next_command(tmp_path, monkeypatch):
@@ -155,9 +171,9 @@ async def test_what_a_failed_put_has_stored_stays_for_a_repetition_and_no_longer
         with pytest.raises(UnavailableError):
             await a.put(album(tmp_path / "album", 2))
         await a.compact()
-        (left,) = (await a.check_catalog()).unused
+        (left,) = (await check_catalog(a)).unused
         assert list(a.catalog.keeping.queued(a.network.now_ms() + RESUMABLE_MS + 1)) == [left]
-        assert (await a.check_catalog(repair=True)).released == 1 and not is_paid(paid, left)
+        assert (await check_catalog(a, repair=True)).released == 1 and not is_paid(paid, left)
 
 
 async def test_a_merge_of_two_copies_keeps_the_later_date_and_pays_for_one(tmp_path):
@@ -203,8 +219,8 @@ async def test_a_repair_restores_a_date_that_a_listing_has_since_shown_as_earlie
         await a.ledger().submit(a.network.key, Unsponsor(stored.payment.contract, [segment_of(a, stored.content)]))
         assert await days(a) == {stored.content: 0}
         with pytest.raises(InputError, match="not accepted"):
-            await a.check_catalog(repair=True, confirm=lambda offer: False)
-        assert (await a.check_catalog(repair=True)).extended == 1 and await days(a) == {stored.content: 400}
+            await check_catalog(a, repair=True, confirm=lambda offer: False)
+        assert (await check_catalog(a, repair=True)).extended == 1 and await days(a) == {stored.content: 400}
 
 
 async def test_a_repair_takes_over_the_date_of_a_forgotten_copy_before_it_releases_that(tmp_path):
@@ -212,7 +228,7 @@ async def test_a_repair_takes_over_the_date_of_a_forgotten_copy_before_it_releas
         content = (await a.put(album(tmp_path / "album", 1), LONG)).content
         paid.desk.pass_epochs(1)
         await b.put(tmp_path / "album", OTHER_COPY)
-        assert (await b.check_catalog(repair=True, only_home=True)).is_consistent
+        assert (await check_catalog(b, repair=True, only_home=True)).is_consistent
         assert await days(b) == {content: 400} and is_paid(paid, segment_of(b, content))
 
 
@@ -260,7 +276,7 @@ async def test_an_upgraded_home_keeps_the_references_that_its_older_release_did_
         await a.catalog_sync.sync()
         await b.catalog_sync.sync()
         assert (await a.dates())[content].stored_until_ms >= BEGAN_MS + 400 * DAY_MS
-        assert (await a.check_catalog()).is_consistent
+        assert (await check_catalog(a)).is_consistent
         with closing(sqlite3.connect(b.catalog.path)) as db:  # as that release leaves a merge
             db.executescript("DELETE FROM refs; DELETE FROM touched")
         await (a, b)[who].remove([content], which=lambda _, reference: reference.role == "put")

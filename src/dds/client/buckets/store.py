@@ -48,6 +48,7 @@ from dds.wire.buckets import LABEL_ENDING, SETTING, TOTALS, Bucket, Extent, Obje
 from dds.wire.catalog import SALT_BYTES
 
 T = TypeVar("T")
+DEFAULT_STORE: Final = "default"
 ROOM_BYTES: Final = 8 * MIB  # the log's capacity, and part of its identity: with another value, no store is found
 LOGGED_SHARE: Final = 16  # a body goes into the log if this many of its size would fit
 RANDOM_ID_BYTES: Final = 8
@@ -193,6 +194,12 @@ class Store(View):
         await self._upkeep.provide_budget()
         works = journal.run(), self._upkeep.keep_log_short(), self._upkeep.run(), self._keep_progress()
         self._tasks = [asyncio.create_task(work) for work in works]
+
+    async def list_in_catalog(self) -> None:
+        """List the packs and layers of a snapshot in this home's catalog. A writer has done so."""
+        if not self.is_writer:
+            self._packs.writer = self._journal.root
+            await self._packs.adopt(self.packs())
 
     async def _load_complete(self, found: Found) -> None:
         if missing := found.missing or await self._layers.load(found.stretch.root):
@@ -384,7 +391,7 @@ class Store(View):
 @asynccontextmanager
 async def open_store(
     client: ClientSession,
-    name: str = "default",
+    name: str = DEFAULT_STORE,
     options: PutOptions | None = None,
     *,
     read_only: bool = False,

@@ -44,6 +44,7 @@ def check(
 
     from dds.apps.cli.common.asking import ask_yes
     from dds.apps.cli.content.renew import quote_prompt
+    from dds.client.catalog_check import check_catalog
 
     def confirm_release(segments: int) -> bool:
         session.say(
@@ -54,8 +55,8 @@ def check(
     confirm = quote_prompt(session, "Extend them?", accept=yes)
     result = with_client(
         session,
-        lambda client: client.check_catalog(
-            repair=repair, only_home=only_home, confirm=confirm, confirm_release=confirm_release
+        lambda client: check_catalog(
+            client, repair=repair, only_home=only_home, confirm=confirm, confirm_release=confirm_release
         ),
     )
     data = {

@@ -180,7 +180,7 @@ class Objects:
         own = [each for each in user.promises.objects.values() if each.content and each.only_listed_in in (None, home.disk)]
         if chosen is not None:
             adopted, write = self._begin(user, users.write({}, "renewed"), chosen.files)
-        what, is_valid = ("--all", bool(own)) if chosen is None else (chosen.content, chosen.is_certain)
+        what, is_valid = ("--all", bool(own)) if chosen is None else (chosen.content, _is_payable(chosen, user))
         answer = await users.dds(home, "renew", what, "--term", users.term(), "--yes", is_valid=is_valid)
         rows = {row["content"]: row for each in answer.results for row in each["contents"] if not row["problem"]}
         if chosen is not None and what in rows:
@@ -194,11 +194,13 @@ class Objects:
 
     async def endow(self) -> None:
         if chosen := await self._of_anybody():
-            await self._users.dds(self._users.pick()[1], "endow", chosen.content, "0.001", "--yes", is_valid=chosen.is_certain)
+            user, home = self._users.pick()
+            await self._users.dds(home, "endow", chosen.content, "0.001", "--yes", is_valid=_is_payable(chosen, user))
 
     async def sponsor(self) -> None:
         if chosen := await self._of_anybody():
-            await self._users.dds(self._users.pick()[1], "sponsor", chosen.content, "0.01", "--yes", is_valid=chosen.is_certain)
+            user, home = self._users.pick()
+            await self._users.dds(home, "sponsor", chosen.content, "0.01", "--yes", is_valid=_is_payable(chosen, user))
 
     async def index(self) -> None:
         user = self._users.pick()[0]
@@ -271,7 +273,8 @@ class Objects:
         ]
         unknown = [each for each in same if each.only_listed_in not in (None, home.disk)]
         if not (user.is_backed_up or promises.bucket.until_ms or promises.uploads.until_ms):  # homes share only their posts
-            same = [each for each in same if each not in unknown or each.may_be_in_log]
+            others = [each.disk for each in user.homes if each is not home]  # a disk that is gone may be this one's original
+            same = [each for each in same if each.only_listed_in not in others or each.may_be_in_log]
         writes = [each.is_stored.begin(False) for each in same]
         answer = await self._users.dds(home, "rm", chosen.content, "--yes", is_valid=is_valid)
         for each, write in zip(same, writes, strict=True):
@@ -297,6 +300,12 @@ class Objects:
 
     async def _of_anybody(self) -> Object | None:
         return await self._of(self._users.pick()[0])
+
+
+def _is_payable(stored: Object, user: User) -> bool:
+    """Only its publisher can pack a post."""
+    is_own = user.is_backed_up and stored.name in user.promises.objects
+    return stored.is_certain and (is_own or not stored.may_be_in_log)
 
 
 def _is_listed(stored: Object, home: Host) -> bool:

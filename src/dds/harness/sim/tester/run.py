@@ -158,6 +158,8 @@ class Run:
         operations, events = self._choose(buckets, uploads)
         if self._expires and self._rules >= Rules.V8 and len(world.nodes) <= AUDITED_DAY_NODES_MAX:
             await (Expiry if random.random() < 1 / 2 else Unattended)(users, buckets).play()
+            if "uploads" in self._features:  # a gateway takes none while the budget is off
+                require(await world.dds(users.all[0].homes[0], "renew", "--auto", "1", "--yes"))
         users.python_chance, users.pool_chance, users.calm = (
             random.choice(PYTHON_CHANCES) * self._options.uses_python,
             random.choice(POOL_CHANCES),
