@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 
 from dds.client.buckets.store import DEFAULT_STORE, open_store
 from dds.client.discovery.upkeep import upkeep
+from dds.client.objects.adoption import find_foreign
 from dds.client.objects.checking import Check, CheckResult
 from dds.client.objects.renewal import RenewalOffer
 from dds.client.session import ClientSession
 from dds.client.stores.catalog.sync import report
-from dds.primitives.errors import InputError
+from dds.client.uploads import store as uploads
+from dds.primitives.cid import CID
+from dds.primitives.errors import InputError, NotFoundError
+from dds.primitives.ids import SegmentID
 from dds.protocol.references import STORE_ENDING, Role
+from dds.protocol.uploads import STORE_NAME, Owners
 
 
 @upkeep
@@ -30,7 +35,7 @@ async def check_catalog(
 
     Raises:
         InputError: the network has no ledger, or a repair was declined. UnavailableError, RemoteError: as `remove`.
-        Damaged: with `only_home`, if it is unknown what the buckets need.
+        Damaged: with `only_home`, if it is unknown what buckets or uploads need.
     """
     if client.network.configured_ledger() is None:
         raise InputError("this network has no ledger: nothing is paid for, so there is nothing to compare")
@@ -45,6 +50,7 @@ async def check_catalog(
         await sync.pull(is_patient=True)
     if only_home:
         await _list_bucket_packs(client)
+        check.in_use = await _unlisted_uploads(client)
     async with sync.releasing() if repair else nullcontext():
         return await (check.repair(confirm, confirm_release) if repair else check.run())
 
@@ -52,8 +58,21 @@ async def check_catalog(
 async def _list_bucket_packs(client: ClientSession) -> None:
     """A store acknowledges writes before the catalog lists their packs, so after its home is lost only its log knows them."""
     logs = await asyncio.to_thread(client.catalog.named, f"*{STORE_ENDING}")
-    for name in sorted(
-        {DEFAULT_STORE, *(each.name.removesuffix(STORE_ENDING) for each in logs if each.role == Role.STORE_LOG)}
-    ):
+    names = {DEFAULT_STORE, *(each.name.removesuffix(STORE_ENDING) for each in logs if each.role == Role.STORE_LOG)}
+    for name in sorted(names - {STORE_NAME}):
         async with open_store(client, name, read_only=True) as store:
             await store.list_in_catalog()
+
+
+async def _unlisted_uploads(client: ClientSession) -> set[SegmentID]:
+    """The same for a gateway's store. Returns the segments of its users' blobs that the catalog lacks."""
+    async with open_store(client, STORE_NAME, read_only=True, room_bytes=uploads.ROOM_BYTES) as store:
+        await store.list_in_catalog()
+        owned = [CID(blob.content) for _, blob in Owners(store).blobs() if blob.owners]
+    catalog, segments = client.catalog, set[SegmentID]()
+    for content in await asyncio.to_thread(
+        lambda: [each for each in owned if not (catalog.content(each) or catalog.posts.get(each))]
+    ):
+        with suppress(NotFoundError):
+            segments.update((await find_foreign(client.network, catalog, content)).needs)
+    return segments

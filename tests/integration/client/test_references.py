@@ -17,9 +17,12 @@ from dds.client.results import PutOptions
 from dds.client.session import open_client
 from dds.client.sites.build_keys import create_build_key
 from dds.client.sites.sites import publish, site_contents
+from dds.client.uploads.store import Received, open_uploads
 from dds.client.write.earlier_copy import Replacement
 from dds.ledger.records import Course
 from dds.primitives.errors import InputError, UnavailableError
+from dds.primitives.hashing import sha256
+from dds.protocol.uploads import Policy
 from dds.storage.client_state.keeping_records import RESUMABLE_MS
 from dds.storage.client_state.term_records import DAY_MS
 from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
@@ -124,6 +127,30 @@ async def test_giving_up_a_lost_home_keeps_its_buckets(tmp_path):
         assert len(packs := (await check_catalog(b)).unknown) >= 2
         assert (await check_catalog(b, repair=True, only_home=True)).released == 0
         assert all(is_paid(paid, each) for each in packs)
+
+
+async def test_giving_up_a_lost_home_keeps_its_uploads(tmp_path):
+    (body := tmp_path / "body").write_bytes(data := bytes(range(256)) * 8000)
+    async with two_homes(tmp_path) as (paid, lost, b):
+        set_catalog_mode(lost.home, CatalogMode.UNSET)
+        async with open_uploads(lost, Policy(is_open=True)) as uploads:
+            upload, _ = await uploads.add("a" * 64, Received(sha256(data).hex(), len(data), "a/b", body))
+        assert (segment := segment_of(lost, upload.blob.content)) in (await check_catalog(b)).unknown
+        await check_catalog(b, repair=True, only_home=True)
+        assert is_paid(paid, segment)
+
+
+async def test_files_of_a_pack_are_put_again_although_the_home_remembers_former_holders(tmp_path):
+    photos = [tmp_path / name for name in "xyz"]
+    for number, each in enumerate(photos):
+        each.write_bytes(bytes([number]) * 200_000)
+    async with two_homes(tmp_path) as (_, a, _):
+        options = PutOptions(log=True)
+        first = await asyncio.gather(*(a.put(each, options) for each in photos))
+        with closing(sqlite3.connect(a.catalog.path)) as db, db:
+            db.execute("UPDATE segments SET holders = randomblob(length(holders))")
+        again = await asyncio.gather(*(a.put(each, options) for each in photos))
+        assert [each.content for each in again] == [each.content for each in first]
 
 
 async def test_any_home_of_a_shared_catalog_releases_what_another_has_pinned(tmp_path):

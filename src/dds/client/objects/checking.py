@@ -75,6 +75,7 @@ class Check:
     ledger: LedgerClient
     is_shared: bool = False
     only_home: bool = False
+    in_use: set[SegmentID] = field(default_factory=set)  # needed by something that is not listed
     _copies: set[CID] = field(default_factory=set)  # listed objects that a segment which nothing needs may hold
 
     async def run(self) -> CheckResult:
@@ -83,7 +84,7 @@ class Check:
         found = await load_terms(self.network, catalog, self.ledger, await asyncio.to_thread(all_contents, catalog))
         needed, used = {at for each in found.needs.values() for at in each}, await asyncio.to_thread(self._used)
         books, unlocated = await self._sponsored(needed | used | held)
-        spare = {at for at in books.segments if running(books, at)} - needed - held
+        spare = {at for at in books.segments if running(books, at)} - needed - held - self.in_use
         logged = await asyncio.to_thread(catalog.posts.unpacked, 1)
         rooms = {at for at in spare if (entry := books.segments[at]) and entry.room and (logged or at not in used)}
         spare -= rooms  # a head or log is found from the key alone, and works without being listed

@@ -286,7 +286,7 @@ class Reuse:
             SegmentRow(segment_id, known.stored.holders),
             Geometry(width - m, m),
         )
-        self._stored.relied[segment_id] = known.stored.live - (width - m), known.stored.confirmed
+        self._stored.relied[segment_id] = known.stored.live - (width - m), known.stored
         self._entry_counts[segment_id] = known.entry_count
         if not known.is_ours:
             self.from_others.add(segment_id)

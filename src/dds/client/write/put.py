@@ -424,7 +424,7 @@ class Put:
         for at, stored in earlier.segments.items():
             need = earlier.copy.needs[at]
             self._rows[at], self._reused[at] = SegmentRow(at, stored.holders), Geometry(need.k, need.n - need.k)
-            self._segments.stored.relied[at] = stored.live - need.k, stored.confirmed
+            self._segments.stored.relied[at] = stored.live - need.k, stored
         self._report_enough(earlier.manifest, self.manifest_holders)
         return replace(self._result(earlier.manifest), class_name=earlier.copy.note.class_name)
 

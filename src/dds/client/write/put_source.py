@@ -13,10 +13,11 @@ from typing import BinaryIO, Final, Protocol
 from dds.client.results import Payment, PutOptions
 from dds.client.write.resume_key import path_key
 from dds.client.write.stoppable_input import StoppableInput
+from dds.client.write.stored_segments import Stored
 from dds.content.block import Block
 from dds.content.builder import Sink
 from dds.primitives.hashing import tagged_hash
-from dds.primitives.ids import NodeID, SegmentID
+from dds.primitives.ids import SegmentID
 from dds.primitives.text import valid_name
 from dds.primitives.units import MIB
 from dds.storage.trees.source import BuiltTree, SourceOptions, build_dag, build_stream
@@ -63,7 +64,7 @@ class Packed:
     encoded_bytes: int = 0
     sent_bytes: int = 0
     notes: tuple[str, ...] = ()
-    relied: Mapping[SegmentID, tuple[int, frozenset[NodeID]]] = field(default_factory=dict)  # as in `StoredSegments`
+    relied: Mapping[SegmentID, tuple[int, Stored]] = field(default_factory=dict)  # as in `StoredSegments`
 
 
 Source = Path | BinaryIO | KeptSource

@@ -96,7 +96,7 @@ class StoredSegments:
     fresh: Collection[SegmentID] = ()
     mend: RepairSegment | None = None
     put_bytes: int = 0  # the put's size, if known
-    relied: dict[SegmentID, tuple[int, frozenset[NodeID]]] = field(default_factory=dict)  # losses survived, and live holders
+    relied: dict[SegmentID, tuple[int, Stored]] = field(default_factory=dict)  # each with the losses that it survives
     _optional_bytes: int = 0  # read to repair segments that were reusable anyway
     _node_ids: dict[int, NodeID] = field(default_factory=dict)  # excludes faulted nodes
     _ahead: dict[SegmentID, Stored] = field(default_factory=dict)
@@ -108,7 +108,8 @@ class StoredSegments:
 
     def live_holders(self, segment_id: SegmentID, holders: Sequence[NodeID]) -> list[NodeID]:
         """Leave out the holders of a reused segment that did not confirm their fragment."""
-        return [each for each in dict.fromkeys(holders) if segment_id not in self.relied or each in self.relied[segment_id][1]]
+        relied = self.relied.get(segment_id)
+        return [each for each in dict.fromkeys(holders) if relied is None or each in relied[1].confirmed]
 
     async def hold(self, segments: Collection[SegmentID]) -> None:
         """Call before relying on segments, so that this home releases none of them meanwhile."""
@@ -131,8 +132,9 @@ class StoredSegments:
             RemoteError: the ledger is unreachable.
         """
         if segment_id in self.fresh:
-            live = self.relied[segment_id][1] if segment_id in self.relied else frozenset(holders)
-            return Stored(tuple(holders), len(holders), len(live), confirmed=live)
+            if segment_id in self.relied:  # a repair may have replaced the listed holders
+                return replace(self.relied[segment_id][1], entry=None)
+            return Stored(tuple(holders), len(holders), len(set(holders)), confirmed=frozenset(holders))
         return self._ahead.pop(segment_id, None) or (await self._check({segment_id: holders}, stragglers))[segment_id]
 
     async def on_ledger(self, segment_id: SegmentID) -> Stored | None:

@@ -19,7 +19,7 @@ from dds.harness.sim.tester.run import Options, Report, play
 from dds.harness.sim.virtual.system import load_product
 from dds.transport.open_files import need_open_files
 
-CPU_S_MAX: Final = 600  # per run; beyond this it counts as spinning
+CPU_S_MAX: Final = 600  # per round of steps; beyond this a run counts as spinning
 OPEN_FILES_WANTED: Final = 16_384  # for 40 nodes, plus all killed processes
 MEMORY_DISK: Final = "/dev/shm"  # noqa: S108 - only private directories are made there
 
@@ -61,7 +61,7 @@ def _play(seed: int, root: Path, options: Options, pipe: int) -> NoReturn:
     try:
         gc.disable()  # it would run finalizers at moments that no seed decides
         signal.signal(signal.SIGINT, signal.SIG_IGN)
-        signal.setitimer(signal.ITIMER_PROF, CPU_S_MAX)
+        signal.setitimer(signal.ITIMER_PROF, CPU_S_MAX, CPU_S_MAX)
         try:
             report = play(seed, root, options)
         except BaseException:

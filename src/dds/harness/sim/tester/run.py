@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import signal
 from collections import Counter
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
@@ -177,6 +178,8 @@ class Run:
             await self._forgotten_growth(buckets)
         for done in range(0, steps, ROUND_STEPS):
             if done:
+                _, cpu_s = signal.getitimer(signal.ITIMER_PROF)  # the pool's limit starts over
+                signal.setitimer(signal.ITIMER_PROF, cpu_s, cpu_s)
                 await self._changes.absence()
             await self._round(min(ROUND_STEPS, steps - done), operations, [] if done and random.random() < 1 / 2 else events)
         if self._faults.damaged and len(world.nodes) <= AUDITED_DAY_NODES_MAX and random.random() < AUDITED_DAY_CHANCE:
