@@ -169,10 +169,12 @@ class Owners:
         return f"upload.{(self._view.setting(_TAG) or store_id)[:TAG_BYTES].hex()}."
 
     def is_unused(self, content: CID, catalog_name: str, prefix: str) -> bool:
-        """Whether an upload may be released. Under an earlier prefix its row may be lost, so only a deletion counts."""
+        """Whether an upload may be released. Under an earlier prefix its row may be lost, so only a deletion counts.
+        A newer record whose publication failed stays: nodes name only the highest, so its remains would hide the current one.
+        """
         if (blob := self.blob(what := subject_of(catalog_name))) is not None:
             return not blob.owners
-        return catalog_name.startswith(prefix) and ((record := self.record(what)) is None or record.id != content)
+        return catalog_name.startswith(prefix) and ((record := self.record(what)) is None or content < record.id)
 
     def upload(self, key: str, digest: str) -> Upload | None:
         owned, blob = self._get(Owned, f"{_OWNED}{key}/{digest}"), self.blob(digest)

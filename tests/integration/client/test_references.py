@@ -22,11 +22,14 @@ from dds.client.write.earlier_copy import Replacement
 from dds.ledger.records import Course
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.hashing import sha256
+from dds.primitives.ipns_names import ed25519_key
+from dds.primitives.keys import SigningKey
 from dds.protocol.uploads import Policy
 from dds.storage.client_state.keeping_records import RESUMABLE_MS
 from dds.storage.client_state.term_records import DAY_MS
 from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
 from dds.storage.homes.home import Home
+from dds.wire.ipns import open_record, sign_record
 from dds.wire.ledger import Unsponsor
 from tests.integration.client.test_catalog_sync import album, home_on
 from tests.support.ledger.ledger_desk import BEGAN_MS
@@ -138,6 +141,25 @@ async def test_giving_up_a_lost_home_keeps_its_uploads(tmp_path):
         assert (segment := segment_of(lost, upload.blob.content)) in (await check_catalog(b)).unknown
         await check_catalog(b, repair=True, only_home=True)
         assert is_paid(paid, segment)
+
+
+async def test_a_sweep_keeps_a_newer_record_whose_publication_failed_until_the_next_one(tmp_path, monkeypatch):
+    key = ed25519_key((signer := SigningKey(b"a" * 32)).public)
+
+    def record(sequence):
+        return open_record(key, sign_record(signer, f"/ipfs/{sequence}", sequence, ends_ms=4 * 10**12, ttl_s=1))
+
+    async def cut_off(change):
+        raise UnavailableError("cut off")
+
+    async with two_homes(tmp_path, CatalogMode.UNSET) as (_, a, _), open_uploads(a, Policy(is_open=True)) as uploads:
+        await uploads.publish(key, record(1))
+        with monkeypatch.context() as patch, pytest.raises(UnavailableError, match="cut off"):
+            patch.setattr(uploads, "commit", cut_off)
+            await uploads.publish(key, record(2))
+        assert await uploads.sweep() == 0
+        await uploads.publish(key, record(3))
+        assert await uploads.sweep() == 2
 
 
 async def test_files_of_a_pack_are_put_again_although_the_home_remembers_former_holders(tmp_path):
