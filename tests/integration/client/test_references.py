@@ -154,9 +154,10 @@ async def test_a_sweep_keeps_a_newer_record_whose_publication_failed_until_the_n
 
     async with two_homes(tmp_path, CatalogMode.UNSET) as (_, a, _), open_uploads(a, Policy(is_open=True)) as uploads:
         await uploads.publish(key, record(1))
-        with monkeypatch.context() as patch, pytest.raises(UnavailableError, match="cut off"):
+        with monkeypatch.context() as patch:
             patch.setattr(uploads, "commit", cut_off)
-            await uploads.publish(key, record(2))
+            with pytest.raises(UnavailableError, match="cut off"):
+                await uploads.publish(key, record(2))
         assert await uploads.sweep() == 0
         await uploads.publish(key, record(3))
         assert await uploads.sweep() == 2
