@@ -134,7 +134,9 @@ class ContentWriter(Reader):
         await self.pack([content])
 
     async def _look_for(self, contents: Sequence[CID]) -> None:
-        if await asyncio.to_thread(lambda: any(self._catalog.content(each) is None for each in contents)):
+        if not await asyncio.to_thread(
+            all, (self._catalog.content(each) or self._catalog.posts.get(each) for each in contents)
+        ):
             with suppress(DDSError):  # they may be anybody's
                 await self.refresh_catalog(to_list=True)
 
