@@ -7,7 +7,7 @@ from typing import Final
 from dds.apps.cli.common import exits
 from dds.harness.sim.tester.oracle import Files, Site, instant
 from dds.harness.sim.tester.users import Users
-from dds.harness.sim.tester.world import Answer, Host
+from dds.harness.sim.tester.world import Host
 from dds.primitives.amounts import parse_duration_ms
 
 NAMES: Final = ("blog", "blog", "blog", "notes")
@@ -62,15 +62,17 @@ class Sites:
                 write.value = files
                 write.acknowledge()
 
-    async def _on(self, site: Site, home: Host, command: str, *words: object) -> Answer:
-        """Run a command that may be refused once the site's term has ended."""
-        return await self._users.dds(home, command, *words, is_valid=site.is_promised(self._world.now_ms()))
+    def _is_paid(self, site: Site) -> bool:
+        """Commands about a site may be refused once its term has ended."""
+        return site.is_promised(self._world.now_ms())
 
     async def renew(self) -> None:
         site, home = self._pick()
         if site.address:
             began = instant()
-            answer = await self._on(site, home, "site renew", site.name, "--term", self._users.term(), "--yes")
+            answer = await self._users.dds(
+                home, "site renew", site.name, "--term", self._users.term(), "--yes", is_valid=self._is_paid(site)
+            )
             if answer.ok and len(site.shows.allowed(began)) == 1:
                 site.extend(min(row["after_ms"] or 0 for row in answer.results[0]["contents"]))
 
@@ -78,19 +80,25 @@ class Sites:
         """Have any user renew or endow a site by its address."""
         (site, _), (_, home) = self._pick(), self._users.pick()
         if site.address and self._random.random() < 1 / 2:
-            await self._on(site, home, "renew", site.address, "--term", self._users.term(), "--yes")
+            await self._users.dds(
+                home, "renew", site.address, "--term", self._users.term(), "--yes", is_valid=self._is_paid(site)
+            )
         elif site.address:
-            await self._on(site, home, "endow", site.address, "0.001", "--yes")
+            await self._users.dds(home, "endow", site.address, "0.001", "--yes", is_valid=self._is_paid(site))
 
     async def build_key(self) -> None:
         """Create or revoke a site's build key."""
         site, home = self._pick()
         if self._builders.pop(site, None) is not None:
-            await self._on(site, home, "site revoke", site.name, "--yes")
+            await self._users.dds(home, "site revoke", site.name, "--yes", is_valid=self._is_paid(site))
         else:
             if not site.address:
                 await self._publish(site, home)
             builder = self._world.new_host(f"builder-{len(self._world.network.machines)}")
-            if (await self._on(site, home, "site key", site.name, "--out", builder.home.root, "--budget", 5)).ok:
+            if (
+                await self._users.dds(
+                    home, "site key", site.name, "--out", builder.home.root, "--budget", 5, is_valid=self._is_paid(site)
+                )
+            ).ok:
                 self._builders[site] = builder
                 await self._publish(site, home)
