@@ -430,9 +430,16 @@ def test_what_is_put_for_30_days_is_listed_so_renewed_and_removed(dds: Program, 
     listed = dds.json_when(lambda told: any((each["name"], each["live"]) == ("kept", 5) for each in told["contents"]), "list")
     (row,) = [each for each in listed["contents"] if each["content"] == made["content"]]
     assert (row["name"], row["health"], row["live"], row["fragments"], row["term"]) == ("kept", "healthy", 5, 5, "paid")
-    assert began_ms + month_ms <= row["paid_until_ms"] <= done_ms + month_ms + epoch_ms
+    until_ms = made["payment"]["until_ms"]
+    assert began_ms + month_ms <= until_ms <= done_ms + month_ms + epoch_ms
+
+    def postponed() -> range:
+        """An epoch that has ended since the put uses no rent unless it was judged."""
+        return range(until_ms, time.time_ns() // 1_000_000 + month_ms + epoch_ms + 1, epoch_ms)
+
+    assert row["paid_until_ms"] in postponed()
     (renewed,) = dds.json("renew", "kept", "--term", "30d")["contents"]
-    assert renewed["after_ms"] == row["paid_until_ms"] + month_ms
+    assert renewed["after_ms"] - month_ms in postponed()
     removed = dds.json("rm", made["content"], "--yes")
     assert (removed["removed"], removed["segments"]) == ([made["content"]], 1)
     assert made["content"] not in [each["content"] for each in dds.json("list", "--no-health")["contents"]]
