@@ -54,7 +54,7 @@ class Sites:
         for _ in range(self._random.choice((0, 1, 1, 1)) if site.versions else 2):
             await self._publish(site, home, keep=2)
         writes = [site.shows.begin(files) for files in site.tried]
-        answer = await self._users.dds(home, "site rollback", site.name, "--yes")
+        answer = await self._users.dds(home, "site rollback", site.name, "--yes", is_valid=self._is_paid(site))
         for write in writes if answer.status == exits.BAD_INPUT else ():
             write.withdraw()
         if answer.ok and (files := site.versions.get(answer.results[0]["content"])) is not None:
