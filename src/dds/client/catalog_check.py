@@ -5,20 +5,28 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
+from dataclasses import replace
 
-from dds.client.buckets.store import DEFAULT_STORE, open_store
+from dds.client.buckets.store import DEFAULT_STORE, ROOM_BYTES, open_store
 from dds.client.discovery.upkeep import upkeep
-from dds.client.objects.adoption import find_foreign
+from dds.client.objects.adoption import Adopted, Adoption, find_foreign
 from dds.client.objects.checking import Check, CheckResult
+from dds.client.objects.home_terms import HomeTerms
 from dds.client.objects.renewal import RenewalOffer
+from dds.client.payment.books import read_books
 from dds.client.session import ClientSession
 from dds.client.stores.catalog.sync import report
+from dds.client.stores.posts.choice import LABEL as POSTS_LABEL
 from dds.client.uploads import store as uploads
-from dds.primitives.cid import CID
+from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, NotFoundError
-from dds.primitives.ids import SegmentID
+from dds.protocol.keeping import running
+from dds.protocol.log_anchor import anchor_of
 from dds.protocol.references import STORE_ENDING, Role
 from dds.protocol.uploads import STORE_NAME, Owners
+from dds.storage.client_state.catalog import Catalog
+from dds.wire.buckets import LABEL_ENDING
+from dds.wire.rooms import Room
 
 
 @upkeep
@@ -34,7 +42,8 @@ async def check_catalog(
     unused. `only_home`: as in `ClientSession.compact`.
 
     Raises:
-        InputError: the network has no ledger, or a repair was declined. UnavailableError, RemoteError: as `remove`.
+        InputError: the network has no ledger, a repair was declined, or `only_home` met an unknown log.
+        UnavailableError, RemoteError: as `remove`.
         Damaged: with `only_home`, if it is unknown what buckets or uploads need.
     """
     if client.network.configured_ledger() is None:
@@ -49,30 +58,58 @@ async def check_catalog(
     elif check.is_shared:
         await sync.pull(is_patient=True)
     if only_home:
-        await _list_bucket_packs(client)
-        check.in_use = await _unlisted_uploads(client)
+        await _list_bucket_packs(client, await check.paid_logs())
+        await _list_uploads(client)
     async with sync.releasing() if repair else nullcontext():
         return await (check.repair(confirm, confirm_release) if repair else check.run())
 
 
-async def _list_bucket_packs(client: ClientSession) -> None:
+async def _list_bucket_packs(client: ClientSession, paid: list[Room]) -> None:
     """A store acknowledges writes before the catalog lists their packs, so after its home is lost only its log knows them."""
     logs = await asyncio.to_thread(client.catalog.named, f"*{STORE_ENDING}")
     names = {DEFAULT_STORE, *(each.name.removesuffix(STORE_ENDING) for each in logs if each.role == Role.STORE_LOG)}
-    for name in sorted(names - {STORE_NAME}):
-        async with open_store(client, name, read_only=True) as store:
+    stores = {(name, ROOM_BYTES) for name in names - {STORE_NAME}}
+
+    def is_labelled(room: Room, label: str) -> bool:
+        return client.logs.key(label, room.log_bytes).signer.public == room.key
+
+    for room in paid:
+        if found := {(name, room.log_bytes) for name in (*names, STORE_NAME) if is_labelled(room, name + LABEL_ENDING)}:
+            stores |= found
+        elif not is_labelled(room, POSTS_LABEL):
+            await asyncio.to_thread(_require_listed, client.catalog, room)
+    for name, room_bytes in sorted(stores - {(STORE_NAME, uploads.ROOM_BYTES)}):
+        async with open_store(client, name, read_only=True, room_bytes=room_bytes) as store:
             await store.list_in_catalog()
 
 
-async def _unlisted_uploads(client: ClientSession) -> set[SegmentID]:
-    """The same for a gateway's store. Returns the segments of its users' blobs that the catalog lacks."""
+def _require_listed(catalog: Catalog, room: Room) -> None:
+    if catalog.content(content := anchor_of(room.key, room.log_bytes).content) is None:
+        raise InputError(
+            "this key pays for a log that this home does not list; --only-home would give up any buckets in it",
+            hint=f"to keep that store, open it here and call maintain(). To go on without it: dds renew {cid_text(content)}",
+        )
+
+
+async def _list_uploads(client: ClientSession) -> None:
+    """The same for a gateway's store and its users' blobs. A blob that the operator removed stays unlisted: its segments
+    are released, or needed by listed objects.
+    """
     async with open_store(client, STORE_NAME, read_only=True, room_bytes=uploads.ROOM_BYTES) as store:
         await store.list_in_catalog()
-        owned = [CID(blob.content) for _, blob in Owners(store).blobs() if blob.owners]
-    catalog, segments = client.catalog, set[SegmentID]()
+        prefix = (owners := Owners(store)).name_prefix(store.id)
+        names = {CID(blob.content): prefix + digest for digest, blob in owners.blobs() if blob.owners}
+    network, catalog, found = client.network, client.catalog, list[Adopted]()
     for content in await asyncio.to_thread(
-        lambda: [each for each in owned if not (catalog.content(each) or catalog.posts.get(each))]
+        lambda: [each for each in names if not (catalog.content(each) or catalog.posts.get(each))]
     ):
         with suppress(NotFoundError):
-            segments.update((await find_foreign(client.network, catalog, content)).needs)
-    return segments
+            found.append(await find_foreign(network, catalog, content, is_own=True))
+    segments = {at for each in found for at in each.needs}
+    books = await read_books(client.ledger(), network.key.public, sorted(segments), network.now_ms)
+    lost = {at for at in segments if running(books, at)} - await asyncio.to_thread(catalog.terms.needed, segments)
+    named = [replace(each, note=replace(each.note, name=names[each.note.cid])) for each in found if lost & each.needs.keys()]
+    if named:
+        adoption = Adoption(network, catalog, client.ledger(), named)
+        await adoption.beside(HomeTerms([], {}, books, {}))
+        await adoption.begin()

@@ -20,6 +20,7 @@ from dds.client.sites.sites import publish, site_contents
 from dds.client.uploads.store import Received, open_uploads
 from dds.client.write.earlier_copy import Replacement
 from dds.ledger.records import Course
+from dds.primitives.cid import parse_cid
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.primitives.ipns_names import ed25519_key
@@ -118,18 +119,40 @@ async def test_a_home_restored_from_a_snapshot_releases_nothing_that_it_stored_l
             assert (await check_catalog(restored, repair=True, only_home=True)).released == 2
 
 
-async def test_giving_up_a_lost_home_keeps_its_buckets(tmp_path):
+async def fill_store(client, **which):
     async def body():
         yield bytes(range(256)) * 100
 
+    async with open_store(client, **which) as store:
+        await store.create_bucket("media")
+        await store.put("media", "a", await store.receive(body()))
+        await store.maintain()
+
+
+@pytest.mark.parametrize("which", [{}, {"room_bytes": 1 << 20}])
+async def test_giving_up_a_lost_home_keeps_its_buckets(tmp_path, which):
     async with two_homes(tmp_path) as (paid, lost, b):
-        async with open_store(lost) as store:
-            await store.create_bucket("media")
-            await store.put("media", "a", await store.receive(body()))
-            await store.maintain()
+        await fill_store(lost, **which)
         assert len(packs := (await check_catalog(b)).unknown) >= 2
         assert (await check_catalog(b, repair=True, only_home=True)).released == 0
         assert all(is_paid(paid, each) for each in packs)
+
+
+@pytest.mark.parametrize("is_wanted", [True, False])
+async def test_giving_up_a_lost_home_stops_at_a_store_of_unknown_name(tmp_path, is_wanted):
+    async with two_homes(tmp_path) as (paid, lost, b):
+        await fill_store(lost, name="archive")
+        assert len(packs := (await check_catalog(b)).unknown) >= 2
+        with pytest.raises(InputError, match="a log that this home does not list") as refused:
+            await check_catalog(b, repair=True, only_home=True)
+        if is_wanted:
+            async with open_store(b, "archive") as store:
+                await store.maintain()  # which replaces the index
+                packs = [segment_of(b, each) for each in store.packs()]
+        else:
+            await b.renew([parse_cid(refused.value.hint.split()[-1])], "1d", adopt=True)
+        await check_catalog(b, repair=True, only_home=True)
+        assert {is_paid(paid, each) for each in packs} == {is_wanted}
 
 
 async def test_giving_up_a_lost_home_keeps_its_uploads(tmp_path):
@@ -140,7 +163,8 @@ async def test_giving_up_a_lost_home_keeps_its_uploads(tmp_path):
             upload, _ = await uploads.add("a" * 64, Received(sha256(data).hex(), len(data), "a/b", body))
         assert (segment := segment_of(lost, upload.blob.content)) in (await check_catalog(b)).unknown
         await check_catalog(b, repair=True, only_home=True)
-        assert is_paid(paid, segment)
+        assert is_paid(paid, segment) and (await check_catalog(b)).is_consistent
+        assert b.catalog.references(upload.blob.content) == lost.catalog.references(upload.blob.content)
 
 
 async def test_a_sweep_keeps_a_newer_record_whose_publication_failed_until_the_next_one(tmp_path, monkeypatch):

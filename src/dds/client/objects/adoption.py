@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import AsyncGenerator, Mapping, Sequence
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -31,7 +31,7 @@ from dds.ledger.records import CONTRACTS, Holding, Segment
 from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import storage_role
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError, NotEnoughNodes, UnavailableError
+from dds.primitives.errors import DDSError, NotEnoughNodes, NotFoundError, UnavailableError
 from dds.primitives.ids import NodeID, PublisherID, SegmentID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import N_MAX
@@ -96,8 +96,9 @@ async def _left_to_others(network: Network, catalog: Catalog, ledger: LedgerClie
 
 
 @upkeep
-async def find_foreign(network: Network, catalog: Catalog, content: CID) -> Adopted:
-    """Find the stripes of an object that this home does not pay for, using the best manifest that works.
+async def find_foreign(network: Network, catalog: Catalog, content: CID, *, is_own: bool = False) -> Adopted:
+    """Find the stripes of an object that this home does not pay for, using the best manifest that works. `is_own`: only
+    this key's manifests count.
 
     Raises:
         DDSError: the object, or a segment's index, is unavailable.
@@ -107,8 +108,9 @@ async def find_foreign(network: Network, catalog: Catalog, content: CID) -> Adop
     async def read(blocks: ContentBlocks) -> tuple[Found, dict[SegmentID, Need]]:
         return blocks.found, await needs_by(network, catalog, resolver, blocks.found)
 
+    manifests = _signed_by(network.key.public, resolver.manifests(content)) if is_own else resolver.manifests(content)
     try:
-        (found, needs), is_partial = await by_best_manifest(resolver.manifests(content), resolver, Fetcher(network), read)
+        (found, needs), is_partial = await by_best_manifest(manifests, resolver, Fetcher(network), read)
     finally:
         resolver.close()
     said, known = found.manifest, await asyncio.to_thread(catalog.content, content)
@@ -116,6 +118,17 @@ async def find_foreign(network: Network, catalog: Catalog, content: CID) -> Adop
         content, cid_text(content), said.content_bytes, said.class_name, said.kind, network.now_ms(), (found.source,)
     )
     return Adopted(note, said, needs, known is not None, is_partial)
+
+
+async def _signed_by(publisher: bytes, manifests: AsyncGenerator[Found, None]) -> AsyncGenerator[Found, None]:
+    has_any = False
+    async with aclosing(manifests):
+        async for found in manifests:
+            if found.manifest.publisher == publisher:
+                has_any = True
+                yield found
+    if not has_any:
+        raise NotFoundError("only other publishers have stored it")
 
 
 async def after_moves(ledger: LedgerClient, found: Adopted, entries: Mapping[SegmentID, Segment | None]) -> Adopted:

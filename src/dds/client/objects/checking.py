@@ -35,6 +35,7 @@ from dds.protocol.terms import LedgerSnapshot, own_end, paid_until_ms
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.disk.database import damaged_copies
 from dds.wire.manifest import SegmentRow
+from dds.wire.rooms import Room
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +76,6 @@ class Check:
     ledger: LedgerClient
     is_shared: bool = False
     only_home: bool = False
-    in_use: set[SegmentID] = field(default_factory=set)  # needed by something that is not listed
     _copies: set[CID] = field(default_factory=set)  # listed objects that a segment which nothing needs may hold
 
     async def run(self) -> CheckResult:
@@ -84,7 +84,7 @@ class Check:
         found = await load_terms(self.network, catalog, self.ledger, await asyncio.to_thread(all_contents, catalog))
         needed, used = {at for each in found.needs.values() for at in each}, await asyncio.to_thread(self._used)
         books, unlocated = await self._sponsored(needed | used | held)
-        spare = {at for at in books.segments if running(books, at)} - needed - held - self.in_use
+        spare = {at for at in books.segments if running(books, at)} - needed - held
         logged = await asyncio.to_thread(catalog.posts.unpacked, 1)
         rooms = {at for at in spare if (entry := books.segments[at]) and entry.room and (logged or at not in used)}
         spare -= rooms  # a head or log is found from the key alone, and works without being listed
@@ -134,6 +134,12 @@ class Check:
             released = await self._release().run(found.unused)
         unused, extended = [at for at in found.unused if at not in released], max(0, len(first.short) - len(found.short))
         return replace(found, unused=unused, extended=extended, released=len(released), cost=cost, problems=problems)
+
+    async def paid_logs(self) -> list[Room]:
+        """All logs that the key pays for, listed or not. The ledger knows them from rules 8 on."""
+        books, _ = await self._sponsored(await asyncio.to_thread(self._used))
+        rooms = [entry.room.room for at, entry in books.segments.items() if entry and entry.room and running(books, at)]
+        return [each for each in rooms if each.log_bytes]
 
     async def _was_cancelled(self, short: Shortfall) -> bool:
         """Whether an object has left the ledger because its contract was cancelled."""
