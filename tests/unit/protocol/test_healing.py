@@ -143,7 +143,7 @@ def test_holders_that_answer_and_miss_their_audits_are_named_as_the_reason_for_w
     assert _why(found, lack).startswith("only 1 of its holders pass their audits")
 
 
-def test_nobody_whose_operator_lost_a_fragment_has_a_turn():
+def test_an_operator_that_lost_a_fragment_has_a_turn_only_if_all_have_lost_one():
     members = members_of(("anna", True), ("anna", False), ("bert", False), ("carl", False))
     row = Row(SegmentID(b"s" * 32), 2, (0, 1, 2, 3, NOBODY))
     found = [judge(row, members, epoch, TURN) for epoch in range(100)]
@@ -151,7 +151,8 @@ def test_nobody_whose_operator_lost_a_fragment_has_a_turn():
     assert all(lack.repairer == found[lack.until_epoch - 1].repairer for lack in found[: 100 - TURN])
     assert (found[0].there, found[0].width, found[0].urgency) == (3, 5, Urgency.AT_ONCE)
     all_lost = members_of(("anna", True), ("anna", False), ("bert", True), ("bert", False))
-    assert judge(Row(SegmentID(b"s" * 32), 2, (0, 1, 2, 3)), all_lost, 7, TURN).repairer is None
+    turns = {judge(row, all_lost, epoch, TURN).repairer for epoch in range(2 * TURN)}
+    assert turns == {all_lost[1].node_id, all_lost[3].node_id}
 
 
 def test_the_operator_of_a_holder_that_was_let_go_has_a_turn_only_where_nobody_else_is_left() -> None:

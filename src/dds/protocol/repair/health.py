@@ -1,7 +1,7 @@
 """Computes a paid segment's health and its scheduled repairer, from its holders and their absences.
 
 Every holder gets the same result from the ledger's entries, so they need not coordinate. Turns follow the ledger's epochs. The
-operators of failed holders get no turn, so that nobody gains by losing a fragment.
+operators of failed holders get a turn only if nobody else can, and unpaid, so that nobody gains by losing a fragment.
 
 absence.py decides which nodes are gone, and policy.py whether a repair is due.
 Source: docs/spec/repair.md, "Automatic repair".
@@ -52,7 +52,7 @@ class SegmentHealth:
     there: int
     urgency: Urgency
     risk: tuple[int, int]
-    repairer: NodeID | None  # scheduled for this epoch; None if no holder is eligible
+    repairer: NodeID | None  # scheduled for this epoch; None if no holder is left
     until_epoch: int  # the start of the next turn
 
 
@@ -76,7 +76,7 @@ def judge(row: Row, members: Mapping[int, Member], epoch: int, turn_epochs: int)
         there=len(left),
         urgency=urgency(row.k, len(row.holders) - row.k, len(left)),
         risk=risk(row.k, len(left), places),
-        repairer=whose_turn(row.segment_id, 0, paid or able, epoch, turn_epochs),
+        repairer=whose_turn(row.segment_id, 0, paid or able or [each.node_id for each in left], epoch, turn_epochs),
         until_epoch=(epoch // turn_epochs + 1) * turn_epochs,
     )
 

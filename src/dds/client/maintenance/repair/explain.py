@@ -80,6 +80,4 @@ def _why(found: SegmentReport, lack: SegmentHealth) -> str:
         return (
             f"repair is deferred to save traffic: nodes start when {due} fragments are left, unless configured to start sooner"
         )
-    if lack.repairer is None:
-        return "every remaining holder belongs to an operator that lost fragments of it: run dds repair"
     return "repair is due now; its holders take turns until it is healthy"
