@@ -7,10 +7,13 @@ import base64
 import json
 import re
 import struct
+import sys
 import time
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
+import psutil
 import pytest
 
 from dds.apps.cli.main import run
@@ -103,6 +106,9 @@ def test_a_ledger_grows_out_of_one_host_and_replaces_a_failed_one(tmp_path, caps
         hosts = network.settled(1)
         assert len(hosts) == count and until("a payment", network.pays)
 
+        fill_disk_briefly(network, hosts[-1])
+        network.settled(1)
+
         failed = next(each for each in hosts if each != network.first)
         if engine == "abci":
             sign_twice(network.hosts[failed].root / "ledger")
@@ -113,6 +119,11 @@ def test_a_ledger_grows_out_of_one_host_and_replaces_a_failed_one(tmp_path, caps
                 ),
             )
         ledger_service(network.hosts[failed]).stop()
+        if engine == "nats":  # the others then know the failed server only by its peer ID
+            others = [ledger_service(network.hosts[each]) for each in hosts if each != failed]
+            with ThreadPoolExecutor() as pool:
+                list(pool.map(lambda service: service.stop(), others))
+                list(pool.map(lambda service: service.start(), others))
         new = network.candidate()
         assert until("a proposal", lambda: network.dds("ledger", "propose", new, "--remove", failed))
         assert failed not in network.settled(2)
@@ -121,6 +132,15 @@ def test_a_ledger_grows_out_of_one_host_and_replaces_a_failed_one(tmp_path, caps
         assert network.dds("ledger", "hosts", home=absent)["generation"] == 2
         ledger_service(network.hosts[network.first]).stop()  # the new host is now needed for a quorum
         assert until("a payment", network.pays) and network.dds("ledger", "verify", home=absent)["holds"], network.said
+
+
+def fill_disk_briefly(network, host):
+    """A file size limit stands in for a full disk, until the engine's program is restarted. Only Linux can set it."""
+    if sys.platform == "linux":
+        daemon = psutil.Process(json.loads((network.hosts[host].root / "ledger/state.json").read_text())["pid"])
+        (program,) = [each for each in daemon.children() if each.name().startswith(("nats", "comet"))]
+        program.rlimit(psutil.RLIMIT_FSIZE, (0, 0))
+        until("the restart", lambda: network.pays() and not program.is_running())
 
 
 def sign_twice(root):

@@ -19,6 +19,7 @@ from dds.primitives.errors import ConfigError, UnavailableError
 
 REPLICAS_MAX: Final = 5  # JetStream's limit
 OFFLINE_NS_MAX: Final = 600 * 10**9
+UNNAMED: Final = "peer "  # precedes the peer ID of a server that has not been seen since the cluster was restarted
 
 _log: Final = logging.getLogger("dds.ledger.cluster")
 
@@ -54,6 +55,8 @@ def next_step(found: Placement, hosts: Collection[str], unwanted: Collection[str
         return Step(replicas=len(found.replicas) + 1)
     if any(found.servers.get(name) and not is_current for name, is_current in found.replicas.items()):
         return None  # a replica is catching up
+    if len(joined) < len(hosts):  # an unnamed server may be a host that is only offline
+        unwanted = [name for name in unwanted if not name.startswith(UNNAMED)]
     if gone := sorted(set(leaving).intersection(unwanted), key=lambda name: (found.servers[name], name)):
         return Step(expel=gone[0])
     if not leaving and found.configured != (wanted := max(REPLICAS, min(len(found.replicas), len(joined)))):
@@ -94,7 +97,8 @@ class Replicas:
             config = (await self._ask(self._user, f"$JS.API.STREAM.INFO.{self._stream}"))["config"]
             await self._ask(self._user, f"$JS.API.STREAM.UPDATE.{self._stream}", config | {"num_replicas": step.replicas})
         elif step.expel:
-            await self._ask(self._system, "$JS.API.SERVER.REMOVE", {"peer": step.expel})
+            field = "peer_id" if step.expel.startswith(UNNAMED) else "peer"
+            await self._ask(self._system, "$JS.API.SERVER.REMOVE", {field: step.expel.removeprefix(UNNAMED)})
         else:
             await self._ask(self._user, f"$JS.API.STREAM.PEER.REMOVE.{self._stream}", {"peer": step.relieve})
 
@@ -110,6 +114,11 @@ class Replicas:
         return answer
 
 
+def _name(peer: dict[str, str]) -> str:
+    """NATS puts a sentence in the place of a name that it does not know. Real names have no spaces."""
+    return UNNAMED + peer["peer"] if " " in peer["name"] else peer["name"]
+
+
 def _group(cluster: dict[str, Any]) -> dict[str, bool]:
-    others = {each["name"]: bool(each.get("current")) and not each.get("offline") for each in cluster.get("replicas") or ()}
+    others = {_name(each): bool(each.get("current")) and not each.get("offline") for each in cluster.get("replicas") or ()}
     return {cluster["leader"]: True, **others}

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from dds.engines.abci_app import Application
 from dds.engines.abci_pb2 import Empty, Misbehavior, Request, RequestFinalizeBlock, Validator
-from dds.engines.nats_replicas import Placement, Step, next_step
+from dds.engines.nats_replicas import UNNAMED, Placement, Step, next_step
 from dds.engines.port import Instance
 from dds.ledger.records import HOSTING, NODES, ROLLBACKS, VOTERS, NodeStatus, number_key
 from dds.ledger.rules import hosts as rules
@@ -300,3 +300,10 @@ def test_replicas_follow_the_hosts_one_safe_step_at_a_time(replicas, servers, ho
     found = Placement("A", *groups, len(replicas), abandoned=("E",) if "e" in servers else ())
     assert next_step(found, hosts, set(groups[1]) - set(hosts)) == step
     assert next_step(found, hosts, ()) != Step(expel="C")
+
+
+def test_an_unnamed_server_is_removed_only_once_it_cannot_be_a_host():
+    servers = {"A": True, "B": True, "D": True, (unnamed := UNNAMED + "x"): False}
+    found = Placement("A", servers, servers, 4)
+    assert next_step(found, "ABCD", [unnamed]) is None
+    assert next_step(found, "ABD", [unnamed]) == Step(expel=unnamed)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import re
 import shutil
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
@@ -44,6 +45,7 @@ from dds.wire.ledger_hosts import HostInfo
 TIMING: Final = comet_net.Timing(propose_ms=3000, vote_ms=1000, commit_ms=1000)  # CometBFT's defaults
 LOG_LEVEL: Final = "statesync:info,*:error"
 SIGNED_FILE: Final = "config/priv_validator_state.json"  # outside data/, which may be discarded
+HALTED: Final = re.compile(r"E\[[^]]*\] CONSENSUS FAILURE")  # anchored, because other lines quote what peers send
 SYNC_FAILED: Final = "State sync failed"  # CometBFT logs this, and then idles
 SYNC_STEP: Final = "Applied snapshot chunk"
 SYNC_STALL_MS_MAX: Final = 600_000
@@ -97,7 +99,7 @@ class CometSidecar(Sidecar):
             self._configure(node, await self._state_sync(anchor, stack) if anchor else "")
             redialling = asyncio.create_task(supervise("redial", Worker(self._redial, Wait(REDIAL_EVERY_S))))
             stack.push_async_callback(cancel_all, [redialling])
-            async with supervised(comet_net.command(self._home, self.program), self._home, self._on_line):
+            async with supervised(comet_net.command(self._home, self.program), self._home, self._on_line, halted=HALTED):
                 yield replace(self.config, abci_listen=application, abci_rpc=node.rpc)
 
     async def _redial(self) -> None:

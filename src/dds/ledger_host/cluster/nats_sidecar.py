@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import re
 import secrets
 import shutil
 import signal
@@ -54,6 +55,9 @@ from dds.wire.ledger import ID
 from dds.wire.ledger_hosts import HostInfo
 
 MEMBERS_PATH: Final = "/v1/ledger/members"
+HALTED: Final = re.compile(
+    r"\[\d+\] \[ERR\] (JetStream out of .*DISABLED|(RAFT|JetStream|Filestore) .*[Cc]ritical write error)"
+)
 RELEASE_POLL_S: Final = 2.0
 ROUTE_TIMEOUT_S: Final = 5  # for a TLS handshake, and between pings; a route that misses two is redialled
 
@@ -77,7 +81,7 @@ class NatsSidecar(Sidecar):
         user, system = (f"nats://{login}:{password}@{local}" for login in ("ledger", "system"))
         self._replicas, self._unwanted = Replicas(user, system, f"dds-ledger-{self.genesis.network}"), set[str]()
         self._reconfigure, self._routed = partial(self._configure, home, local, password), self.others
-        async with supervised(nats_net.command(self._reconfigure(), self.program), home):
+        async with supervised(nats_net.command(self._reconfigure(), self.program), home, halted=HALTED):
             try:
                 yield replace(self.config, nats_servers=(user,), nats_sequencers=tuple(map(id_text, self.instance.founders)))
             finally:

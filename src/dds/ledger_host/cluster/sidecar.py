@@ -1,12 +1,13 @@
 """The common part of the NATS server and the CometBFT node that run beside a ledger host.
 
-Runs the program, restarts it when it exits, and copies its output into the host's log.
+Runs the program, restarts it when it exits or reports that it has halted, and copies its output into the host's log.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import re
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
@@ -117,17 +118,21 @@ class Sidecar(ABC):
 
 
 @asynccontextmanager
-async def supervised(argv: Sequence[str], home: Path, on_line: Callable[[str], None] = lambda _: None) -> AsyncIterator[None]:
-    """Keep a program running in `home`. A process left there by a killed host is ended first."""
+async def supervised(
+    argv: Sequence[str], home: Path, on_line: Callable[[str], None] = lambda _: None, *, halted: re.Pattern[str] | None = None
+) -> AsyncIterator[None]:
+    """Keep a program running in `home`. A process left there by a killed host is ended first. `halted` matches the start of
+    a line after which the program keeps running, but works again only after a restart.
+    """
     await asyncio.to_thread(lambda: processes.terminate(processes.find([home]).values(), grace_s=STOP_GRACE_S))
-    task = asyncio.create_task(supervise(home.name, lambda: _run(argv, home.name, on_line)))
+    task = asyncio.create_task(supervise(home.name, lambda: _run(argv, home.name, on_line, halted)))
     try:
         yield
     finally:
         await cancel_all([task])
 
 
-async def _run(argv: Sequence[str], name: str, on_line: Callable[[str], None]) -> None:
+async def _run(argv: Sequence[str], name: str, on_line: Callable[[str], None], halted: re.Pattern[str] | None) -> None:
     pipes, line = asyncio.subprocess, ""
     process = await asyncio.create_subprocess_exec(
         *argv, stdin=pipes.DEVNULL, stdout=pipes.PIPE, stderr=pipes.STDOUT, limit=LINE_BYTES_MAX, start_new_session=True
@@ -139,6 +144,8 @@ async def _run(argv: Sequence[str], name: str, on_line: Callable[[str], None]) -
                 line = text
                 _log.info("%s: %s", name, line)
                 on_line(line)
+                if halted is not None and halted.match(line):
+                    raise UnavailableError(f"{name} has halted: {line}")
         raise UnavailableError(f"{name} exited with status {await process.wait()}: {line}")
     finally:
         await finished(_end(process))
