@@ -62,6 +62,9 @@ def test_verify_begins_with_a_checkpoint_or_as_far_back_as_there_are_blocks(
     desk: LedgerDesk, tmp_path: Path, capsys: Capture
 ) -> None:
     height = desk.replica.height
+    assert desk.run("ledger", "verify") == exits.OK
+    said = capsys.readouterr().out
+    assert "no block was replayed" in said and f"blocks up to {height} were not checked" in said and "valid" not in said
     desk.send(CREATOR, Transfer(OPERATOR.public, TOKEN))
     quick, whole = told(desk, capsys, "ledger", "verify"), told(desk, capsys, "ledger", "verify", "--all")
     assert (quick["from_height"], quick["transactions"], whole["from_height"]) == (height, 1, 0)

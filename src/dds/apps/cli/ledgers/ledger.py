@@ -295,8 +295,17 @@ def describe_verified(found: Replayed) -> str:
         held_table(found),
         "",
     ]
-    lines += [f"WRONG: {problem}" for problem in found.problems] or ["every root, outcome and invariant is valid"]
+    lines += [f"WRONG: {problem}" for problem in found.problems] or [*_covered(found)]
     return "\n".join(lines)
+
+
+def _covered(found: Replayed) -> Iterator[str]:
+    if found.height > found.began:
+        yield f"blocks {found.began + 1:,} to {found.height:,}: every root, outcome and invariant is valid"
+    else:
+        yield "no block was replayed: only the present state was checked, and its money adds up"
+    if found.began:
+        yield f"blocks up to {found.began:,} were not checked; to start earlier, use --all, or --from with an older checkpoint"
 
 
 def held_table(found: Replayed) -> str:
