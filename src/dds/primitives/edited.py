@@ -73,6 +73,11 @@ def unmarked(raw: bytes) -> bytes:
     return rest if encoding == "utf-8" else rest.decode(encoding, "replace").encode()
 
 
+def encoding_of(start: bytes) -> str:
+    """The encoding of a file too large to read at once, from its first four bytes. Decoding keeps the byte-order mark."""
+    return _mark_of(start)[1]
+
+
 def _mark_of(raw: bytes) -> tuple[bytes, str]:
     return next(((mark, name) for mark, name in _MARKS if raw.startswith(mark)), (b"", "utf-8"))
 

@@ -27,7 +27,7 @@ def test_the_narrowest_range_gives_the_region_and_a_new_file_is_noticed(tmp_path
 
 @pytest.mark.parametrize(
     "row",
-    [b"", b"a,b,c", b"5.9.1.0/24", b"5.9.1.7/24,DE", b"5.9.2.0,5.9.1.0,DE", b"5.9.1.0,::1,DE", b"::/1,New York", b"\xff\x00",
+    [b"", b"5.9,b,c", b"5.9.1.0/24", b"5.9.1.7/24,DE", b"5.9.2.0,5.9.1.0,DE", b"5.9.1.0,::1,DE", b"::/1,New York", b"\xff\x00",
      b"::/1,DE," + b"x" * 2000],
     ids=range(9),
 )  # fmt: skip
@@ -36,3 +36,12 @@ def test_an_invalid_file_is_refused_with_its_line(tmp_path: Path, row: bytes) ->
     database.path.write_bytes(b"# header\n" + row)
     with pytest.raises(ConfigError, match="line 2" if row else "no rows"):
         database.digest()
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+@pytest.mark.parametrize("separator", ",;\t")
+def test_a_file_that_a_spreadsheet_saved_is_read(tmp_path, encoding, separator):
+    rows = 'sep=,\r\n"# a, b",,\r\nDébut,Fin,Pays\r\n5.9.0.0,5.9.255.255,DE\r\n5.9.1.0,FI,\r\n5.9.2.0/24,,\r\n,,\r\n'
+    (database := AddressDatabase(tmp_path)).path.write_bytes(rows.replace(",", separator).encode(encoding))
+    assert database.digest()
+    assert [*database.regions([ip_address(f"5.9.{each}.0") for each in range(3)]).values()] == ["DE", "FI", UNLISTED]

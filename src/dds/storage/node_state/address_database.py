@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import csv
 import hashlib
+import io
 import ipaddress
 import re
 import socket
@@ -20,6 +21,7 @@ from pathlib import Path
 from typing import Final
 
 from dds.placement.subnet import IP
+from dds.primitives.edited import encoding_of
 from dds.primitives.errors import ConfigError
 from dds.primitives.units import KIB, MIB
 from dds.wire.ledger import LABEL_CHARS_MAX
@@ -30,6 +32,10 @@ LINE_CHARS_MAX: Final = KIB
 CACHED_MAX: Final = 1 << 16  # addresses
 UNLISTED: Final = "unlisted"
 _REGION: Final = re.compile(rf"[!-~]{{1,{LABEL_CHARS_MAX}}}")
+_SEPARATOR: Final = re.compile(r"[,;\t|]")
+_ADDRESS: Final = re.compile(r"[.:]")
+_IGNORED: Final = re.compile(r'[\s"]*(#|sep=)|[\s",;|\x1a]*\Z')  # a comment, Excel's first line, or empty cells
+_HEADER: Final = re.compile(r'[\s"]*[^\W\d][^.:,;\t|]*[,;\t|]')
 _IPV6: Final = 1 << 128  # added to IPv6 addresses, so that the two families do not overlap
 _HINT: Final = "each row must be FIRST,LAST,REGION or PREFIX,REGION; correct or remove the file"
 
@@ -75,19 +81,23 @@ class AddressDatabase:
 
     def _rows(self) -> Iterator[tuple[int, int, str]]:
         try:
-            with self.path.open(encoding="utf-8-sig", errors="replace") as file:
-                for number, line in enumerate(iter(lambda: file.readline(LINE_CHARS_MAX), ""), start=1):
-                    if line.strip() and not line.startswith("#"):
-                        yield self._row(line, number)
+            with self.path.open("rb") as raw, io.TextIOWrapper(raw, encoding_of(raw.peek()), "replace") as file:
+                is_first = True
+                for number, marked in enumerate(iter(lambda: file.readline(LINE_CHARS_MAX), ""), start=1):
+                    if not _IGNORED.match(line := marked.lstrip("\ufeff")):
+                        if not (is_first and _HEADER.match(line)):
+                            yield self._row(line, number)
+                        is_first = False
         except OSError as error:
             raise ConfigError(f"cannot read {self.path}: {error.strerror}") from None
 
     def _row(self, line: str, number: int) -> tuple[int, int, str]:
         try:
-            cells = [each.strip() for each in next(csv.reader([line]))]
-            if "/" in cells[0]:
+            separator = _SEPARATOR.findall(line)[0]  # an address contains none
+            cells = [each.strip() for each in next(csv.reader([line], delimiter=separator, skipinitialspace=True))]
+            if "/" in cells[0] or not _ADDRESS.search(cells[1]):  # a geofeed may name a single address, and no country
                 prefix = ipaddress.ip_network(cells[0])
-                first, last, region = _number(prefix[0]), _number(prefix[-1]), cells[1]
+                first, last, region = _number(prefix[0]), _number(prefix[-1]), cells[1] or UNLISTED
             else:
                 first, last, region = _parsed(cells[0]), _parsed(cells[1]), cells[2]
             is_valid = first <= last and (first < _IPV6) == (last < _IPV6) and len(line) < LINE_CHARS_MAX
