@@ -289,6 +289,12 @@ def test_encryption_and_infrequent_access_are_confirmed_and_checksums_follow_ama
         assert (base64.b64decode(copy[f"Checksum{algorithm}"]).hex(), copy["ChecksumType"]) == (value, "FULL_OBJECT")
     listed = s3.list_objects_v2(Bucket=bucket, Prefix="SHA1")["Contents"][0]
     assert (listed["ChecksumAlgorithm"], listed["ChecksumType"]) == (["SHA1"], "COMPOSITE")
+    composite = base64.b64encode(hashlib.sha1(bytes.fromhex(check_values["SHA1"])).digest()).decode()
+    assert s3.head_object(Bucket=bucket, Key="SHA1", ChecksumMode="ENABLED")["ChecksumSHA1"] == f"{composite}-1"
+    assert (
+        s3.get_object_attributes(Bucket=bucket, Key="SHA1", ObjectAttributes=["Checksum"])["Checksum"]["ChecksumSHA1"]
+        == composite
+    )
 
 
 def test_django_stores_its_media(site: Site, bucket: str) -> None:

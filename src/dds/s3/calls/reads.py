@@ -90,11 +90,10 @@ async def get_object_attributes(call: Call) -> Reply:
     if not conditions.is_modified(request.headers, found.etag, found.modified_ms):
         return Reply(304, headers)
     checksum = metadata.checksum_of(found.meta)
+    bare = {name: text.partition("-")[0] for name, text in metadata.checksum_field(checksum).items()}  # no count of parts here
     described = {
         "ETag": fields(ETag=found.etag),
-        "Checksum": element("Checksum", fields(**metadata.checksum_field(checksum), ChecksumType=checksum.type))
-        if checksum
-        else "",
+        "Checksum": element("Checksum", fields(**bare, ChecksumType=checksum.type)) if checksum else "",
         "ObjectParts": _object_parts(request, found) if found.part_sizes else "",
         "StorageClass": fields(StorageClass=metadata.class_of(found.meta)),
         "ObjectSize": fields(ObjectSize=found.size),
