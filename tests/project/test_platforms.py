@@ -27,7 +27,7 @@ PORTABLE = {  # names that mean the same on every system. `os.open` is not one: 
         supports_effective_ids truncate unlink urandom utime walk write""",
     "signal": "SIGINT SIGTERM SIG_DFL SIG_IGN default_int_handler getsignal signal",
     "select": "",
-    "mmap": "mmap",
+    "mmap": "PAGESIZE mmap",
 }
 POSIX_ONLY = re.compile(
     r"^ *(import|from) (fcntl|grp|pwd|resource|termios|tty|uvloop)\b"

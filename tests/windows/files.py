@@ -17,6 +17,7 @@ from pathlib import Path
 
 import dds
 from dds import platforms
+from dds.apps.cli.common import exits
 from dds.content.block import Ref
 from dds.content.events import CLOSE, Data, OpenDirectory, OpenFile, Symlink
 from dds.primitives.cid import CID
@@ -149,6 +150,15 @@ class Files(unittest.TestCase):
 
         with ExitStack() as stack:
             asyncio.run(watch(stack))
+
+    def test_a_closed_pipe_ends_a_command_quietly(self):
+        reading, writing = os.pipe()
+        os.close(reading)
+        with open(writing, "wb") as pipe:
+            done = subprocess.run(
+                [sys.executable, "-m", "dds.apps.cli.main", "version"], stdout=pipe, stderr=subprocess.PIPE, check=False
+            )
+        assert (done.returncode, done.stderr) == (exits.BROKEN_PIPE, b""), done
 
     def test_a_refused_connection_is_reported(self):
         with socket.socket() as unused, self.assertRaises(ConnectionRefusedError):

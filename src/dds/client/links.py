@@ -21,7 +21,7 @@ from urllib.parse import parse_qs, unquote, unquote_to_bytes
 
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError
-from dds.primitives.foreign_cid import IPNS_HINT, LOOKS_HINT, read_spelled_cid
+from dds.primitives.foreign_cid import IPNS_HINT, LOOKS_HINT, damaged_address, read_spelled_cid
 from dds.primitives.ids import id_text
 
 FILENAME_BYTES_MAX: Final = 255  # a file name on disk
@@ -259,4 +259,4 @@ def _joined(parts: list[str]) -> str | None:
 
 def _refuse_ipns(kind: str, name: str) -> None:
     if kind == "ipns":
-        raise InputError(f"{name[:80]!r} is an IPNS name, not a ContentID", hint=IPNS_HINT)
+        raise damaged_address(name) or InputError(f"{name[:80]!r} is an IPNS name, not a ContentID", hint=IPNS_HINT)

@@ -38,6 +38,7 @@ __all__ = [
 O_DIRECTORY: Final = os.O_DIRECTORY
 O_NOFOLLOW: Final = os.O_NOFOLLOW
 O_NOWAIT: Final = os.O_NONBLOCK | os.O_NOCTTY  # opening a pipe or a terminal neither waits nor has other effects
+INODES_INVENTED_MAX: Final = 512  # for exFAT and FAT, macOS reports one inode or the root's entries, and none free
 CONNECTING: Final = errno.EINPROGRESS  # from `connect_ex` on a non-blocking socket
 
 # ---- names
@@ -141,7 +142,8 @@ def forget_cached(fd: int, at: int, length: int) -> None:
 def free_space(where: StrOrBytesPath | int) -> tuple[int | None, int | None]:
     """The bytes and the entries that this user may still add to a directory's file system; None where it is not reported."""
     status = os.statvfs(where)
-    return status.f_bavail * status.f_frsize if status.f_blocks else None, status.f_favail if status.f_files else None
+    has_inodes = status.f_files > INODES_INVENTED_MAX
+    return status.f_bavail * status.f_frsize if status.f_blocks else None, status.f_favail if has_inodes else None
 
 
 def wait_readable(fd: int, timeout_ms: int | None) -> bool:

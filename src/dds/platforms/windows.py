@@ -57,6 +57,8 @@ _SHARE_ALL: Final = 7  # others may read, write, rename and delete
 _CREATE_NEW, _OPEN_EXISTING, _OPEN_ALWAYS = 1, 3, 4
 _BACKUP_SEMANTICS, _OPEN_REPARSE_POINT = 0x2000000, 0x200000  # the first opens directories
 _NAME_SURROGATE: Final = 1 << 29  # in a reparse tag: it stands for another path, unlike a cloud placeholder
+_VOLUME_NAME_NT, _FILE_NAME_OPENED = 2, 8  # RAM disks and user-mode file systems have no drive letter or normalized name
+_PATH_FORMS: Final = ((0, ""), (_FILE_NAME_OPENED, ""), (_FILE_NAME_OPENED | _VOLUME_NAME_NT, r"\\?\GLOBALROOT"))
 _LOCK_AT: Final = 1 << 30  # times 4 GiB. Locks are mandatory, so they cover a byte that no file has
 _LOCK_FAIL_IMMEDIATELY, _LOCK_EXCLUSIVE = 1, 2
 _ERROR_LOCK_VIOLATION, _ERROR_PRIVILEGE_NOT_HELD = 33, 1314
@@ -99,8 +101,10 @@ def fsencode(name: str) -> bytes:
 
 def _path_of(fd: int) -> str:
     path = ctypes.create_unicode_buffer(PATH_CHARACTERS_MAX)
-    _check(_kernel.GetFinalPathNameByHandleW(_handle(fd), path, len(path), 0))
-    return str(path.value)
+    for flags, prefix in _PATH_FORMS:
+        if _kernel.GetFinalPathNameByHandleW(_handle(fd), path, len(path), flags):
+            return f"{prefix}{path.value}"
+    raise ctypes.WinError(ctypes.get_last_error())
 
 
 def _at(name: StrOrBytesPath, dir_fd: int | None) -> str:

@@ -19,6 +19,8 @@ from dds.primitives.varint import decode_varint, encode_varint
 
 CID_TEXT_CHARS_MAX: Final = 512  # fits a CID with 128 inline bytes, the usual limit, even in hexadecimal
 LOOKS_HINT: Final = "a ContentID looks like bafy..., bafk... or Qm..."
+ADDRESS_CHARS: Final = 62
+_ADDRESS: Final = re.compile(r"k51qzi[a-z0-9]*", re.IGNORECASE)
 IPNS_HINT: Final = (
     "an IPNS name can change its target: use its present ContentID, which 'dds stat' shows for a site of this network, "
     "and 'ipfs name resolve' for other names"
@@ -186,8 +188,22 @@ def _decoded(text: str, shown: str) -> bytes:
     return raw
 
 
+def damaged_address(text: str) -> InputError | None:
+    """The error for text that begins like a site's address, but has another length."""
+    found = _ADDRESS.match(text)
+    if found is None or len(found[0]) == ADDRESS_CHARS:
+        return None
+    fault = "is truncated" if len(found[0]) < ADDRESS_CHARS else "is too long"
+    return InputError(
+        f"the site address {found[0][:80]!r} {fault}: it has {len(found[0])} characters instead of {ADDRESS_CHARS}",
+        hint="copy the whole address again",
+    )
+
+
 def _malformed(shown: str, fault: str) -> InputError:
     """Do not call a short word a damaged ContentID, unless it begins like one."""
+    if error := damaged_address(shown):
+        return error
     is_word = len(shown) < _CID_V0_CHARS // 2 and not shown.lower().startswith(("baf", "qm"))
     return InputError(f"not a ContentID: {shown!r}" + ("" if is_word else f" {fault}"), hint=LOOKS_HINT)
 

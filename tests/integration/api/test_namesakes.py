@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import os
 from pathlib import Path
 
 import pytest
@@ -84,3 +86,29 @@ def test_a_removal_tells_a_site_from_an_object_of_its_name(world, dds):
     assert "a site and of an object" in dds("rm", "blog", "--yes", "--force", status=2)[1]
     dds("rm", address, "--yes", "--force")
     assert [row.content for row in world.owner.list() if "blog" in row.name] == [drafts]
+
+
+@pytest.mark.parametrize("how", ["--private", "--public"])
+def test_get_takes_a_name_for_the_newest_version_of_one_folder(dds, how):
+    for text in "12":
+        dds("put", how, folder(name := f"photos{how}", text + how))
+    assert "using the newest" in dds("get", f"{name}/file")[1] and Path("file").read_text() == "2" + how
+    assert "file" in dds("ls", name)[0]
+    dds("put", how, folder(f"other/{name}", "3" + how))
+    assert "3 objects are named" in dds("get", f"{name}/file", "-o", "out", status=2)[1]
+
+
+def test_get_works_on_a_drive_without_inodes_or_hard_links(dds, monkeypatch):
+    def link(*_, **__):
+        raise OSError(errno.ENOTSUP, "not supported")
+
+    content, real = dds("put", folder("drive", "exFAT"))[0], os.statvfs(".")
+    monkeypatch.setattr(os, "statvfs", lambda _: os.statvfs_result((*real[:5], 1, 0, 0, *real[8:])))
+    monkeypatch.setattr(os, "link", link)
+    dds("get", f"{content}/file")
+    assert Path("file").read_text() == "exFAT"
+
+
+def test_a_second_private_put_of_a_folder_names_the_cheaper_way(dds):
+    said = [dds("put", "--private", folder(*each))[1] for each in (("mail", "m1"), ("mail", "m2"), ("x/mail", "m3"))]
+    assert ["add --key-of" in each for each in said] == [False, True, False]

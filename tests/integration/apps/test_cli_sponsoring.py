@@ -60,7 +60,7 @@ def test_names_are_understood_and_money_set_aside_stays_in_sight(
 
     page.write_text("third")
     content = json.loads((dds("put", str(page), "-y", "--json"))[0])["content"]
-    assert content in (dds("get", "page.md", code=exits.BAD_INPUT))[1]
+    assert dds("ls", "page.md")[0] == dds("ls", content)[0]
     assert json.loads((dds("endow", "page.md", "1", "-y", "--json"))[0])["content"] == content
     assert "tier auto --off" in (dds("tier", "auto", "--budget", "1", "-y"))[1]
     assert "is off" not in (dds("tier", "status"))[0]

@@ -151,3 +151,16 @@ def test_denied_content_is_dropped_and_not_added_again(tmp_path: Path) -> None:
     assert cache.get([file, *leaves, *blocks(3)]) == blocks(3)
     assert cache_usage(tmp_path / "cache").blocks == 1
     cache.close()
+
+
+def test_clearing_works_where_a_locked_directory_cannot_be_renamed(tmp_path, monkeypatch):
+    def refuse(*_):
+        raise PermissionError
+
+    cache = opened(tmp_path)
+    read_through(cache, *range(9))
+    monkeypatch.setattr(Path, "rename", refuse)
+    clear_cache(tmp_path / "cache")
+    assert cache_usage(tmp_path / "cache").blocks == 0
+    assert not read_through(cache, 20) and read_through(cache, 20)
+    cache.close()

@@ -155,10 +155,10 @@ def run(argv: Sequence[str]) -> int:
         return code if isinstance(code, int) else exits.OK
     except (KeyboardInterrupt, exits.Interrupted):
         return exits.tell("interrupted", code="interrupted", exit_code=exits.INTERRUPTED, as_json=as_json)
-    except (BrokenPipeError, exits.ReaderGone):
-        _drop_output()
-        return exits.BROKEN_PIPE
     except Exception as error:
+        if exits.is_reader_gone(error):
+            _drop_output()
+            return exits.BROKEN_PIPE
         if "typer" in sys.modules:  # otherwise the error cannot be typer's
             import typer
 

@@ -11,6 +11,7 @@ its directory.
 from __future__ import annotations
 
 import errno
+import mmap
 import os
 import sqlite3
 from collections.abc import Iterator, Sequence
@@ -23,7 +24,7 @@ from dds.primitives.hashing import Buffer
 
 FILE_MODE = 0o600
 DIRECTORY_MODE = 0o700
-_PAGE_BYTES = 4096
+_PAGE_BYTES = mmap.PAGESIZE
 _DAMAGE_WITHOUT_CODE = ("unsupported file format", "Could not decode to UTF-8")
 _FULL = (errno.ENOSPC, errno.EDQUOT)
 

@@ -159,7 +159,11 @@ def clear_cache(root: Path) -> None:
     with disk_errors(f"clearing {root}"):
         for generation in list(root.iterdir()) if root.is_dir() else ():
             doomed = root / f"cleared-{secrets.token_hex(8)}"  # out of the writer's way
-            with suppress(FileNotFoundError):  # a writer that takes over deletes them too
+            try:
                 generation.rename(doomed)
-            if not any(remove(doomed) for _ in range(CLEAR_PASSES_MAX)):
+            except FileNotFoundError:  # a writer that takes over deletes them too
+                continue
+            except PermissionError:  # Windows renames no directory with an open file, such as the writer's lock
+                doomed = generation
+            if not any(remove(doomed) for _ in range(CLEAR_PASSES_MAX)) and os.listdir(doomed) != [LOCK_NAME]:
                 raise StorageError(f"cannot delete {doomed}", hint="check its permissions, then try again")

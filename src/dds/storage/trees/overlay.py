@@ -20,7 +20,7 @@ from dds.storage.trees.named_path import kind_text
 
 FORCE_HINT: Final = "choose another path, or replace files of the same names with --force (in Python: overwrite=True)"
 OPEN_DIRECTORY: Final = os.O_RDONLY | platforms.O_DIRECTORY | platforms.O_NOFOLLOW
-_NO_LINKS: Final = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK)  # errors of file systems without hard links
+_NO_LINKS: Final = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOTSUP, errno.ENOSYS, errno.EMLINK)  # where there are no hard links
 
 
 def check_place(where: str, there: int | None, new: int, *, overwrite: bool) -> None:
@@ -60,6 +60,8 @@ def appear(source: bytes, source_fd: int, name: bytes, directory_fd: int) -> Non
         except OSError as error:
             if error.errno not in _NO_LINKS:
                 raise
+            if mode_at(name, directory_fd) is not None:
+                raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST)) from None
         else:
             platforms.unlink(source, dir_fd=source_fd)
             return

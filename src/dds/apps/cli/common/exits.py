@@ -6,12 +6,14 @@ With --json the object is the last line of standard error: {"error": {"code", "m
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import re
 import sys
 from typing import Final
 
+from dds import platforms
 from dds.primitives.errors import (
     BadBytesError,
     ConfigError,
@@ -112,3 +114,10 @@ def tell_error(error: BaseException, *, as_json: bool) -> int:
 
 def is_debugging() -> bool:
     return os.environ.get(DEBUG_VARIABLE, "0") not in ("", "0")
+
+
+def is_reader_gone(error: BaseException | None) -> bool:
+    """Whether a write failed because its pipe was closed. Windows' C runtime reports that as a bare EINVAL."""
+    if platforms.IS_WINDOWS and isinstance(error, OSError) and error.errno == errno.EINVAL:
+        return not (error.filename or getattr(error, "winerror", None) or sys.stdout.isatty())
+    return isinstance(error, BrokenPipeError | ReaderGone)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import glob
+import os
 from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from dds.apps.cli.common.session import Session, printable, run_async, with_client
-from dds.client.links import Link, parse_link
+from dds.client.links import Link, is_plain_name, parse_link
 from dds.client.named_links import find_name
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError
@@ -18,8 +19,8 @@ if TYPE_CHECKING:
 
 
 def find_link(session: Session, text: str, below: str = "") -> Link:
-    """Resolve a link, or the path `below` it. If the path is ambiguous, the first reading that exists is used, and the user is
-    told if that is not the most literal one.
+    """Resolve a link or a name of this home's, or the path `below` it. If the path is ambiguous, the first reading that exists
+    is used, and the user is told if that is not the most literal one.
 
     Raises:
         InputError: it names no content, or there is nothing at the path.
@@ -27,17 +28,33 @@ def find_link(session: Session, text: str, below: str = "") -> Link:
     try:
         link = parse_link(resolved(session, text))
     except InputError:
-        if not (named := objects_named(session, text)):
+        if (own := _own_link(session, text)) is None:
             raise
-        raise InputError(
-            f"{printable(text[:80])} is a name in your list, but this command takes a ContentID",
-            hint=f"the newest object of that name is {cid_text(named[0])}",
-        ) from None
+        link = own
     paths = [join_path(path, below) for path in link.paths]
     path = paths[0] if len(paths) == 1 else run_async(_first_path(session, link, paths), verbose=session.verbose)
     if path != paths[0]:
         session.say(f"{paths[0]!r} does not exist; using {path or '/'!r}")
     return Link(link.cid, path, filename="" if below else link.filename, spelled=link.spelled, key=link.key)
+
+
+def _own_link(session: Session, text: str) -> Link | None:
+    """Read NAME/PATH. Of several objects that were put from one path, the name means the newest."""
+    from dds.storage.client_state.catalog import Catalog
+
+    name, _, path = text.replace(os.sep, "/").removeprefix("./").partition("/")
+    if not (named := objects_named(session, name)):
+        name, path = text, ""
+        if not (named := objects_named(session, name)):
+            return None
+    if len(named) > 1:
+        with Catalog(session.open_home().catalog_file) as catalog:
+            sources = catalog.sources.of(named)
+        what = f"{len(named):,} objects are named {printable(name[:80])}"
+        if not set.intersection(*(sources[each] for each in named)):
+            raise InputError(what, hint=f"give a ContentID from 'dds list'; the newest is {cid_text(named[0])}")
+        session.say(f"{what}; using the newest, {cid_text(named[0])}")
+    return Link(named[0], path, filename=name if is_plain_name(name) and not join_path(path, "") else "")
 
 
 def objects_named(session: Session, text: str) -> list[CID]:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
+from dds.apps.cli.common import exits
 from dds.apps.cli.common.links import find_link
 from dds.apps.cli.common.session import Session, command, fields, progress_on, with_client
 from dds.apps.cli.content.cid import STDIN, QuietOption, check_paths
@@ -117,8 +118,8 @@ def export(
     try:
         result = with_client(session, work)
     except StorageError as error:
-        if isinstance(error.__cause__, BrokenPipeError):
-            raise error.__cause__ from None
+        if exits.is_reader_gone(error.__cause__):
+            raise exits.ReaderGone from None
         raise
     if target is not None:
         session.result({"out": str(target), **fields(result)}, str(target), exact=str(target))

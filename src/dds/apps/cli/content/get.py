@@ -38,7 +38,12 @@ def register(app: typer.Typer) -> None:
 
 def get(
     session: Session,
-    content: Annotated[str, typer.Argument(metavar="CONTENTID[/PATH]", help="The content to download, or a path inside it.")],
+    content: Annotated[
+        str,
+        typer.Argument(
+            metavar="CONTENTID[/PATH]", help="The content to download, or a path inside it. A name from 'dds list' works too."
+        ),
+    ],
     out: Annotated[
         str | None,
         typer.Option(
@@ -123,8 +128,8 @@ def get(
     try:
         result = with_client(session, work, region=region, grant=sponsor)
     except StorageError as error:
-        if isinstance(error.__cause__, BrokenPipeError):
-            raise error.__cause__ from None  # as in any command: the output's reader has closed it
+        if exits.is_reader_gone(error.__cause__):
+            raise exits.ReaderGone from None  # as in any command: the output's reader has closed it
         raise
     if target is not None:
         where = str(target / name if is_into and result.kind != "directory" else target)

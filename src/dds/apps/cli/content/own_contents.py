@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -10,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from dds.apps.cli.common.links import resolved, whole_content
+from dds.apps.cli.common.links import objects_named, resolved, whole_content
 from dds.apps.cli.common.session import Session, command_hint, printable, with_client
 from dds.apps.cli.content.catalog import refresh_catalog
 from dds.apps.cli.content.cid import STDIN
@@ -180,6 +181,16 @@ def newest_private(session: Session, text: str, updated: Sequence[str] = ()) -> 
     if chosen.sources and not is_path and not chosen.sources.issuperset(paths):
         session.say(f"note: using the key of {printable(min(chosen.sources))}; whoever has its link can read this too")
     return chosen.cid
+
+
+def has_private_version(session: Session, path: str) -> bool:
+    from dds.storage.client_state.catalog import Catalog
+    from dds.storage.client_state.sources import source_of
+
+    if path == STDIN or not (named := objects_named(session, valid_name(os.path.basename(os.path.abspath(path))))):
+        return False
+    with Catalog(session.open_home().catalog_file) as catalog:
+        return any(source_of(path) in each for each in catalog.sources.of(catalog.care.privates(named)).values())
 
 
 def older_versions(session: Session, content: CID, path: str | None = None) -> list[str]:

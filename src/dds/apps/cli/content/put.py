@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 from dataclasses import replace
 from pathlib import Path
@@ -10,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 import typer
 
 from dds.apps.cli.common.asking import ask_yes
-from dds.apps.cli.common.session import Session, command, fields, progress_on, with_client
+from dds.apps.cli.common.session import Session, command, fields, printable, progress_on, with_client
 from dds.apps.cli.content.auto_renew import is_first_put, offer_auto_renewal
 from dds.apps.cli.content.cid import (
     STDIN,
@@ -22,7 +23,7 @@ from dds.apps.cli.content.cid import (
     QuietOption,
     check_paths,
 )
-from dds.apps.cli.content.own_contents import newest_private, older_versions
+from dds.apps.cli.content.own_contents import has_private_version, newest_private, older_versions
 from dds.primitives.errors import InputError
 from dds.primitives.ids import id_text
 from dds.primitives.money import short_tokens
@@ -150,6 +151,11 @@ def put(
     asked = _with_log(options, paths, segment)
     usual = session.open_home().client_config().ack if ack is None and not index else options.ack
 
+    if private and key_of is None and len(paths) == 1 and has_private_version(session, paths[0]):
+        session.say(
+            f"note: if {printable(paths[0])} has changed, it gets a new key and all of it is paid for again. To store only the "
+            f"changes, add --key-of {printable(shlex.quote(paths[0]))}; the earlier link's key then opens both versions"
+        )
     if explain:
         from dds.apps.cli.content.policy import explain_puts
 
