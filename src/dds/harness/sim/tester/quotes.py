@@ -25,7 +25,7 @@ from dds.client.stores.catalog.sync import CatalogSync
 from dds.client.stores.posts.posts import Posts
 from dds.harness.sim.tester.users import UNSYNCHRONIZED, Users
 from dds.harness.sim.tester.world import Answer, Program
-from dds.harness.sim.virtual.process import Process
+from dds.harness.sim.virtual.process import Machine, Process
 from dds.harness.sim.virtual.system import patch
 from dds.ledger_client.client import LedgerClient, TxDone
 from dds.node.origin.sending import Sending
@@ -77,6 +77,7 @@ class Quotes:
         self._packings: dict[str, Bill] = defaultdict(Bill)  # by account
         self._commands: dict[Process, Bill] = defaultdict(Bill)
         self._daemons: dict[str, Bill] = defaultdict(Bill)  # by machine
+        self._disks: dict[str, object] = {}  # that each of those bills belongs to
         for module, name in ((put, "quote_lines"), (renew, "quote_lines"), (compact, "_money"), (tier, "_upgrade_quote")):
             setattr(module, name, self._showing(getattr(module, name)))
         for owner, name, payer in ((CatalogSync, "_sync", "catalog"), (Posts, "pack", "posts")):
@@ -124,12 +125,19 @@ class Quotes:
             elif _payer.get() == "posts":
                 self._packed(id_text(key.public), outcomes)
             elif _payer.get() == "daemon":
-                (bill := self._daemons[process.machine.name]).add(outcomes)
+                (bill := self._daemon_bill(process.machine)).add(outcomes)
                 if excess := bill.excess():
                     self._world.history.fail(f"the daemon of {process.machine.name} {excess}")
             return outcomes
 
         return billed
+
+    def _daemon_bill(self, machine: Machine) -> Bill:
+        """A restored disk has its jobs again, and cannot know what they have cost since."""
+        disk = next((home.disk for user in self._users.all for home in user.homes if home.machine is machine), None)
+        if self._disks.setdefault(machine.name, disk) is not disk:
+            self._disks[machine.name], self._daemons[machine.name] = disk, Bill(self._daemons[machine.name].quoted)
+        return self._daemons[machine.name]
 
     def _packed(self, account: str, outcomes: Sequence[TxDone | LedgerRefused]) -> None:
         """A gateway's posts have no quotes."""
