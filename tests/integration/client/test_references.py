@@ -16,10 +16,11 @@ from dds.client.payment.put_payment import PutPayment
 from dds.client.results import PutOptions
 from dds.client.session import open_client
 from dds.client.sites.build_keys import create_build_key
-from dds.client.sites.sites import publish, site_contents
+from dds.client.sites.sites import publish, rollback, site_contents
 from dds.client.uploads.store import Received, open_uploads
 from dds.client.write.earlier_copy import Replacement
 from dds.ledger.records import Course
+from dds.ledger_client.spending import counting
 from dds.primitives.cid import parse_cid
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.hashing import sha256
@@ -358,3 +359,13 @@ async def test_an_upgraded_home_keeps_the_references_that_its_older_release_did_
             await each.catalog_sync.sync()
             assert [one.name for one in each.catalog.references(content)] == ["site/blog"]
         assert is_paid(paid, segment_of(a, content))
+
+
+async def test_a_rollback_to_another_homes_version_spends_no_more_than_its_quote(tmp_path):
+    async with two_homes(tmp_path) as (_, a, b):
+        for number, home in enumerate((a, b)):
+            await publish(home, album(tmp_path / str(number), number), "blog", LONG)
+        quotes = []
+        with counting() as spent:
+            await rollback(b, "blog", confirm=lambda offer: quotes.append(offer.total) or True)
+        assert spent.total() <= sum(quotes) and min((await days(b)).values()) >= 400

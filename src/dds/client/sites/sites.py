@@ -321,7 +321,7 @@ async def pay_for(
     anchors: Sequence[CID] = (),
 ) -> int:
     """Make this home pay for a version until `until_ms`, renewing it by at least one term if it ends earlier. The same quote
-    covers the `anchors` that would then end before it. Returns the time until which all that it has renewed is paid.
+    covers the `anchors` that would then end before it. Returns the time until which the version and the anchors are paid.
 
     Raises:
         NotFoundError: it cannot be renewed. As `ClientSession.renew`.
@@ -347,7 +347,8 @@ async def pay_for(
     for each, row in rows.items():
         if each not in known and row.after_ms is not None:
             await asyncio.to_thread(catalog.rename, each, version_name if each == content else address_name)
-    return min(row.after_ms for row in rows.values() if row.after_ms is not None)
+    unchanged = [ends[each] for each in anchors if ends.get(each, 0) >= new_end_ms and each not in rows]
+    return min([*unchanged, *(row.after_ms for row in rows.values() if row.after_ms is not None)])
 
 
 async def keep_anchors(client: ClientSession, head: SiteHead, like: PutOptions, until_ms: int | None) -> None:
