@@ -363,6 +363,7 @@ async def test_an_upgraded_home_keeps_the_references_that_its_older_release_did_
 
 async def test_a_rollback_to_another_homes_version_spends_no_more_than_its_quote(tmp_path):
     async with two_homes(tmp_path) as (_, a, b):
+        await a.put(album(tmp_path / "0", 0), PutOptions(term="2000d"))
         for number, home in enumerate((a, b)):
             await publish(home, album(tmp_path / str(number), number), "blog", LONG)
         quotes = []
