@@ -61,6 +61,10 @@ def test_names_are_understood_and_money_set_aside_stays_in_sight(
     page.write_text("third")
     content = json.loads((dds("put", str(page), "-y", "--json"))[0])["content"]
     assert dds("ls", "page.md")[0] == dds("ls", content)[0]
+    assert dds("ls", "blog")[0] == dds("ls", "site/blog/")[0] == dds("ls", site["address"])[0]
+    for term in ("2y", "30d"):
+        (draft := page.with_name("draft")).write_text(term)
+        assert ("is prepaid only to" in dds("put", str(draft), "--term", term, "-y")[1]) == (term == "30d")
     assert json.loads((dds("endow", "page.md", "1", "-y", "--json"))[0])["content"] == content
     assert "tier auto --off" in (dds("tier", "auto", "--budget", "1", "-y"))[1]
     assert "is off" not in (dds("tier", "status"))[0]

@@ -38,15 +38,40 @@ def find_link(session: Session, text: str, below: str = "") -> Link:
     return Link(link.cid, path, filename="" if below else link.filename, spelled=link.spelled, key=link.key)
 
 
+def refresh_catalog(session: Session) -> None:
+    """Synchronize before names are looked up. If the network does not answer, the command uses the local catalog."""
+    from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
+
+    home = session.open_home()
+    if not catalog_mode(home).is_on:
+        return
+    try:
+        notes = with_client(replace(session, quiet=True), lambda client: client.refresh_catalog(to_list=True))
+    except DDSError:
+        if catalog_mode(home) == CatalogMode.RESTORING:
+            raise
+        return
+    for note in notes:
+        session.say(f"note: {note}")
+
+
 def _own_link(session: Session, text: str) -> Link | None:
-    """Read NAME/PATH. Of several objects that were put from one path, the name means the newest."""
+    """Read NAME/PATH. The name means the newest of the objects that were put from one path, or else a site's live version."""
     from dds.storage.client_state.catalog import Catalog
 
     name, _, path = text.replace(os.sep, "/").removeprefix("./").partition("/")
+    if not name or "://" in text:
+        return None
+    with suppress(DDSError):
+        refresh_catalog(session)
     if not (named := objects_named(session, name)):
-        name, path = text, ""
-        if not (named := objects_named(session, name)):
+        if name == "site" and not _is_site(session, name):  # as a listing shows it
+            name, _, path = path.partition("/")
+        if not _is_site(session, name):
             return None
+        from dds.client.sites.sites import site_contents
+
+        named = with_client(replace(session, quiet=True), lambda client: site_contents(client, name))[:1]
     if len(named) > 1:
         with Catalog(session.open_home().catalog_file) as catalog:
             sources = catalog.sources.of(named)
@@ -55,6 +80,12 @@ def _own_link(session: Session, text: str) -> Link | None:
             raise InputError(what, hint=f"give a ContentID from 'dds list'; the newest is {cid_text(named[0])}")
         session.say(f"{what}; using the newest, {cid_text(named[0])}")
     return Link(named[0], path, filename=name if is_plain_name(name) and not join_path(path, "") else "")
+
+
+def _is_site(session: Session, name: str) -> bool:
+    from dds.protocol.references import SITE_ENDING
+
+    return bool(objects_named(session, name + SITE_ENDING))
 
 
 def objects_named(session: Session, text: str) -> list[CID]:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from dds.apps.cli.common.links import refresh_catalog as refresh_catalog
 from dds.apps.cli.common.session import Session, command, command_hint, fields, group, with_client
 from dds.primitives.errors import DDSError
 from dds.primitives.money import format_tokens
@@ -82,23 +83,6 @@ def off(session: Session) -> None:
 def _summary(result: SyncResult) -> str:
     cost = f"; it cost {format_tokens(result.spent)}" if result.spent else ""
     return f"the catalog is synchronized: {counted(result.sent, 'change')} sent, {result.received:,} received{cost}"
-
-
-def refresh_catalog(session: Session) -> None:
-    """Synchronize before names are looked up. If the network does not answer, the command uses the local catalog."""
-    from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
-
-    home = session.open_home()
-    if not catalog_mode(home).is_on:
-        return
-    try:
-        notes = with_client(replace(session, quiet=True), lambda client: client.refresh_catalog(to_list=True))
-    except DDSError:
-        if catalog_mode(home) == CatalogMode.RESTORING:
-            raise
-        return
-    for note in notes:
-        session.say(f"note: {note}")
 
 
 def after_backup(session: Session) -> None:

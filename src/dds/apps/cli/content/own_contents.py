@@ -11,9 +11,8 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from dds.apps.cli.common.links import objects_named, resolved, whole_content
+from dds.apps.cli.common.links import objects_named, refresh_catalog, resolved, whole_content
 from dds.apps.cli.common.session import Session, command_hint, printable, with_client
-from dds.apps.cli.content.catalog import refresh_catalog
 from dds.apps.cli.content.cid import STDIN
 from dds.client.named_links import find_address
 from dds.primitives.cid import CID, cid_text
@@ -195,12 +194,15 @@ def has_private_version(session: Session, path: str) -> bool:
 
 def older_versions(session: Session, content: CID, path: str | None = None) -> list[str]:
     """Describe the other objects that this home has put from the same path, for the summary of a put."""
+    from dds.runtime.dates import date_text
     from dds.storage.client_state.catalog import Catalog
     from dds.storage.client_state.sources import source_of
+    from dds.storage.client_state.term_records import DAY_MS
 
     with Catalog(session.open_home().catalog_file) as catalog:
         others = [note for note in catalog.namesakes(content) if note.name != STDIN]
         sources = catalog.sources.of([content, *(note.cid for note in others)])
+        ends = {cid: each.ends_ms for cid, each in catalog.terms.ends(sources).items()}
     own, lines = sources[content] if path is None else {source_of(path)}, []
     billed = "still stored, and still billed on a paid network"
     if older := [note for note in others if len(own) == 1 and sources[note.cid] == own]:  # not another path's copy too
@@ -208,6 +210,12 @@ def older_versions(session: Session, content: CID, path: str | None = None) -> l
         end_one = command_hint(f"rm {cid_text(older[0].cid)}", session)
         what = f"{count} of {printable(older[0].name)} {'is' if len(older) == 1 else 'are'}"
         lines.append(f"note: {what} {billed}; to remove one, run: {end_one}")
+        if content in ends and (before_ms := max(ends.get(note.cid, 0) for note in older)) > ends[content] + DAY_MS:
+            extend = command_hint(f"renew {cid_text(content)} --term TERM", session)
+            lines.append(
+                f"note: this one is prepaid only to {date_text(ends[content])}, and an older one to {date_text(before_ms)}; "
+                f"before you remove that, run: {extend}"
+            )
     if unknown := [note for note in others if not sources[note.cid]]:
         what = f"{counted(len(unknown), 'other object')} named {printable(unknown[0].name)}, of unknown source,"
         lines.append(f"note: {what} {'is' if len(unknown) == 1 else 'are'} {billed}")
