@@ -15,18 +15,25 @@ from dds.client.objects.home_terms import HomeTerms
 from dds.client.objects.renewal import RenewalOffer
 from dds.client.payment.books import read_books
 from dds.client.session import ClientSession
+from dds.client.sites.by_address import contents_at
+from dds.client.sites.site_head import find_site
+from dds.client.sites.sites import site_names
+from dds.client.stores.catalog.sync import LABEL as CATALOG_LABEL
 from dds.client.stores.catalog.sync import report
 from dds.client.stores.posts.choice import LABEL as POSTS_LABEL
 from dds.client.uploads import store as uploads
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import InputError, NotFoundError
+from dds.primitives.errors import FormatError, InputError, NotFoundError
+from dds.primitives.ipns_names import ed25519_key, key_text
 from dds.protocol.keeping import running
 from dds.protocol.log_anchor import anchor_of
-from dds.protocol.references import STORE_ENDING, Role
+from dds.protocol.references import ADDRESS_PREFIX, HEAD_ENDING, SITE_PREFIX, STORE_ENDING, Role, reference_of
 from dds.protocol.uploads import STORE_NAME, Owners
 from dds.storage.client_state.catalog import Catalog
 from dds.wire.buckets import LABEL_ENDING
 from dds.wire.rooms import Room
+
+Named = list[tuple[CID, str]]  # objects, each with the name of a reference
 
 
 @upkeep
@@ -58,29 +65,36 @@ async def check_catalog(
     elif check.is_shared:
         await sync.pull(is_patient=True)
     if only_home:
-        await _list_bucket_packs(client, await check.paid_logs())
-        await _list_uploads(client)
+        rooms = await check.paid_rooms()
+        logs = await _list_bucket_packs(client, [each for each in rooms if each.log_bytes])
+        await _list_lost(
+            client, [*logs, *await _uploads(client), *await _sites(client, [each for each in rooms if not each.log_bytes])]
+        )
     async with sync.releasing() if repair else nullcontext():
         return await (check.repair(confirm, confirm_release) if repair else check.run())
 
 
-async def _list_bucket_packs(client: ClientSession, paid: list[Room]) -> None:
-    """A store acknowledges writes before the catalog lists their packs, so after its home is lost only its log knows them."""
+async def _list_bucket_packs(client: ClientSession, paid: list[Room]) -> Named:
+    """A store acknowledges writes before the catalog lists their packs, so after its home is lost only its log knows them.
+    Returns the stores' logs.
+    """
     logs = await asyncio.to_thread(client.catalog.named, f"*{STORE_ENDING}")
     names = {DEFAULT_STORE, *(each.name.removesuffix(STORE_ENDING) for each in logs if each.role == Role.STORE_LOG)}
-    stores = {(name, ROOM_BYTES) for name in names - {STORE_NAME}}
+    stores, named = {(name, ROOM_BYTES) for name in names - {STORE_NAME}}, Named()
 
     def is_labelled(room: Room, label: str) -> bool:
         return client.logs.key(label, room.log_bytes).signer.public == room.key
 
     for room in paid:
-        if found := {(name, room.log_bytes) for name in (*names, STORE_NAME) if is_labelled(room, name + LABEL_ENDING)}:
-            stores |= found
+        if name := next((each for each in (*names, STORE_NAME) if is_labelled(room, each + LABEL_ENDING)), ""):
+            stores.add((name, room.log_bytes))
+            named.append(((await asyncio.to_thread(anchor_of, room.key, room.log_bytes)).content, name + STORE_ENDING))
         elif not is_labelled(room, POSTS_LABEL):
             await asyncio.to_thread(_require_listed, client.catalog, room)
     for name, room_bytes in sorted(stores - {(STORE_NAME, uploads.ROOM_BYTES)}):
         async with open_store(client, name, read_only=True, room_bytes=room_bytes) as store:
             await store.list_in_catalog()
+    return named
 
 
 def _require_listed(catalog: Catalog, room: Room) -> None:
@@ -91,15 +105,35 @@ def _require_listed(catalog: Catalog, room: Room) -> None:
         )
 
 
-async def _list_uploads(client: ClientSession) -> None:
-    """The same for a gateway's store and its users' blobs. A blob that the operator removed stays unlisted: its segments
-    are released, or needed by listed objects.
-    """
+async def _uploads(client: ClientSession) -> Named:
+    """List the packs of a gateway's store, and return its users' blobs."""
     async with open_store(client, STORE_NAME, read_only=True, room_bytes=uploads.ROOM_BYTES) as store:
         await store.list_in_catalog()
         prefix = (owners := Owners(store)).name_prefix(store.id)
-        names = {CID(blob.content): prefix + digest for digest, blob in owners.blobs() if blob.owners}
-    network, catalog, found = client.network, client.catalog, list[Adopted]()
+        return [(CID(blob.content), prefix + digest) for digest, blob in owners.blobs() if blob.owners]
+
+
+async def _sites(client: ClientSession, paid: list[Room]) -> Named:
+    """Return what heads lead to. A head does not tell its site's name, so an unknown site goes by its address."""
+    named, seen = Named(), {client.heads.key(CATALOG_LABEL).name}
+    for name in await site_names(client):
+        with suppress(NotFoundError, FormatError):
+            head = await find_site(client, name)
+            named += [(CID(each.content), SITE_PREFIX + name) for each in head.history.versions]
+            seen |= {head.address, head.key.name}
+    for address in sorted({key_text(ed25519_key(room.key)) for room in paid} - seen):
+        with suppress(NotFoundError, FormatError):
+            version, *anchors = await contents_at(client, address)
+            named += [
+                (version, ADDRESS_PREFIX + address),
+                *((each, ADDRESS_PREFIX + address + HEAD_ENDING) for each in anchors),
+            ]
+    return named
+
+
+async def _list_lost(client: ClientSession, named: Named) -> None:
+    """List those that are in a paid segment which nothing listed needs. That leaves out what was removed on purpose."""
+    network, catalog, names, found = client.network, client.catalog, dict(named), list[Adopted]()
     for content in await asyncio.to_thread(
         lambda: [each for each in names if not (catalog.content(each) or catalog.posts.get(each))]
     ):
@@ -108,8 +142,15 @@ async def _list_uploads(client: ClientSession) -> None:
     segments = {at for each in found for at in each.needs}
     books = await read_books(client.ledger(), network.key.public, sorted(segments), network.now_ms)
     lost = {at for at in segments if running(books, at)} - await asyncio.to_thread(catalog.terms.needed, segments)
-    named = [replace(each, note=replace(each.note, name=names[each.note.cid])) for each in found if lost & each.needs.keys()]
-    if named:
-        adoption = Adoption(network, catalog, client.ledger(), named)
+    adopted = {
+        each.note.cid: replace(each, note=replace(each.note, name=names[each.note.cid]))
+        for each in found
+        if lost & each.needs.keys()
+    }
+    if adopted:
+        adoption = Adoption(network, catalog, client.ledger(), [*adopted.values()])
         await adoption.beside(HomeTerms([], {}, books, {}))
         await adoption.begin()
+    for content, name in named:
+        if content in adopted and name != names[content]:
+            await asyncio.to_thread(catalog.add_reference, content, reference_of(name))

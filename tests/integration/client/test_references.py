@@ -21,7 +21,7 @@ from dds.client.uploads.store import Received, open_uploads
 from dds.client.write.earlier_copy import Replacement
 from dds.ledger.records import Course
 from dds.ledger_client.spending import counting
-from dds.primitives.cid import parse_cid
+from dds.primitives.cid import cid_text, parse_cid
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.primitives.ipns_names import ed25519_key
@@ -136,7 +136,7 @@ async def test_giving_up_a_lost_home_keeps_its_buckets(tmp_path, which):
         await fill_store(lost, **which)
         assert len(packs := (await check_catalog(b)).unknown) >= 2
         assert (await check_catalog(b, repair=True, only_home=True)).released == 0
-        assert all(is_paid(paid, each) for each in packs)
+        assert all(is_paid(paid, each) for each in packs) and b.catalog.named("default.buckets.log")
 
 
 @pytest.mark.parametrize("is_wanted", [True, False])
@@ -154,6 +154,22 @@ async def test_giving_up_a_lost_home_stops_at_a_store_of_unknown_name(tmp_path, 
             await b.renew([parse_cid(refused.value.hint.split()[-1])], "1d", adopt=True)
         await check_catalog(b, repair=True, only_home=True)
         assert {is_paid(paid, each) for each in packs} == {is_wanted}
+
+
+async def test_giving_up_a_lost_home_keeps_its_sites_and_names_what_goes(tmp_path, caplog):
+    async with two_homes(tmp_path) as (paid, lost, b):
+        await publish(b, album(tmp_path / "0", 0), "blog", LONG)
+        names = "blog", "blog", "shop"
+        versions = [
+            (await publish(lost, album(tmp_path / str(at), at), name, LONG)).stored.content for at, name in enumerate(names, 1)
+        ]
+        holiday = (await lost.put(album(tmp_path / "holiday", 8, 9), LONG)).content
+        assert (await check_catalog(b)).unlisted == sorted([*versions, holiday])
+        assert (await check_catalog(b, repair=True, only_home=True)).released == 1
+        assert f"dds renew {cid_text(holiday)}" in caplog.text and not is_paid(paid, segment_of(lost, holiday))
+        assert [*map((await days(b)).get, versions)] == [400] * 3 and (await check_catalog(b)).is_consistent
+        await b.compact(purge=True)
+        assert set(versions[:2]) < set((await publish(b, album(tmp_path / "4", 4), "blog", keep=1)).removed)
 
 
 async def test_giving_up_a_lost_home_keeps_its_uploads(tmp_path):
@@ -363,9 +379,9 @@ async def test_an_upgraded_home_keeps_the_references_that_its_older_release_did_
 
 async def test_a_rollback_to_another_homes_version_spends_no_more_than_its_quote(tmp_path):
     async with two_homes(tmp_path) as (_, a, b):
-        await a.put(album(tmp_path / "0", 0), PutOptions(term="2000d"))
         for number, home in enumerate((a, b)):
             await publish(home, album(tmp_path / str(number), number), "blog", LONG)
+        await a.put(tmp_path / "0", PutOptions(term="2000d"))
         quotes = []
         with counting() as spent:
             await rollback(b, "blog", confirm=lambda offer: quotes.append(offer.total) or True)

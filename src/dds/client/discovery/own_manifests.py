@@ -33,12 +33,17 @@ async def without_manifest(network: Network, notes: Sequence[ContentNote], holde
     return missing if holders else set()
 
 
-async def _held(network: Network, asked: Mapping[NodeID, Sequence[CID]]) -> set[CID]:
-    """Return the manifests that these nodes may hold. A node that gives no answer, such as an older release, may hold all."""
+async def with_manifest(network: Network, contents: Sequence[CID], holders: Collection[NodeID]) -> set[CID]:
+    """Return the objects whose manifest one of `holders` reports having."""
+    return await _held(network, dict.fromkeys(holders, contents), if_silent=False)
+
+
+async def _held(network: Network, asked: Mapping[NodeID, Sequence[CID]], *, if_silent: bool = True) -> set[CID]:
+    """Return the manifests that these nodes hold. `if_silent`: assumed of a silent one, such as an older release."""
     room, timeout_s = asyncio.Semaphore(NODES_AT_ONCE), network.connections.wait_s(TIMEOUT_S)
 
     async def ask(node: NodeID, contents: Sequence[CID]) -> set[CID]:
-        held = set(contents)
+        held = dict.fromkeys(contents, if_silent)
         async with room:
             for at in range(0, len(contents), ITEMS_MAX):
                 part = contents[at : at + ITEMS_MAX]
@@ -48,7 +53,7 @@ async def _held(network: Network, asked: Mapping[NodeID, Sequence[CID]]) -> set[
                     )
                 except DDSError:
                     break
-                held -= {content for content, is_held in zip(part, reply.held, strict=False) if not is_held}
-        return held
+                held.update(zip(part, reply.held, strict=False))
+        return {content for content, is_held in held.items() if is_held}
 
     return set[CID]().union(*await gather_all([ask(*each) for each in asked.items()]))

@@ -7,12 +7,15 @@ home exists. Source: docs/spec/catalog.md, "Checking".
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections import Counter
-from collections.abc import Callable, Collection
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
+from typing import Final
 
 from dds.client.discovery.network import Network
+from dds.client.discovery.own_manifests import with_manifest
 from dds.client.discovery.resolver import Resolver
 from dds.client.objects.adoption import find_foreign
 from dds.client.objects.dependencies import Dependencies
@@ -26,16 +29,21 @@ from dds.erasure.geometry import CUSTOM_CLASS, built_in_contracts, contract_clas
 from dds.ledger.records import CONTRACTS, contract_id
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.spending import quoted
-from dds.primitives.cid import CID
+from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError
-from dds.primitives.ids import SegmentID
+from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.keeping import SLACK_EPOCHS, is_broken, own_sponsors, running
 from dds.protocol.references import Role
 from dds.protocol.terms import LedgerSnapshot, own_end, paid_until_ms
+from dds.runtime.logs import TOLD
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.disk.database import damaged_copies
 from dds.wire.manifest import SegmentRow
 from dds.wire.rooms import Room
+
+SEARCHED_SEGMENTS_MAX: Final = 1000  # for unlisted objects, in one check
+
+told = logging.getLogger(TOLD)
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +69,7 @@ class CheckResult:
     released: int = 0  # segments
     cost: int = 0  # base units
     problems: list[str] = field(default_factory=list)
+    unlisted: list[CID] = field(default_factory=list)  # objects in paid segments that this catalog has never used
 
     @property
     def is_consistent(self) -> bool:
@@ -104,6 +113,7 @@ class Check:
             sorted(spare - unknown),
             sorted(unknown),
             unlocated,
+            unlisted=await self._objects_in(books, spare - used),
         )
 
     async def repair(self, confirm: Callable[[RenewalOffer], bool], confirm_release: Callable[[int], bool]) -> CheckResult:
@@ -129,17 +139,26 @@ class Check:
         if found.unused and (found.unread or any(each.content in self._copies for each in found.short)):
             problems.append("nothing was released, because one of these objects may need it; put them again, or remove them")
         elif found.unused:
+            for each in found.unlisted if self.only_home else ():
+                told.warning("this gives up an object that is not listed here; to keep it: dds renew %s", cid_text(each))
             if not confirm_release(len(found.unused)):
                 raise InputError("nothing was released", hint="pass --yes to confirm")
             released = await self._release().run(found.unused)
         unused, extended = [at for at in found.unused if at not in released], max(0, len(first.short) - len(found.short))
+        found = replace(found, unlisted=[]) if self.only_home and not unused else found
         return replace(found, unused=unused, extended=extended, released=len(released), cost=cost, problems=problems)
 
-    async def paid_logs(self) -> list[Room]:
-        """All logs that the key pays for, listed or not. The ledger knows them from rules 8 on."""
+    async def paid_rooms(self) -> list[Room]:
+        """All heads and logs that the key pays for, listed or not. The ledger knows them from rules 8 on."""
         books, _ = await self._sponsored(await asyncio.to_thread(self._used))
-        rooms = [entry.room.room for at, entry in books.segments.items() if entry and entry.room and running(books, at)]
-        return [each for each in rooms if each.log_bytes]
+        return [entry.room.room for at, entry in books.segments.items() if entry and entry.room and running(books, at)]
+
+    async def _objects_in(self, books: LedgerSnapshot, segments: Collection[SegmentID]) -> list[CID]:
+        """Find the unlisted objects whose root is in one of these segments: the blocks that a holder has a manifest for."""
+        found = set[CID]()
+        async for _, holders, blocks in self._blocks_in(books, sorted(segments)[:SEARCHED_SEGMENTS_MAX]):
+            found |= await with_manifest(self.network, blocks, holders)
+        return await asyncio.to_thread(lambda: sorted(each for each in found if self.catalog.content(each) is None))
 
     async def _was_cancelled(self, short: Shortfall) -> bool:
         """Whether an object has left the ledger because its contract was cancelled."""
@@ -186,22 +205,25 @@ class Check:
         """Find the listed objects whose root is in one of these segments, each with that segment's end. An older release
         left the longer paid copy behind when the same content was put again.
         """
-        network, ends, resolver = self.network, dict[CID, int](), Resolver(self.network)
-        queued = await asyncio.to_thread(self.catalog.keeping.queued)  # it is on record why these are unused
-        try:
-            for at, holders in (await holders_of(network, self.ledger, books, sorted(set(spare) - queued.keys()))).items():
-                if (segment := await asyncio.to_thread(remembered_segment, self.catalog, at, network.name)) is None:
-                    with suppress(DDSError):  # nobody can read it
-                        segment = await resolver.segment(SegmentRow(at, tuple(holders)))
-                        await Fetcher(network).index(segment)
-                until_ms = paid_until_ms(books.params, max(each.end_epoch for each in running(books, at)))
-                for entry in (segment and segment.entries) or ():
-                    if entry.cid in found.terms:
-                        ends[entry.cid] = max(until_ms, ends.get(entry.cid, 0))
-        finally:
-            resolver.close()
+        ends, queued = dict[CID, int](), await asyncio.to_thread(self.catalog.keeping.queued)  # known to be unused
+        async for at, _, blocks in self._blocks_in(books, sorted(set(spare) - queued.keys())):
+            until_ms = paid_until_ms(books.params, max(each.end_epoch for each in running(books, at)))
+            ends |= {cid: max(until_ms, ends.get(cid, 0)) for cid in blocks if cid in found.terms}
         self._copies = set(ends)
         return ends
+
+    async def _blocks_in(
+        self, books: LedgerSnapshot, segments: list[SegmentID]
+    ) -> AsyncIterator[tuple[SegmentID, Sequence[NodeID], list[CID]]]:
+        """Yield each segment with its holders and its blocks; with no blocks if nobody can read it."""
+        network = self.network
+        with closing(Resolver(network)) as resolver:
+            for at, holders in (await holders_of(network, self.ledger, books, segments)).items():
+                if (segment := await asyncio.to_thread(remembered_segment, self.catalog, at, network.name)) is None:
+                    with suppress(DDSError):
+                        segment = await resolver.segment(SegmentRow(at, tuple(holders)))
+                        await Fetcher(network).index(segment)
+                yield at, holders, [entry.cid for entry in (segment and segment.entries) or ()]
 
     async def _fall_back(self, short: Shortfall) -> bool:
         """List an object with the copy that readers now get, if this key pays longer for that."""

@@ -60,11 +60,12 @@ def check(
         ),
     )
     data = {
-        **fields(replace(result, short=[], unused=[], unknown=[])),
+        **fields(replace(result, short=[], unused=[], unknown=[], unlisted=[])),
         "consistent": result.is_consistent,
         "short": [{**asdict(each), "content": cid_text(each.content)} for each in result.short],
         "unused": [*map(id_text, result.unused)],
         "unknown": [*map(id_text, result.unknown)],
+        "unlisted": [*map(cid_text, result.unlisted)],
     }
     mend = command_hint("catalog check --repair", session)
     session.result(data, "\n".join(map(printable, _check_lines(result, mend))))
@@ -91,6 +92,10 @@ def _check_lines(result: CheckResult, mend: str) -> Iterator[str]:
     if result.unknown:
         yield f"you pay for {counted(len(result.unknown), 'segment')} that another home of this key may need"
         yield f"  run 'dds catalog sync' in all homes; to give up whatever this home then does not list: {mend} --only-home"
+    for content in result.unlisted:
+        yield f"  not listed here: {cid_text(content)}"
+    if result.unlisted:
+        yield "  look at one with 'dds ls CONTENTID', and add it to this home with 'dds renew CONTENTID'"
     if result.unlocated:
         yield f"you pay for {counted(result.unlocated, 'more segment')} that the ledger's history will name at the next renewal"
     yield from result.problems
