@@ -20,7 +20,6 @@ from dds.client.sites.sites import publish, rollback, site_contents
 from dds.client.uploads.store import Received, open_uploads
 from dds.client.write.earlier_copy import Replacement
 from dds.ledger.records import Course
-from dds.ledger_client.spending import counting
 from dds.primitives.cid import cid_text, parse_cid
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.hashing import sha256
@@ -377,12 +376,12 @@ async def test_an_upgraded_home_keeps_the_references_that_its_older_release_did_
         assert is_paid(paid, segment_of(a, content))
 
 
-async def test_a_rollback_to_another_homes_version_spends_no_more_than_its_quote(tmp_path):
+async def test_a_rollback_to_another_homes_version_renews_only_what_it_quotes(tmp_path):
     async with two_homes(tmp_path) as (_, a, b):
         for number, home in enumerate((a, b)):
             await publish(home, album(tmp_path / str(number), number), "blog", LONG)
         await a.put(tmp_path / "0", PutOptions(term="2000d"))
-        quotes = []
-        with counting() as spent:
-            await rollback(b, "blog", confirm=lambda offer: quotes.append(offer.total) or True)
-        assert spent.total() <= sum(quotes) and min((await days(b)).values()) >= 400
+        offers, earlier = [], await days(b)
+        await rollback(b, "blog", confirm=lambda offer: offers.append(offer) or True)
+        renewed = {content for content, _ in (await days(b)).items() - earlier.items()}
+        assert renewed == {row.content for offer in offers for row in offer.contents}
