@@ -12,6 +12,7 @@ import pytest
 
 from dds.apps.cli.admin.doctor import note_lost_contents
 from dds.apps.cli.nodes.node_rollback import check_rollback
+from dds.client._reupload import upload_again
 from dds.client.objects.health import troubles
 from dds.client.objects.listing import ContentRow
 from dds.client.objects.recovery import RecoveryResult
@@ -191,6 +192,26 @@ async def test_a_ledger_that_fails_before_nodes_have_checked_it_again_is_known_t
     await world.serve("backup")
     await world.poll()
     assert [(each.content, each.problem) for each in (await world.recover()).contents] == [(row.content, None)]
+
+
+async def test_content_is_uploaded_again_if_no_node_reports_the_rollback(world: World, tmp_path: Path) -> None:
+    world.back_up()
+    (diary := tmp_path / "diary").write_bytes(b"the only copy" * 9000)
+    async with open_client(world.home(CREATOR)) as client:
+        stored = await client.put(diary, PutOptions("custom", 2, 2, term="200d", private=True))
+    before = await world.listed()
+    await world.serve("backup")
+    await world.blocks(1, epochs=1)
+    with pytest.raises(UnavailableError, match="dds recover --upload"):
+        await world.recover()
+    async with open_client(world.home(CREATOR)) as client:
+        assert "not accepted" in (await upload_again(client, confirm=lambda offer: False)).contents[0].problem
+        assert [(each.content, each.problem) for each in (await upload_again(client)).contents] == [(stored.content, None)]
+        assert not (await upload_again(client)).contents and client.catalog.care.private(stored.content)
+        await client.get(stored.content, tmp_path / "back", key=client.keys.key_of)
+    row = await world.listed()
+    assert (row.name, row.term, row.fragments) == ("diary", "paid", 4) and row.paid_until_ms >= before.paid_until_ms
+    assert (tmp_path / "back").read_bytes() == diary.read_bytes()
 
 
 @pytest.mark.parametrize("case", ["publisher", "stranger", "daemon", "new ledger"])

@@ -153,7 +153,7 @@ class Recovering:
             message = f"the ledger uses rules {version}; registering content again requires rules {Rules.V7} or later"
             raise UnavailableError(message, hint=INSTEAD)
         if not is_open(until, books.epoch):
-            hint = f"nodes report a restore within five minutes, so try again. If there was no recent restore, {INSTEAD}"
+            hint = "nodes report a restore within five minutes, so try again. Otherwise, within a week: dds recover --upload"
             raise UnavailableError("too few nodes have reported that the ledger was restored or replaced", hint=hint)
 
     async def _recover(self, books: LedgerSnapshot, lost: Sequence[_Lost]) -> None:

@@ -8,8 +8,10 @@ import typer
 
 from dds.apps.cli.common.ends_notice import contents_text
 from dds.apps.cli.common.session import Session, command, fields, with_client
+from dds.apps.cli.content import put
 from dds.apps.cli.content.own_contents import ContentsArgument, foreign_contents, own_contents
 from dds.apps.cli.content.renew import quote_prompt, result_line
+from dds.primitives.errors import InputError
 from dds.primitives.money import short_tokens
 
 if TYPE_CHECKING:
@@ -28,6 +30,9 @@ def recover(
         str, typer.Option(metavar="TERM", help="How long to pay for, from now. [default: until the previous end date, or 30d]")
     ] = "",
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Accept the quote without asking.")] = False,
+    upload: Annotated[
+        bool, typer.Option("--upload", help="Download your objects and store them again, if they cannot be registered.")
+    ] = False,
 ) -> None:
     """Register content again that a restored ledger has lost.
 
@@ -37,10 +42,16 @@ def recover(
     """
 
     others = foreign_contents(session, contents or [])
+    if upload and others:
+        raise InputError("--upload takes only this home's objects", hint="for others, use 'dds export' and 'dds import'")
     own = own_contents(session, [text for text in contents or [] if text not in others])
     confirm = quote_prompt(session, "Register it again?", accept=yes)
 
     async def work(client: ClientSession) -> RecoveryResult:
+        if upload:
+            from dds.client._reupload import upload_again
+
+            return await upload_again(client, own, term, put.quote_prompt(session, accept=yes))
         return await client.recover([*own, *others.values()], term, confirm=confirm)
 
     result = with_client(session, work)

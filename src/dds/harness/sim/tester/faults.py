@@ -181,7 +181,8 @@ class Faults:
             user.lose_records()
             user.give_up_unlisted()
             for home in user.homes:
-                await world.dds(home, "recover", "--yes")
+                if "recover --upload" in (await world.dds(home, "recover", "--yes")).stderr:
+                    await world.dds(home, "recover", "--upload", "--yes")
                 if world.scheduler.now_s > DAY_S:  # a term may then depend on an extension that the ledger has lost
                     await world.dds(home, "catalog check", "--repair", "--yes")
 

@@ -1,0 +1,77 @@
+"""Stores again what a restored ledger has lost, from the copy that nodes still hold: `dds recover --upload`.
+
+Unlike objects/recovery.py, this needs no node to have noticed the rollback. Source: docs/guides/recover.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import tempfile
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from dds.client.objects.home_terms import all_contents, load_terms
+from dds.client.objects.recovery import RecoveryResult
+from dds.client.objects.renewal import Renewed
+from dds.client.payment.offers import Confirm, accept
+from dds.client.replicated.heads.anchors import is_anchor
+from dds.client.results import PutOptions
+from dds.client.session import ClientSession
+from dds.erasure.geometry import CUSTOM_CLASS, SIZED_CLASSES
+from dds.ledger_client.spending import counting
+from dds.primitives.cid import CID
+from dds.primitives.errors import DDSError, UnavailableError
+from dds.storage.client_state.catalog import ContentNote
+from dds.storage.disk.fileops import disk_errors
+from dds.storage.homes.home import private_directory
+
+NOT_COPIED_HINT: Final = "publish a site again; for buckets: dds s3 repair; for the catalog: dds catalog sync --rebuild"
+
+
+async def upload_again(
+    client: ClientSession, contents: Sequence[CID] = (), term: str = "", confirm: Confirm = accept
+) -> RecoveryResult:
+    """Store these listed objects, or all, if the ledger lacks them. Each has its own quote, and keeps its references and its
+    date. A failure of one is reported in its row.
+
+    Raises:
+        ConfigError: the network has no ledger. RemoteError: it is unreachable.
+    """
+    catalog, rows = client.catalog, list[Renewed]()
+    catalog.check_writable()
+    await client.refresh_catalog()
+    notes = [note for note in await asyncio.to_thread(all_contents, catalog) if not contents or note.cid in contents]
+    found = await load_terms(client.network, catalog, client.ledger(), notes)
+    with counting() as spent:
+        for note in sorted(notes, key=lambda each: each.put_ms):  # versions stay in their order
+            if found.terms[note.cid].is_unregistered:
+                try:
+                    rows.append(Renewed(note.cid, note.name, None, await _store(client, note, term, confirm)))
+                except DDSError as error:
+                    rows.append(Renewed(note.cid, note.name, None, None, error.message, error.hint))
+    return RecoveryResult(rows, spent["rent"], spent["fee"], spent["reserve"])
+
+
+async def _store(client: ClientSession, note: ContentNote, term: str, confirm: Confirm) -> int:
+    """Return until when the new copy is paid."""
+    if note.role.is_exclusive or is_anchor(note):
+        raise UnavailableError("a head, a log or a part of a store cannot be copied", hint=NOT_COPIED_HINT)
+    catalog = client.catalog
+    end, tier, is_partial = await asyncio.to_thread(
+        lambda: (catalog.terms.end(note.cid), catalog.tier(note.cid), note.cid in catalog.care.partials())
+    )
+    options = PutOptions(
+        term=term, until_ms_min=0 if end is None else end.ends_ms, version_name=note.references[0].name, dedup="home"
+    )
+    if note.class_name == CUSTOM_CLASS:
+        options = replace(options, class_name=CUSTOM_CLASS, k=tier.k, m=tier.m)
+    elif note.class_name not in SIZED_CLASSES:
+        options = replace(options, class_name=note.class_name)
+    with disk_errors(f"copying {note.name}"), tempfile.TemporaryFile(dir=private_directory(client.home.spool_dir)) as car:
+        await client.export(note.cid, car, partial=is_partial)
+        car.seek(0)
+        (stored,) = [each.result async for each in client.import_car(car, options, confirm=confirm, partial=is_partial)]
+    if stored.payment is None:
+        raise UnavailableError("it was not stored again", hint="use 'dds export --partial', 'dds rm' and 'dds import'")
+    return stored.payment.until_ms
