@@ -51,6 +51,18 @@ class LedgerPort(Protocol):
         ...
 
 
+class NodeKeys:
+    """A cache of NodeIDs by number. A restored ledger gives the numbers that it has lost to other nodes."""
+
+    def __init__(self, ledger: LedgerPort) -> None:
+        self._ledger, self._rollbacks, self._keys = ledger, 0, dict[int, bytes]()
+
+    def current(self) -> dict[int, bytes]:
+        if (rollbacks := getattr(self._ledger, "rollbacks", 0)) != self._rollbacks:  # a port need not count them
+            self._rollbacks, self._keys = rollbacks, {}
+        return self._keys
+
+
 async def look_up(port: LedgerPort, look: Callable[[Reader], T], known: Entries | None = None) -> T:
     """Run `look` over proven entries, fetching them as it needs them.
 

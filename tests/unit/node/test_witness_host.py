@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 from dds.ledger.facts import Key
@@ -49,3 +50,14 @@ async def test_a_node_is_answered_although_the_witness_cannot_write_it_down(tmp_
         reply = watch.replies[1] = asyncio.get_running_loop().create_future()
         await witness._happen(watch, RecheckDue())
         assert (await reply).passed == 8
+
+
+async def test_a_witness_learns_who_has_a_number_after_a_rollback(tmp_path):
+    async def find_many(wanted):
+        return [SimpleNamespace(number=5, node_id=owners.pop(0))]
+
+    owners, ledger = [b"before", b"after"], SimpleNamespace(rollbacks=0, find_many=find_many)
+    witness = Witness(SigningKey(bytes(32)), "desk", ledger, WitnessLog(tmp_path / "log"), None, looks_at_nothing, Registry())
+    assert await witness._by_id([5]) == await witness._by_id([5]) == {b"before": 5}
+    ledger.rollbacks += 1
+    assert await witness._by_id([5]) == {b"after": 5}

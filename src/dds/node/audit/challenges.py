@@ -41,7 +41,8 @@ class Challenges:
                 wanted = unseen or [number]
                 self._ready.update(zip(wanted, await look_up(self._ledger, partial(self._look, wanted)), strict=True))
                 unseen.clear()
-            return self._ready.pop(number)
+            asked = self._ready.pop(number)
+        return asked if asked is not None and asked.node_id == node_id else None  # a rollback may have reassigned the number
 
     def _look(self, numbers: Sequence[int], reader: Reader) -> Sequence[Asked | None]:
         return each(*(partial(challenge_of, reader, number, self._epoch) for number in numbers))

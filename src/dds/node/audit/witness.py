@@ -25,7 +25,7 @@ from typing import Any, Final, assert_never
 from dds.ledger.facts import Reader, each, was_audited
 from dds.ledger.records import CHAIN, EPOCHS, NODES, NUMBERS, EpochRecord, number_key
 from dds.ledger.rules.witnesses import REVEAL_DELAY, beacon_commitment
-from dds.ledger_client.watch import EpochClock, LedgerPort, look_up
+from dds.ledger_client.watch import EpochClock, LedgerPort, NodeKeys, look_up
 from dds.node.audit.auditor import spread
 from dds.node.audit.challenges import Challenges
 from dds.node.audit.possession import REBUILD_PART, Possession
@@ -110,7 +110,7 @@ class Witness:
         self._possession, self._rooms = possession, rooms
         self._disk_turn = asyncio.Lock()
         self._watches: dict[int, _Watch] = {}
-        self._node_ids: dict[int, bytes] = {}  # by number: they never change
+        self._node_ids = NodeKeys(ledger)
         self._questions = asyncio.Semaphore(QUESTIONS_AT_ONCE)
         self._requests = 0
         self._outcomes = metrics.counter(
@@ -204,9 +204,8 @@ class Witness:
         if record is None:
             return None
         numbers = [number for number in range(record.node_count) if was_audited(record, number)]
-        await self._learn_ids([number for number in numbers if number not in self._node_ids])
+        nodes = await self._by_id(numbers)
         heard_all = self._clock.seconds_until(epoch, LISTENING_PART) > 0
-        nodes = {self._node_ids[number]: number for number in numbers}
         machine = AuditRound(epoch, record.beacon, nodes, heard_all=heard_all)
         for number, (asked, proven) in (await self._on_disk(self._disk.proven, epoch)).items():
             machine.restore(number, asked, proven)
@@ -216,9 +215,11 @@ class Witness:
             self._begin(watch, self._possession.watch(self._clock, epoch, turn, machine.scanned, tell))
         return watch
 
-    async def _learn_ids(self, numbers: list[int]) -> None:
-        nodes = await self._ledger.find_many([(NODES, number_key(number)) for number in numbers]) if numbers else []
-        self._node_ids.update({node.number: node.node_id for node in nodes if node is not None})
+    async def _by_id(self, numbers: list[int]) -> dict[bytes, int]:
+        known = self._node_ids.current()
+        if wanted := [(NODES, number_key(number)) for number in numbers if number not in known]:
+            known.update({node.number: node.node_id for node in await self._ledger.find_many(wanted) if node is not None})
+        return {known[number]: number for number in numbers if number in known}
 
     def _count(self, machine: AuditRound) -> None:
         outcomes = machine.outcomes()

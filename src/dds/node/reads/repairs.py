@@ -24,7 +24,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from dds.ledger.records import NODES, SEGMENTS, STANDINGS, number_key
-from dds.ledger_client.watch import LedgerPort
+from dds.ledger_client.watch import LedgerPort, NodeKeys
 from dds.node.reads.popularity import PopularityCounter
 from dds.node.reads.port import OwedRead
 from dds.primitives.errors import DDSError, FormatError
@@ -68,10 +68,14 @@ class LedgerHolders:
 
     def __init__(self, neighbours: Neighbours, ledger: LedgerPort) -> None:
         self._neighbours, self._ledger = neighbours, ledger
-        self._keys: dict[int, bytes] = {}  # by number; numbers are never reused
+        self._node_keys = NodeKeys(ledger)
         self._is_missing: dict[int, bool] = {}  # by number: whether the node missed its last audit
         self._missing_until_s = 0.0
         self._common, self._common_day, self._counting = Counter[int](), -1, asyncio.Lock()
+
+    @property
+    def _keys(self) -> dict[int, bytes]:
+        return self._node_keys.current()
 
     async def includes(self, node: NodeID, segment: SegmentID) -> bool:
         """Also False if the ledger is unreachable."""
@@ -125,7 +129,7 @@ class LedgerHolders:
         found = await self._ledger.find_many([(NODES, number_key(number)) for number in numbers])
         while len(self._keys) > NODES_MAX:
             del self._keys[next(iter(self._keys))]
-        self._keys |= {number: node.node_id for number, node in zip(numbers, found, strict=True) if node is not None}
+        self._keys.update({number: node.node_id for number, node in zip(numbers, found, strict=True) if node is not None})
 
 
 @dataclass(slots=True)
