@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import shutil
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
@@ -75,3 +76,18 @@ def test_names_are_understood_and_money_set_aside_stays_in_sight(
     assert shown["tiering_budget"] == TOKEN
     left = {each["content"]: round(each["left"] / TOKEN) for each in shown["sponsorships"]}  # holders get equal shares
     assert left == {site["content"]: 2, content: 1}
+
+
+def test_an_object_that_another_home_has_just_removed_can_be_renewed(home, tmp_path, capsys):
+    def dds(root, *argv):
+        assert run(["--home", str(root), *argv]) == exits.OK, capsys.readouterr()
+        return capsys.readouterr().out.strip()
+
+    other = shutil.copytree(home.root, tmp_path / "other")
+    (page := tmp_path / "page").write_text("text")
+    content = dds(home.root, "put", str(page), "-y")
+    for root in (home.root, other):
+        dds(root, "catalog", "sync")
+    dds(other, "rm", content, "-y")
+    dds(home.root, "renew", content, "-y")
+    assert content in dds(other, "list", "--json")

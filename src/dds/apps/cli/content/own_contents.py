@@ -271,6 +271,16 @@ def foreign_contents(session: Session, named: Sequence[str]) -> dict[str, CID]:
         return {text: cid for text, cid in found.items() if not (catalog.content(cid) or catalog.posts.get(cid))}
 
 
+def own_and_foreign(session: Session, named: Sequence[str]) -> tuple[list[CID], list[CID]]:
+    """Resolve names and anybody's ContentIDs. An object that another home has just removed is foreign."""
+    if set(named) - foreign_contents(session, named).keys():
+        refresh_catalog(session)
+    others = foreign_contents(session, named)
+    own = [text for text in named if text not in others]
+    notes = [note for note in _notes(session, with_held=True, among=own) if not note.holds_catalog] if own else []
+    return list(dict.fromkeys(_find(notes, valid_name(text), session) for text in own)), [*others.values()]
+
+
 def _find(notes: Sequence[ContentNote], text: str, session: Session) -> CID:
     wanted, not_a_link = None, None
     try:

@@ -9,7 +9,7 @@ import typer
 from dds.apps.cli.common.ends_notice import contents_text
 from dds.apps.cli.common.session import Session, command, fields, with_client
 from dds.apps.cli.content import put
-from dds.apps.cli.content.own_contents import ContentsArgument, foreign_contents, own_contents
+from dds.apps.cli.content.own_contents import ContentsArgument, own_and_foreign
 from dds.apps.cli.content.renew import quote_prompt, result_line
 from dds.primitives.errors import InputError
 from dds.primitives.money import short_tokens
@@ -41,10 +41,9 @@ def recover(
     publisher's object.
     """
 
-    others = foreign_contents(session, contents or [])
+    own, others = own_and_foreign(session, contents or [])
     if upload and others:
         raise InputError("--upload takes only this home's objects", hint="for others, use 'dds export' and 'dds import'")
-    own = own_contents(session, [text for text in contents or [] if text not in others])
     confirm = quote_prompt(session, "Register it again?", accept=yes)
 
     async def work(client: ClientSession) -> RecoveryResult:
@@ -52,7 +51,7 @@ def recover(
             from dds.client._reupload import upload_again
 
             return await upload_again(client, own, term, put.quote_prompt(session, accept=yes))
-        return await client.recover([*own, *others.values()], term, confirm=confirm)
+        return await client.recover([*own, *others], term, confirm=confirm)
 
     result = with_client(session, work)
     lines = [result_line(row, "recovered") for row in result.contents]

@@ -10,7 +10,13 @@ from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.ends_notice import contents_text
 from dds.apps.cli.common.session import Session, command, command_hint, fields, printable, with_client
 from dds.apps.cli.content.auto_renew import keep_by_budget, set_auto_renewal
-from dds.apps.cli.content.own_contents import ContentsArgument, foreign_contents, own_contents, with_buckets, with_sites
+from dds.apps.cli.content.own_contents import (
+    ContentsArgument,
+    own_and_foreign,
+    own_contents,
+    with_buckets,
+    with_sites,
+)
 from dds.client.named_links import find_address, find_name
 from dds.primitives.errors import InputError
 from dds.primitives.money import short_tokens
@@ -74,9 +80,11 @@ def renew(
         contents = with_sites(session, with_buckets(session, contents))
     addresses = [address for text in contents or () if (address := find_address(text))]
     contents = [text for text in contents or () if not find_address(text)]
-    others = {} if keep is not None else foreign_contents(session, contents or [])
-    own = [text for text in contents or [] if text not in others]
-    chosen = [*(own_contents(session, own, everything=everything) if own or everything else []), *others.values()]
+    if everything or keep is not None:
+        chosen = own_contents(session, contents, everything=everything)
+    else:
+        own, others = own_and_foreign(session, contents)
+        chosen = [*own, *others]
     if not chosen and not addresses:
         session.result({"contents": []}, "nothing has been stored from this home")
         return
