@@ -5,6 +5,7 @@ import shutil
 import sqlite3
 from contextlib import asynccontextmanager, closing
 from contextvars import Context
+from random import Random
 
 import pytest
 
@@ -385,3 +386,13 @@ async def test_a_rollback_to_another_homes_version_renews_only_what_it_quotes(tm
         await rollback(b, "blog", confirm=lambda offer: offers.append(offer) or True)
         renewed = {content for content, _ in (await days(b)).items() - earlier.items()}
         assert renewed == {row.content for offer in offers for row in offer.contents}
+
+
+async def test_a_listed_photo_uses_the_copy_that_its_pack_has_paid_for(tmp_path):
+    (photo := album(tmp_path / "album", *range(20)) / "large.jpg").write_bytes(Random(99).randbytes(100_000))
+    (other := photo.with_name("other.jpg")).write_bytes(Random(98).randbytes(100_000))
+    async with two_homes(tmp_path) as (_, a, _):
+        whole, part = [(await a.put(each, SHORT)).content for each in (photo.parent, photo)]
+        _, new = await asyncio.gather(*(a.put(each, PutOptions(log=True)) for each in (photo, other)))
+        assert segment_of(a, part) == segment_of(a, new.content)
+        assert (await days(a))[whole] == 10 and (await check_catalog(a)).is_consistent

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Collection, Coroutine
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -16,9 +16,11 @@ from dds.client.write.dedup import NETWORK, OFF, Batch, Reuse
 from dds.client.write.packer import BlockPlace, Packer
 from dds.content.block import Block
 from dds.primitives.cid import CID
+from dds.primitives.ids import SegmentID
 from dds.primitives.units import MIB
 from dds.protocol.fingerprints import Lookups
-from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.catalog import Catalog, Location
+from dds.wire.segment import decode_index
 
 BATCH_BYTES_MAX: Final = 8 * MIB
 BATCH_BLOCKS_MAX: Final = 256
@@ -43,6 +45,7 @@ class LookAhead:
     _waiting: deque[tuple[Batch, deque[tuple[Block, int]]]] = field(default_factory=deque)
     _sizes: dict[CID, int] = field(default_factory=dict)  # for the batch being packed
     _places: dict[CID, BlockPlace] = field(default_factory=dict)
+    prepaid: Collection[SegmentID] = ()  # the new segments of this object's pack
 
     def block(self, packer: Packer, block: Block, position: int) -> None:
         """Take the object's next block. Earlier blocks are packed once their lookups are decided."""
@@ -81,10 +84,19 @@ class LookAhead:
     def _begin(self, *, is_last: bool) -> None:
         blocks, self._filling, self._filled_bytes = self._filling, deque(), 0
         sizes = {block.cid: len(block.data) for block, _ in blocks}
-        batch = Batch(sizes, self.catalog.lookup(list(sizes)), self._lookups.of(sizes, is_last=is_last))
+        batch = Batch(sizes, self._locations(list(sizes)), self._lookups.of(sizes, is_last=is_last))
         if self.reuse.mode == NETWORK:
             self.loop.call_soon_threadsafe(self.reuse.begin, batch)
         self._waiting.append((batch, blocks))
+
+    def _locations(self, blocks: list[CID]) -> dict[CID, Location]:
+        """The catalog has a block's first location. A pack may have copied it because sharing that costs too much."""
+        found = self.catalog.lookup(blocks)
+        if self.prepaid and (elsewhere := {cid for cid, at in found.items() if at.segment_id not in self.prepaid}):
+            for segment in sorted(self.prepaid):
+                entries = () if (cached := self.catalog.segment(segment)) is None else decode_index(cached.index_raw)
+                found |= {each.cid: Location(segment, row) for row, each in enumerate(entries) if each.cid in elsewhere}
+        return found
 
     def _pack(self, packer: Packer) -> None:
         batch, blocks = self._waiting.popleft()
