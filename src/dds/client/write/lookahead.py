@@ -45,7 +45,7 @@ class LookAhead:
     _waiting: deque[tuple[Batch, deque[tuple[Block, int]]]] = field(default_factory=deque)
     _sizes: dict[CID, int] = field(default_factory=dict)  # for the batch being packed
     _places: dict[CID, BlockPlace] = field(default_factory=dict)
-    prepaid: Collection[SegmentID] = ()  # the new segments of this object's pack
+    preferred: Collection[SegmentID] = ()  # the segments that this object's pack has built
 
     def block(self, packer: Packer, block: Block, position: int) -> None:
         """Take the object's next block. Earlier blocks are packed once their lookups are decided."""
@@ -92,8 +92,8 @@ class LookAhead:
     def _locations(self, blocks: list[CID]) -> dict[CID, Location]:
         """The catalog has a block's first location. A pack may have copied it because sharing that costs too much."""
         found = self.catalog.lookup(blocks)
-        if self.prepaid and (elsewhere := {cid for cid, at in found.items() if at.segment_id not in self.prepaid}):
-            for segment in sorted(self.prepaid):
+        if self.preferred and (elsewhere := {cid for cid, at in found.items() if at.segment_id not in self.preferred}):
+            for segment in sorted(self.preferred):
                 entries = () if (cached := self.catalog.segment(segment)) is None else decode_index(cached.index_raw)
                 found |= {each.cid: Location(segment, row) for row, each in enumerate(entries) if each.cid in elsewhere}
         return found

@@ -176,7 +176,9 @@ class Put:
         is_default = self.options.by_default or self.options.class_name in SIZED_CLASSES
         reuse = Reuse(self.network, self.catalog, geometry, self.options.dedup, self._notes, stored, is_default=is_default)
         self._segments.ended = reuse.ended
-        ahead = self._ahead = LookAhead(reuse, self.catalog, self._loop, self._await, prepaid=self.packed.paid)
+        ahead = self._ahead = LookAhead(
+            reuse, self.catalog, self._loop, self._await, preferred=self.packed.paid | self.packed.twins
+        )
         self._rows, self._reused = reuse.rows, reuse.geometries
         self._publishing = self._new_publishing()
         if self.serve and not (isinstance(source, KeptSource) and source.room):
@@ -265,6 +267,7 @@ class Put:
             *moved,
             tuple(self._notes),
             self._segments.stored.relied,
+            self._segments.twins,
         )
 
     async def _announce_hooks(self) -> None:

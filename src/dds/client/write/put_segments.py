@@ -179,6 +179,10 @@ class NewSegments:
             self._twins[record.segment_id] = holders
         return found
 
+    @property
+    def twins(self) -> frozenset[SegmentID]:
+        return frozenset(self._twins)
+
     async def use_twin(self, segment: int, closed: ClosedSegment) -> SegmentRow:
         """Use an existing segment instead: abandon the upload, and record the twin in the catalog."""
         sender = self.senders.pop(segment, None)

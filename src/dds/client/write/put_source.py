@@ -65,6 +65,7 @@ class Packed:
     sent_bytes: int = 0
     notes: tuple[str, ...] = ()
     relied: Mapping[SegmentID, tuple[int, Stored]] = field(default_factory=dict)  # as in `StoredSegments`
+    twins: frozenset[SegmentID] = frozenset()  # those that would have been new, but existed already
 
 
 Source = Path | BinaryIO | KeptSource
