@@ -439,7 +439,7 @@ def test_what_is_put_for_30_days_is_listed_so_renewed_and_removed(dds: Program, 
 
     assert row["paid_until_ms"] in postponed()
     (renewed,) = dds.json("renew", "kept", "--term", "30d")["contents"]
-    assert renewed["after_ms"] - month_ms in postponed()
+    assert renewed["before_ms"] in postponed() and renewed["after_ms"] == renewed["before_ms"] + month_ms
     removed = dds.json("rm", made["content"], "--yes")
     assert (removed["removed"], removed["segments"]) == ([made["content"]], 1)
     assert made["content"] not in [each["content"] for each in dds.json("list", "--no-health")["contents"]]
