@@ -111,6 +111,7 @@ MODULES: Final[dict[str, str]] = {  # old name: new name
     "dds.gateway.refusal": "dds.gateway.errors",
     "dds.ledger.rules.draws": "dds.ledger.rules.node_selection",
     "dds.ledger.rules.passing_over": "dds.ledger.rules.skipped_nodes",
+    "dds.ledger_host.succession.rebuilding": "dds.ledger_client._rebuilding",
     "dds.node.heal": "dds.node.repair",
     "dds.node.heal.absence": "dds.node.repair.absence",
     "dds.node.heal.assigned_here": "dds.node.repair.inventory",

@@ -414,7 +414,8 @@ class Client:
     async def stat(self, content: str) -> Stat:
         """Size and redundancy of the content, and until when it is stored."""
         client, _ = self._opened()
-        return stat_of(await client.stat(content_id(await self._follow(content)), as_listed=True))
+        address = named.name if (named := find_name(content)) else ""
+        return stat_of(await client.stat(content_id(await self._follow(content)), as_listed=True, address=address))
 
     async def link(self, content: str) -> str:
         """The link, including the key, of private content stored with this home's identity."""

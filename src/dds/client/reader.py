@@ -198,25 +198,28 @@ class Reader:
             await asyncio.to_thread(self._catalog.care.note_partial, content, None if note is None else note.put_ms)
         return await self.with_term(await self._with_risks(found))
 
-    async def _with_risks(self, stat: ContentStat) -> ContentStat:
+    async def _with_risks(self, stat: ContentStat, links: Sequence[ContentStat] = ()) -> ContentStat:
+        """`links`: other objects without which it cannot be reached."""
         from dds.client.read.locations import live_by_subnet, with_declared, with_observed
         from dds.erasure.geometry import Geometry
         from dds.ledger.records import PARAMS, SURVEY
         from dds.protocol.nines import stated_nines
         from dds.wire.log import LOGGED_CLASS
 
-        params, stat = None, with_declared(stat, self.network)
+        params, held_bytes, stat = None, 0, with_declared(stat, self.network)
         if not stat.findings and (ledger := self._paying_ledger()) is not None:  # a finding may mean that it is down
             with suppress(DDSError):
                 params, survey = await ledger.find_many([(PARAMS, b""), (SURVEY, b"")])
                 stat = stat if survey is None else await with_observed(stat, self.network, ledger, survey)
-        needed = stat.segments
+                await ledger.find_many([] if ledger.numbers.held else ledger.numbers.ahead())
+                held_bytes = ledger.numbers.held_bytes
+        needed = list({each.segment: each for part in (*links, stat) for each in part.segments}.values())
         if stat.class_name == LOGGED_CLASS:  # a post is lost with its log's anchor
             anchor = await self._anchor_stat(stat.content)
             needed = [] if anchor is None else [*needed, *anchor.segments]
         segments = [(Geometry(each.k, max(0, each.n - each.k)), each.live) for each in needed]
         nodes, subnets = len(self.network.storing_nodes()), map(live_by_subnet, needed)
-        return replace(stat, nines=stated_nines(segments, params, nodes, subnets))
+        return replace(stat, nines=stated_nines(segments, params, nodes, subnets, held_bytes))
 
     async def _anchor_stat(self, post: CID) -> ContentStat | None:
         """The anchor of the log that has this post. Only the post's owner knows it."""

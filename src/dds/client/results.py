@@ -203,6 +203,9 @@ class ContentStat:
     subnet_fragments_max: int = 0  # the most live fragments of one segment in one subnet
     losses_after_subnet: int = 0  # `losses_survived` without the worst subnet; negative: its loss alone loses data
     is_crowded: bool = False  # the network has the subnets to spread it further, which repair does
+    weakest_link: str | None = (
+        None  # a head, log, index or catalog that it needs and that has fewer nines; `nines` includes all
+    )
 
 
 @dataclass(frozen=True, slots=True)

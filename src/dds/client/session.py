@@ -127,10 +127,29 @@ class ClientSession(ContentWriter):
                 moved.notes.extend(await needed.extend(moved.payment.until_ms))
         return self._changed(moved)
 
-    async def stat(self, content: CID, *, as_listed: bool = False) -> ContentStat:
-        """With `as_listed`, this home's objects get the dates that `contents` shows."""
+    async def stat(self, content: CID, *, as_listed: bool = False, address: str = "") -> ContentStat:
+        """With `as_listed`, this home's objects get the dates that `contents` shows, and the nines cover all that they need.
+        `address`: the name that led to the content.
+        """
         found = await self._log.with_term(await super().stat(content))
-        return await self.with_listed_dates(found) if as_listed else found
+        return await self.with_listed_dates(await self._with_links(found, address)) if as_listed else found
+
+    async def _with_links(self, stat: ContentStat, address: str) -> ContentStat:
+        from dds.client.objects.dependencies import Dependencies
+
+        names = dict.fromkeys(await self.heads.names.anchors(address), "the head of its address") if address else {}
+        names |= {
+            each.cid: each.name for each in await asyncio.to_thread(Dependencies.needed_by, self._catalog, [stat.content])
+        }
+        links, findings = list[ContentStat](), list[str]()
+        for content, name in names.items() if stat.nines else ():
+            try:
+                links.append(await super().stat(content))
+            except DDSError as error:
+                findings.append(f"the nines leave out {name}, which cannot be examined: {error.message}")
+        weakest = min([stat, *links], key=lambda each: each.nines or 0)
+        nines = (await self._with_risks(stat, links)).nines if links else stat.nines
+        return replace(stat, nines=nines, weakest_link=names.get(weakest.content), findings=[*stat.findings, *findings])
 
     async def _anchor_stat(self, post: CID) -> ContentStat | None:
         if await self._log.logged([post]):

@@ -19,7 +19,7 @@ from dds.primitives.ids import SegmentID
 from dds.primitives.units import KIB, MIB
 from dds.wire.heads import ANCHOR_BYTES, ANCHORS_CACHED_MAX, anchor_block
 from dds.wire.rooms import Room
-from dds.wire.segment import CODEC_PLAIN, IndexEntry, encode_index, segment_id_of
+from dds.wire.segment import CODEC_PLAIN, INDEX_HEAD_BYTES, INDEX_ROW_BYTES, IndexEntry, encode_index, segment_id_of
 
 ROOM_UNIT_BYTES: Final = 256 * KIB
 ROOM_BYTES_MAX: Final = 12 * MIB  # the anchor fits one segment of any geometry
@@ -73,6 +73,13 @@ def find_anchor(room: Room) -> AnchorLayout:
         offset += len(block.data)
     index = encode_index(entries)
     return AnchorLayout(entries[-1].cid, segment_id_of(index), tuple(entries), index)
+
+
+def anchor_sizes(room_bytes: int) -> tuple[int, int]:
+    """The bytes of an anchor's blocks and of its index. They are the same for every key, so no leaf is derived."""
+    leaves = room_bytes // ROOM_UNIT_BYTES * LEAVES_PER_UNIT
+    last_bytes = len(_root(b"", room_bytes, [cid_of(b"")] * leaves)) if leaves else ANCHOR_BYTES
+    return leaves * LEAF_BYTES + last_bytes, INDEX_HEAD_BYTES + (leaves + 1) * INDEX_ROW_BYTES
 
 
 def is_anchor_of(room: Room, segment_id: bytes) -> bool:

@@ -51,8 +51,10 @@ STANDARD: Final = Geometry(10, 6)
 HOT: Final = Geometry(10, 10)
 ARCHIVE: Final = Geometry(16, 16)
 ARCHIVE_SMALL: Final = Geometry(6, 6)  # for networks with fewer than 32 archive nodes, such as devnets
-SMALL_GEOMETRIES: Final = (Geometry(1, 2), *(Geometry(half, half) for half in range(2, STANDARD.m + 1)))  # weakest first
-WIDE_LADDER: Final = (Geometry(12, 8), Geometry(18, 12), Geometry(24, 16), Geometry(30, 20))  # narrowest first; all 1.67x
+SMALL_GEOMETRIES: Final = tuple(  # weakest first; placement/sizing.py says which are defaults now
+    Geometry(*each) for each in ((1, 2), (2, 2), (3, 3), (2, 3), (4, 4), (2, 4), (5, 5), (4, 5), (3, 5), (8, 6), (6, 6))
+)
+WIDE_LADDER: Final = tuple(Geometry(3 * each, 2 * each) for each in (4, 5, 6, 8, 10))  # 12+8 to 30+20; all 1.67x
 WIDE_SHORT: Final = Geometry(10, 10)  # for little data: more parity instead of more nodes
 
 SMALL_CLASS: Final = "small"  # the default on a network with too few nodes for standard; upgraded as the network grows

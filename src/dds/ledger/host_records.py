@@ -1,4 +1,4 @@
-"""Rules 8: the ledger's entries about its own hosts, and the arithmetic that rules, hosts and clients share.
+"""The ledger's entries about its own hosts and its operators' votes, and the arithmetic that rules, hosts and clients share.
 
 Source: docs/spec/hosts.md.
 """
@@ -17,10 +17,14 @@ from dds.wire.ledger import Endorsement, HostChange, HostSet
 
 CHANGE_TAG: Final = b"dds/host-change/v1"
 HOSTS_MIN: Final = {"embedded": 1, "nats": 3, "abci": 4}  # on a replicated ledger, so that any one may fail
+PROPOSAL_EPOCHS: Final = 24 * 30  # until a proposal expires
+OBJECTION_EPOCHS: Final = 24 * 7  # rules 9: until one that is not opposed needs only more than half of the votes
+OBJECTING_PART: Final = 10  # a tenth of the votes oppose a proposal
+FUND: Final = tagged_hash(b"dds/fund/v1")  # rules 9: an account without a key, which only a vote can spend
 
 
 class Voters(Message, frozen=True):
-    """The bond of every operator that has a node which is not gone, ascending by account."""
+    """Each operator's voting weight, ascending by account: its bond, or from rules 9 on the part that it has earned."""
 
     bonds: tuple[tuple[bytes, int], ...] = ()
 
@@ -33,8 +37,16 @@ class Voters(Message, frozen=True):
         return sum(bond for account, bond in self.bonds if account in voting)
 
     def are_majority(self, accounts: Collection[bytes]) -> bool:
-        """Whether they hold two thirds of the bond."""
+        """Whether they hold two thirds of the votes."""
         return 3 * self.bond_of(accounts) >= 2 * self.total > 0
+
+    def approve(self, proposal: Proposal | Payout, epoch: int) -> bool:
+        return self.are_majority(proposal.votes) or (self.is_unopposed(proposal) and epoch >= proposal.objections_end)
+
+    def is_unopposed(self, proposal: Proposal | Payout) -> bool:
+        """Whether it passes at `objections_end` if no vote changes."""
+        has_most = 2 * self.bond_of(proposal.votes) > self.total
+        return bool(proposal.objections_end) and has_most and OBJECTING_PART * self.bond_of(proposal.against) < self.total
 
 
 class Hosting(Message, frozen=True):
@@ -55,6 +67,8 @@ class Proposal(Message, frozen=True):
     ready: tuple[bytes, ...] = ()  # hosts of either generation
     is_decided: bool = False  # final: only the outgoing hosts' signatures are missing
     endorsements: tuple[Endorsement, ...] = ()
+    against: tuple[bytes, ...] = ()  # rules 9: operators
+    objections_end: int = 0  # rules 9: an epoch; 0: it always needs two thirds
 
     @property
     def identifier(self) -> bytes:
@@ -71,6 +85,31 @@ class Ballot(Message, frozen=True):
 
     def open_in(self, epoch: int) -> list[Proposal]:
         return [each for each in self.proposals if each.is_decided or epoch < each.expires_epoch]
+
+
+class Payout(Message, frozen=True):
+    """Rules 9: a proposed payment from the fund."""
+
+    to: bytes
+    amount: int
+    purpose: str
+    expires_epoch: int
+    objections_end: int
+    votes: tuple[bytes, ...] = ()  # operators
+    against: tuple[bytes, ...] = ()
+
+    @property
+    def identifier(self) -> bytes:
+        return tagged_hash(b"dds/payout/v1", self.to, self.amount.to_bytes(16, "big"), self.purpose.encode())
+
+
+class Payouts(Message, frozen=True):
+    proposals: tuple[Payout, ...] = ()
+
+
+def is_by_survivors(change: HostChange, network: str) -> bool:
+    """Rules 9: whether the appointed host has signed too, to start without two thirds. Nobody follows that unasked."""
+    return change.is_appointment and change.hosts.keys <= endorsers(change, network)
 
 
 def digest_of(change: HostChange) -> bytes:

@@ -20,6 +20,8 @@ from dds.ledger.events import Event
 from dds.ledger.faults import Refused
 from dds.ledger.records import ACCOUNTS
 from dds.ledger.rules import (
+    _fund,
+    _room_moves,
     content_endowments,
     contracts,
     emission,
@@ -68,6 +70,7 @@ from dds.wire.ledger import (
     CancelContract,
     CancelReservations,
     ClaimReads,
+    ClaimShare,
     CollectPay,
     ConvertAnchor,
     Deposit,
@@ -84,8 +87,10 @@ from dds.wire.ledger import (
     Heartbeat,
     HostReady,
     OpenContract,
+    OpposeHosts,
     PinSegments,
     ProposeHosts,
+    ProposePayout,
     RedeemVouchers,
     Redraw,
     Reencode,
@@ -124,6 +129,8 @@ from dds.wire.ledger import (
     Unsponsor,
     VoteHosts,
     VoteMoves,
+    VotePayout,
+    WidenRoom,
     Withdraw,
     WithdrawEscrow,
     WitnessReport,
@@ -198,7 +205,9 @@ RULES: Final[dict[type, Rule]] = {
     ForbidMoves: tiering.forbid_moves,
     VoteMoves: tiering.vote_moves,
     BeginMove: tiering.begin_move,
-    FinishMove: tiering.finish_move,
+    FinishMove: _room_moves.finish_move,
+    WidenRoom: _room_moves.widen_room,
+    ClaimShare: recovery.claim_share,
     AcceptRules: upgrade.accept_rules,
     ProposeHosts: hosts.propose_hosts,
     VoteHosts: hosts.vote_hosts,
@@ -206,6 +215,9 @@ RULES: Final[dict[type, Rule]] = {
     HandOverHosts: hosts.hand_over_hosts,
     AppointHost: hosts.appoint_host,
     ExpelHost: hosts.expel_host,
+    OpposeHosts: hosts.oppose_hosts,
+    ProposePayout: _fund.propose_payout,
+    VotePayout: _fund.vote_payout,
 }
 
 BODIES_SINCE: Final[dict[type, int]] = {  # the first rules version that has each body
@@ -225,8 +237,7 @@ BODIES_SINCE: Final[dict[type, int]] = {  # the first rules version that has eac
     SetRenewalBudget: Rules.V8,
     AllowWidening: Rules.V8,
     BoostSegment: Rules.V8,
-    PinSegments: Rules.V9,
-    ReleaseSegments: Rules.V9,
+    **dict.fromkeys((PinSegments, ReleaseSegments, WidenRoom, ClaimShare, OpposeHosts, ProposePayout, VotePayout), Rules.V9),
 }
 
 EPOCH_STEPS: Final[tuple[EpochStep, ...]] = (
@@ -236,6 +247,8 @@ EPOCH_STEPS: Final[tuple[EpochStep, ...]] = (
     market.clear,
     emission.grow,
     voters.recount,
+    hosts.review,
+    _fund.review,
     witnesses.open_epoch,
     roster.prepare,
 )

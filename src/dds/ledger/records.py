@@ -14,13 +14,14 @@ from typing import Any, Final, Generic, TypeVar
 import msgspec
 from msgspec.structs import astuple
 
-from dds.ledger.host_records import Ballot, Hosting, Voters
+from dds.ledger.host_records import Ballot, Hosting, Payouts, Voters
 from dds.ledger.location_records import LocationVotes, Survey
 from dds.ledger.params import Params
 from dds.ledger.read_records import ReadFund, ReadOffers
 from dds.ledger.segment_records import *  # noqa: F403 - one import path for all records
 from dds.ledger.segment_records import Ended, HolderAsk, Segment, segment_fields
 from dds.placement.roles import ASN, SSN
+from dds.placement.selection import RULES, Bend, described_bends
 from dds.primitives.hashing import tagged_hash
 from dds.wire.bodies.hosts import HostChange
 from dds.wire.codec import Message
@@ -145,10 +146,15 @@ class Reservation(Message, frozen=True):
     fragment_bytes_max: int
     chosen: tuple[int, ...]  # node numbers by index
     spares: tuple[int, ...]  # in order of preference
-    bends: tuple[str, ...] = ()  # spread rules that the selection had to relax
+    bends: tuple[str, ...] = ()  # before rules 9: descriptions of the spread rules that the selection had to relax
     loss_tolerance: int = 0
     earmarked: int = 0  # in the contract's escrow, until used or expired
     asks: tuple[HolderAsk, ...] = ()  # rules 8, class wide: the selected nodes that ask more than `price`
+    relaxed: tuple[tuple[int, int, int], ...] = ()  # rules 9: a spread rule's number, its limit, and the fullest label's count
+
+    def relaxed_rules(self) -> tuple[Bend, ...]:
+        numbered = (Bend(RULES[rule], limit, worst) for rule, limit, worst in self.relaxed)
+        return (*numbered, *described_bends(self.bends))
 
 
 class Endowment(Message, frozen=True):
@@ -262,6 +268,13 @@ class Rent(Message, frozen=True):
     calm: tuple[int, ...] = ()  # by lane, the most that endowments pay: a slow average of the market price, in 10^-6
 
 
+class Verdicts(Message, frozen=True):
+    """Rules 9: when witnesses last reached a verdict."""
+
+    last_epoch: int
+    resumed_epoch: int = -1  # the first judged epoch after the last outage; -1: there was none
+
+
 class Traffic(Message, frozen=True):
     """Rules 2: the bytes of this epoch's transactions."""
 
@@ -361,6 +374,8 @@ SPENT_EVIDENCE: Final = Table(b"x", NumberOf)  # hash of a punished offence -> e
 HOSTING: Final = Table(b"H", Hosting, hot=True)  # identifier: empty
 HOST_CHANGES: Final = Table(b"C", HostChange)  # number_key of the generation
 BALLOT: Final = Table(b"P", Ballot)  # identifier: empty
+PAYOUTS: Final = Table(b"G", Payouts, hot=True)  # identifier: empty
+VERDICTS: Final = Table(b"O", Verdicts, hot=True)  # identifier: empty
 VOTERS: Final = Table(b"V", Voters, hot=True)  # identifier: empty
 UPGRADE: Final = Table(b"u", Upgrade, hot=True)  # identifier: empty
 RENT: Final = Table(b"m", Rent, hot=True)  # identifier: empty
@@ -383,7 +398,7 @@ READ_OFFERS: Final = Table(b"j", ReadOffers)  # segment id, or edge_subject
 TABLES: Final[tuple[Table[Any], ...]] = (
     CHAIN, PARAMS, ACCOUNTS, OPERATORS, NODES, STANDINGS, NUMBERS, CONTRACTS, RESERVATIONS, SEGMENTS, ENDOWMENTS, DEPOSITS,
     PAID, EPOCHS, PAGES, SPENT_EVIDENCE, UPGRADE, KNOWN_RULES,
-    HOSTING, HOST_CHANGES, BALLOT, VOTERS,
+    HOSTING, HOST_CHANGES, BALLOT, VOTERS, PAYOUTS, VERDICTS,
     RENT, EARNINGS, TRAFFIC, CONVERTED, ENDED, SURVEY, LOCATION_VOTES,
     ROLLBACKS, MOVE_BUDGETS, RENEWAL_BUDGETS, REFUSALS,
     ROSTERS, SEATS, EXCUSED, READ_FUNDS, READ_OFFERS,
@@ -409,8 +424,12 @@ def encoded(record: Message) -> bytes:
         return _encoder.encode((astuple(record.segment)[:-1], *astuple(record)[1:]))
     if type(record) is Standing and not record.refusing_ppm:
         return _encoder.encode(astuple(record)[: -1 if record.silent else -2])
-    if type(record) is Reservation and not record.asks:
-        return _encoder.encode(astuple(record)[:-1])
+    if type(record) is Reservation and not record.relaxed:
+        return _encoder.encode(astuple(record)[: -1 if record.asks else -2])
+    if type(record) is Ballot:
+        return _encoder.encode(
+            [[each if each.objections_end or each.against else astuple(each)[:-2] for each in record.proposals]]
+        )
     if type(record) is Endowment and not record.content:
         return _encoder.encode(astuple(record)[:-2])
     if type(record) is Params:

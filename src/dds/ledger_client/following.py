@@ -21,7 +21,7 @@ from dds.protocol.host_chain import ProvenVoters, Signers, Trust, follow, rank
 from dds.runtime.tasks import cancel_all
 from dds.storage.homes import known_nodes
 from dds.storage.homes.addresses import LedgerAccess, parse_node_address
-from dds.storage.homes.known_hosts import KnownHosts, load_known_hosts, present_hosts, save_known_hosts
+from dds.storage.homes.known_hosts import KnownHosts, addresses_of, load_known_hosts, present_hosts, save_known_hosts
 from dds.transport.client import PeerClient
 from dds.wire.api import PEERS_REPLY_BYTES_MAX, PeersReply
 from dds.wire.codec import decode
@@ -76,6 +76,7 @@ class HostFollower:
         self.trust = Trust(network, access.genesis, Signers(access.signers))
         self.own_key = b""  # of a host, which need not ask itself
         self.behind = 0  # nodes that knew less than this follower, in the last lookup
+        self.survivors_host = ""  # unverified: a node follows it, and this follower would only if its user accepts it
         self._looking = asyncio.Lock()
         self._looked_s: float | None = None
         self._pause_s = LOOK_PAUSE_S
@@ -151,6 +152,11 @@ class HostFollower:
         found = await asyncio.to_thread(follow, before_trust, offers)  # a stranger's chain can take seconds to verify
         if self.trust is before_trust or rank(found.changes) > rank(self.changes):
             self._keep(found)
+        later = (offer.changes[-1] for offer in offers.values() if rank(offer.changes) > rank(self.changes))
+        declared = (
+            each for each in later if each.is_appointment and any(one.key in each.hosts.keys for one in each.endorsements)
+        )
+        self.survivors_host = next((addresses_of(each.hosts)[0] for each in declared), "")
         return rank(self.changes) != before
 
     async def _gather(self, peers: PeerClient, tell: bool) -> dict[bytes, HostsOffer]:

@@ -6,11 +6,11 @@ from collections.abc import Sequence
 
 from dds.ledger.facts import Key
 from dds.ledger.records import NODES, STANDINGS, number_key
-from dds.ledger_client.watch import LedgerPort
+from dds.ledger_client.watch import EntriesPort
 from dds.protocol.repair.absence import NodeEntries
 
 
-async def node_entries(ledger: LedgerPort, numbers: Sequence[int]) -> NodeEntries:
+async def node_entries(ledger: EntriesPort, numbers: Sequence[int]) -> NodeEntries:
     """Return each node's registration and audit record.
 
     Raises:

@@ -55,7 +55,13 @@ class NodeNumbers:
 
     def __init__(self) -> None:
         self.ids: dict[int, NodeID] = {}
+        self.held: dict[int, int] = {}  # the bytes assigned to each, when it was last read
         self.count = NODES_AHEAD_MAX  # nodes ever registered; an estimate until the ledger reports it
+
+    @property
+    def held_bytes(self) -> int:
+        """What a node with shares holds on average, by those that were read."""
+        return sum(self.held.values()) // max(1, sum(map(bool, self.held.values())))
 
     def unknown(self, numbers: Sequence[int]) -> list[Wanted]:
         return [(NODES, number_key(number)) for number in numbers if number not in self.ids]

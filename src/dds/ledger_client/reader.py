@@ -212,6 +212,7 @@ class LedgerReader:
                 require_known(values[-1].version)
             if table is NODES and values[-1] is not None:
                 self.numbers.ids[values[-1].number] = NodeID(values[-1].node_id)
+                self.numbers.held[values[-1].number] = values[-1].promised_bytes
         if is_shown:
             self._looked_height = max(self._looked_height, head.height)
         return values

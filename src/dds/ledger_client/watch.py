@@ -30,9 +30,7 @@ PAST_BOUNDARY: Final = 100  # the ledger is polled 1/N of an epoch after the bou
 APART_EPOCHS_MAX: Final = 3  # if the ledger's time differs by more, it is tracked separately
 
 
-class LedgerPort(Protocol):
-    """The subset of `LedgerClient` that workers use."""
-
+class EntriesPort(Protocol):
     async def find_many(self, wanted: Sequence[Key], /) -> list[Any]:
         """Return the entries in order, with None for absent ones.
 
@@ -40,6 +38,10 @@ class LedgerPort(Protocol):
             DDSError: the ledger is unreachable, or its answer is not proven.
         """
         ...
+
+
+class LedgerPort(EntriesPort, Protocol):
+    """The subset of `LedgerClient` that workers use."""
 
     async def submit(self, key: SigningKey, body: AnyBody, /) -> object:
         """Return when the transaction is final.

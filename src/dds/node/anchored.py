@@ -27,6 +27,7 @@ from dds.protocol.group import FIRST, Group
 from dds.runtime.tasks import cancel_all, gather_all
 from dds.runtime.workers import Wait, Worker
 from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.fragments.reader import HoldKey
 from dds.storage.node_state.anchored_store import Due
 from dds.storage.node_state.head_store import HeadStore
 from dds.storage.node_state.log_store import LogStore
@@ -72,6 +73,7 @@ class AnchorKeeper(Part, ABC):
     ) -> None:
         self._replicas, self._store, self._service, self._ledger, self._clock_ms = replicas, store, service, ledger, clock_ms
         self.is_rolled_back: Callable[[], bool] = lambda: False  # whether the rollback alarm is active
+        self.is_provisional: Callable[[HoldKey], bool] = lambda hold: False  # blocks on the disk
         self._arrivals: set[SegmentID] = set()  # to be scheduled
         self._noticed: set[SegmentID] = set()  # in doubt, and scheduled because of a request
         self._overtaken: set[SegmentID] = set()  # a share arrived during their sync
@@ -128,16 +130,24 @@ class AnchorKeeper(Part, ABC):
 
     async def _welcome(self, encoding: EncodingRecord, share: int) -> None:
         """Confirm the first holder of a new anchor at once, since it has missed nothing."""
-        anchor, width = encoding.segment_id, encoding.width
+        anchor = encoding.segment_id
         with suppress(DDSError):  # then it synchronizes instead
             group = None if self._ledger is None else await self._group(anchor)
             is_known = (await asyncio.to_thread(self._replicas.standing, anchor)).seat is not None
             if group is not None and (group.former or not group.encoding or group.encoding.root != encoding.root()):
                 return
             if not is_known or (group is None and self._ledger is not None):
-                seat = Seat(encoding.root(), UNDATED, share, width, self._quorum(width, encoding.stripes[0].m + 1))
-                await asyncio.to_thread(self._replicas.take_seat, anchor, seat)
+                await asyncio.to_thread(self._replicas.take_seat, anchor, self._undated_seat(encoding, share))
                 self._replicas.confirm(anchor)
+
+    def _undated_seat(self, encoding: EncodingRecord, share: int) -> Seat:
+        return Seat(encoding.root(), UNDATED, share, encoding.width, self._quorum(encoding.width, encoding.stripes[0].m + 1))
+
+    def _provisional_seat(self, anchor: SegmentID) -> Seat | None:
+        """Blocks on the disk."""
+        holds = filter(self.is_provisional, self._store.holds([anchor]))
+        shares = ((own_encoding(raw), hold) for hold in holds for raw, _ in self._store.segment(anchor))
+        return next((self._undated_seat(record, hold.place) for record, hold in shares if record.root() == hold.root), None)
 
     # -- requests ---------------------------------------------------------------------------------------------------------
 
@@ -299,9 +309,12 @@ class AnchorKeeper(Part, ABC):
         if self._ledger is None:
             return await self._confirm(asked, seat or Seat())
         roots = {each.root for each in await asyncio.to_thread(self._store.holds, [anchor])}
+        provisional = await asyncio.to_thread(self._provisional_seat, anchor)
         try:
             group = await self._group(anchor)
         except DDSError:
+            if provisional is not None:
+                return await self._stand_in(asked, provisional)
             if seat is not None and roots == {seat.root} and not replicas.is_sure(anchor):  # readers need no ledger
                 await self._confirm(asked, seat)
             raise
@@ -310,6 +323,8 @@ class AnchorKeeper(Part, ABC):
                 await self._confirm(asked, seat)  # it stays readable until it is revived
             return False
         if (own := group.place_of(self._service.node_id)) is None:
+            if provisional is not None and provisional.root == group.encoding.root:
+                return await self._stand_in(asked, provisional)
             await self._retire_unless_in(group, anchor)
             return False
         root, epoch, copies = group.encoding
@@ -324,6 +339,11 @@ class AnchorKeeper(Part, ABC):
         joining, is_wide = own.assignment if is_new else FIRST, is_recalled or self.is_rolled_back()
         is_done = await self._confirm(asked._replace(group=group, joining=joining, is_wide=is_wide), seat)
         return is_done and roots == {root}  # the ledger may be about to register another encoding
+
+    async def _stand_in(self, asked: Comparison, seat: Seat) -> bool:
+        """Copy everything for a provisional share. Only readers count it, since writers ask the ledger for the holders."""
+        self._replicas.retire(asked.anchor, is_retired=False)
+        return await self._confirm(asked._replace(is_wide=True), seat)
 
     async def _confirm(self, asked: Comparison, seat: Seat) -> bool:
         anchor, replicas, rebuilds = asked.anchor, self._replicas, self._replicas.rebuilds

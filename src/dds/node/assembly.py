@@ -116,7 +116,8 @@ class Assembly:
         (origin, home), edge = make_home(context), make_edge(context, meter)
         self.edge = None if edge is None else edge.edge
         self._keeper = ManifestKeeper(store, None if audits is None else audits.ledger, HeadFile(context.files.root).is_alarmed)
-        self.routes = self._routes(audits, meter, popularity, collector)
+        self._admission = None if audits is None else audits.admission()
+        self.routes = self._routes(meter, popularity, collector)
         self.routes.serve_blocks(*(source.block for source in (None if origin is None else origin.origin, self.edge) if source))
         if self.edge is not None:
             self.routes.count_contents(self.edge.popularity.served_bytes)
@@ -154,6 +155,7 @@ class Assembly:
             recovery,
             repair,
             make_spreading(repair),
+            self._outage_repair(repair, collector),
             *make_exit(context, repair, self._refused, keepers, recovery, own_client),
             losses,
             self._tiering(repair, collector, popularity),
@@ -198,15 +200,30 @@ class Assembly:
         from dds.node.keep.conversion import Conversion
         from dds.node.rooms import RoomHolder
 
-        def emptied(encoding: EncodingRecord) -> None:
-            heads.arrived(encoding)
-            logs.arrived(encoding)
-
         name, is_witness = context.config.network, self._committee.includes
-        holder = RoomHolder(context.heads, context.logs, context.store, self._service, name, is_witness, emptied)
+        holder = RoomHolder(context.heads, context.logs, context.store, self._service, name, is_witness, self._compare_room)
         conversion = Conversion(context.key, context.store, audits.ledger, holder.room_known)
         collector.subscribe(lambda page: conversion.on_entries(page.entries))
         return [holder, conversion]
+
+    def _compare_room(self, encoding: EncodingRecord) -> None:
+        for keeper in filter(None, (self._heads, self._logs)):
+            keeper.arrived(encoding)
+
+    def _outage_repair(self, repair: NodeRepair | None, collector: GarbageCollector | None) -> Part | None:
+        """Only for a paid storage node."""
+        if repair is None or collector is None or self._admission is None:
+            return None
+        from dds.node.reads.repairs import LedgerHolders
+        from dds.node.repair._outage import OutageRepair
+
+        part = OutageRepair(repair, collector.notes, self._compare_room)
+        self._admission.provisional = part.shares
+        for keeper in filter(None, (self._heads, self._logs)):
+            keeper.is_provisional = collector.notes.is_provisional
+        if isinstance(holders := self._context.repairs.holders, LedgerHolders):
+            holders.last_state = lambda: None if (outage := part.watcher.outage) is None else outage.state
+        return part
 
     def _tiering(
         self, repair: NodeRepair | None, collector: GarbageCollector | None, popularity: PopularityCounter | None
@@ -222,7 +239,6 @@ class Assembly:
 
     def _routes(
         self,
-        audits: NodeAudits | None,
         meter: PaidMeter | None,
         popularity: PopularityCounter | None,
         collector: GarbageCollector | None,
@@ -237,7 +253,7 @@ class Assembly:
             self._metrics_page,
             self._committed,
             self._published,
-            None if audits is None else audits.admission(),
+            self._admission,
             meter,
             popularity,
             None if collector is None else collector.committed,

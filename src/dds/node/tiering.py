@@ -1,7 +1,8 @@
 """A paid node's part in automatic tiering, widening and boosts.
 
 For segments whose publishers consent, the node votes by its own read counts or by the network's size. Once a majority has voted
-and it is this node's turn, it takes the lease and moves the segment. A boost needs no votes.
+and it is this node's turn, it takes the lease and moves the segment. A boost needs no votes, and a room neither votes nor
+consent.
 
 It keeps nothing on disk: consent, votes and lease are on the ledger. protocol/tiering.py decides on a vote, ledger/tiering.py
 on what may move, and client/maintenance/tiering/leased.py moves.
@@ -34,14 +35,19 @@ from dds.ledger.records import (
     PARAMS,
     RENEWAL_BUDGETS,
     SEGMENTS,
+    UPGRADE,
     Chain,
     Contract,
     MoveBudget,
     Segment,
     number_key,
+    room_of,
 )
+from dds.ledger.rules._room_widening import is_movable, is_widening, wider_steps
 from dds.ledger.turns import losers, repairer
+from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
+from dds.node.keep._narrow_rooms import NarrowRooms, may_be_narrow
 from dds.node.keep.garbage_collector import GarbageCollector
 from dds.node.part import Part
 from dds.node.reads.popularity import PopularityCounter
@@ -54,7 +60,7 @@ from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.protocol.tiering import wants_move
 from dds.runtime.logs import event
 from dds.runtime.workers import Wait, Worker
-from dds.wire.ledger import BATCH_MAX, BeginMove, VoteMoves
+from dds.wire.ledger import BATCH_MAX, BeginMove, VoteMoves, WidenRoom
 
 WAITING_MAX: Final = 1024  # segments to check, and as many to move; the next scan brings the rest
 SPOOL_DIRECTORY: Final = "moving"  # in the node's directory; holds the segment being sent
@@ -74,6 +80,7 @@ class NodeTiering(Part):
         self.due: dict[SegmentID, None] = {}  # segments for this node to move, oldest first
         self._attempts = Counter[bytes]()  # by lease
         self._counted = -1, 0, 0  # (epoch, counting limit, established nodes)
+        self._rooms, self._is_in_place = NarrowRooms(ledger), False
         self._has_heard, self._has_due = asyncio.Event(), asyncio.Event()
         self._moves = node.metrics.counter("dds_moves_total", "Segments that this node moved to another class.", "outcome")
 
@@ -88,7 +95,7 @@ class NodeTiering(Part):
 
     def on_entries(self, entries: Mapping[SegmentID, Segment | None]) -> None:
         for segment_id, entry in entries.items():
-            if entry is not None and entry.tiering is not None and len(self._heard) < WAITING_MAX:
+            if entry is not None and (entry.tiering is not None or may_be_narrow(entry)) and len(self._heard) < WAITING_MAX:
                 self._heard[segment_id] = entry
                 self._has_heard.set()
 
@@ -103,14 +110,29 @@ class NodeTiering(Part):
             DDSError: the ledger is unreachable.
         """
         heard, self._heard = self._heard, {}
-        chain, params, own = await self._ledger.find_many([(CHAIN, b""), (PARAMS, b""), (NUMBERS, self._node.key.public)])
+        chain, params, upgrade, own = await self._ledger.find_many(
+            [(CHAIN, b""), (PARAMS, b""), (UPGRADE, b""), (NUMBERS, self._node.key.public)]
+        )
         if own is None:
+            return
+        self._is_in_place = upgrade is not None and upgrade.version >= Rules.V9
+        rooms = {each: heard.pop(each) for each, entry in list(heard.items()) if entry.tiering is None or is_widening(entry)}
+        for segment_id, entry in rooms.items() if self._is_in_place else ():
+            is_narrow = bool(wider_steps(entry, chain.nodes)) and is_movable(entry, chain.epoch)
+            if (
+                is_narrow
+                and await self._is_ours(segment_id, entry, chain.epoch, params)
+                and await self._rooms.is_due(entry, chain, params)
+            ):
+                self.due[segment_id] = None
+                self._has_due.set()
+        if not heard:
             return
         counts, nodes = await self._popularity.reads(list(heard)), await self._established(heard.values(), chain, params)
         wanted = {
             each
             for each, reads in zip(heard, counts, strict=True)
-            if _votes(heard[each], own.number, reads, nodes, chain, params)
+            if _votes(heard[each], own.number, reads, nodes >= self._nodes_needed(heard[each]), chain, params)
         }
         agreed = {each for each, entry in heard.items() if _is_agreed(entry, chain.epoch)}
         free = await self._free({each: heard[each] for each in wanted | agreed}, chain, params)
@@ -128,10 +150,17 @@ class NodeTiering(Part):
         """Count the nodes as far as widening these segments needs. New nodes do not count, since a whole segment would go to
         them.
         """
-        enough = max((needed for each in entries if (needed := _nodes_needed(each)) <= chain.nodes), default=0)
+        enough = max((needed for each in entries if (needed := self._nodes_needed(each)) <= chain.nodes), default=0)
         if enough and (chain.epoch != self._counted[0] or enough > self._counted[1]):
             self._counted = chain.epoch, enough, await count_established(self._ledger, chain, params, enough)
         return self._counted[2] if enough else 0
+
+    def _nodes_needed(self, entry: Segment) -> int:
+        """Return the nodes that the segment's next widening needs; 0 if there is none."""
+        if entry.tiering is None or not entry.tiering.widens:
+            return 0
+        wider, barred = entry.tiering.other.stripes, 0 if self._is_in_place else len(entry.assignments)
+        return nodes_to_widen(barred, rent.width(wider), tiering.loss_tolerance(wider), tiering.data_bytes(wider))
 
     async def _budget(self, name: bytes, contract: Contract, *, widens: bool) -> MoveBudget | tiering.WideningFunds | None:
         if not widens:
@@ -188,7 +217,8 @@ class NodeTiering(Part):
         key, ledger = self._node.key, self._ledger
         chain, entry = await ledger.find_many([(CHAIN, b""), (SEGMENTS, segment_id)])
         if tiering.open_lease(entry, chain.epoch) is None:
-            await ledger.submit(key, BeginMove(segment_id))
+            is_room = entry is not None and entry.room is not None and (entry.tiering is None or is_widening(entry))
+            await ledger.submit(key, WidenRoom(segment_id) if is_room else BeginMove(segment_id))
             (entry,) = await ledger.find_many([(SEGMENTS, segment_id)])
         lease = tiering.open_lease(entry, chain.epoch)
         if lease is None or lease.mover != key.public:
@@ -210,27 +240,20 @@ class NodeTiering(Part):
             spool_dir=self._spool_dir,
             at_hand=self._client.at_hand,
             give_manifests=give_manifests,
+            room=room_of(entry) if is_widening(entry) else None,
         )
         self._moves.add(1, "moved")
         event(_log, logging.INFO, "moved", segment=id_text(segment_id), to=entry.tiering.other.class_name, sent_bytes=sent)
 
 
-def _nodes_needed(entry: Segment) -> int:
-    """Return the nodes that the segment's next widening needs; 0 if there is none."""
-    if entry.tiering is None or not entry.tiering.widens:
-        return 0
-    wider = entry.tiering.other.stripes
-    return nodes_to_widen(len(entry.assignments), rent.width(wider), tiering.loss_tolerance(wider), tiering.data_bytes(wider))
-
-
-def _votes(entry: Segment, number: int, reads: int, nodes: int, chain: Chain, params: Params) -> bool:
-    """Whether node `number` should vote. `nodes` is the number of established nodes."""
+def _votes(entry: Segment, number: int, reads: int, has_grown: bool, chain: Chain, params: Params) -> bool:
+    """Whether node `number` should vote. `has_grown`: enough nodes are established for the next widening."""
     if entry.tiering is None or number not in tiering.voters(entry) - tiering.voted(entry, entry.tiering, chain.epoch):
         return False
     if entry.tiering.boost_until:
         return tiering.has_lapsed(entry.tiering, chain.epoch)
     if entry.tiering.widens:
-        return nodes >= _nodes_needed(entry)
+        return has_grown
     held_epochs = chain.epoch - next(each.first_epoch for each in entry.assignments if each.node == number)
     after_ms = entry.tiering.after_epochs * params.epoch_ms
     return wants_move(reads, held_epochs * params.epoch_ms, after_ms, is_archived=entry.role == ASN)

@@ -82,9 +82,14 @@ class Bend:
         return f"too few {self.rule}s: {self.worst} fragments share one (rule: at most {self.limit}); {risk}"
 
 
-def worst_described(texts: Iterable[str], rule: str) -> int:
-    """The highest `worst` of the rule in these results of `Bend.describe`, which is all that a reservation records; or 0."""
-    return max((int(found[1]) for text in texts if (found := re.match(rf"too few {rule}s: (\d+) ", text))), default=0)
+def described_bends(texts: Iterable[str]) -> list[Bend]:
+    """The inverse of `Bend.describe`, for reservations from before rules 9, which record only that text."""
+    matches = (re.match(r"too few (\w+)s: (\d+) fragments share one \(rule: at most (\d+)", text) for text in texts)
+    return [Bend(each[1], int(each[3]), int(each[2])) for each in matches if each]
+
+
+def worst_described(texts: Iterable[str], rule: str) -> int:  # released name
+    return max((each.worst for each in described_bends(texts) if each.rule == rule), default=0)
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,8 +1,7 @@
 """Which geometry a network of a given size gets by default, and which one stored content can be upgraded to.
 
-Below the 16 nodes of class standard, the default leaves one node spare where it can: puts, repair and graceful exit then work
-while a node is down. Above them, it is the widest geometry that leaves a fifth of the nodes spare, so that the same holds while
-one of five regions is down. Source: docs/manual/classes.md, "The default", and docs/manual/network.md, "Small networks".
+The defaults give 1 TB six nines from 7 nodes on and nine from 30, by protocol/_deaths.py. While up to a fifth of the nodes are
+down, a put takes a narrower one if it must. Source: docs/manual/classes.md, "The default".
 """
 
 from __future__ import annotations
@@ -23,6 +22,20 @@ from dds.placement.selection import SPARES, spares_for
 from dds.primitives.units import MIB
 
 NODES_MIN: Final = SMALL_GEOMETRIES[0].n
+STANDARD_NODES_MIN: Final = 18  # with fewer spares, 10+6 waits too often for a replacement
+LADDER: Final = {  # the default from so many nodes on, until class wide
+    NODES_MIN: Geometry(1, 2),
+    5: Geometry(2, 3),
+    7: Geometry(2, 4),
+    9: Geometry(3, 5),
+    10: Geometry(4, 5),
+    12: Geometry(5, 5),
+    13: Geometry(6, 6),
+    16: Geometry(8, 6),
+    STANDARD_NODES_MIN: STANDARD,
+}
+SIX_NINES: Final = LADDER[7]  # the narrowest that has them
+OUTAGE_PART: Final = 5  # puts work with a fifth of the nodes down
 HOLDERS_PER_SPARE_MAX: Final = 4  # in class wide
 WIDE_BYTES_MIN: Final = MIB  # less is not worth a connection, a receipt and a ledger entry for each of 50 nodes
 
@@ -37,14 +50,14 @@ def default_class(nodes: int, data_bytes: int | None = None) -> DefaultClass | N
 
     An unknown `data_bytes` (None) counts as large.
     """
-    if nodes >= STANDARD.n:
+    if nodes >= STANDARD_NODES_MIN:
         return class_within(nodes, nodes, data_bytes)
     geometry = default_geometry(nodes)
     return None if geometry is None else DefaultClass(SMALL_CLASS, geometry)
 
 
 def class_within(nodes: int, available: int, data_bytes: int | None = None) -> DefaultClass:
-    """The default on a network of 16 or more `nodes`, of which only `available` can take data now.
+    """The default on a network of 18 or more `nodes`, of which only `available` can take data now.
 
     It is the widest geometry that leaves one available node spare, and never less than standard.
     """
@@ -66,11 +79,21 @@ def nodes_for_wide(geometry: Geometry) -> int:
 
 def default_geometry(nodes: int) -> Geometry | None:
     """The default up to class standard, for this many registered storage nodes; None if they are too few for any."""
-    if nodes >= STANDARD.n:
-        return STANDARD
-    if nodes < NODES_MIN:
-        return None
-    return max((each for each in SMALL_GEOMETRIES if each.n < nodes), default=SMALL_GEOMETRIES[0])
+    return next((LADDER[least] for least in reversed(LADDER) if nodes >= least), None)
+
+
+def nodes_in_outage(nodes: int) -> int:
+    """How many are left in the largest outage that a put must get through."""
+    return nodes - -(-nodes // OUTAGE_PART)
+
+
+def outage_geometries(nodes: int) -> list[Geometry]:
+    """`default_geometry`, and the narrower ones that a put may take instead, widest first."""
+    usual, found = default_geometry(nodes), list[Geometry]()
+    for each in sorted({*LADDER.values(), Geometry(2, 2)}, key=lambda each: -each.n):
+        if usual is not None and each.n <= usual.n and (not found or found[-1].n > nodes_in_outage(nodes)):
+            found.append(each)
+    return found
 
 
 def width_of(geometry: Geometry, data_bytes: int) -> int:
@@ -79,19 +102,20 @@ def width_of(geometry: Geometry, data_bytes: int) -> int:
 
 
 def upgrade_class(
-    nodes: int, holders: int, loss_tolerance: int, data_bytes: int, *, more_spares: bool = False
+    nodes: int, holders: int, loss_tolerance: int, data_bytes: int, *, more_spares: bool = False, in_place: bool = False
 ) -> DefaultClass | None:
     """The best class, up to the default, that survives more losses than a segment does now and that it can move to.
 
-    `more_spares`: the ledger follows rules 8, under which wide reservations have more.
+    `more_spares`: the ledger follows rules 8, under which wide reservations have more. `in_place`: rules 9,
+    under which the present holders may be selected again.
     """
     defaults = {default_class(count, data_bytes) for count in _DEFAULT_CHANGES if count <= nodes}
-    better = [each for each in defaults if each is not None and each.geometry.m > loss_tolerance]
+    better = [each for each in defaults if each is not None and _improves(each.geometry, loss_tolerance, data_bytes)]
     widths = {each: width_of(each.geometry, data_bytes) for each in better}
     possible = [
         each
         for each, width in widths.items()
-        if nodes >= nodes_to_move(holders, width, spares_for(width) if more_spares else SPARES)
+        if in_place or nodes >= nodes_to_move(holders, width, spares_for(width) if more_spares else SPARES)
     ]
     return max(possible, key=lambda each: (each.geometry.m, each.geometry.k), default=None)
 
@@ -102,7 +126,7 @@ def upgrade_geometry(nodes: int, holders: int, loss_tolerance: int, data_bytes: 
 
 
 def nodes_to_move(holders: int, width: int, spares: int = SPARES) -> int:
-    """The ledger accepts a new encoding only on nodes that do not hold the old one. It selects among all nodes, and only its
+    """Before rules 9 a new encoding needs nodes that do not hold the old one. The ledger selects among all, and only its
     spares can replace old holders: with more holders than spares, the network must be large enough that this is likely."""
     return holders + width if holders <= spares else -(-holders * (width + spares) // spares)
 
@@ -110,17 +134,22 @@ def nodes_to_move(holders: int, width: int, spares: int = SPARES) -> int:
 def widening_steps(loss_tolerance: int, data_bytes: int) -> list[DefaultClass]:
     """The encodings to which holders may widen a segment without its publisher, in order.
 
-    The publisher must compute each in advance, so the intermediate defaults are skipped.
+    The publisher must compute each in advance, so most intermediate defaults are skipped.
     """
-    steps = DefaultClass("standard", STANDARD), DefaultClass(WIDE_CLASS, widest_geometry(data_bytes))
-    return [each for each in steps if each.geometry.m > loss_tolerance]
+    steps = (SMALL_CLASS, SIX_NINES), ("standard", STANDARD), (WIDE_CLASS, widest_geometry(data_bytes))
+    return [DefaultClass(name, each) for name, each in steps if _improves(each, loss_tolerance, data_bytes)]
+
+
+def _improves(geometry: Geometry, loss_tolerance: int, data_bytes: int) -> bool:
+    """A move does not split a segment, so it must fit."""
+    return geometry.m > loss_tolerance and data_bytes <= geometry.segment_bytes
 
 
 def nodes_to_widen(holders: int, width: int, loss_tolerance: int, data_bytes: int) -> int:
-    """The network size for such a step: a new put would survive as many losses, and `width` nodes hold none of the segment."""
-    defaults = ((count, default_class(count, data_bytes)) for count in _DEFAULT_CHANGES)
-    usual = next((count for count, each in defaults if each and each.geometry.m >= loss_tolerance), _DEFAULT_CHANGES[-1])
+    """The network size for such a step: a new put would be as wide and survive as many losses. `holders` nodes are barred."""
+    defaults = ((count, each.geometry) for count in _DEFAULT_CHANGES if (each := default_class(count, data_bytes)))
+    usual = next((count for count, each in defaults if each.m >= loss_tolerance and each.n >= width), _DEFAULT_CHANGES[-1])
     return max(usual, holders + width)
 
 
-_DEFAULT_CHANGES: Final = (NODES_MIN, *(each.n + 1 for each in SMALL_GEOMETRIES), STANDARD.n, *map(nodes_for_wide, WIDE_LADDER))
+_DEFAULT_CHANGES: Final = (*LADDER, *map(nodes_for_wide, WIDE_LADDER))

@@ -18,11 +18,10 @@ from typing import Final
 from dds.erasure.geometry import Geometry
 from dds.ledger.params import Params
 from dds.primitives.money import MILLION
-from dds.protocol.repair.policy import MASS_NODES_MIN, MASS_PPM, Policy, is_worth_it, levels, urgency
+from dds.protocol.repair.policy import MASS_NODES_MIN, MASS_PPM, VERDICT_EPOCHS, Policy, is_worth_it, levels, urgency
 
 YEAR_DAYS: Final = 365.25
 DAY_MS: Final = 86_400_000
-VERDICT_EPOCHS: Final = 2  # until an epoch that a node missed is over, reported and closed
 NETWORK_NODES_MAX: Final = 512  # larger networks count as this size, although their brake engages less often
 
 

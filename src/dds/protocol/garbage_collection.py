@@ -27,6 +27,7 @@ from dds.ledger.params import DEVNET_GRACE_MS, Params
 from dds.ledger.records import Assignment, Holding, Node, NodeStatus, Segment, Standing
 from dds.ledger.rules.standing import passes_in
 from dds.ledger.tiering import open_lease
+from dds.protocol.repair.policy import VERDICT_EPOCHS
 
 GRACE_MS: Final = Params().grace_ms
 TRIAL_GRACE_MS: Final = DEVNET_GRACE_MS
@@ -124,11 +125,16 @@ def _is_enough(segment: Segment, there: Mapping[int, Assignment]) -> bool:
 
 
 def _has_proven(assignment: Assignment, holders: Mapping[int, Holder], epoch: int, params: Params) -> bool:
-    """Whether the node has passed an audit since it got the share, and is not failing now. Only closed epochs count."""
+    """Whether the node has passed an audit since it got the share, and lately: during an outage nobody has."""
     standing = holders[assignment.node].standing
     if standing is None or assignment.state == Holding.PENDING or standing.missed_in_row > params.missed_in_row_free:
         return False
-    return passes_in(standing, assignment.first_epoch, epoch)[0] > 0
+    return has_passed_lately(standing, assignment, epoch, params)
+
+
+def has_passed_lately(standing: Standing, assignment: Assignment, epoch: int, params: Params) -> bool:
+    first = epoch - VERDICT_EPOCHS - params.missed_in_row_free
+    return passes_in(standing, max(assignment.first_epoch, first), epoch)[0] > 0
 
 
 # -- timing -----------------------------------------------------------------------------------------------------------------

@@ -126,6 +126,8 @@ def has_caught_up(
     if not group.former_width:
         return False
     formers = [*_seated(group.former, answers), *_unseated_formers(group, answers)]
+    stayed = [(-1 - share, answer) for share, answer in voters if group.former and group.former.root in _roots(answer)]
+    formers += [each for each in stayed if all(each[1] is not other for _, other in formers)]  # their former seats are replaced
     if suffices(formers, group.former_width, former_quorum):
         return True
     # The anchor moved again before a quorum of the former holders had caught up.

@@ -5,6 +5,7 @@ one with the later appointment wins, and then the longer one.
 
 Signatures alone would let operators who once held the bond appoint a host from that old state. So an appointment must also have
 two thirds of the newest voters that anybody can prove, and it lapses if the ledger that it replaces has run on.
+Survivors without two thirds are followed only by a client whose user has accepted them, or whose configured hosts have.
 Source: docs/spec/hosts.md, "Following".
 """
 
@@ -22,6 +23,7 @@ from dds.ledger.host_records import (
     digest_of,
     endorsers,
     founders_quorum,
+    is_by_survivors,
     is_quorum,
     problem_after,
     problem_of,
@@ -114,20 +116,27 @@ def base_of(change: HostChange, before: HostChange, network: str) -> ProvenVoter
     return base
 
 
-def is_proven(chain: Chain, network: str) -> bool:
-    """Whether each change follows from the one before. That says nothing about the founders."""
+def is_proven(chain: Chain, network: str, accepted: Chain = ()) -> bool:
+    """Whether each change follows from the one before. That says nothing about the founders.
+
+    An appointment by survivors counts if it is among the `accepted` changes.
+    """
     founders = chain[0]
     if founders != HostChange(founders.hosts) or founders.hosts.generation or problem_of(founders.hosts):
         return False
-    return all(_follows(change, before, network) for before, change in pairwise(chain))
+    digests = {digest_of(each) for each in accepted if each.is_appointment}
+    return all(_follows(change, before, network, digests) for before, change in pairwise(chain))
 
 
-def _follows(change: HostChange, before: HostChange, network: str) -> bool:
+def _follows(change: HostChange, before: HostChange, network: str, accepted: Collection[bytes]) -> bool:
     if change.is_appointment:
         try:
-            return base_of(change, before, network).voters.are_majority(endorsers(change, network))
+            voters = base_of(change, before, network).voters
         except FormatError:
             return False
+        return voters.are_majority(endorsers(change, network)) or (
+            digest_of(change) in accepted and is_by_survivors(change, network)
+        )
     is_next = not problem_after(before, change.hosts, is_appointment=False)
     is_next = is_next and bool(change.first_height) == starts_engine(before.hosts, change.hosts)
     return is_next and is_quorum(before.hosts, endorsers(change, network))
@@ -162,7 +171,7 @@ def checked_nomination(trust: Trust, chain: Chain, nominee: bytes) -> ProvenVote
     Raises:
         FormatError, IntegrityError
     """
-    if len(chain) < 2 or not is_proven(chain[:-1], trust.network) or chain[-1].hosts.keys != {nominee}:
+    if len(chain) < 2 or not is_proven(chain[:-1], trust.network, trust.changes) or chain[-1].hosts.keys != {nominee}:
         raise IntegrityError("the volunteer offers an invalid appointment")
     base = base_of(chain[-1], chain[-2], trust.network)
     recent = [trust.signers, *(signers_before(trust.changes[-1], before) for before in trust.changes[-2:-1])]
@@ -188,7 +197,7 @@ def follow(trust: Trust, offers: Mapping[bytes, HostsOffer]) -> Trust:
         for chain, _ in counts.most_common()
         if trust.genesis in (None, chain[0].hosts.genesis)
         and (anchor := 1 if trust.changes else _anchor(trust, chain, carried))
-        and is_proven(chain, trust.network)
+        and is_proven(chain, trust.network, trust.changes or chain[:anchor])
     ]
     bases = [found for chain, _ in chains for each in chain if each.is_appointment and (found := trust.opened(each.base))]
     heard, refuted = _Heard(carried, shown, bases), set[int]()

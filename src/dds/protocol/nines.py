@@ -13,12 +13,14 @@ from typing import Final
 
 from dds.erasure.geometry import Geometry
 from dds.ledger.params import Params
-from dds.placement.selection import worst_described
-from dds.protocol.durability import Waits, loss_of_any, outlook, waits_of
+from dds.placement.selection import Bend, described_bends
+from dds.primitives.units import GIB
+from dds.protocol._deaths import NODE_LIFE_YEARS as NODE_LIFE_YEARS
+from dds.protocol._deaths import REPAIR_DAYS as REPAIR_DAYS
+from dds.protocol._deaths import Conditions, loss_before_repair, losses_per_year
+from dds.protocol.durability import waits_of
 from dds.protocol.plan import nines_of
 
-NODE_LIFE_YEARS: Final = 1.0
-REPAIR_DAYS: Final = 1.0
 SUBNET_LIFE_YEARS: Final = 100.0  # until all its disks are lost at once, as in a fire
 
 
@@ -27,49 +29,51 @@ def stated_nines(
     params: Params | None,
     network_nodes: int,
     subnets: Iterable[Mapping[str, int]] = (),
+    held_bytes: int = 0,
 ) -> float | None:
     """The nines of keeping all `segments` for a year, rounded down to a tenth; None if there are no segments.
 
     Each segment comes with its number of live fragments. Without `params`, the default waits before a repair apply.
-    `subnets`: for each segment, its live fragments by subnet.
+    `subnets`: for each segment, its live fragments by subnet. `held_bytes`: what a node holds on average.
     """
     segments = list(segments)
-    counts, waits = Counter(segments), waits_of(params or Params(), network_nodes)
-    if not counts:
+    if not segments:
         return None
-    loss = sum(loss_of_any(count, _loss(geometry, live, waits)) for (geometry, live), count in counts.items())
-    survives = defaultdict[str, float](float)  # the logarithm of the chance that all segments survive the subnet's loss
+    nodes = max(network_nodes, *(live for _, live in segments))
+    given = Conditions(nodes, waits_of(params or Params(), nodes).wait_days, held_bytes // GIB * GIB)
+    loss = _loss(frozenset(Counter(segments).items()), given)
+    struck = defaultdict[str, Counter[tuple[Geometry, int, int]]](Counter)
     for (geometry, live), fragments in zip(segments, subnets, strict=False):
         for subnet, hit in fragments.items():
             if hit > 1:  # the loss of one holder is in the model already
-                chance = _loss_after(geometry, live, hit, waits)
-                survives[subnet] += math.log1p(-chance) if chance < 1 else -math.inf
-    loss -= sum(map(math.expm1, survives.values())) / SUBNET_LIFE_YEARS
+                struck[subnet][geometry, live - hit, hit] += 1
+    for kinds in struck.values():
+        chance = sum(_loss_before_repair(each, left, count, given, hit) for (each, left, hit), count in kinds.items())
+        loss += min(1.0, chance) / SUBNET_LIFE_YEARS
     return math.floor(10 * nines_of(min(1.0, loss))) / 10
 
 
-def relaxed_subnets(notes: Iterable[str], width: int) -> Counter[str]:
-    """A put's fragments by subnet, from its notes on relaxed rules. It assumes that all subnets are as full as the worst."""
-    worst = worst_described(notes, "subnet")
+def bent_subnets(bends: Iterable[Bend], width: int) -> Counter[str]:
+    """A put's fragments by subnet, from the rules that it relaxed. It assumes that all subnets are as full as the worst."""
+    worst = max((each.worst for each in bends if each.rule == "subnet"), default=0)
     return Counter(str(index // worst) for index in range(width)) if worst else Counter()
 
 
+def relaxed_subnets(notes: Iterable[str], width: int) -> Counter[str]:  # released name
+    return bent_subnets(described_bends(notes), width)
+
+
 def nines_text(nines: float) -> str:
-    return f"{nines:.1f} nines a year, if subnets fail independently, and nodes stay a year and are repaired in a day"
+    return f"{nines:.1f} nines a year, if nodes last a year, are replaced in a week and upload at 20 Mbit/s"
 
 
-@lru_cache(256)
-def _loss_after(geometry: Geometry, live: int, hit: int, waits: Waits) -> float:
-    if live - hit < geometry.k:
-        return 1.0
-    found = outlook(geometry, NODE_LIFE_YEARS, REPAIR_DAYS, waits)
-    return max(found.loss_after_blow(hit), found.lost_after[live - hit])
+_loss_before_repair: Final = lru_cache(256)(loss_before_repair)
 
 
 @lru_cache(256)  # every post of a session asks the same
-def _loss(geometry: Geometry, live: int, waits: Waits) -> float:
-    if live < geometry.k:
-        return 1.0
-    found = outlook(geometry, NODE_LIFE_YEARS, REPAIR_DAYS, waits)
-    before_repair = found.lost_after[live] if live < geometry.n else 0.0
-    return min(1.0, before_repair - math.expm1(-found.loss_per_year))
+def _loss(segments: frozenset[tuple[tuple[Geometry, int], int]], given: Conditions) -> float:
+    counts, degraded = Counter[Geometry](), 0.0
+    for (geometry, live), count in sorted(segments):
+        counts[geometry] += count
+        degraded += loss_before_repair(geometry, live, count, given, geometry.n - live) if live < geometry.n else 0.0
+    return degraded - math.expm1(-losses_per_year(counts, given))

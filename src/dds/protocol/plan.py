@@ -1,7 +1,7 @@
 """Recommends a storage class for a given size, duration and durability target.
 
 Compares the classes and a suitable custom geometry, and picks the cheapest that meets the target, or says what would. The
-caller supplies prices, and durability.py the loss probability.
+caller supplies prices, and _deaths.py the loss probability.
 Source: docs/spec/repair.md, "Durability".
 """
 
@@ -14,7 +14,8 @@ from typing import Final
 
 from dds.erasure.geometry import ARCHIVE, ARCHIVE_CLASS, CLASSES, CUSTOM_CLASS, STANDARD, Geometry, custom_geometry
 from dds.primitives.units import K_MAX, N_MAX
-from dds.protocol.durability import NO_WAITS, Waits, loss_of_any, outlook
+from dds.protocol._deaths import LINK_BYTES_PER_S, Conditions, loss_after_region, losses_per_year
+from dds.protocol.durability import NETWORK_NODES_MAX, NO_WAITS, Waits, outlook
 
 NINES_MAX: Final = 300  # a float cannot hold a much smaller probability
 REPAIR_DAYS_MIN: Final = 1 / 1440  # a minute: no repair is faster
@@ -34,6 +35,13 @@ class Wish:
     nodes_max: int  # per segment
     archive_nodes_max: int | None = None  # the same for class archive, which uses other nodes; None: `nodes_max`
     waits: Waits = NO_WAITS  # before `repair_days` begin
+    held_bytes: int = 0  # by each node, beside this content
+    link_bytes_per_s: int = LINK_BYTES_PER_S
+
+    def conditions(self, geometry: Geometry) -> Conditions:
+        nodes = max(self.waits.network_nodes or NETWORK_NODES_MAX, geometry.n)
+        held = self.held_bytes + int(self.size_bytes * geometry.expansion / nodes)
+        return Conditions(nodes, self.waits.wait_days, held, self.link_bytes_per_s, self.node_life_years, self.repair_days)
 
     def nodes_for(self, class_name: str) -> int:
         most = self.archive_nodes_max if class_name == ARCHIVE_CLASS else None
@@ -74,17 +82,16 @@ def options(wish: Wish, archive: Geometry = ARCHIVE) -> list[Option]:
 
 
 def option(wish: Wish, class_name: str, geometry: Geometry) -> Option:
-    found = outlook(geometry, wish.node_life_years, wish.repair_days, wish.waits)
-    segments = -(-wish.size_bytes // geometry.segment_bytes)
-    loss = loss_of_any(segments, -math.expm1(-found.loss_per_year * wish.years))
+    segments, given = -(-wish.size_bytes // geometry.segment_bytes), wish.conditions(geometry)
+    loss = -math.expm1(-losses_per_year({geometry: segments}, given) * wish.years)
     return Option(
         class_name=class_name,
         k=geometry.k,
         m=geometry.m,
         segments=segments,
         loss=loss,
-        loss_after_region=loss_of_any(segments, found.loss_after_blow(-(-geometry.n // wish.regions))),
-        reads_per_lost=found.reads_per_lost,
+        loss_after_region=loss_after_region(geometry, segments, given, wish.regions),
+        reads_per_lost=outlook(geometry, wish.node_life_years, wish.repair_days).reads_per_lost,
         is_enough=nines_of(loss) >= wish.nines and geometry.n <= wish.nodes_for(class_name),
     )
 

@@ -7,22 +7,25 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from dds.erasure.geometry import STANDARD, WIDE_CLASS, WIDE_SHORT, Geometry
+from dds.erasure.geometry import SMALL_CLASS, STANDARD, WIDE_CLASS, WIDE_SHORT, Geometry
 from dds.primitives.text import counted
 from dds.wire.segment import EncodingRecord
 
 
 def absent_max(m: int) -> int:
-    """How many holders a reused segment may lack: as many as make its repair due, if it then survives another loss."""
+    """How many holders a reused segment may lack: a third of its parity and at least one, if it then survives another loss."""
     return max(0, min(m - 1, max(1, m // 3)))
 
 
 def is_strong(record: EncodingRecord, wanted: Geometry, *, may_narrow: bool) -> bool:
     """Whether it survives as many losses as `wanted` and, unless wider in class wide, as large a share of its holders.
 
-    `may_narrow`: class standard will do too. The default moves between it and others with the nodes that are online.
+    `may_narrow`: class standard will do too, and class small with as much parity. The default moves between them and others
+    with the nodes that are online.
     """
     m, is_wide = record.loss_tolerance, wanted == WIDE_SHORT and record.class_name == WIDE_CLASS
+    if may_narrow and record.class_name == SMALL_CLASS and m >= wanted.m:
+        return True
     accepted = (wanted, STANDARD) if may_narrow else (wanted,)
     return any(m >= each.m and (is_wide or m * each.n >= each.m * record.width) for each in accepted)
 

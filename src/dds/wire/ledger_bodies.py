@@ -47,6 +47,7 @@ AnyBody = (
     | Reencode
     | HandOver
     | TakeUp
+    | ClaimShare
     | SealStripes
     | ReportRollback
     | RegisterHeld
@@ -78,6 +79,7 @@ AnyBody = (
     | VoteMoves
     | BeginMove
     | FinishMove
+    | WidenRoom
     | AcceptRules
     | ProposeHosts
     | VoteHosts
@@ -85,4 +87,7 @@ AnyBody = (
     | HandOverHosts
     | AppointHost
     | ExpelHost
+    | OpposeHosts
+    | ProposePayout
+    | VotePayout
 )

@@ -36,7 +36,7 @@ SECTIONS: Final = {  # the headings of `dds --help`
     "Transfer": ("put", "publish", "get", "ls", "cid", "import", "export", "gateway", "s3", "cache"),
     "Your content": ("list", "stat", "renew", "rm", "compact", "index", "site", "catalog", "daemon", "key"),
     "Durability": ("audit", "repair", "recover", "plan", "policy", "tier", "placement"),
-    "Payments": ("wallet", "market", "contract", "endow", "sponsor", "explain", "verify-evidence"),
+    "Payments": ("wallet", "fund", "market", "contract", "endow", "sponsor", "explain", "verify-evidence"),
     "Networks": ("network", "node", "service", "stake", "ledger", "devnet"),
     "Diagnostics": ("doctor", "top", "version"),
 }
@@ -79,6 +79,7 @@ GROUPS: Final = {
     "cache": "admin.cache",
     "key": "admin.key",
     "wallet": "money.wallet",
+    "fund": "ledgers._fund",
     "contract": "money.contract",
     "stake": "money.stake",
     "market": "money.market",

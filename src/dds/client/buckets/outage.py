@@ -12,18 +12,17 @@ from dataclasses import replace
 from math import inf
 from typing import Any, Final
 
-from dds.client.discovery.connections import PING_REPLY_BYTES_MAX, PING_TIMEOUT_S
+from dds.client.discovery._pinging import is_reachable
 from dds.client.discovery.network import Network
 from dds.client.payment.put_payment import NO_NODES
 from dds.client.results import PutOptions
-from dds.erasure.geometry import ARCHIVE_CLASS, CUSTOM_CLASS, Geometry, class_geometry
+from dds.erasure.geometry import ARCHIVE_CLASS, CUSTOM_CLASS, STANDARD, Geometry, class_geometry
 from dds.placement.policy import AUTO
 from dds.placement.selection import SPARES
 from dds.placement.sizing import default_geometry
-from dds.primitives.errors import DDSError, LedgerRefused, NotEnoughNodes
+from dds.primitives.errors import LedgerRefused, NotEnoughNodes
 from dds.primitives.ids import NodeID
 from dds.runtime.tasks import cancel_all
-from dds.wire.discovery import NODE_PATH
 
 SURVEY_EVERY_S: Final = 0.5  # while puts run
 SURVEY_NODES_MAX: Final = 64  # a larger network seldom selects many hung nodes, and has spares for them
@@ -107,7 +106,9 @@ class Outage:
         archiving, others = ({each.node_id for each in network.candidates(name)} for name in (ARCHIVE_CLASS, AUTO))
         nodes = set(network.storing_nodes()) - (archiving - others)
         if options.class_name == AUTO:
-            return default_geometry(max(len(nodes), self._needed)), len(nodes - self._unreachable)
+            count = max(len(nodes), self._needed)
+            is_standard = count >= STANDARD.n and network.configured_ledger() is None
+            return STANDARD if is_standard else default_geometry(count), len(nodes - self._unreachable)
         return class_geometry(options.class_name, options.k, options.m), len(nodes - self._unreachable)
 
     def _start_survey(self, *, is_due: bool = False) -> asyncio.Task[None]:
@@ -139,12 +140,9 @@ class Outage:
 
     async def _ask(self, node: NodeID) -> bool:
         try:
-            await self._network.client.get(node, NODE_PATH, max_bytes=PING_REPLY_BYTES_MAX, timeout_s=PING_TIMEOUT_S)
-        except DDSError:
-            return False
+            return await is_reachable(self._network, node)
         finally:
             del self._pings[node]
-        return True
 
 
 def _nodes_needed(error: BaseException | None) -> int:

@@ -34,7 +34,7 @@ from dds.client.replicated.log.keys import LogKey
 from dds.client.replicated.log.replay import Salvage
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
-from dds.primitives.errors import DDSError, InputError, LimitError, LocalError, UnavailableError
+from dds.primitives.errors import DDSError, InputError, LimitError, LocalError, NotEnoughNodes, UnavailableError
 from dds.primitives.units import MIB
 from dds.protocol.buckets.changes import Condition, Data, Transaction, cut
 from dds.protocol.buckets.errors import Damaged, InvalidArgument, NoSuchKey, NoSuchUpload
@@ -142,7 +142,11 @@ class Store(View):
 
     async def load(self, *, ask_ledger: bool, partial: bool = False) -> None:
         """Load a snapshot, for `open_store`."""
-        found = await self._finder.look(ask_ledger=ask_ledger)
+        try:
+            found = await self._finder.look(ask_ledger=ask_ledger)
+        except NotEnoughNodes:  # the log may have been rebuilt on nodes that the ledger does not name yet
+            if not (ask_ledger and partial) or (found := await self._finder.look(ask_ledger=False)) is None:
+                raise
         if found is None and ask_ledger and partial:  # the ledger may have lost the anchor
             found = await self._finder.look(ask_ledger=False)
         if found is None:

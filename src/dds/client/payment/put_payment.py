@@ -278,8 +278,8 @@ class PutPayment:
         if reservation.price > self.terms.price:
             raise UnavailableError("the price has risen above the quote", hint="run the same put again for a new quote")
         ids = await self.ledger.node_ids([*reservation.chosen, *reservation.spares])
-        draw = Draw(tuple(ids[:width]), tuple(ids[width:]), ())
-        return Reserved(identifier, ticket, _now_s(), reservation.price, draw, tuple(reservation.bends))
+        draw = Draw(tuple(ids[:width]), tuple(ids[width:]), reservation.relaxed_rules())
+        return Reserved(identifier, ticket, _now_s(), reservation.price, draw, tuple(each.describe(m) for each in draw.bends))
 
     def _resume_reservation(self, m: int, fragment_bytes_max: int, begun: Holders) -> bytes | None:
         """Return an interrupted put's reservation, if it still suits the segment."""

@@ -1,14 +1,17 @@
 """How many storage nodes the ledger has registered. Offline nodes count, so an outage never makes a network look smaller.
 
-For class wide it also counts those that the ledger could select now.
+For the default class it also counts those that can take data now.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import asyncio
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from dds.erasure.geometry import WIDE_LADDER, Geometry
+from dds.client.discovery._pinging import count_reachable
+from dds.client.discovery.network import Network
+from dds.erasure.geometry import STANDARD, WIDE_LADDER, Geometry
 from dds.ledger.params import Params
 from dds.ledger.records import CHAIN, NODES, PARAMS, STANDINGS, UPGRADE, Chain, Node, NodeStatus, Standing, Upgrade, number_key
 from dds.ledger.rules.market import wide_ask_max
@@ -16,10 +19,10 @@ from dds.ledger.rules.standing import is_gone, is_offline, is_suspended
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import SSN
-from dds.placement.sizing import nodes_for_wide
+from dds.placement.sizing import default_geometry, nodes_for_wide
 from dds.primitives.units import SLOT_BYTES_MAX
 
-PAGE_NODES: Final = 17  # one request settles the usual case, and its reply fits TCP's initial window
+PAGE_NODES: Final = 20  # one request settles the usual case, and its reply fits TCP's initial window
 LARGE_VALID_MS: Final = 3_600_000  # how long a session caches a sufficient count
 SMALL_VALID_MS: Final = 60_000
 SURVEYED_NODES_MAX: Final = 1_024  # entries read for one count of the available nodes
@@ -95,6 +98,7 @@ class NodeCounts:
         self._clock_ms = clock_ms
         self._counts: dict[tuple[str, int], tuple[int, int]] = {}
         self._supplies: dict[Geometry, tuple[Supply, int]] = {}
+        self._width: tuple[Sequence[Geometry], int, int] | None = None  # the last `width_max`, and its time
         self._too_wide: dict[int, int] = {}  # by width, when a put last found too few nodes
 
     async def count(self, ledger: LedgerClient, role: str, enough: int) -> int:
@@ -110,10 +114,27 @@ class NodeCounts:
         """Call after `count`. Returns None if the network is too small for class wide."""
         if ledger.numbers.count < nodes_for_wide(WIDE_LADDER[0]):
             return None
+        return await self._supply(ledger, wanted)
+
+    async def _supply(self, ledger: LedgerClient, wanted: Geometry) -> Supply:
         cached = self._supplies.get(wanted)
         if cached is None or not self._is_recent(cached[1]):
             cached = self._supplies[wanted] = await count_supply(ledger, wanted), self._clock_ms()
         return cached[0]
+
+    async def width_max(self, network: Network, ledger: LedgerClient, geometries: Sequence[Geometry]) -> int:
+        """The most nodes that a default put should use now, given its `outage_geometries`. Call after `count`.
+
+        The ledger lists a dead node for 30 days, so the default follows those that it finds online. It notices an outage only
+        after hours, so the nodes are pinged too: a stream cannot be sent again.
+        """
+        if self._width is None or self._width[0] != geometries or not self._is_recent(self._width[2]):
+            usual, pinging = geometries[0], asyncio.create_task(count_reachable(network, geometries[0].n, geometries[-1].n))
+            network.connections.detach(pinging)
+            online, reachable = default_geometry((await self._supply(ledger, STANDARD)).available) or usual, await pinging
+            is_own_fault = reachable < geometries[-1].n  # or no geometry would fit
+            self._width = geometries, online.n if is_own_fault else min(online.n, reachable), self._clock_ms()
+        return self.at_most(self._width[1] + 1) - 1
 
     def note_too_wide(self, width: int) -> None:
         self._too_wide[width] = self._clock_ms()
@@ -128,3 +149,4 @@ class NodeCounts:
     def forget(self) -> None:
         self._counts.clear()
         self._supplies.clear()
+        self._width = None

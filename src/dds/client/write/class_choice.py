@@ -20,10 +20,10 @@ from dds.client.payment.offers import Confirm, Offer, accept
 from dds.client.payment.put_payment import NO_NODES
 from dds.client.results import PutOptions
 from dds.client.write.private import encrypted_dag_max, name_of
-from dds.erasure.geometry import SMALL_CLASS, STANDARD, WIDE_CLASS, Geometry, class_geometry, loss_probability
+from dds.erasure.geometry import SMALL_CLASS, WIDE_CLASS, Geometry, class_geometry, loss_probability
 from dds.placement.policy import AUTO, FALLBACK_CLASS, Decision, Facts, PassedOver, Policy, decide, where_archive_fits
 from dds.placement.roles import SSN, fitting_class, more_nodes, storage_role
-from dds.placement.sizing import NODES_MIN, class_within, default_geometry
+from dds.placement.sizing import NODES_MIN, STANDARD_NODES_MIN, class_within, default_geometry, nodes_in_outage
 from dds.primitives.errors import InputError, LedgerRefused
 from dds.protocol.nines import stated_nines
 from dds.protocol.quote import packed_bytes_max, segments_of, sizes_by_index
@@ -47,6 +47,7 @@ class Choice:
     said: tuple[str, ...] = ()  # notes about parts of the source that will be left out
     sized: str = ""  # the durability, if the network's size determined the geometry
     is_narrowed: bool = False  # below the network's default
+    has_narrower: bool = False  # a smaller network's default that may still give way to another
 
     @property
     def notes(self) -> list[str]:
@@ -154,11 +155,13 @@ async def fit_network(source: Path | BinaryIO | Facts, choice: Choice, nodes: in
     """
     options = choice.options
     geometry, role = class_geometry(options.class_name, options.k, options.m), storage_role(options.class_name)
-    width = geometry.n if nodes >= geometry.n else await _width(source, choice, geometry)
+    if nodes >= (STANDARD_NODES_MIN if choice.is_default else geometry.n):
+        return choice
+    width = await _width(source, choice, geometry)
     if width is None and is_one_block:
         (shapes,) = segments_of(geometry, packed_bytes_max(geometry, choice.facts.size_bytes or 0, 1))
         width = len(sizes_by_index(shapes))
-    if nodes >= ((width or geometry.n) if choice.is_default else geometry.m + 1):  # a source may compress to m + 1 copies
+    if nodes_in_outage(nodes) >= (width or geometry.n) if choice.is_default else nodes > geometry.m:  # as m + 1 copies
         return choice
     small = default_geometry(nodes) if choice.is_default else None
     if small is None:
@@ -175,8 +178,8 @@ async def fit_network(source: Path | BinaryIO | Facts, choice: Choice, nodes: in
             role=role,
         )
     sized = (
-        f"class {SMALL_CLASS} ({small}) survives the loss of any {small.m} nodes; the network has {nodes} of the {STANDARD.n} "
-        "that class standard needs. As it grows, the home's daemon or 'dds tier upgrade' re-encodes the content"
+        f"class {SMALL_CLASS} ({small}) survives the loss of any {small.m} nodes; the network has {nodes} of the "
+        f"{STANDARD_NODES_MIN} for class standard. As it grows, the home's daemon or 'dds tier upgrade' re-encodes the content"
     )
     return replace(choice, options=replace(options, class_name=SMALL_CLASS, k=small.k, m=small.m), sized=sized)
 
@@ -185,15 +188,29 @@ def widen(choice: Choice, nodes: int, available: int, data_bytes: int | None) ->
     """Widen a default of class standard for a network of `nodes`, of which `available` can accept data now."""
     usual, (name, geometry) = class_within(nodes, nodes, data_bytes), class_within(nodes, available, data_bytes)
     if geometry != usual.geometry:
-        nines, usual_nines = (stated_nines([(each, each.n)], None, nodes) for each in (geometry, usual.geometry))
-        sized = (
-            f"{geometry} instead of {usual.geometry}, because too few nodes can take data now: a segment has {nines} nines a "
-            f"year instead of {usual_nines}"
-        )
-        choice = replace(choice, sized=sized, is_narrowed=True)
+        choice = _narrowed(choice, geometry, usual.geometry, nodes)
     if name != WIDE_CLASS:
         return choice
     return replace(choice, options=replace(choice.options, class_name=name, k=geometry.k, m=geometry.m))
+
+
+def narrow(choice: Choice, nodes: int, geometries: Sequence[Geometry], width_max: int) -> Choice:
+    """Take the first of `outage_geometries` that needs at most `width_max` nodes, or else the last."""
+    geometry = next((each for each in geometries if each.n <= width_max), geometries[-1])
+    choice = replace(choice, has_narrower=geometry != geometries[-1])
+    if geometry == geometries[0]:
+        return choice
+    options = replace(choice.options, class_name=SMALL_CLASS, k=geometry.k, m=geometry.m)
+    return replace(_narrowed(choice, geometry, geometries[0], nodes), options=options)
+
+
+def _narrowed(choice: Choice, geometry: Geometry, usual: Geometry, nodes: int) -> Choice:
+    nines, usual_nines = (stated_nines([(each, each.n)], None, nodes) for each in (geometry, usual))
+    sized = (
+        f"{geometry} instead of {usual}, because too few nodes can take data now: it survives the loss of any {geometry.m} "
+        f"nodes, and a segment has {nines} nines a year instead of {usual_nines}"
+    )
+    return replace(choice, sized=sized, is_narrowed=True)
 
 
 async def _width(source: Path | BinaryIO | Facts, choice: Choice, geometry: Geometry) -> int | None:

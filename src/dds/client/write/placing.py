@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable, Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
@@ -23,7 +23,7 @@ from dds.client.write.segment_sender import SegmentOutcome, SegmentSender
 from dds.erasure.segment_builder import ClosedSegment
 from dds.ledger.versions import Rules
 from dds.placement.roles import too_few
-from dds.placement.selection import Draw, SpreadLimits, draw
+from dds.placement.selection import Bend, Draw, SpreadLimits, draw
 from dds.primitives.errors import UnavailableError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID, UploadID
@@ -54,6 +54,7 @@ class Placing:
     notes: list[str]
     count: Callable[[int], None]
     is_fast: bool = False  # report when enough receipts have arrived, before all have
+    bends: set[Bend] = field(default_factory=set)  # collects the spread rules that were relaxed
 
     async def open(
         self,
@@ -74,12 +75,12 @@ class Placing:
         reserved = None
         if self.desk is not None:
             reserved = await self.desk.reserve(wanted.width, wanted.m, wanted.fragment_bytes_max, begun)
-            order, bends, resumed = without(reserved.draw, taken), list(reserved.bends), note
+            order, resumed = without(reserved.draw, taken), note
             await find_addresses(self.network, order.chosen)
         else:
             order, resumed = self._draw(wanted, note, taken)
-            bends = [bend.describe(wanted.m) for bend in order.bends]
-        self.notes.extend(text for text in bends if text not in self.notes)
+        self.bends.update(order.bends)
+        self.notes.extend(text for each in order.bends if (text := each.describe(wanted.m)) not in self.notes)
         upload_id = UploadID(os.urandom(16)) if resumed is None else resumed.upload_id
         if note is not None and resumed is None:
             await asyncio.to_thread(self.catalog.close_upload, note.upload_id)

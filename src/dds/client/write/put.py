@@ -59,7 +59,7 @@ from dds.primitives.errors import SourceChangedError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import valid_name
 from dds.primitives.units import MIB, human_bytes
-from dds.protocol.nines import relaxed_subnets, stated_nines
+from dds.protocol.nines import bent_subnets, stated_nines
 from dds.protocol.references import reference_of
 from dds.protocol.reuse import weakness_notes
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
@@ -268,6 +268,7 @@ class Put:
             tuple(self._notes),
             self._segments.stored.relied,
             self._segments.twins,
+            bends=tuple(self._segments.bends),
         )
 
     async def _announce_hooks(self) -> None:
@@ -449,8 +450,9 @@ class Put:
         labels = [self.network.labels(node) for node in nodes]
         m, params = self._geometry().m, None if self.desk is None else self.desk.terms.params
         shapes = [self._reused.get(key) or Geometry(max(1, len(row.holders) - m), m) for key, row in self._rows.items()]
-        subnets = (relaxed_subnets(self._notes, each.n) for each in shapes)
+        subnets = (bent_subnets(self._segments.bends, each.n) for each in shapes)
         health = [(each, len(holders)) for each, holders in zip(shapes, live.values(), strict=True)]
+        held_bytes = 0 if self.desk is None else self.desk.ledger.numbers.held_bytes
         losses = self._segments.stored.losses_survived(self._rows, m)
         return PutResult(
             content=manifest.content,
@@ -475,5 +477,5 @@ class Put:
             class_name=self.options.class_name,
             reused_stored_bytes=packer.reused_stored_bytes,
             parity=losses,
-            nines=stated_nines(health, params, len(self.network.storing_nodes()), subnets),
+            nines=stated_nines(health, params, len(self.network.storing_nodes()), subnets, held_bytes),
         )

@@ -30,6 +30,7 @@ from dds.erasure.geometry import SIZED_CLASSES, Geometry, class_geometry
 from dds.erasure.layout import SlotRange
 from dds.erasure.segment_builder import ClosedSegment
 from dds.erasure.stripes import EncodedStripe
+from dds.placement.selection import Bend
 from dds.primitives.errors import DDSError, LinkDown, NotEnoughNodes, RemoteError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.units import MIB
@@ -83,6 +84,7 @@ class NewSegments:
     hooks: list[NewHook] = field(default_factory=list)
     short: NotEnoughNodes | None = None  # the error of a segment with enough receipts, but not all
     operation: Operation = field(default_factory=Operation)
+    bends: set[Bend] = field(default_factory=set, kw_only=True)  # the spread rules that were relaxed
     queued_bytes: int = 0  # fragment bytes so far
     sent_bytes: int = 0
     encoded_bytes: int = 0
@@ -122,7 +124,7 @@ class NewSegments:
     @property
     def _placing(self) -> Placing:
         is_fast = self.options.ack == "fast"
-        return Placing(self.network, self.catalog, self.spool_dir, self.desk, self.notes, self._count, is_fast)
+        return Placing(self.network, self.catalog, self.spool_dir, self.desk, self.notes, self._count, is_fast, self.bends)
 
     @property
     def _geometry(self) -> Geometry:

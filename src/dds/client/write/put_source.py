@@ -16,6 +16,7 @@ from dds.client.write.stoppable_input import StoppableInput
 from dds.client.write.stored_segments import Stored
 from dds.content.block import Block
 from dds.content.builder import Sink
+from dds.placement.selection import Bend
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import SegmentID
 from dds.primitives.text import valid_name
@@ -66,6 +67,7 @@ class Packed:
     notes: tuple[str, ...] = ()
     relied: Mapping[SegmentID, tuple[int, Stored]] = field(default_factory=dict)  # as in `StoredSegments`
     twins: frozenset[SegmentID] = frozenset()  # those that would have been new, but existed already
+    bends: tuple[Bend, ...] = ()  # the spread rules that were relaxed
 
 
 Source = Path | BinaryIO | KeptSource

@@ -23,7 +23,7 @@ from dds.client.payment.put_payment import NO_NODES, PutPayment, open_payment
 from dds.client.payment.registry import NodeCounts, Supply
 from dds.client.results import Progress, PutOptions, PutResult, on_network
 from dds.client.write.anchor_source import Filler, has_rooms
-from dds.client.write.class_choice import Choice, Explanation, choose_class, explain_put, fit_network, widen
+from dds.client.write.class_choice import Choice, Explanation, choose_class, explain_put, fit_network, narrow, widen
 from dds.client.write.importing import CarSources, ImportedRoot, facts_of_dag, kept_source, notes_of, read_car
 from dds.client.write.origin_client import own_daemon
 from dds.client.write.partial_import import stored_already
@@ -41,7 +41,7 @@ from dds.ledger_client.outage import surviving_outages
 from dds.ledger_client.spending import quoted, separately
 from dds.placement.policy import AUTO, FALLBACK_CLASS, Facts
 from dds.placement.roles import storage_role
-from dds.placement.sizing import WIDE_BYTES_MIN, widest_geometry
+from dds.placement.sizing import WIDE_BYTES_MIN, nodes_for_wide, nodes_in_outage, outage_geometries, widest_geometry
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, NotEnoughNodes
 from dds.primitives.ids import ID_BYTES
@@ -57,11 +57,12 @@ from dds.storage.trees.source import BuiltTree, SourceOptions, build_stream, mea
 from dds.wire.rooms import Room
 
 OUTAGE_HINT: Final = (
-    "the default class is not lowered during an outage: repeat the put when the nodes are back, or choose a geometry with "
-    "--class custom -k K -m M"
+    "the default class is not lowered further during an outage: repeat the put when the nodes are back, or choose a geometry "
+    "with --class custom -k K -m M"
 )
 
 WIDE_HINT: Final = "repeat the put when more nodes are online, or use fewer of them: --class standard"
+NARROWER_HINT: Final = "repeat the put: it then chooses a geometry for the nodes that answer"
 
 T = TypeVar("T")
 
@@ -133,7 +134,9 @@ class Storing:
             return await self._put_stream(source, options, put)
         if options.ack == "all" and self.network.connections.is_distant and is_small_file(source):
             self.network.connections.keep_open()  # the nodes' handshakes overlap the exchanges with the ledger
-            if len(self.network.storing_nodes()) >= STANDARD.n:  # skip the count; the reservation checks it too
+            if (
+                nodes_in_outage(len(self.network.storing_nodes())) >= STANDARD.n
+            ):  # skip the count; the reservation checks it too
                 try:
                     return await self._fitted(partial(self.choose, source, options, counting=False), partial(put, source))
                 except LedgerRefused as refusal:
@@ -146,7 +149,7 @@ class Storing:
     ) -> PutResult:
         """In class wide, read ahead to see whether the stream is short. Only a short one can be resent narrower."""
         choice = await self.choose(stream, options)
-        if not _may_narrow(choice):
+        if choice.has_narrower or not _may_narrow(choice):
             return await put(stream, choice)
         data, stream = await read_ahead(stream, WIDE_BYTES_MIN)
         if data is None:
@@ -157,9 +160,7 @@ class Storing:
     async def _fitted(
         self, choose: Callable[[], Awaitable[Choice]], store: Callable[[Choice], Awaitable[T]], *, is_repeatable: bool = True
     ) -> T:
-        """Choose a class and store. A wide default that finds too few nodes before paying anything is retried narrower, down to
-        class standard, so a put never fails because of its width.
-        """
+        """Choose a class and store. A default that finds too few nodes before paying anything is retried narrower."""
         for _ in WIDE_LADDER:
             if not _may_narrow(choice := await choose()):
                 return await store(choice)
@@ -168,9 +169,9 @@ class Storing:
             except (NotEnoughNodes, LedgerRefused) as error:
                 if isinstance(error, LedgerRefused) and error.refusal != NO_NODES:
                     raise
-                self._counts.note_too_wide(class_geometry(WIDE_CLASS, choice.options.k, choice.options.m).n)
+                self._counts.note_too_wide(class_geometry(choice.options.class_name, choice.options.k, choice.options.m).n)
                 if not is_repeatable or error.fields.get("segments_paid"):
-                    error.hint = WIDE_HINT
+                    error.hint = NARROWER_HINT if choice.has_narrower else WIDE_HINT
                     raise
         return await store(await choose())
 
@@ -376,11 +377,21 @@ class Storing:
         name, k, m = choice.options.class_name, choice.options.k, choice.options.m
         ledger, supply = self.network.ledger(config.ledger_access), None
         with surviving_outages():
-            nodes = await self._counts.count(ledger, storage_role(name), class_geometry(name, k, m).n)
-            if choice.is_default and nodes >= STANDARD.n:
+            enough = nodes_for_wide(STANDARD) if choice.is_default else class_geometry(name, k, m).n
+            nodes = await self._counts.count(ledger, storage_role(name), enough)
+            if choice.is_default and nodes >= nodes_for_wide(STANDARD):
                 supply = await self._counts.supply(ledger, widest_geometry(data_bytes))
         with self._watching_size(choice.options):
-            return self._widened(await fit_network(source, choice, nodes, is_one_block=is_one_block), supply, data_bytes)
+            choice = self._widened(await fit_network(source, choice, nodes, is_one_block=is_one_block), supply, data_bytes)
+        fitted, geometries = choice.options, outage_geometries(nodes)
+        if (
+            not choice.is_default
+            or len(geometries) < 2
+            or class_geometry(fitted.class_name, fitted.k, fitted.m) != geometries[0]
+        ):
+            return choice
+        with surviving_outages():
+            return narrow(choice, nodes, geometries, await self._counts.width_max(self.network, ledger, geometries))
 
     def _widened(self, choice: Choice, supply: Supply | None, data_bytes: int | None) -> Choice:
         if supply is None or not choice.is_default:
@@ -394,7 +405,7 @@ class Storing:
             yield
         except (NotEnoughNodes, LedgerRefused) as error:
             self._counts.forget()
-            if options.class_name == WIDE_CLASS and payment is not None:
+            if (options.by_default or options.class_name == WIDE_CLASS) and payment is not None:
                 error.fields["segments_paid"] = payment.spent.segments + payment.spent.sponsored
             if options.class_name == SMALL_CLASS and isinstance(error, NotEnoughNodes):
                 error.hint = OUTAGE_HINT
@@ -411,7 +422,9 @@ class Storing:
 
 def _may_narrow(choice: Choice) -> bool:
     """Whether a failed put may be retried narrower. Not if the daemon uploads it, since the daemon retries by itself."""
-    return choice.is_default and choice.options.class_name == WIDE_CLASS and choice.options.ack == "all"
+    return (
+        choice.is_default and (choice.has_narrower or choice.options.class_name == WIDE_CLASS) and choice.options.ack == "all"
+    )
 
 
 def limited(confirm: Confirm, *, has_total: bool = True) -> AbstractContextManager[Confirm]:

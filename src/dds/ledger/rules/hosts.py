@@ -1,7 +1,7 @@
-"""Rules 8: the bond chooses the ledger's hosts.
+"""Rules 8: the operators choose the ledger's hosts.
 
     proposed   ProposeHosts, VoteHosts    each operator has one vote, and may move it
-    approved   two thirds of the bond     the new hosts join the engine, and send HostReady
+    approved   Voters.approve             the new hosts join the engine, and send HostReady
     decided    every new host is ready,   and a quorum of both generations: the vote is closed
     in force   HandOverHosts              by a quorum of the outgoing hosts
 
@@ -19,12 +19,15 @@ from msgspec.structs import replace
 
 from dds.ledger.faults import Refused, require
 from dds.ledger.host_records import (
+    OBJECTION_EPOCHS,
+    PROPOSAL_EPOCHS,
     Ballot,
     Hosting,
     Proposal,
     Voters,
     digest_of,
     endorsers,
+    is_by_survivors,
     is_quorum,
     problem_after,
     problem_of,
@@ -33,6 +36,7 @@ from dds.ledger.host_records import (
 from dds.ledger.records import ACCOUNTS, BALLOT, HOST_CHANGES, HOSTING, ROLLBACKS, VOTERS, Account, NumberOf, number_key
 from dds.ledger.rules.upgrade import operator_of
 from dds.ledger.state import State
+from dds.ledger.versions import Rules
 from dds.primitives.ids import id_text
 from dds.wire.ledger import (
     AppointHost,
@@ -42,6 +46,7 @@ from dds.wire.ledger import (
     HostChange,
     HostReady,
     HostSet,
+    OpposeHosts,
     ProposeHosts,
     Tx,
     VoteHosts,
@@ -50,36 +55,60 @@ from dds.wire.ledger_hosts import CHANGES_MAX
 from dds.wire.seal import plain_name, seal
 
 PROPOSALS_MAX: Final = 16  # open at a time; the one with the least bond makes room
-PROPOSAL_EPOCHS: Final = 24 * 30
 BAD_HOSTS: Final = "bad-hosts"
 
 
 def propose_hosts(state: State, tx: Tx, body: ProposeHosts) -> None:
     """Proposing an open proposal again is a vote for it."""
-    operator, before = _voter(state, tx.sender), _present(state, body.founders)
+    operator, before = voter_of(state, tx.sender), _present(state, body.founders)
     _require_next(state, before, body.hosts, is_appointment=False)
     is_same = (body.hosts.engine, body.hosts.hosts) == (before.hosts.engine, before.hosts.hosts)
     require(not is_same, "known-already", "these are the present hosts")
     new, proposals = Proposal(body.hosts, before.hosts, state.epoch + PROPOSAL_EPOCHS), _undecided(state)
     if all(each.identifier != new.identifier for each in proposals):
-        proposals.append(new)
+        proposals.append(replace(new, objections_end=state.epoch + OBJECTION_EPOCHS) if state.rules >= Rules.V9 else new)
         state.emit("hosts-proposed", account=operator, detail=_words(body.hosts))
     _vote(state, proposals, operator, new.identifier)
 
 
 def vote_hosts(state: State, tx: Tx, body: VoteHosts) -> None:
-    operator, proposals = _voter(state, tx.sender), _undecided(state)
+    operator, proposals = voter_of(state, tx.sender), _undecided(state)
     if body.proposal:
         _named(proposals, body.proposal)
     _vote(state, proposals, operator, body.proposal)
+
+
+def oppose_hosts(state: State, tx: Tx, body: OpposeHosts) -> None:
+    operator, proposals = voter_of(state, tx.sender), _undecided(state)
+    found = _named(proposals, body.proposal)
+    votes = tuple(each for each in found.votes if each != operator)
+    opposed = replace(found, votes=votes, against=tuple(sorted({*found.against, operator})))
+    state.emit("hosts-voted", account=operator, detail=f"against {id_text(body.proposal)[:8]}")
+    _tally(state, [opposed if each is found else each for each in proposals if votes or each is not found])
+
+
+def review(state: State, _ending: int, _beginning: int) -> None:
+    """Rules 9, an epoch step: weights change without any transaction, and a proposal's hosts need their accounts."""
+    if state.rules >= Rules.V9:
+        for each in (state.find(BALLOT) or Ballot()).proposals:
+            _open_accounts(state, each)
+
+
+def _open_accounts(state: State, proposal: Proposal) -> None:
+    """The hosts of a proposal that passes send transactions of their own."""
+    if _voters(state).approve(proposal, proposal.objections_end):
+        for key in sorted(proposal.hosts.keys | proposal.before.keys):
+            if state.find(ACCOUNTS, key) is None:
+                state.put(ACCOUNTS, key, Account())
 
 
 def _vote(state: State, proposals: Iterable[Proposal], operator: bytes, chosen: bytes) -> None:
     voters, kept = _voters(state), []
     for each in proposals:
         votes = {*each.votes, operator} if each.identifier == chosen else set(each.votes) - {operator}
+        against = set(each.against) - {operator} if chosen in (b"", each.identifier) else each.against
         if votes:
-            kept.append(replace(each, votes=tuple(sorted(votes))))
+            kept.append(replace(each, votes=tuple(sorted(votes)), against=tuple(sorted(against))))
     if len(kept) > PROPOSALS_MAX:
         weakest = min(reversed(kept), key=lambda each: voters.bond_of(each.votes))
         require(weakest.identifier != chosen, "too-many-proposals", f"{PROPOSALS_MAX} proposals with more bond are open")
@@ -92,7 +121,7 @@ def host_ready(state: State, tx: Tx, body: HostReady) -> None:
     proposals = _undecided(state)
     found = _named(proposals, body.proposal)
     require(tx.sender in found.hosts.keys | found.before.keys, "not-a-host", "the proposal does not name the sender")
-    require(_voters(state).are_majority(found.votes), "not-approved", "less than two thirds of the bond are for it")
+    require(_voters(state).approve(found, state.epoch), "not-approved", "less than two thirds of the bond are for it")
     require(tx.sender not in found.ready, "known-already", "the host is ready already")
     ready = replace(found, ready=tuple(sorted((*found.ready, tx.sender))))
     _tally(state, [ready if each is found else each for each in proposals])
@@ -100,10 +129,9 @@ def host_ready(state: State, tx: Tx, body: HostReady) -> None:
 
 def _tally(state: State, proposals: list[Proposal]) -> None:
     voters = _voters(state)
-    for each in [each for each in proposals if voters.are_majority(each.votes)]:
-        for key in sorted(each.hosts.keys | each.before.keys):  # hosts send transactions of their own
-            if state.find(ACCOUNTS, key) is None:
-                state.put(ACCOUNTS, key, Account())
+    for each in proposals:
+        _open_accounts(state, each)
+    for each in [each for each in proposals if voters.approve(each, state.epoch)]:
         # Outgoing hosts report too: founders that were named wrongly would never sign, and block every later proposal.
         if each.newcomers.issubset(each.ready) and is_quorum(each.hosts, each.ready) and is_quorum(each.before, each.ready):
             proposals = [replace(each, is_decided=True)]
@@ -132,8 +160,13 @@ def appoint_host(state: State, _tx: Tx, body: AppointHost) -> None:
     change, before = body.change, _present(state, body.founders)
     require(change.is_appointment, BAD_HOSTS, "the change is not an appointment")
     _require_next(state, before, change.hosts, is_appointment=True)
-    signers = endorsers(change, plain_name(state.chain.network))
-    require(_voters(state).are_majority(signers), "not-approved", "less than two thirds of the bond have signed it")
+    network = plain_name(state.chain.network)
+    is_declared = state.rules >= Rules.V9 and is_by_survivors(change, network)
+    require(
+        is_declared or _voters(state).are_majority(endorsers(change, network)),
+        "not-approved",
+        "less than two thirds of the bond have signed it",
+    )
     _put_in_force(state, before.hosts, change)
     until = state.epoch + state.params.recovery_epochs
     state.put(ROLLBACKS, b"", NumberOf(until))
@@ -165,12 +198,14 @@ def _voters(state: State) -> Voters:
     return state.find(VOTERS) or Voters()
 
 
-def _voter(state: State, sender: bytes) -> bytes:
+def voter_of(state: State, sender: bytes) -> bytes:
     try:
         operator = operator_of(state, sender)
     except Refused:
         operator = b""
-    require(_voters(state).bond_of([operator]) > 0, "not-an-operator", "only a bonded operator that has a node can vote")
+    problem = "only a bonded operator that has a node can vote"
+    problem += ", once that node has been in service for a day" if state.rules >= Rules.V9 else ""
+    require(_voters(state).bond_of([operator]) > 0, "not-an-operator", problem)
     return operator
 
 

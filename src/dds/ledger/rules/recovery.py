@@ -2,7 +2,8 @@
 
 Anyone who could pick the holders could make an endowment pay its own nodes. So an ended segment gets only its last holders
 back. A lost one can be registered only for `recovery_epochs` after operators with more than a third of the storage bond have
-reported a rollback, and only within the spread rules.
+reported a rollback, and only within the spread rules. A single share can be claimed only after an outage, from a holder that
+has not returned.
 Source: docs/spec/ledger.md, "Recovery after a rollback" and "Reviving".
 """
 
@@ -15,6 +16,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from dds.ledger import rent
+from dds.ledger._outages import are_claims_open, was_lost_in_outage
+from dds.ledger.awaited import awaited, members
 from dds.ledger.faults import Refused, require, require_ascending
 from dds.ledger.records import (
     ENDED,
@@ -22,6 +25,7 @@ from dds.ledger.records import (
     OPERATORS,
     ROLLBACKS,
     SEGMENTS,
+    VERDICTS,
     Contract,
     Holding,
     NumberOf,
@@ -30,7 +34,8 @@ from dds.ledger.records import (
     recovery_id,
 )
 from dds.ledger.rules.funding import own_contract, require_price
-from dds.ledger.rules.holding import hold, lock, resize, touch_living
+from dds.ledger.rules.holding import hold, lock, resize, take_over, touch_living
+from dds.ledger.rules.losses import end_loss
 from dds.ledger.rules.node_selection import Draws
 from dds.ledger.rules.rates import keep
 from dds.ledger.rules.reservations import INDEX_BYTES_MAX
@@ -38,7 +43,7 @@ from dds.ledger.rules.rooms import with_room
 from dds.ledger.rules.segments import check_entry, check_receipt, paid_segment, pending_at, receipt_of, require_new
 from dds.ledger.rules.settlement import put_at
 from dds.ledger.rules.sponsors import check_stripes, join
-from dds.ledger.rules.standing import is_gone
+from dds.ledger.rules.standing import is_gone, standing_of
 from dds.ledger.rules.upgrade import operator_of
 from dds.ledger.rules.weights import Wanted, bond_needs, candidate_of, refusal
 from dds.ledger.state import State
@@ -46,7 +51,7 @@ from dds.placement.explain import TEXTS
 from dds.placement.roles import storage_role
 from dds.placement.selection import RULES, SpreadLimits
 from dds.primitives.units import N_MAX
-from dds.wire.ledger import RegisterHeld, ReportRollback, ReviveSegment, SegmentEntry, Sponsor, Tx
+from dds.wire.ledger import ClaimShare, RegisterHeld, ReportRollback, ReviveSegment, SegmentEntry, Sponsor, Tx
 from dds.wire.receipts import Receipt
 
 REPORTING_PART: Final = 3  # more than 1/3 of the bond must report
@@ -164,6 +169,49 @@ def _unfit(state: State, segment: Segment, index: int, number: int) -> str:
     wanted = Wanted(segment.role, size, member[0].ask_price, 1)
     reason = refusal(member, wanted, rent.collateral(state.params, size, segment.price), state.params, state.epoch)
     return "" if reason is None else TEXTS[reason]
+
+
+# -- shares that were rebuilt during an outage --------------------------------------------------------------------------------
+
+
+def claim_share(state: State, tx: Tx, body: ClaimShare) -> None:
+    """Rules 9. As after a receipt, the node locks collateral and is paid only for the audits that it passes."""
+    segment_id, index, number, verdicts = (
+        body.share.segment_id,
+        body.share.index,
+        state.node_number(tx.sender),
+        state.find(VERDICTS),
+    )
+    if number is None:
+        raise Refused("not-a-node", "the sender is not a registered node")
+    if verdicts is None or not are_claims_open(verdicts, state.epoch):
+        raise Refused("no-outage", "the ledger has had no outage recently")
+    segment = touch_living(state, segment_id)
+    require(body.segment_root == segment.segment_root, "other-encoding", "the segment has another encoding")
+    require(rent.stripes_bytes(segment.stripes, index, segment.released) > 0, "index-released", f"index {index} is not needed")
+    require(number not in members(segment), "node-twice", f"node {number} holds or is assigned another index of this segment")
+    held = {at: each.node for at, each in enumerate(segment.assignments) if each.state == Holding.ACTIVE}
+    staying = {
+        at: node for at, node in held.items() if not was_lost_in_outage(standing_of(state, node), verdicts, state.params)
+    }
+    require(index not in staying and index not in awaited(segment), "index-held", f"index {index} is held or pending")
+    is_failed = any(each.node == number for each in segment.lost)
+    why = "it has lost a share of the segment" if is_failed else _unfit(state, segment, index, number)
+    why = why or _crowding(state, segment, number, [*staying.values(), *(each.node for each in awaited(segment).values())])
+    require(not why, "not-eligible", f"node {number} could not be selected: {why}")
+    segment = take_over(state, segment_id, segment, index) if index in held else segment
+    segment = replace(end_loss(state, segment_id, segment, index), redraws=segment.redraws + 1)
+    pending = replace(pending_at(state, segment, index, number, 0), draw=segment.redraws)
+    keep(state, segment_id, hold(state, segment_id, segment, index, pending))
+    state.emit("taken-up", node=number, segment=segment_id, index=index, detail="rebuilt there during an outage")
+
+
+def _crowding(state: State, segment: Segment, number: int, others: Sequence[int]) -> str:
+    """The spread rule that this node would break beside the `others`; empty if none."""
+    limits, _ = _limits(state, segment, len(others) + 1)
+    own, *places = (candidate_of(state.node(each), 1) for each in (number, *others))
+    full = (rule for rule in RULES if sum(getattr(each, rule) == getattr(own, rule) for each in places) >= limits[rule])
+    return next((f"its {rule} holds {limits[rule]} already" for rule in full), "")
 
 
 # -- reviving ---------------------------------------------------------------------------------------------------------------

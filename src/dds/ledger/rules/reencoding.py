@@ -1,4 +1,4 @@
-"""Re-encodes a stored segment: the same ID with new stripes, new nodes and another contract of its publisher.
+"""Re-encodes a stored segment: the same ID with new stripes, a new selection of nodes and another contract of its publisher.
 
 The replacement is one atomic transaction: every index of the new encoding has a receipt before any old holder is released.
 segments.py handles the cost and checks of registration, and holding.py ends assignments and sponsorships. The ledger cannot
@@ -37,7 +37,8 @@ def reencode(state: State, tx: Tx, body: Reencode) -> None:
     end_encoding(state, entry.segment_id, old, "the segment was re-encoded")
     begun = replace(begin_segment(state, entry, reservation, contract), former=former_of(state, old), pins=old.pins)
     new = assign(state, entry, begun, reservation)
-    _check_others_hold(old, new)
+    if state.rules < Rules.V9:
+        _check_others_hold(old, new)
     keep(state, entry.segment_id, new)
     _tell(state, entry.segment_id, old, reservation.contract)
 
@@ -85,7 +86,7 @@ def _check_complete(entry: SegmentEntry, reservation: Reservation) -> None:
 
 
 def _check_others_hold(old: Segment, new: Segment) -> None:
-    """A node in both encodings would have to store the segment twice, and could lose both shares at once."""
+    """Before rules 9, no node may be in both encodings."""
     twice = sorted(members(old) & {each.node for each in new.assignments})
     require(not twice, "node-twice", f"nodes {twice} hold the segment in its old encoding: use spares")
 

@@ -41,7 +41,7 @@ from dds.ledger.state import State
 from dds.ledger.versions import Rules
 from dds.placement.explain import Drawing
 from dds.placement.roles import storage_role
-from dds.placement.selection import Draw
+from dds.placement.selection import RULES, Draw
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.units import SLOT_BYTES_MAX, STRIPES_PER_SEGMENT_MAX
 from dds.wire.ledger import BATCH_MAX, CancelReservations, Redraw, Reserve, Tx
@@ -82,7 +82,8 @@ def reservations_drawn(state: State, tx: Tx, body: Reserve, *, explained: bool =
         for number in made.chosen:
             promise(state, number, 0, body.fragment_bytes_max)
         draws.count(made.chosen)
-        detail = "; ".join((*made.bends, *_unvetted(state, made.chosen))) or "every spread rule holds"
+        bends = (bend.describe(body.loss_tolerance) for bend in drawing.found.bends)
+        detail = "; ".join((*bends, *_unvetted(state, made.chosen))) or "every spread rule holds"
         state.emit("reserved", amount=each, contract=body.contract, detail=detail, evidence=identifier)
     _note(state, body, each * body.count)
     return drawings
@@ -110,6 +111,7 @@ def _sweep(state: State, contract_id: bytes) -> Contract:
 
 def _reservation(state: State, body: Reserve, price: int, found: Draw, earmarked: int) -> Reservation:
     chosen, spares = numbers_of(state, found.chosen), numbers_of(state, found.spares)
+    numbered, described = (found.bends, ()) if state.rules >= Rules.V9 else ((), found.bends)
     return Reservation(
         contract=body.contract,
         price=price,
@@ -117,10 +119,11 @@ def _reservation(state: State, body: Reserve, price: int, found: Draw, earmarked
         fragment_bytes_max=body.fragment_bytes_max,
         chosen=chosen,
         spares=spares,
-        bends=tuple(bend.describe(body.loss_tolerance) for bend in found.bends),
+        bends=tuple(bend.describe(body.loss_tolerance) for bend in described),
         loss_tolerance=body.loss_tolerance,
         earmarked=earmarked,
         asks=asks_above(state, price, chosen + spares),
+        relaxed=tuple((RULES.index(bend.rule), bend.limit, bend.worst) for bend in numbered),
     )
 
 

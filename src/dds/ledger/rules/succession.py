@@ -1,7 +1,8 @@
 """Handing an index to a successor, and taking a lost one back (rules 3).
 
-Decides who may request a successor and who may take back a lost index. A successor is selected like any holder, but never from
-the leaving operator. Until its receipt arrives, the holder is audited and paid as before; holding.py then releases it. Only one
+Decides who may request a successor and who may take back a lost index. A successor is selected like any holder, but from the
+leaving operator only if no other has a node (rules 9).
+Until its receipt arrives, the holder is audited and paid as before; holding.py then releases it. Only one
 selection is open at a time, and the next is allowed after it expires, so nobody can repeat the selection until a favoured node
 comes up. From rules 8 on anybody may request successors for the silent holders of an endangered segment (ledger/danger.py),
 and for holders that crowd a subnet (ledger/locations.py).
@@ -11,6 +12,7 @@ Source: docs/spec/ledger.md, "Handover and repair".
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -49,12 +51,15 @@ def handed_over(state: State, tx: Tx, body: HandOver, *, explained: bool = False
     asked = [index for index in body.indices if index not in crowded]
     forced = {index: _is_forced(state, tx.sender, segment, index, is_urgent=index in urgent) for index in asked}
     leaving = {state.node(segment.assignments[index].node).operator for index in asked if index not in urgent}
-    barred = {number for operator in leaving if (found := state.find(OPERATORS, operator)) for number in found.nodes}
-    barred |= {segment.assignments[index].node for index in urgent}  # a lost region may have a node of every operator
-    barred |= {segment.assignments[index].node for index in crowded}
-    segment, drawing, drawn = reselect(
-        state, body.segment_id, segment, body.indices, leaving=body.indices, barred=barred, explained=explained
-    )
+    siblings = {number for operator in leaving if (found := state.find(OPERATORS, operator)) for number in found.nodes}
+    holders = {segment.assignments[index].node for index in body.indices}
+    select = partial(reselect, state, body.segment_id, segment, body.indices, leaving=body.indices, explained=explained)
+    try:
+        segment, drawing, drawn = select(barred=holders | siblings)
+    except Refused:
+        if state.rules < Rules.V9:
+            raise
+        segment, drawing, drawn = select(barred=holders)
     new = [Successor(index, pending, forced.get(index, False)) for index, pending in drawn.items()]
     for index in body.indices:
         forced_by = ENDANGERED if index in urgent else "a sponsor wants it: the last audit was missed"

@@ -35,6 +35,7 @@ from dds.ledger.records import (
     Tiering,
 )
 from dds.ledger.rules import renewal_budget
+from dds.ledger.rules._room_widening import is_widening
 from dds.ledger.rules.funding import book_rent, cost_of, count_sponsored, find_contract, living_contract, own_contract
 from dds.ledger.rules.gaps import asks_above, return_aid
 from dds.ledger.rules.holding import FREED, release_holders, touch_living
@@ -64,6 +65,7 @@ from dds.ledger.tiering import (
     widening_obstacle,
 )
 from dds.ledger.turns import repairer
+from dds.ledger.versions import Rules
 from dds.placement.explain import Drawing
 from dds.placement.roles import ASN, storage_role
 from dds.primitives.hashing import tagged_hash
@@ -200,7 +202,7 @@ def vote_moves(state: State, tx: Tx, body: VoteMoves) -> None:
 
 
 def begin_move(state: State, tx: Tx, body: BeginMove) -> None:
-    """Select the new holders, among the nodes that hold nothing of the segment."""
+    """Select the new holders. Before rules 9 they must hold nothing of the segment."""
     move_begun(state, tx, body)
 
 
@@ -218,32 +220,38 @@ def move_begun(state: State, tx: Tx, body: BeginMove, *, explained: bool = False
     price = state.chain.lane(role).price
     lacking = cost_of(state, lacking_rent(segment, other.stripes, price))
     _check_cost(state, segment, tiering, budget, mover_pay(state.params, tiering, budget) + lacking.total)
-    identifier = tagged_hash(b"dds/move/v1", body.segment_id, segment.reservation, now.to_bytes(8, "big"))
+    return grant_lease(state, tx, body.segment_id, segment, tiering, f"on {votes} votes", explained=explained)
+
+
+def grant_lease(
+    state: State, tx: Tx, segment_id: bytes, segment: Segment, tiering: Tiering, why: str, *, explained: bool = False
+) -> tuple[bytes, Drawing]:
+    now, other, role = state.epoch, tiering.other, storage_role(tiering.other.class_name)
+    price = state.chain.lane(role).price
+    identifier = tagged_hash(b"dds/move/v1", segment_id, segment.reservation, now.to_bytes(8, "big"))
     ask_max = (
         0
         if tiering.after_epochs and not tiering.boost_until
         else wide_ask_max(state.chain.lane(role), state.params, state.rules)
     )
     wanted = Wanted(role, rent.stripes_bytes(other.stripes, 0), price, 1)
-    draws = Draws(state, wanted, barred=members(segment), ask_max=ask_max, explained=explained)
+    draws = Draws(
+        state, wanted, barred=() if state.rules >= Rules.V9 else members(segment), ask_max=ask_max, explained=explained
+    )
     drawing = draws.draw(rent.width(other.stripes), _loss_tolerance(other), identifier)
     chosen, spares = numbers_of(state, drawing.found.chosen), numbers_of(state, drawing.found.spares)
     asks = asks_above(state, price, chosen + spares)
-    lease = Lease(identifier, body.segment_id, tx.sender, price, now + state.params.reservation_epochs, chosen, spares, asks)
-    keep(state, body.segment_id, replace(segment, tiering=replace(tiering, lease=lease)))
-    about = {"node": _node_number(state, tx), "contract": tiering.contract, "segment": body.segment_id}
-    state.emit("move-begun", detail=f"to {other.class_name}, on {votes} votes", evidence=identifier, **about)
+    lease = Lease(identifier, segment_id, tx.sender, price, now + state.params.reservation_epochs, chosen, spares, asks)
+    keep(state, segment_id, replace(segment, tiering=replace(tiering, lease=lease)))
+    about = {"node": _node_number(state, tx), "contract": tiering.contract, "segment": segment_id}
+    state.emit("move-begun", detail=f"to {other.class_name}, {why}", evidence=identifier, **about)
     return identifier, drawing
 
 
 def finish_move(state: State, tx: Tx, body: FinishMove) -> None:
     """Consent, sponsors and budget are checked again: each may have changed during the lease."""
     old, tiering, budget = _movable(state, body.segment_id)
-    lease, other = open_lease(old, state.epoch), tiering.other
-    if lease is None or lease.mover != tx.sender:
-        raise Refused("not-leased", "the sender has no open lease on the segment")
-    there, wanted = len(body.receipts), len(lease.chosen)
-    require(there == wanted, "not-all-receipts", f"{there} of {wanted} receipts: every index must be stored before a release")
+    lease, other = completed_lease(state, tx, body, old), tiering.other
     emptied = release_holders(state, body.segment_id, old, "the segment moved to another class")
     lacking = cost_of(state, lacking_rent(emptied, other.stripes, lease.price))
     pay = mover_pay(state.params, tiering, budget)
@@ -253,7 +261,27 @@ def finish_move(state: State, tx: Tx, body: FinishMove) -> None:
     mover, about = state.node(_node_number(state, tx)), {"contract": tiering.contract, "segment": body.segment_id}
     money.credit(state, mover.payout, pay, "move-pay", node=mover.number, **about)
     book_rent(state, tiering.contract, lacking, body.segment_id, is_told=False)
-    count_sponsored(state, tiering.contract, 0, total_bytes(other.stripes) - total_bytes(old.stripes))
+    (entry,) = emptied.sponsors
+    funded = replace(entry, price=lease.price, prepaid=entry.prepaid + lacking.rent, reserve=entry.reserve + lacking.reserve)
+    switch_encoding(state, body, replace(emptied, sponsors=(funded,)), tiering, lease)
+    detail = (
+        f"from {tiering.present.class_name} to {other.class_name}; {format_tokens(pay)} of it to the mover, the rest is rent"
+    )
+    state.emit("segment-moved", amount=cost, detail=detail, **about)
+
+
+def completed_lease(state: State, tx: Tx, body: FinishMove, old: Segment) -> Lease:
+    lease = open_lease(old, state.epoch)
+    if lease is None or lease.mover != tx.sender:
+        raise Refused("not-leased", "the sender has no open lease on the segment")
+    there, wanted = len(body.receipts), len(lease.chosen)
+    require(there == wanted, "not-all-receipts", f"{there} of {wanted} receipts: every index must be stored before a release")
+    return lease
+
+
+def switch_encoding(state: State, body: FinishMove, old: Segment, tiering: Tiering, lease: Lease) -> None:
+    """Store the segment with its new holders. `old` has none left, and its sponsors have their new prices."""
+    other = tiering.other
     begun = Segment(
         segment_root=other.segment_root,
         encoding_hash=other.encoding_hash,
@@ -262,12 +290,12 @@ def finish_move(state: State, tx: Tx, body: FinishMove) -> None:
         loss_tolerance=_loss_tolerance(other),
         stripes=tuple(other.stripes),
         released=0,
-        assignments=(FREED,) * wanted,
-        sponsors=(_sponsorship(state, emptied, other, lease.price, lacking),),
+        assignments=(FREED,) * len(lease.chosen),
+        sponsors=tuple(_sponsorship(state, old, entry, other) for entry in old.sponsors),
         registered_epoch=state.epoch,
         role=storage_role(other.class_name),
         former=former_of(state, old),
-        charged=emptied.charged,
+        charged=old.charged,
         tiering=_turned(old, tiering),
         pins=old.pins,
     )
@@ -276,15 +304,11 @@ def finish_move(state: State, tx: Tx, body: FinishMove) -> None:
     )
     drawn = Reservation(tiering.contract, lease.price, lease.expires_epoch, 0, lease.chosen, lease.spares, asks=lease.asks)
     keep(state, body.segment_id, assign(state, entry, begun, drawn))
-    detail = (
-        f"from {tiering.present.class_name} to {other.class_name}; {format_tokens(pay)} of it to the mover, the rest is rent"
-    )
-    state.emit("segment-moved", amount=cost, detail=detail, **about)
 
 
 def _movable(state: State, segment_id: bytes) -> tuple[Segment, Tiering, MoveBudget | WideningFunds]:
     segment = touch_living(state, segment_id)
-    if segment.tiering is None:
+    if segment.tiering is None or is_widening(segment):
         raise Refused("no-consent", "the publisher has not allowed moves of the segment")
     contract = living_contract(state, segment.tiering.contract)
     budget = _budget(state, segment.tiering, contract)
@@ -321,20 +345,12 @@ def _spend(
         state.put(MOVE_BUDGETS, publisher, spent)
 
 
-def _sponsorship(state: State, emptied: Segment, other: Encoding, price: int, more: rent.Quote) -> SponsorEntry:
-    """Carry the sponsorship over to the new stripes from the next epoch on. Any surplus rent stays prepaid."""
-    (entry,) = emptied.sponsors
+def _sponsorship(state: State, emptied: Segment, entry: SponsorEntry, other: Encoding) -> SponsorEntry:
+    """Carry a sponsorship over to the new stripes from the next epoch on. Any surplus rent stays prepaid."""
+    count_sponsored(state, entry.contract, 0, total_bytes(other.stripes) - rent.sponsored_bytes(emptied.stripes, entry.stripes))
     return_aid(state, entry.aid)
-    return replace(
-        entry,
-        stripes=(1 << rent.stripe_count(other.stripes)) - 1,
-        price=price,
-        start_epoch=emptied.charged + 1,
-        prepaid=entry.prepaid + more.rent,
-        reserve=entry.reserve + more.reserve,
-        ceiling=0,
-        aid=0,
-    )
+    stripes = (1 << rent.stripe_count(other.stripes)) - 1
+    return replace(entry, stripes=stripes, start_epoch=emptied.charged + 1, ceiling=0, aid=0)
 
 
 def _turned(old: Segment, tiering: Tiering) -> Tiering | None:

@@ -4,7 +4,7 @@ Decides when enough operators support the next rules, when these take effect, an
 that differs between versions checks `state.rules`; blocks of earlier epochs are applied under the rules of their time.
 
     an operator's software supports rules v    AcceptRules
-    2/3 of all bond supports them              they take effect after `unbonding_epochs`, so dissenters can leave first
+    2/3 of the votes support them              they take effect after `unbonding_epochs`, so dissenters can leave first
     that epoch begins                          `activate`, after every other epoch step
 
 Source: docs/spec/ledger.md, "Rules and their versions".
@@ -18,7 +18,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from dds.ledger.faults import Refused, require
-from dds.ledger.records import EARNINGS, KNOWN_RULES, OPERATORS, UPGRADE, NumberOf, Upgrade, number_key
+from dds.ledger.records import EARNINGS, KNOWN_RULES, OPERATORS, UPGRADE, VERDICTS, NumberOf, Upgrade, Verdicts, number_key
 from dds.ledger.rent import subsidy
 from dds.ledger.rules import voters
 from dds.ledger.state import State
@@ -119,7 +119,7 @@ def _seal(state: State, genesis: bytes) -> None:
 
 
 def _nothing(_state: State, _genesis: bytes) -> None:
-    """Rules 3 to 6 and 9: entries get their new fields when those are first used."""
+    """Rules 3 to 6: entries get their new fields when those are first used."""
 
 
 def _resize_subsidies(state: State, _genesis: bytes) -> None:
@@ -130,12 +130,18 @@ def _resize_subsidies(state: State, _genesis: bytes) -> None:
     state.set_chain(subsidy_due=state.chain.subsidy_due + more)
 
 
+def _earn_votes(state: State, _genesis: bytes) -> None:
+    """Rules 9: the audits that nodes have passed so far count as their service."""
+    state.put(VERDICTS, b"", Verdicts(state.epoch))
+    voters.count(state)
+
+
 _CHANGES: Final[dict[int, Callable[[State, bytes], None]]] = {
     Rules.V2: _seal,
     **dict.fromkeys(range(Rules.V3, Rules.V7), _nothing),
     Rules.V7: _resize_subsidies,
     Rules.V8: lambda state, _genesis: voters.count(state),
-    Rules.V9: _nothing,
+    Rules.V9: _earn_votes,
 }
 
 
@@ -145,3 +151,5 @@ def begin_with(state: State, version: int, genesis: bytes) -> None:
         _CHANGES[newer](state, genesis)
     if version > Rules.V1:
         state.put(UPGRADE, b"", Upgrade(version))
+    if version >= Rules.V9:  # only now does the state follow them
+        voters.count(state)

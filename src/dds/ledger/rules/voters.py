@@ -1,4 +1,6 @@
-"""Who votes on rules and hosts: operators with a node that is not gone, by their bond.
+"""Who votes on rules, hosts and the fund: operators with a node that is not gone, by their bond.
+
+From rules 9 on a bond counts only as far as nodes have earned it, so that tokens alone decide nothing.
 
 From rules 8 on the list is one entry, so that a client without a ledger can check an appointment with one proof. It follows
 bonding and registration at once, and slashes and silence at the end of the epoch. Source: docs/spec/hosts.md, "Voters".
@@ -7,18 +9,27 @@ bonding and registration at once, and slashes and silence at the end of the epoc
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import Counter
+from typing import Final
 
 from msgspec.structs import replace
 
 from dds.ledger.host_records import Hosting, Voters
-from dds.ledger.records import HOSTING, OPERATORS, VOTERS
+from dds.ledger.records import HOSTING, OPERATORS, VERDICTS, VOTERS, Node, Standing, Verdicts
 from dds.ledger.rules.standing import is_gone
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
 
+DAY_EPOCHS: Final = 24
+FULL_DAYS: Final = 90  # of passed audits, for a node's full weight
+NEWCOMER_DAYS: Final = 30  # a node with fewer is a newcomer, unless it is a founder
+NEWCOMERS_PERCENT_MAX: Final = 30  # of all votes: too few to block two thirds
+FOUNDERS_MAX: Final = 6  # nodes: the three that a network needs are then never outvoted by the rest and the newcomers
+FOUNDING_EPOCHS: Final = 7 * DAY_EPOCHS  # from the first node's registration
+
 
 def bonds_of(state: State) -> tuple[dict[bytes, int], int]:
-    """The voters' bonds by account, and the number of their nodes.
+    """The voters' weights by account, and the number of their nodes.
 
     From rules 7 on, nodes that are gone do not count: over the years their bonds would outweigh those of active ones.
     """
@@ -28,7 +39,39 @@ def bonds_of(state: State) -> tuple[dict[bytes, int], int]:
         if not is_gone(standing, params):
             bonds[node.operator] = operator.bond if operator else 0
             nodes += 1
-    return bonds, nodes
+    return _earned(state, bonds) if state.rules >= Rules.V9 else bonds, nodes
+
+
+def _earned(state: State, bonds: dict[bytes, int]) -> dict[bytes, int]:
+    """Each node carries up to `bond_min` of its operator's bond, the longest-serving first."""
+    params, unused, members, newcomers = state.params, dict(bonds), Counter[bytes](), Counter[bytes]()
+    first, judged = state.node(0) if bonds else None, (state.find(VERDICTS) or Verdicts(0)).last_epoch
+    service = [
+        (*_service(node, standing, first or node, judged), node.operator)
+        for node, _, standing in state.members()
+        if not is_gone(standing, params)
+    ]
+    for is_member, days, account in sorted(service, reverse=True):
+        carried = min(unused[account], max(1, params.bond_min))
+        unused[account] -= carried
+        (members if is_member else newcomers)[account] += -(-carried // FULL_DAYS) * days
+    allowed, claimed = members.total() * NEWCOMERS_PERCENT_MAX // (100 - NEWCOMERS_PERCENT_MAX), newcomers.total()
+    if 0 < allowed < claimed:
+        newcomers = Counter({account: weight * allowed // claimed for account, weight in newcomers.items()})
+    return dict(members + newcomers)
+
+
+def _service(node: Node, standing: Standing, first: Node, judged: int) -> tuple[bool, int]:
+    """Whether the node is no newcomer, and its days. It has one without audits, since a quiet network has nothing to prove."""
+    is_founder, days = _is_founder(node, first), min(FULL_DAYS, standing.passed // DAY_EPOCHS)
+    has_served = is_founder or judged - node.registered_epoch - standing.silent >= DAY_EPOCHS
+    return is_founder or days >= NEWCOMER_DAYS, max(days, int(has_served))
+
+
+def _is_founder(node: Node, first: Node) -> bool:
+    """A genesis that has nodes names the founders."""
+    is_early = node.number < FOUNDERS_MAX and node.registered_epoch < first.registered_epoch + FOUNDING_EPOCHS
+    return node.genesis if first.genesis else is_early
 
 
 def recount(state: State, _ending: int = 0, _beginning: int = 0) -> None:
@@ -50,6 +93,12 @@ def update(state: State, account: bytes, new_nodes: int = 0) -> None:
     assert operator is not None
     at = bisect_left(bonds, (account, 0))
     is_listed = at < len(bonds) and bonds[at][0] == account
+    if state.rules >= Rules.V9:
+        if (is_listed and not new_nodes) or any(number < FOUNDERS_MAX for number in operator.nodes):
+            count(state)
+        else:  # a new node has no weight yet
+            _store(state, bonds, (state.find(HOSTING) or Hosting()).nodes + new_nodes)
+        return
     has_node = any(not is_gone(standing, state.params) for _, _, standing in state.members_of(operator.nodes))
     own = ((account, operator.bond),) if has_node and operator.bond else ()
     _store(state, bonds[:at] + own + bonds[at + is_listed :], (state.find(HOSTING) or Hosting()).nodes + new_nodes)

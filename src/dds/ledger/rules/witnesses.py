@@ -17,6 +17,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from dds.ledger._outages import after_verdict
 from dds.ledger.facts import was_audited
 from dds.ledger.faults import Refused, require
 from dds.ledger.inventory import all_leaves
@@ -26,6 +27,7 @@ from dds.ledger.records import (
     EXCUSED,
     SEATS,
     SEGMENTS,
+    VERDICTS,
     EpochRecord,
     Holding,
     LossVotes,
@@ -301,6 +303,8 @@ def _close(state: State, epoch: int) -> None:
         state.emit("epoch-unknown", detail=detail)
     else:
         _judge(state, epoch, record, needed)
+        if (verdicts := state.find(VERDICTS)) is not None:  # rules 9
+            state.put(VERDICTS, b"", after_verdict(verdicts, epoch))
         if state.rules >= Rules.V2:
             end_due(state, tick(state))
     if state.rules >= Rules.V7:

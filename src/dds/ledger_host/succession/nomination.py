@@ -18,11 +18,12 @@ from msgspec.structs import replace
 from dds.engines.replica import Replica
 from dds.ledger.genesis import genesis_bytes, hash_of
 from dds.ledger.host_records import Hosting, digest_of, endorsers
-from dds.ledger.records import HOSTING
+from dds.ledger.records import HOSTING, UPGRADE, Upgrade
+from dds.ledger.versions import Rules
+from dds.ledger_client._rebuilding import Report, rebuild
 from dds.ledger_client.following import HostFollower
 from dds.ledger_host.members import Member
 from dds.ledger_host.roster import Roster, changes_in, entry_of
-from dds.ledger_host.succession.rebuilding import Report, rebuild
 from dds.ledger_host.succession.state import set_store_aside
 from dds.primitives.errors import ConfigError, FormatError, InputError, IntegrityError, NotFoundError
 from dds.primitives.units import KIB
@@ -112,7 +113,11 @@ class Nominee:
         network = self._roster.network
         if not endorsers(replace(change, endorsements=(signed,)), network):
             raise IntegrityError("the signature is for another appointment")
-        if not base_of(change, before[-1], network).voters.bond_of([signed.key]):
+        if signed.key == self._roster.key.public:  # its own operator starts it without a majority
+            if await asyncio.to_thread(self._rules) < Rules.V9:
+                raise InputError("this ledger predates rules 9, so an appointment needs two thirds of the bond")
+            *before, change = self._open().changes
+        elif not base_of(change, before[-1], network).voters.bond_of([signed.key]):
             raise InputError("only a bonded operator that has a node can appoint a host")
         others = (each for each in change.endorsements if each.key != signed.key)
         nomination = Nomination((*before, replace(change, endorsements=(*others, signed))))
@@ -120,6 +125,10 @@ class Nominee:
         self._nomination = nomination
         self._signed.set()
         return nomination
+
+    def _rules(self) -> int:
+        with closing(Replica.open(self._roster.files.root / NOMINATED_NAME, self._roster.files.genesis())) as replica:
+            return (replica.find(UPGRADE) or Upgrade()).version
 
     def lapse(self) -> None:
         """Give up if the ledger has run on: members would no longer follow."""
@@ -129,7 +138,7 @@ class Nominee:
             self._roster.files.nomination_file.unlink(missing_ok=True)
 
     async def until_appointed(self) -> None:
-        """Return when two thirds of the bond have signed, and the appointment is in this host's state."""
+        """Return when two thirds of the votes or this host have signed, and the appointment is in this host's state."""
         roster = self._roster
         while not self._is_complete():
             await self._signed.wait()
@@ -143,7 +152,7 @@ class Nominee:
     def _is_complete(self) -> bool:
         found = self._nomination
         is_open = found is not None and rank(found.changes) > rank(self._roster.follower.changes)
-        return found is not None and is_open and is_proven(found.changes, self._roster.network)
+        return found is not None and is_open and is_proven(found.changes, self._roster.network, found.changes)
 
     def _begin(self, nomination: Nomination) -> None:
         """Safe to repeat after a crash: once the file is in place, the daemon reads the appointment from it."""

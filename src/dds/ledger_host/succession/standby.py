@@ -129,7 +129,7 @@ class Standby:
         naming = [each for each in (ballot or Ballot()).open_in(epoch) if roster.key.public in each.newcomers]
         voters = await ledger.find(VOTERS) or Voters() if naming else Voters()
         for proposal in naming:
-            if proposal.is_decided or voters.are_majority(proposal.votes):
+            if proposal.is_decided or voters.approve(proposal, epoch):
                 await self._take_part(ledger, proposal)
 
     async def _take_part(self, ledger: LedgerClient, proposal: Proposal) -> None:

@@ -85,7 +85,7 @@ class Steward:
         if roster.joining is not None and height < roster.joining.seen_height:
             return
         voters = replica.find(VOTERS) or Voters() if proposals else Voters()
-        approved = next((each for each in proposals if each.is_decided or voters.are_majority(each.votes)), None)
+        approved = next((each for each in proposals if each.is_decided or voters.approve(each, replica.epoch)), None)
         if approved is not None and not roster.is_present(approved.before):
             approved = None  # this host lags, or the proposal names other founders
         is_joined = approved is not None and not starts_engine(approved.before, approved.hosts)

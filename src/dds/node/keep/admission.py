@@ -9,7 +9,8 @@ of one segment here.
 - Repair: the ticket has the segment's entry, which assigns the index to this node. Anyone may present it, because the entry
 names the encoding and the bytes can be verified. A few repairers get the quota of paying peers.
 - Move: the same entry, with a lease that names this node. Only the mover may use it, for one share of the encoding record that
-the publisher signed.
+the publisher signed, or for a room the one that the ledger derived.
+- Repair during an outage: the segment's last entry, and two that show the writer to be a node. `provisional` decides the rest.
 
 Source: docs/spec/wire.md, "Tickets".
 """
@@ -19,35 +20,40 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
 from dds.erasure.geometry import built_in_contracts
 from dds.ledger import rent
+from dds.ledger._outages import provisional_contract
 from dds.ledger.awaited import awaited
 from dds.ledger.records import (
     CONTRACTS,
+    NODES,
     NUMBERS,
     RESERVATIONS,
     SEGMENTS,
     Assignment,
     Holding,
     Lease,
+    NodeStatus,
     Reservation,
     Segment,
     Table,
     V,
     contract_id,
+    number_key,
     receipt_contract,
     room_of,
 )
+from dds.ledger.rules._room_widening import is_widening
 from dds.ledger.tiering import open_lease
 from dds.ledger.tree import verify_proof
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import DDSError, FormatError, PaymentRequired, UnavailableError
 from dds.primitives.hashing import sha256
-from dds.primitives.ids import ID_BYTES, NodeID
+from dds.primitives.ids import ID_BYTES, NodeID, SegmentID
 from dds.primitives.units import KIB, RECORD_BYTES_MAX
 from dds.wire.api import CommitRequest
 from dds.wire.codec import decode
@@ -62,6 +68,7 @@ TICKET_MS_MAX: Final = 10 * 60_000  # the maximum age of its head
 RESERVATIONS_REMEMBERED_MAX: Final = 4096
 ASK_AGAIN_MS: Final = 60_000
 KEYS_REMEMBERED_MAX: Final = 16_384
+PROVISIONAL_ENTRIES: Final = 3  # in a ticket for a repair during an outage
 REPAIRERS_MAX: Final = 4  # per share, with a payer's quota; anyone can claim to be a repairer
 REPAIRS_REMEMBERED_MAX: Final = 4096
 
@@ -73,11 +80,20 @@ class Admitted(NamedTuple):
     pays: bool = True
 
 
+class Provisional(Protocol):
+    """Both methods raise PaymentRequired to refuse."""
+
+    def require_outage(self, head: Head) -> None: ...
+
+    async def admit(self, segment_id: SegmentID, entry: Segment, index: int) -> None: ...
+
+
 class Admission:
     """Checks each commit on the event loop, before the store sees it."""
 
     def __init__(self, ledger: LedgerClient, node_id: NodeID, now_ms: Callable[[], int]) -> None:
         self._ledger, self._node_id, self._now_ms = ledger, node_id, now_ms
+        self.provisional: Provisional | None = None
         self._number: int | None = None
         self._rollbacks = 0  # the ledger's rollback count when the node's number was fetched
         self._asking = asyncio.Lock()
@@ -137,10 +153,17 @@ class Admission:
         except FormatError as error:
             raise PaymentRequired(f"invalid encoding record: {error}") from None
         segment_id = record.segment_id
+        if _entry_count(ticket) == PROVISIONAL_ENTRIES and self.provisional is not None:
+            segment = await self._open_provisional(self.provisional, writer, segment_id, ticket)
+            if (payload_hash, commit.contract) != (segment.encoding_hash, provisional_contract(segment)):
+                raise PaymentRequired("the commit does not match the ledger's last entry of the segment")
+            await self.provisional.admit(segment_id, segment, commit.index)
+            return Admitted(rent.stripes_bytes(segment.stripes, commit.index))
         head, segment = await self._open_segment(segment_id, ticket)
         if segment.tiering is not None and segment.encoding_hash != payload_hash == segment.tiering.other.encoding_hash:
             admitted = await self._admit_move(writer, commit.contract[:ID_BYTES], head, segment)
-            if decode(commit.encoding, Signed, max_bytes=len(commit.encoding)).signature != segment.tiering.other.signature:
+            signature = decode(commit.encoding, Signed, max_bytes=len(commit.encoding)).signature
+            if signature != segment.tiering.other.signature and not is_widening(segment):
                 raise PaymentRequired("the encoding record is not signed by the publisher")
             self._check_blank(commit)
             self._use(commit.contract[:ID_BYTES], payload_hash, commit)
@@ -158,10 +181,25 @@ class Admission:
 
     async def _show_repair(self, writer: NodeID, identifier: bytes, ticket: bytes) -> Admitted:
         """`identifier` is the ID of the segment or of its lease."""
+        if _entry_count(ticket) == PROVISIONAL_ENTRIES and self.provisional is not None:
+            segment = await self._open_provisional(self.provisional, writer, identifier, ticket)
+            return Admitted(rent.stripes_bytes(segment.stripes, 0))
         if (lease := _claimed_lease(ticket)) is not None and lease.identifier == identifier:
             return await self._admit_move(writer, identifier, *await self._open_segment(lease.segment_id, ticket))
         head, segment = await self._open_segment(identifier, ticket)
         return self._admitted(writer, identifier, segment, *await self._own_share(head, segment))
+
+    async def _open_provisional(self, provisional: Provisional, writer: NodeID, segment_id: bytes, ticket: bytes) -> Segment:
+        try:
+            head, (entry, number, node) = await self._verify_ticket(ticket)
+            segment = _proven(entry, SEGMENTS, segment_id, head)
+            member = _proven(node, NODES, number_key(_proven(number, NUMBERS, writer, head).number), head)
+        except (FormatError, ValueError, msgspec.MsgspecError) as error:
+            raise PaymentRequired(f"invalid ticket: {error}") from None
+        if member.status == NodeStatus.FAULTED or not segment.sponsors:
+            raise PaymentRequired("the writer is no node in good standing, or the segment was not paid for")
+        provisional.require_outage(head)
+        return segment
 
     async def _admit_move(self, writer: NodeID, identifier: bytes, head: Head, segment: Segment) -> Admitted:
         lease = open_lease(segment, head.epoch)
@@ -277,11 +315,15 @@ def _proven(entry: ProvenEntry, table: Table[V], identifier: bytes, head: Head) 
 
 
 def is_for_repair(ticket: bytes) -> bool:
-    """A repair ticket has one entry, the segment's; a reservation's ticket has two."""
+    """A repair ticket has one entry, the segment's, or three during an outage; a reservation's ticket has two."""
+    return _entry_count(ticket) in (1, PROVISIONAL_ENTRIES)
+
+
+def _entry_count(ticket: bytes) -> int:
     try:
-        return len(decode(ticket, EntriesReply, max_bytes=TICKET_BYTES_MAX).entries) == 1
+        return len(decode(ticket, EntriesReply, max_bytes=TICKET_BYTES_MAX).entries)
     except FormatError:
-        return False
+        return 0
 
 
 def _claimed_lease(ticket: bytes) -> Lease | None:

@@ -119,6 +119,10 @@ class GarbageCollector(Part):
         self._add_metrics(metrics)
         self._moved = metrics.counter("dds_unassigned_shares_total", "Shares that the ledger no longer assigns here.", "what")
 
+    @property
+    def notes(self) -> UnassignedLog:
+        return self._notes
+
     def _add_metrics(self, metrics: Registry) -> None:
         kept = "Bytes of shares that the ledger never assigned to this node; they are kept."
         metrics.gauge("dds_shares_without_ledger_bytes", kept, self._without_ledger_bytes)

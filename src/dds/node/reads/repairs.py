@@ -24,7 +24,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from dds.ledger.records import NODES, SEGMENTS, STANDINGS, number_key
-from dds.ledger_client.watch import LedgerPort, NodeKeys
+from dds.ledger_client.watch import EntriesPort, LedgerPort, NodeKeys
 from dds.node.reads.popularity import PopularityCounter
 from dds.node.reads.port import OwedRead
 from dds.primitives.errors import DDSError, FormatError
@@ -68,6 +68,7 @@ class LedgerHolders:
 
     def __init__(self, neighbours: Neighbours, ledger: LedgerPort) -> None:
         self._neighbours, self._ledger = neighbours, ledger
+        self.last_state: Callable[[], EntriesPort | None] = lambda: None  # during an outage of the ledger or its witnesses
         self._node_keys = NodeKeys(ledger)
         self._is_missing: dict[int, bool] = {}  # by number: whether the node missed its last audit
         self._missing_until_s = 0.0
@@ -90,11 +91,11 @@ class LedgerHolders:
 
     async def has_loss(self, segment: SegmentID) -> bool:
         """Whether an index has no holder, a holder missed its last audit, or a move is leased. True if the ledger is
-        unreachable.
+        unreachable, or reaches no verdicts.
         """
         try:
             async with asyncio.timeout(LEDGER_TIMEOUT_S):
-                if await self._lacks(await asyncio.to_thread(self._neighbours.get, segment)):
+                if self.last_state() is not None or await self._lacks(await asyncio.to_thread(self._neighbours.get, segment)):
                     return True
                 (entry,) = await self._ledger.find_many([(SEGMENTS, segment)])
                 is_moving = entry is not None and entry.tiering is not None and entry.tiering.lease is not None
@@ -126,7 +127,7 @@ class LedgerHolders:
     async def _learn(self, numbers: Sequence[int]) -> None:
         if not numbers:
             return
-        found = await self._ledger.find_many([(NODES, number_key(number)) for number in numbers])
+        found = await (self.last_state() or self._ledger).find_many([(NODES, number_key(number)) for number in numbers])
         while len(self._keys) > NODES_MAX:
             del self._keys[next(iter(self._keys))]
         self._keys.update({number: node.node_id for number, node in zip(numbers, found, strict=True) if node is not None})

@@ -1,7 +1,7 @@
 """When a segment that lost fragments is repaired, and which one first.
 
-Repair is lazy: a segment waits until several fragments are missing, so that one read of k fragments restores them all. How long
-it may wait depends on how many more it can lose. If much of the network goes offline at once, an outage is likelier than that
+A wide segment waits until several fragments are missing, so that one read of k fragments restores them all. Any other is due
+with its first loss, which gains it two nines. If much of the network goes offline at once, an outage is likelier than that
 many failed disks, and only endangered segments are repaired (the brake).
 
 Decides from counts alone, so that nodes, a home's daemon, the simulator and `dds plan` agree. absence.py decides which nodes
@@ -21,7 +21,9 @@ from dds.primitives.ids import NodeID
 from dds.primitives.money import MILLION
 
 MASS_PPM: Final = 100_000  # of live nodes recently offline: more than ever fail independently
-MASS_NODES_MIN: Final = 3  # fewer are no outage, however small the network
+MASS_NODES_MIN: Final = 8  # so many never die independently in a small network, whose segments cannot afford the wait
+WAITING_SPARE_MIN: Final = 10  # a segment waits only while it survives so many more losses
+VERDICT_EPOCHS: Final = 2  # until an epoch that a node missed is over, reported and closed
 BRAKE_PERIODS: Final = 3  # an offline node counts toward the brake for this many times `down_epochs`
 PUBLISHER_WAIT_MS: Final = 4 * 3_600_000  # a home's wait without a ledger: an unreachable holder may return
 PUBLISHER_WAIT_EPOCHS: Final = 24  # a home's wait with a ledger: the nodes repair meanwhile
@@ -53,11 +55,11 @@ class Levels:
 
 
 def levels(k: int, m: int) -> Levels:
-    """10+6: 14, 12, 11. Copies and other small geometries cannot wait: they are due with the first loss."""
+    """10+6: 15, 12, 11. 30+20: 44, 36, 31."""
     if m < 1:
         return Levels(k, k, k)
     step = max(1, m // 3)
-    return Levels(k + m - step, min(k + step, k + m - 1), min(k + 1, k + m - 1))
+    return Levels(k + m - max(1, min(step, m + 1 - WAITING_SPARE_MIN)), min(k + step, k + m - 1), min(k + 1, k + m - 1))
 
 
 def urgency(k: int, m: int, there: int) -> Urgency:

@@ -43,6 +43,8 @@ CREATE TABLE IF NOT EXISTS paid(segment BLOB, root BLOB, place INT, history INT,
   PRIMARY KEY(segment, root, place)) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS promised(segment BLOB, root BLOB, place INT, until INT, PRIMARY KEY(segment, root, place))
   WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS provisional(segment BLOB, root BLOB, place INT, bytes INT, PRIMARY KEY(segment, root, place))
+  WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS ledger(one INTEGER PRIMARY KEY CHECK (one = 1), identity BLOB, epoch INT);
 CREATE TABLE IF NOT EXISTS seen(one INTEGER PRIMARY KEY CHECK (one = 1), epochs INT);
 CREATE TABLE IF NOT EXISTS cursor(one INTEGER PRIMARY KEY CHECK (one = 1), segment BLOB);
@@ -90,6 +92,30 @@ class UnassignedLog:
             )
             self._db.execute(unknown, (*hold, history))
             self._db.execute("DELETE FROM commits WHERE at <= (SELECT max(at) FROM commits) - ?", (COMMITS_MAX,))
+
+    def add_provisional(self, hold: HoldKey, size_bytes: int) -> bool:
+        """Record a share that is accepted during an outage of the ledger. Returns whether it is new."""
+        with self._db.using("recording a provisional share"):
+            return self._db.execute("INSERT OR IGNORE INTO provisional VALUES (?, ?, ?, ?)", (*hold, size_bytes)).rowcount > 0
+
+    def drop_provisional(self, hold: HoldKey) -> None:
+        with self._db.using("recording a provisional share"):
+            self._db.execute("DELETE FROM provisional WHERE segment = ? AND root = ? AND place = ?", hold)
+
+    def is_provisional(self, hold: HoldKey) -> bool:
+        with self._db.using("looking up provisional shares"):
+            return bool(
+                self._db.execute("SELECT 1 FROM provisional WHERE segment = ? AND root = ? AND place = ?", hold).fetchone()
+            )
+
+    def provisional(self, after: bytes, count: int) -> list[HoldKey]:
+        query = "SELECT segment, root, place FROM provisional WHERE segment > ? ORDER BY segment LIMIT ?"
+        with self._db.using("looking up provisional shares"):
+            return [HoldKey(*row) for row in self._db.execute(query, (after, count))]
+
+    def provisional_bytes(self) -> int:
+        with self._db.using("looking up provisional shares"):
+            return int(self._db.execute("SELECT coalesce(sum(bytes), 0) FROM provisional").fetchone()[0])
 
     def reservations(self, segments: Sequence[SegmentID]) -> dict[HoldKey, set[bytes]]:
         """Return the open reservations for which shares of these segments were committed."""

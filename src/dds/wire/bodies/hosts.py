@@ -1,4 +1,4 @@
-"""Transactions that change the ledger's hosts (rules 8), and the records of such changes.
+"""The operators' votes on the ledger's hosts (rules 8) and on its fund (rules 9), and the records of changes of hosts.
 
 Source: docs/spec/hosts.md.
 """
@@ -9,11 +9,12 @@ from typing import Annotated, Final, Literal
 
 from msgspec import Meta
 
-from dds.wire.bodies.base import ID, Body, Signature
+from dds.wire.bodies.base import ID, Amount, Body, Signature
 from dds.wire.codec import Message
 
 HOSTS_MAX: Final = 16
 ENDORSEMENTS_MAX: Final = 2048  # operators that sign one appointment; a transaction has room for no more
+PURPOSE_CHARS_MAX: Final = 200
 
 EngineName = Literal["embedded", "nats", "abci"]
 Digest = Annotated[bytes, Meta(max_length=32)]  # 32 bytes, or empty for none
@@ -100,6 +101,25 @@ class ExpelHost(Body, frozen=True, tag=125):
     """CometBFT has committed evidence against this validator. Only an engine adds it to a block."""
 
     key: ID
+
+
+class OpposeHosts(Body, frozen=True, tag=126):
+    """Vote against this proposal, so that it cannot pass by abstention."""
+
+    proposal: ID
+
+
+class ProposePayout(Body, frozen=True, tag=127):
+    """An operator or its node proposes a payment from the network's fund, and votes for it."""
+
+    to: ID
+    amount: Amount
+    purpose: Annotated[str, Meta(max_length=PURPOSE_CHARS_MAX)] = ""
+
+
+class VotePayout(Body, frozen=True, tag=119):
+    proposal: ID
+    agrees: bool
 
 
 ENGINE_BODIES: Final = (AppointHost, ExpelHost)

@@ -243,6 +243,13 @@ class TakeUp(Body, frozen=True, tag=52):
     losses: Annotated[list[Loss], Meta(min_length=1, max_length=BATCH_MAX)]  # strictly ascending
 
 
+class ClaimShare(Body, frozen=True, tag=113):
+    """After an outage of the ledger or its witnesses, a node registers a share that was rebuilt on it meanwhile."""
+
+    share: Loss
+    segment_root: ID
+
+
 class SealStripes(Body, frozen=True, tag=53):
     """Require every holder to keep a sealed copy of these stripes while the contract sponsors them."""
 
@@ -342,6 +349,12 @@ class VoteMoves(Body, frozen=True, tag=103):
 
 class BeginMove(Body, frozen=True, tag=104):
     """Select nodes for the other encoding. Sent by the holder whose turn it is."""
+
+    segment_id: ID
+
+
+class WidenRoom(Body, frozen=True, tag=114):
+    """A holder takes the lease to move a room to the geometry that fits the network now. FinishMove completes that."""
 
     segment_id: ID
 

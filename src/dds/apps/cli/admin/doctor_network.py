@@ -11,8 +11,8 @@ from typing import Final
 from dds.apps.cli.common.checks import Check
 from dds.apps.cli.common.peer import HEALTH_TIMEOUT_S
 from dds.apps.cli.common.witness_health import read_witness_health
+from dds.apps.cli.ledgers._poll import read_poll
 from dds.client.discovery.network import Network, open_network
-from dds.ledger.records import CHAIN, PARAMS
 from dds.ledger_client.registered_nodes import SAMPLE_MAX, departed_nodes, registered_nodes
 from dds.placement.sizing import NODES_MIN
 from dds.primitives.errors import DDSError
@@ -101,16 +101,16 @@ async def check_responding(network: Network, config: ClientConfig) -> list[Check
 
 
 async def check_quorum(network: Network, config: ClientConfig) -> list[Check]:
-    """Raise an alarm if the witnesses judge no epochs. Other checks report an unreachable ledger."""
+    """Raise an alarm if the witnesses judge no epochs, and warn about votes. Other checks report an unreachable ledger."""
     if not config.ledger:
         return []
     try:
         ledger = network.ledger(config.ledger_access)
-        chain, params = await ledger.find_many([(CHAIN, b""), (PARAMS, b"")])
-        alarm = (await read_witness_health(ledger, params, chain.epoch)).alarm(params)
+        poll = await read_poll(ledger)
+        alarm = (await read_witness_health(ledger, poll.params, poll.epoch)).alarm(poll.params)
     except DDSError:
         return []
-    return [] if alarm is None else [alarm]
+    return [*filter(None, [alarm]), *poll.checks()]
 
 
 async def check_dht(network: Network) -> Check:

@@ -13,7 +13,7 @@ from dds.apps.cli.common.session import Session, command, command_hint, group, r
 from dds.apps.cli.money.wallet import positive_tokens
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.ids import id_text
-from dds.primitives.money import format_tokens
+from dds.primitives.money import TOKEN, format_tokens, parse_tokens
 
 if TYPE_CHECKING:
     from dds.client.discovery.invitations import Survey
@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
 LEDGER_PORT: Final = 4000
 SUPPLY: Final = "1000000"
+FOUNDER_PART: Final = 10  # the founder gets a tenth of the supply
+FOUNDER_UNITS_MIN: Final = 10_000 * TOKEN  # enough for 50 invitations with a stake
 GIFTS_MAX: Final = 100
 
 AdvertiseOption = Annotated[
@@ -56,8 +58,15 @@ def create(
     region: RegionOption = None,
     operator: OperatorOption = None,
     supply: Annotated[
-        str, typer.Option(metavar="AMOUNT", help="Initial token supply in ECHO, credited to your account.")
+        str, typer.Option(metavar="AMOUNT", help="Initial token supply in ECHO, for your account and the fund.")
     ] = SUPPLY,
+    fund: Annotated[
+        str | None,
+        typer.Option(
+            metavar="AMOUNT",
+            help="The part of the supply that operators spend by a vote. [default: nine tenths, but you keep at least 10000]",
+        ),
+    ] = None,
 ) -> None:
     """Create a network and print an invitation.
 
@@ -68,9 +77,10 @@ def create(
     from dds.apps.cli.admin.network_node import NodeOptions, label, plan_node, run_node
 
     name, units = label("the network's name", name), positive_tokens(supply)
+    common = max(0, units - max(units // FOUNDER_PART, FOUNDER_UNITS_MIN)) if fund is None else parse_tokens(fund)
     home = session.open_home(create=True)
     planned = plan_node(session, home, name, NodeOptions(advertise, port, capacity, region, operator))
-    run_ledger(session, home, planned, ledger_port, units)
+    run_ledger(session, home, planned, ledger_port, units, common)
     node = run_node(session, home, planned, yes=True)
     session.say(
         "storing requires at least three nodes; to invite more, run: "

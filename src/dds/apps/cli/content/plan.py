@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from dds.apps.cli.common.session import Session, command, fields
-from dds.primitives.amounts import YEAR_MS, parse_duration_ms
+from dds.primitives.amounts import YEAR_MS, parse_duration_ms, parse_rate
 from dds.primitives.errors import ConfigError, DDSError, InputError
 from dds.primitives.units import N_MAX, human_bytes
 
@@ -56,15 +56,17 @@ def plan(
     repair_within: Annotated[
         str,
         typer.Option(
-            metavar="TIME", help="Average duration of a repair once it may start: a number of days, or for example 12h."
+            metavar="TIME", help="Least duration of a repair once it may start: a number of days, or for example 12h."
         ),
     ] = "1d",
     regions: Annotated[int, typer.Option(min=1, max=REGIONS_MAX, help="Number of regions in the network.")] = 5,
     nodes: Annotated[
         int | None,
-        typer.Option(
-            min=2, max=N_MAX, help="Maximum number of nodes per segment. [default: 32, or what the ledger's nodes allow]"
-        ),
+        typer.Option(min=2, max=N_MAX, help="Number of nodes. [default: the ledger's, or 100 with at most 32 per segment]"),
+    ] = None,
+    link: Annotated[str, typer.Option(metavar="RATE", help="A node's upload speed, which limits repairs.")] = "20Mbit/s",
+    held: Annotated[
+        str | None, typer.Option(metavar="SIZE", help="What each node holds already. [default: as on the ledger, or nothing]")
     ] = None,
 ) -> None:
     """Find the cheapest class that meets a durability target.
@@ -72,7 +74,7 @@ def plan(
     Works offline. If the home has a ledger, it also shows prices.
     """
     from dds.apps.cli.money.market import QUOTE_BYTES_MAX
-    from dds.erasure.geometry import WIDE_CLASS
+    from dds.erasure.geometry import SIZED_CLASSES
     from dds.ledger.params import Params
     from dds.placement.sizing import default_class
     from dds.protocol.durability import waits_of
@@ -88,14 +90,21 @@ def plan(
     most, archive_most = NODES_DEFAULT if nodes is None else nodes, None
     if nodes is None and not isinstance(market, str):
         most, archive_most = (min(NODES_DEFAULT, market.sellers[role]) for role in ("ssn", "asn"))
-    waits = waits_of(Params(), NETWORK_NODES_DEFAULT) if isinstance(market, str) else waits_of(market.params, market.nodes)
+    waits = (
+        waits_of(Params(), nodes or NETWORK_NODES_DEFAULT)
+        if isinstance(market, str)
+        else waits_of(market.params, nodes or market.nodes)
+    )
     network_nodes = nodes or (NETWORK_NODES_DEFAULT if isinstance(market, str) else market.sellers["ssn"])
     usual = default_class(network_nodes, wanted)
     if usual is not None and not isinstance(market, str):
         most = max(most, usual.geometry.n)
-    wish = Wish(wanted, years, sure, life_years, repair_days, regions, most, archive_most, waits)
+    held_bytes = session.size(held) if held is not None else 0 if isinstance(market, str) else market.held_bytes
+    if not (link_bytes_per_s := parse_rate(link)):
+        raise InputError("--link must be greater than zero", hint="for example: --link 20Mbit/s")
+    wish = Wish(wanted, years, sure, life_years, repair_days, regions, most, archive_most, waits, held_bytes, link_bytes_per_s)
     found, default = options(wish, _archive(session)), None if usual is None else option(wish, *usual)
-    if default is not None and default.class_name == WIDE_CLASS and _fits(default, wish):
+    if default is not None and default.class_name in SIZED_CLASSES and _fits(default, wish):
         found.append(default)
     prices = [None if isinstance(market, str) else _month(each, wanted, market) for each in found]
     costs = {each: each.geometry.expansion if price is None else price for each, price in zip(found, prices, strict=True)}
@@ -146,6 +155,7 @@ class Market:
     params: Params
     sellers: Counter[str]  # nodes that accept new data, by storage role
     nodes: int = NETWORK_NODES_DEFAULT  # all of them
+    held_bytes: int = 0  # by each, on average
 
 
 def _market(session: Session) -> Market | str:
@@ -161,7 +171,10 @@ def _market(session: Session) -> Market | str:
             chain = await desk.chain()
             found = await desk.find_many(NODES, [number_key(number) for number in range(min(chain.nodes, NODES_LOOKED_AT_MAX))])
             offers = await offers_among(desk, [node for node in found if node is not None])
-            return Market(chain, await desk.params(), Counter(role for node in offers for role in node.roles), len(offers))
+            held_bytes = desk.client.numbers.held_bytes
+            return Market(
+                chain, await desk.params(), Counter(role for node in offers for role in node.roles), len(offers), held_bytes
+            )
 
     try:
         return with_ledger(session, work)
@@ -274,7 +287,7 @@ def _would_do(wish: Wish, costs: dict[Option, float]) -> list[tuple[Option, dict
 
 
 def _put(option: Option) -> str:
-    if option.class_name == "wide":  # listed only where it is the default
+    if option.class_name in ("small", "wide"):  # listed only where it is the default
         return "dds put PATH"
     own = f" -k {option.k} -m {option.m}" if option.class_name == "custom" else ""
     return f"dds put --class {option.class_name}{own} PATH"
@@ -285,10 +298,11 @@ def _assumptions(wish: Wish) -> str:
 
     life, repair = duration_text(round(wish.node_life_years * YEAR_MS)), duration_text(round(wish.repair_days * DAY_MS))
     place = "one region" if wish.regions == 1 else f"{wish.regions} regions"
-    wait, braked = (duration_text(round(days * DAY_MS)) for days in (wish.waits.wait_days, wish.waits.braked_wait_days))
+    wait, link = duration_text(round(wish.waits.wait_days * DAY_MS)), f"{wish.link_bytes_per_s * 8 / 1e6:g} Mbit/s"
     return (
-        f"nodes stay {life} on average and fail independently, a repair takes {repair} and begins {wait} after the loss "
-        f"({braked} in a mass outage), {wish.waits.network_nodes} nodes in {place}, terms are renewed"
+        f"nodes stay {life} on average and fail independently, are replaced in a week and hold {human_bytes(wish.held_bytes)} "
+        f"besides; a repair begins {wait} after the loss and takes {repair}, or what links of {link} need; "
+        f"{wish.waits.network_nodes} nodes in {place}, terms are renewed"
     )
 
 

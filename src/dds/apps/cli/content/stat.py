@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dds.apps.cli.common.links import resolved
-from dds.apps.cli.common.session import Session, command, command_hint, progress_on, with_client
+from dds.apps.cli.common.session import Session, command, command_hint, printable, progress_on, with_client
 from dds.apps.cli.content.get import split_content
 from dds.apps.cli.content.own_contents import any_contents, with_sites
+from dds.client.named_links import find_name
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError
 from dds.primitives.ids import id_text
@@ -44,7 +45,7 @@ def stat(
         raise InputError("stat takes a ContentID without a path", hint=f"to list its entries, run: dds ls {cid_text(root)}")
 
     async def work(client: ClientSession) -> ContentStat:
-        return await client.stat(root, as_listed=True)
+        return await client.stat(root, as_listed=True, address=named.name if (named := find_name(content)) else "")
 
     result = with_client(session, work)
     session.result(result, describe(result, verbose=session.verbose))
@@ -116,6 +117,7 @@ def describe(result: ContentStat, *, verbose: bool) -> list[str]:
         f"may lose     {_losses(result.losses_survived)}",
         *([f"subnets      {_subnets(result)}"] if result.subnets and result.losses_survived >= 0 else []),
         *([] if result.nines is None else [f"durability   {nines_text(result.nines)}"]),
+        *([f"weakest link {printable(result.weakest_link)}"] if result.weakest_link else []),
         *(["health       is that of its publisher's posts.log: see 'dds list' and 'dds repair' there"] if is_logged else []),
         *([f"sealed       {result.sealed}: each node must store a unique copy"] if result.sealed else []),
         *([f"stored until {term}"] if (term := term_text(result, wall_clock_ms())) else []),

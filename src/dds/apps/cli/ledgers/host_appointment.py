@@ -12,7 +12,7 @@ import typer
 
 from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, ledger_home, with_ledger
 from dds.apps.cli.common.session import Session, command_hint
-from dds.apps.cli.ledgers.host_votes import bond_share
+from dds.apps.cli.ledgers._poll import bond_share
 from dds.apps.cli.ledgers.ledger_blocks import block_progress
 from dds.primitives.errors import ConfigError, InputError, IntegrityError, RemoteError, UnavailableError
 from dds.primitives.ids import id_text
@@ -28,6 +28,12 @@ if TYPE_CHECKING:
 TIMEOUT_S: Final = 30.0
 CLOCK_AHEAD_MS_MAX: Final = 3_600_000  # of the nominee's clock
 START_TRIES: Final = 30  # a second apart, until the appointed host serves
+RISKS: Final = (
+    "if the others are not gone for good, the network splits in two: each part has its own balances and contracts, and they "
+    "cannot be merged",
+    "this home and its node will trust {host} with all balances, and with what nodes may delete",
+    "nobody follows by themselves: every node and publisher must run this command, or join again with a new invitation",
+)
 AGAIN_HINT: Final = "have its operator run 'dds ledger appoint --self' again"
 
 
@@ -49,11 +55,20 @@ def appoint(
         bool, typer.Option("--force", help="Go on although the ledger still runs, or a node has later blocks. They are lost.")
     ] = False,
     wallet: WalletOption = None,
+    without_majority: Annotated[
+        bool,
+        typer.Option(
+            "--without-majority",
+            help="If over a third of the votes is gone for good: start the volunteer's host anyway, or follow it. Every member "
+            "runs this, the volunteer first.",
+        ),
+    ] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="With --without-majority: accept the risks without asking.")] = False,
 ) -> None:
     """Replace a ledger whose hosts are gone for good.
 
     One member runs this with --self and --advertise: it rebuilds the ledger from the nodes' copies, and prints its address.
-    Node operators then run it with that address. When two thirds of the bond have, the new host starts, and all nodes and
+    Node operators then run it with that address. When two thirds of the votes have, the new host starts, and all nodes and
     homes follow it. While the ledger runs, use 'dds ledger propose' instead.
     """
     if (address is not None) + volunteer + cancel != 1 or volunteer != (advertise is not None):
@@ -71,6 +86,9 @@ def appoint(
             return
         ledger_service(session.open_home()).start()
     assert address is not None
+    if without_majority:
+        with_ledger(session, lambda desk: _go_on(desk, address, force=force, yes=yes), wallet=wallet)
+        return
     with_ledger(session, lambda desk: _sign(desk, address, is_own=volunteer, force=force), wallet=wallet)
 
 
@@ -162,7 +180,9 @@ async def _sign(desk: LedgerSession, address: str, *, is_own: bool, force: bool)
             )
         elif not is_own:
             hint = "if a wallet of this home is the operator, pass --wallet NAME"
-            raise InputError(f"account {id_text(desk.key.public)} is not a bonded operator with a node", hint=hint)
+            raise InputError(
+                f"account {id_text(desk.key.public)} is not a bonded operator with a node that has earned a vote", hint=hint
+            )
     signers = endorsers(found.changes[-1], desk.client.network)
     bond, total, is_done = base.voters.bond_of(signers), base.voters.total, base.voters.are_majority(signers)
     data = {"ledger": str(nominee), "height": base.head.height, "bond": bond, "total_bond": total, "appointed": is_done}
@@ -172,10 +192,70 @@ async def _sign(desk: LedgerSession, address: str, *, is_own: bool, force: bool)
     )
     if not is_done:
         session.say(f"two thirds are needed; other operators sign with: dds ledger appoint {nominee}")
+        session.say("if too many of them are gone for good, see --without-majority")
     elif await _serves(desk, nominee):
         session.say("the new host is running, and all members follow it; publishers should now run: dds recover")
     else:
         session.say(f"the new host is appointed, but not in use yet; see its log, and: {command_hint('ledger hosts', session)}")
+
+
+async def _go_on(desk: LedgerSession, address: str, *, force: bool, yes: bool) -> None:
+    """Start the volunteer's host without a majority if it is on this machine, and make this home and its node follow it."""
+    from dds.ledger.host_records import endorse, endorsers, is_by_survivors
+    from dds.ledger_client.following import HostFollower
+    from dds.ledger_client.survey import host_offer
+    from dds.ledger_host.members import Member
+    from dds.storage.homes.home import load_node_config
+    from dds.storage.homes.keyfile import load_key
+    from dds.storage.ledger_state.ledger_home import LedgerHome
+    from dds.transport.client import PeerClient
+    from dds.wire.ledger_hosts import NOMINATION_PATH, OFFER_BYTES_MAX, Nomination
+
+    session, follower, nominee, network = desk.session, desk.client.follower, Member.parse(address.strip()), desk.client.network
+    assert follower is not None
+    await follower.look()
+    if not (follower.changes and follower.changes[-1].hosts.keys == {nominee.node_id}):
+        await _without_ledger(desk, force=force)
+        files = LedgerHome(ledger_service(desk.home).root)
+        key = load_key(files.key_file) if files.nomination_file.exists() else None
+        own = key if key is not None and key.public == nominee.node_id else None
+        async with PeerClient(None, network=network) as peers:
+            found = await _nomination(peers, nominee) if own else Nomination((await host_offer(str(nominee), network)).changes)
+            if not (own or (found.changes and is_by_survivors(found.changes[-1], network))):
+                raise UnavailableError(
+                    "the volunteer has not started without a majority", hint="it must run this command first"
+                )
+            base = await _checked(found, nominee, follower, peers, force=force)
+            signers = endorsers(found.changes[-1], network) | ({desk.key.public} if own else set())
+            _accept_risks(session, bond_share(base.voters.bond_of(signers), base.voters.total), nominee, yes=yes)
+            keys = [each for each in (desk.key,) if base.voters.bond_of([each.public])]
+            for each in () if own is None else keys if base.voters.are_majority(signers) else (*keys, own):
+                signed = endorse(each, network, found.changes[-1])
+                found = await peers.call(
+                    nominee.node_id, NOMINATION_PATH, signed, Nomination, max_bytes=OFFER_BYTES_MAX, timeout_s=TIMEOUT_S
+                )
+        follower.adopt(found.changes)
+    if (file := desk.home.node.config_file).exists() and (node := load_node_config(file)).ledger and node.network == network:
+        HostFollower(node.ledger_access, network).adopt(follower.changes)
+    if not await _serves(desk, nominee, by_all=False):
+        raise UnavailableError("this home follows the new host, but it does not serve yet", hint="see its log")
+    session.result({"ledger": str(nominee), "appointed": True}, str(nominee))
+    session.say(f"this home follows the new host; every other member runs: dds ledger appoint {nominee} --without-majority")
+    session.say("publishers then run: dds recover")
+
+
+def _accept_risks(session: Session, share: str, nominee: Member, *, yes: bool) -> None:
+    import sys
+
+    from dds.apps.cli.common.asking import ask_yes
+
+    session.say(f"warning: {share} has signed this appointment. Without two thirds:")
+    for risk in RISKS:
+        session.say(f"  - {risk.format(host=f'{nominee.host}:{nominee.port}')}")
+    if not yes and (session.json or not sys.stdin.isatty()):
+        raise InputError("going on without a majority needs confirmation", hint="pass --yes to accept these risks")
+    if not yes:
+        ask_yes("Go on?", abort=True)
 
 
 async def _nomination(peers: PeerClient, nominee: Member) -> Nomination:
@@ -213,7 +293,7 @@ async def _checked(
     return base
 
 
-async def _serves(desk: LedgerSession, nominee: Member) -> bool:
+async def _serves(desk: LedgerSession, nominee: Member, *, by_all: bool = True) -> bool:
     import asyncio
 
     from dds.ledger_client.survey import host_offer
@@ -225,7 +305,7 @@ async def _serves(desk: LedgerSession, nominee: Member) -> bool:
             if offer.voters and offer.changes:
                 await desk.client.follower.look({nominee.node_id: offer})
                 await desk.client.follower.look(tell=True)
-                if desk.client.signers == {nominee.node_id} and not desk.client.follower.behind:
+                if desk.client.signers == {nominee.node_id} and not (by_all and desk.client.follower.behind):
                     return True
         await asyncio.sleep(1)
     return False

@@ -14,15 +14,15 @@ import typer
 
 from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, told, with_ledger
 from dds.apps.cli.common.session import Session, command_hint, printable
+from dds.apps.cli.ledgers._poll import SHORT_CHARS, Poll, bond_share, read_poll, tell_outcome
 from dds.apps.cli.ledgers.ledger_hosts import HostsState, hosts_state
 from dds.primitives.errors import InputError, NotFoundError, RemoteError, UnavailableError
 from dds.primitives.ids import id_text
 
 if TYPE_CHECKING:
-    from dds.ledger.host_records import Proposal, Voters
+    from dds.ledger.host_records import Proposal
     from dds.wire.ledger import HostChange, HostEntry, HostSet
 
-SHORT_CHARS: Final = 8  # of a proposal's or a host's identifier
 PREFIX_CHARS_MIN: Final = 4
 NODE_PORT: Final = 4001  # a node's default, and the port after that of the ledger of 'dds network create'
 
@@ -37,17 +37,15 @@ class ProposalRow:
     total_bond: int
     stage: Literal["voting", "approved", "decided"]
     waiting_for: dict[str, str]  # hosts that are not ready, by address, each with the reason if it gives one
+    against: int = 0  # the weight of the votes against it
+    needs: str = "two thirds are needed"
 
     def text(self) -> str:
-        stage = {"voting": "two thirds are needed", "approved": "approved", "decided": "decided, and taking effect"}[self.stage]
+        stage = {"voting": self.needs, "approved": "approved", "decided": "decided, and taking effect"}[self.stage]
         lines = [f"proposal {self.proposal[:SHORT_CHARS]} on {self.engine}: {bond_share(self.bond, self.total_bond)}; {stage}"]
         lines += [f"  add     {address}" for address in self.add] + [f"  remove  {address}" for address in self.remove]
         lines += [f"  waiting for {at.partition('@')[2]}: {printable(why)}" for at, why in self.waiting_for.items()]
         return "\n".join(lines)
-
-
-def bond_share(bond: int, total: int) -> str:
-    return f"{100 * bond / max(1, total):.1f} % of the bond"
 
 
 def hosts(session: Session) -> None:
@@ -59,11 +57,16 @@ def hosts(session: Session) -> None:
     async def work(desk: LedgerSession) -> tuple[HostsState, list[ProposalRow]]:
         assert desk.client.follower is not None
         await desk.client.follower.look()
+        if address := desk.client.follower.survivors_host:
+            session.say(
+                f"a node follows a host that has started without two thirds of the votes. If members whom you trust confirm "
+                f"that: {command_hint(f'ledger appoint {printable(address)} --without-majority', session)}"
+            )
         found, rows = await hosts_state(desk.client), list[ProposalRow]()
         with suppress(RemoteError):  # the table says why
             if any(row.head_seen for row in found.hosts):
-                proposals, voters = await _ballot(desk)
-                rows = [await _row(desk, each, voters) for each in proposals]
+                poll = await read_poll(desk.client)
+                rows = [await _row(desk, each, poll) for each in poll.changes]
         return found, rows
 
     found, proposals = with_ledger(session, work)
@@ -97,7 +100,8 @@ def propose(
 ) -> None:
     """Propose to add, remove or replace ledger hosts, and vote for that.
 
-    The change takes effect when operators with two thirds of the bond have voted for it and the new hosts are running.
+    The change takes effect when it has two thirds of the votes, or after a week more than half without opposition, and the new
+    hosts are running.
     """
     if not (add or remove):
         raise InputError("no change was given", hint="pass --add, --remove, or both to replace a host")
@@ -118,32 +122,38 @@ def propose(
 
 def vote(
     session: Session,
-    proposal: Annotated[str | None, typer.Argument(metavar="PROPOSAL", help="As shown by 'dds ledger hosts'.")] = None,
-    withdraw: Annotated[bool, typer.Option("--withdraw", help="Take your vote back.")] = False,
+    proposal: Annotated[str | None, typer.Argument(metavar="PROPOSAL", help="As shown by 'dds ledger votes'.")] = None,
+    withdraw: Annotated[bool, typer.Option("--withdraw", help="Take your votes on hosts back.")] = False,
     wallet: WalletOption = None,
+    against: Annotated[bool, typer.Option("--against", help="Oppose it, so that it cannot pass by abstention.")] = False,
 ) -> None:
-    """Vote for a change of the ledger's hosts, with your bond.
+    """Vote on a change of the ledger's hosts, or on a payment from the fund.
 
-    Each operator has one vote, so this replaces an earlier one.
+    An operator can support one change of hosts at a time, so such a vote replaces an earlier one.
     """
-    if withdraw == (proposal is not None):
+    if withdraw == (proposal is not None) or (withdraw and against):
         raise InputError(
-            "name one proposal, or pass --withdraw", hint=f"list them with: {command_hint('ledger hosts', session)}"
+            "name one proposal, or pass --withdraw", hint=f"list them with: {command_hint('ledger votes', session)}"
         )
 
     async def work(desk: LedgerSession) -> None:
-        from dds.wire.ledger import VoteHosts
+        from dds.wire.ledger import OpposeHosts, VoteHosts, VotePayout
 
         if proposal is None:
             told(session, await desk.send(VoteHosts(b"")), "your vote is withdrawn", proposal=None)
             return
-        wanted = proposal.strip().lower()
-        found = [each.identifier for each in (await _ballot(desk))[0] if id_text(each.identifier).startswith(wanted)]
+        wanted, poll = proposal.strip().lower(), await read_poll(desk.client)
+        found = [each for each in poll.proposals if id_text(each.identifier).startswith(wanted)]
         if len(found) != 1 or len(wanted) < SHORT_CHARS:
-            hint = f"it may have taken effect already; see: {command_hint('ledger hosts', session)}"
+            hint = f"it may have taken effect already; see: {command_hint('ledger votes', session)}"
             raise NotFoundError(f"{proposal[:64]!r} does not name one open proposal", hint=hint)
-        told(session, await desk.send(VoteHosts(found[0])), f"voted for {wanted[:SHORT_CHARS]}", proposal=id_text(found[0]))
-        await _tell_progress(desk, id_text(found[0]))
+        identifier, is_payout = found[0].identifier, found[0] in poll.payouts
+        body = (
+            VotePayout(identifier, not against) if is_payout else OpposeHosts(identifier) if against else VoteHosts(identifier)
+        )
+        done = await desk.send(body)
+        told(session, done, f"voted {'against' if against else 'for'} {wanted[:SHORT_CHARS]}", proposal=id_text(identifier))
+        await (tell_outcome(desk, identifier, done) if is_payout or against else _tell_progress(desk, id_text(identifier)))
 
     with_ledger(session, work, wallet=wallet)
 
@@ -151,9 +161,9 @@ def vote(
 async def _tell_progress(desk: LedgerSession, identifier: str) -> None:
     session = desk.session
     with suppress(RemoteError):  # the ledger may be moving already
-        proposals, voters = await _ballot(desk)
-        for each in [each for each in proposals if id_text(each.identifier) == identifier]:
-            row = await _row(desk, each, voters)
+        poll = await read_poll(desk.client)
+        for each in [each for each in poll.changes if id_text(each.identifier) == identifier]:
+            row = await _row(desk, each, poll)
             for line in row.text().splitlines():
                 session.say(line)
             if row.stage == "voting":
@@ -162,20 +172,12 @@ async def _tell_progress(desk: LedgerSession, identifier: str) -> None:
     session.say(f"keep the present hosts running until the change shows in: {command_hint('ledger hosts', session)}")
 
 
-async def _ballot(desk: LedgerSession) -> tuple[list[Proposal], Voters]:
-    from dds.ledger.host_records import Ballot, Voters
-    from dds.ledger.records import BALLOT, CHAIN, VOTERS
-
-    chain, ballot, voters = await desk.client.find_many([(CHAIN, b""), (BALLOT, b""), (VOTERS, b"")])
-    return (ballot or Ballot()).open_in(chain.epoch), voters or Voters()
-
-
-async def _row(desk: LedgerSession, proposal: Proposal, voters: Voters) -> ProposalRow:
+async def _row(desk: LedgerSession, proposal: Proposal, poll: Poll) -> ProposalRow:
     from dds.ledger_client.survey import host_info
     from dds.runtime.tasks import gather_all
     from dds.storage.homes.known_hosts import addresses_of
 
-    is_approved = voters.are_majority(proposal.votes)
+    voters, is_approved = poll.voters, poll.voters.approve(proposal, poll.epoch)
     old, new = addresses_of(proposal.before), addresses_of(proposal.hosts)
     late = [
         at for at, each in zip(new, proposal.hosts.hosts, strict=True) if each.key in proposal.newcomers - set(proposal.ready)
@@ -195,6 +197,8 @@ async def _row(desk: LedgerSession, proposal: Proposal, voters: Voters) -> Propo
         voters.total,
         "decided" if proposal.is_decided else "approved" if is_approved else "voting",
         waiting,
+        voters.bond_of(proposal.against),
+        poll.needs(proposal),
     )
 
 

@@ -19,6 +19,7 @@ from dds.apps.cli.common.ledger_text import duration_text, facts, table
 from dds.apps.cli.common.session import Session, command, command_hint, group
 from dds.apps.cli.common.witness_health import WitnessHealth, read_witness_health
 from dds.apps.cli.ledgers import host_appointment, host_votes, ledger_host, ledger_members, ledger_past
+from dds.apps.cli.ledgers._poll import votes
 from dds.apps.cli.ledgers.ledger_blocks import block_line, block_progress, blocks_to, copy_before, copy_of_file
 from dds.apps.cli.ledgers.ledger_hosts import HostsState, hosts_state, require_no_fork
 from dds.primitives.errors import InputError, IntegrityError
@@ -48,7 +49,7 @@ def app() -> typer.Typer:
     command(made)(ledger_members.join)
     command(made)(ledger_members.invite)
     command(made, "run")(ledger_host.run)
-    for each in (host_votes.hosts, host_votes.propose, host_votes.vote, host_appointment.appoint):
+    for each in (host_votes.hosts, host_votes.propose, host_votes.vote, votes, host_appointment.appoint):
         command(made)(each)
     return made
 

@@ -20,6 +20,7 @@ from dds.ledger.faults import Refused
 from dds.ledger.genesis import GENESIS_BYTES_MAX, Genesis
 from dds.ledger.machine import MISTAKES, TxResult
 from dds.ledger.records import CONTRACTS, SEGMENTS, Assignment, Holding, Segment, reservation_id
+from dds.ledger.rules._room_moves import widening_begun
 from dds.ledger.rules.reservations import redrawn, reservations_drawn
 from dds.ledger.rules.succession import handed_over
 from dds.ledger.rules.tiering import move_begun
@@ -28,7 +29,7 @@ from dds.placement.explain import Drawing, redo
 from dds.primitives.errors import FormatError, InputError, NotFoundError
 from dds.primitives.ids import ID_BYTES, NodeID, id_text
 from dds.wire.codec import decode, in_words
-from dds.wire.ledger import BeginMove, FinishMove, HandOver, Redraw, Reencode, RegisterSegments, Reserve, Tx, open_tx
+from dds.wire.ledger import BeginMove, FinishMove, HandOver, Redraw, Reencode, RegisterSegments, Reserve, Tx, WidenRoom, open_tx
 from dds.wire.ledger_api import BlockReply
 from dds.wire.receipts import open_receipt
 from dds.wire.seal import plain_name
@@ -86,8 +87,11 @@ class DrawWatch:
                     self._maybe = list(self._reserved(state, tx, tx.body, height))
                 case Redraw(segment_id=segment_id) | HandOver(segment_id=segment_id) if segment_id in self.wanted:
                     self._maybe = list(self._redrawn(state, tx, tx.body, height))
-                case BeginMove(segment_id=segment_id) if segment_id in self.wanted:
-                    lease, drawing = move_begun(state, tx, tx.body, explained=True)
+                case BeginMove(segment_id=segment_id) | WidenRoom(segment_id=segment_id) if segment_id in self.wanted:
+                    if isinstance(tx.body, WidenRoom):
+                        lease, drawing = widening_begun(state, tx, tx.body, explained=True)
+                    else:
+                        lease, drawing = move_begun(state, tx, tx.body, explained=True)
                     drawn = Drawn(0, height, state.epoch, tuple(range(len(drawing.found.chosen))), drawing)
                     self._maybe = [(segment_id, drawn)] if lease == self.wanted[segment_id] else []
                 case _:

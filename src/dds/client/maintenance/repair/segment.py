@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -28,7 +28,8 @@ from dds.client.maintenance.repair.rebuilder import RUN_BYTES_MAX, Rebuilder
 from dds.client.maintenance.repair.rebuilder import AtHand as AtHand
 from dds.client.transfer.restripe import StoredSegment as StoredSegment
 from dds.client.transfer.share import ShareUpload
-from dds.ledger.records import SEGMENTS
+from dds.ledger._outages import provisional_contract
+from dds.ledger.records import SEGMENTS, Segment
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import DDSError, IntegrityError, LedgerRefused, NotEnoughFragments
 from dds.primitives.ids import NodeID, SegmentID, id_text
@@ -77,6 +78,16 @@ class SegmentReport:
         return self.urgency == Urgency.HOPELESS
 
 
+@dataclass(frozen=True, slots=True)
+class Unassigned:
+    """The terms of a repair on a paid network whose ledger cannot assign shares."""
+
+    entry: Segment  # its last one
+    indices: Collection[int]  # to rebuild, if no node has them
+    unfit: Collection[NodeID]
+    ticket: Callable[[], Awaitable[bytes]]
+
+
 async def repair_segment(
     network: Network,
     ledger: LedgerClient | None,
@@ -90,11 +101,12 @@ async def repair_segment(
     stripes: asyncio.Semaphore | None = None,
     damaged: int | None = None,
     spread: bool = False,
+    unassigned: Unassigned | None = None,
 ) -> SegmentReport:
     """Check a segment and rebuild every missing fragment.
 
     Args:
-        ledger: None on an unpaid network.
+        ledger: None on an unpaid network, and with `unassigned`.
         named: the listed holders.
         encoding: the signed encoding record, if known.
         manifest: a signed manifest that names the segment, for the new holders to keep.
@@ -107,7 +119,9 @@ async def repair_segment(
         NotFoundError: no node has the encoding record. UnavailableError: the segment is not paid for.
         RemoteError: the ledger is unreachable.
     """
-    one = _SegmentRepair(network, ledger, segment_id, named, encoding, manifest, at_hand, count, stripes or stripe_room())
+    one = _SegmentRepair(
+        network, ledger, segment_id, named, encoding, manifest, at_hand, count, stripes or stripe_room(), unassigned
+    )
     await one.look(damaged)
     found = await one.repair()
     return await one.spread() if spread and found.is_whole and found.crowded else found
@@ -158,6 +172,7 @@ class _SegmentRepair:
     at_hand: AtHand | None
     count: Callable[[int], None]
     stripes: asyncio.Semaphore
+    unassigned: Unassigned | None = None
     _holdings: Holdings = field(init=False)
     _assigned: Assigned | None = None
     _found: Worst = field(init=False)  # the state before the repair
@@ -200,7 +215,8 @@ class _SegmentRepair:
         if self.ledger is not None:
             known = self._assigned = await assigned(self.ledger, self.segment_id)
             named = [*known.active.values(), *known.pending.values(), *named]
-        payload = None if self._assigned is None else self._assigned.entry.encoding_hash
+        self._avoid.update(self.unassigned.unfit if self.unassigned else ())
+        payload = terms.entry.encoding_hash if (terms := self._assigned or self.unassigned) else None
         self._holdings = await look_at(
             self.network, self.segment_id, named, encoding_hash=payload, known=self.encoding, wide=True
         )
@@ -226,7 +242,8 @@ class _SegmentRepair:
         """Return the indices that no recognized holder has."""
         if self._assigned is not None:
             return [index for index in self._assigned.missing(self._holdings) if index not in self._made]
-        return sorted(set(range(self._holdings.record.width)) - self._holdings.there)
+        wanted = self.unassigned.indices if self.unassigned else range(self._holdings.record.width)
+        return sorted(set(wanted) - self._holdings.there)
 
     def result(self) -> SegmentReport:
         record, missing = self._holdings.record, self._missing()
@@ -301,21 +318,22 @@ class _SegmentRepair:
         return [share for share, takes in zip(shares, answers, strict=True) if takes]
 
     async def _open_drawn(self, missing: Sequence[int]) -> list[NewShare]:
-        """On an unpaid network, prefer nodes with fragments from an interrupted repair, then select new ones."""
+        """Without a ledger, prefer nodes with fragments from an interrupted repair, then select new ones."""
         begun = await self._begun(missing)
         left = [index for index in missing if index not in begun]
         drawn = draw_places(self.network, self._holdings, len(left), {*self._avoid, *begun.values()})
         spares = list(drawn.spares)
+        contract, ticket = provisional_contract(self.unassigned.entry) if self.unassigned else b"", await self._ticket()
         if len(drawn.chosen) < len(left):
             self._problem = "too few other nodes can accept a fragment"
 
         async def open_one(index: int, node: NodeID) -> NewShare | None:
-            share = self._share(Place(index, node))
+            share = self._share(Place(index, node, contract, ticket))
             while not await share.begin():
                 self._avoid.add(share.place.node)
                 if not spares:
                     return None
-                share = self._share(Place(index, spares.pop(0)))
+                share = self._share(Place(index, spares.pop(0), contract, ticket))
             return share
 
         wanted = [*begun.items(), *zip(left, drawn.chosen, strict=False)]
@@ -373,9 +391,14 @@ class _SegmentRepair:
 
     # -- committing -------------------------------------------------------------------------------------------------------
 
+    async def _ticket(self) -> bytes:
+        if self.ledger is not None:
+            return (await self.ledger.proven([(SEGMENTS, self.segment_id)]))[1]
+        return await self.unassigned.ticket() if self.unassigned else b""
+
     async def _commit(self, shares: Sequence[NewShare]) -> bool:
         """Commit the shares. Returns whether all are stored durably and recorded on the ledger."""
-        ticket = b"" if self.ledger is None else (await self.ledger.proven([(SEGMENTS, self.segment_id)]))[1]
+        ticket = await self._ticket()
         kept = await gather_all([share.commit(self.manifest, ticket) for share in shares])
         for share, is_kept in zip(shares, kept, strict=True):
             node = share.place.node

@@ -19,6 +19,7 @@ from dds.client.transfer.restripe import restripe
 from dds.client.write.segment_sender import SegmentSender
 from dds.erasure.geometry import Geometry
 from dds.ledger.records import SEGMENTS, Lease
+from dds.ledger.rules._room_widening import blank_record
 from dds.ledger_client.client import LedgerClient
 from dds.placement.selection import Draw
 from dds.primitives.errors import IntegrityError
@@ -27,7 +28,9 @@ from dds.primitives.ids import UPLOAD_ID_BYTES, NodeID, SegmentID, UploadID
 from dds.runtime.tasks import gather_all
 from dds.wire.codec import encode
 from dds.wire.ledger import Encoding, FinishMove
-from dds.wire.signed import Signed
+from dds.wire.rooms import Room
+from dds.wire.segment import ENCODING_TAG
+from dds.wire.signed import Signed, sign
 
 
 async def move_leased(
@@ -40,8 +43,9 @@ async def move_leased(
     spool_dir: Path,
     at_hand: AtHand,
     give_manifests: Callable[[Sequence[NodeID]], Awaitable[object]],
+    room: Room | None = None,
 ) -> int:
-    """Move the segment and return the bytes sent.
+    """Move the segment and return the bytes sent. A `room` moves without data: its new holders copy the head or log.
 
     Raises:
         IntegrityError: re-encoding does not produce the encoding that the publisher named.
@@ -59,15 +63,24 @@ async def move_leased(
     sender = SegmentSender(network, draw, upload, spool_dir / upload.hex(), resume=True, contract=lease.identifier)
     try:
         sender.ticket, sender.renew_ticket = await ticket(), ticket
-        record = await restripe(stored, target.class_name, Geometry(target.stripes[0].k, target.stripes[0].m), sender.add)
+        name, geometry = target.class_name, Geometry(target.stripes[0].k, target.stripes[0].m)
+        sender.room = room
+        record = (
+            await restripe(stored, name, geometry, sender.add)
+            if room is None
+            else blank_record(segment_id, room, name, geometry)
+        )
         payload = record.encode()
         if sha256(payload) != target.encoding_hash:
             raise IntegrityError("the segment does not give the encoding that its publisher named")
-        outcome = await sender.finish(record, encode(Signed(payload, publisher, target.signature)), None)
+        signed = encode(Signed(payload, publisher, target.signature))
+        outcome = await sender.finish(
+            record, signed if room is None else sign(network.key, ENCODING_TAG, network.name, payload), None
+        )
     finally:
         await sender.cancel()
-    source = random.SystemRandom()
-    await gather_all([prove_holding(network, record, index, node, source) for index, node in enumerate(outcome.holders)])
+    source, provers = random.SystemRandom(), outcome.holders if room is None else ()
+    await gather_all([prove_holding(network, record, index, node, source) for index, node in enumerate(provers)])
     await give_manifests(outcome.holders)
     await ledger.submit(network.key, FinishMove(segment_id, outcome.receipts))
     return outcome.sent_bytes

@@ -1,4 +1,4 @@
-"""Moves content to another class: the same blocks and segment IDs, in a different geometry on other nodes.
+"""Moves content to another class: the same blocks and segment IDs, in a different geometry.
 
 Each segment moves separately, in two phases. First it is read in full, verified against its CIDs and stored again; the new
 holders prove their shares, and a block is read back from them. Only then does one transaction change the ledger's entry. An
@@ -50,6 +50,7 @@ from dds.erasure.segment_builder import ClosedSegment, SegmentBuilder
 from dds.ledger import rent
 from dds.ledger.records import CHAIN, CONTRACTS, NODES, PARAMS, SEGMENTS, Holding, contract_id, number_key, room_of
 from dds.ledger.records import Segment as LedgerSegment
+from dds.ledger.versions import Rules
 from dds.placement.roles import ASN, storage_role
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError, IntegrityError, UnavailableError
@@ -298,7 +299,8 @@ class Move:
         sizes = sizes_by_index(part.shapes)
         wanted = Wanted(self.target.class_name, len(sizes), self.target.geometry.m, max(sizes))
         taken, sharing = await self._old_holders(part), await self._sharing(part.row.segment_id)
-        sender, reserved = await placing.open(self._source_key(part), 0, wanted, taken)
+        is_in_place = self.desk is not None and self.desk.ledger.upgrade.version >= Rules.V9
+        sender, reserved = await placing.open(self._source_key(part), 0, wanted, () if is_in_place else taken)
         try:
             sender.room = room = room_of(part.paid)
             closed = await (self._send(blocks, part, sender, total) if room is None else self._blank(room))
@@ -331,7 +333,7 @@ class Move:
         return tagged_hash(b"dds/move-source/v1", self.network.key.public, part.row.segment_id, shape.encode())
 
     async def _old_holders(self, part: _Part) -> set[NodeID]:
-        """Return the nodes to exclude. No node should hold two shares of a segment, and the ledger refuses such an encoding."""
+        """They are excluded before rules 9, and without a ledger, where the old shares are never deleted."""
         if self.desk is None or part.paid is None:
             cached = await asyncio.to_thread(self.catalog.segment, part.row.segment_id)
             if cached is not None:

@@ -71,7 +71,8 @@ async def _plan(ledger: LedgerClient, found: HomeTerms) -> UpgradePlan:
     if not narrow_segments(found):
         return plan_upgrades(found, 0)
     nodes, upgrade = await count_nodes(ledger, SSN, NODES_ENOUGH), await ledger.find(UPGRADE, b"")
-    return plan_upgrades(found, nodes, more_spares=upgrade is not None and upgrade.version >= Rules.V8)
+    rules = Rules.V1 if upgrade is None else upgrade.version
+    return plan_upgrades(found, nodes, more_spares=rules >= Rules.V8, in_place=rules >= Rules.V9)
 
 
 def upgradable_contents(catalog: Catalog) -> list[ContentNote]:

@@ -13,7 +13,7 @@ from dds.client.maintenance.tiering.move import Target
 from dds.client.objects.home_terms import HomeTerms
 from dds.client.payment.put_terms import PRICE_SLACK_PPM
 from dds.client.replicated.heads.anchors import is_anchor
-from dds.erasure.geometry import SIZED_CLASSES, SMALL_CLASS, STANDARD, WIDE_LADDER, stored_bytes, stripe_shapes
+from dds.erasure.geometry import SIZED_CLASSES, SMALL_CLASS, WIDE_LADDER, stored_bytes, stripe_shapes
 from dds.ledger import rent
 from dds.ledger.records import Course, Segment
 from dds.ledger.tiering import data_bytes, sponsorship_obstacle
@@ -30,6 +30,8 @@ from dds.storage.client_state.catalog import ContentNote
 
 NODES_ENOUGH: Final = nodes_to_move(WIDE_LADDER[-2].n, WIDE_LADDER[-1].n)  # enough for any upgrade
 PUT_AGAIN: Final = "put it again to store it in the current default class"
+TOO_LARGE: Final = f"its segments are too large for the default geometry: {PUT_AGAIN}"
+NEEDS_RULES: Final = "it can be upgraded on its present nodes once the ledger follows rules 9"
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,16 +120,18 @@ def without_consent(found: HomeTerms) -> list[Narrow]:
     ]
 
 
-def plan_upgrades(found: HomeTerms, nodes: int, *, more_spares: bool = False) -> UpgradePlan:
-    """`nodes`: the registered storage nodes. `more_spares`: as in `upgrade_class`."""
+def plan_upgrades(found: HomeTerms, nodes: int, *, more_spares: bool = False, in_place: bool = False) -> UpgradePlan:
+    """`nodes`: the registered storage nodes. The flags are those of `upgrade_class`."""
     plan, books = UpgradePlan(), found.books
     for note in found.notes:
         if note.class_name == SMALL_CLASS and note.cid not in found.needs and not found.terms[note.cid].is_over:
             plan.waiting[note] = "cannot be upgraded until its manifest can be read"
     for narrow in narrow_segments(found):
-        entry, notes, default = narrow.entry, narrow.contents, default_class(max(nodes, STANDARD.n), narrow.sized_by)
+        entry, notes, default = narrow.entry, narrow.contents, default_class(nodes, narrow.sized_by)
         if books is not None and default is not None and entry.loss_tolerance < default.geometry.m:
-            step = _step(books, narrow, nodes, more_spares)
+            holders, losses = len(entry.assignments), entry.loss_tolerance
+            best = upgrade_class(nodes, holders, losses, narrow.sized_by, more_spares=more_spares, in_place=in_place)
+            step = (TOO_LARGE if in_place else NEEDS_RULES) if best is None else _step(books, narrow, best)
             if isinstance(step, Step):
                 plan.steps.append(step)
             else:
@@ -135,18 +139,8 @@ def plan_upgrades(found: HomeTerms, nodes: int, *, more_spares: bool = False) ->
     return plan
 
 
-def _step(books: LedgerSnapshot, narrow: Narrow, nodes: int, more_spares: bool) -> Step | str:
+def _step(books: LedgerSnapshot, narrow: Narrow, chosen: DefaultClass) -> Step | str:
     entry = narrow.entry
-
-    def best(count: int) -> DefaultClass | None:
-        return upgrade_class(count, len(entry.assignments), entry.loss_tolerance, narrow.sized_by, more_spares=more_spares)
-
-    if (chosen := best(nodes)) is None:
-        needed = next(filter(best, range(nodes, NODES_ENOUGH)), NODES_ENOUGH)
-        return (
-            f"an upgrade needs {needed} storage nodes, but the network has {nodes} "
-            "(it moves the data to other nodes, so the number differs by object)"
-        )
     if reason := obstacle(books, entry):
         return reason
     (sponsor,) = entry.sponsors

@@ -11,9 +11,11 @@ from dataclasses import replace
 from typing import Any, Final
 
 from dds.client.named_links import NamedLink
+from dds.primitives.cid import CID
 from dds.primitives.errors import FormatError, NotFoundError, UnavailableError
 from dds.primitives.ipns_names import ed25519_public
 from dds.runtime.tasks import cancel_all
+from dds.wire.heads import anchor_of
 from dds.wire.ipns import Record
 
 TTL_S: Final = 60
@@ -87,6 +89,14 @@ class NameCache:
             if kind != "ipns" or ed25519_public(name) is None:
                 break
         raise FormatError(f"{named.name} does not lead to content", hint="ask its publisher to publish it again")
+
+    async def anchors(self, name: str) -> list[CID]:
+        """The anchors of the heads that `follow` passes. Raises as `record`."""
+        found = list[CID]()
+        while len(found) < STEPS_MAX and (public := ed25519_public(name)) and (record := await self.record(name)):
+            found.append(anchor_of(public).content)
+            name = record.path.removeprefix("/ipns/").partition("/")[0]
+        return found
 
     async def close(self) -> None:
         await cancel_all(self._lookups.values())

@@ -37,12 +37,13 @@ from dds.content.builder import Sink
 from dds.erasure.geometry import SMALL_CLASS, Geometry
 from dds.ledger_client.outage import surviving_outages
 from dds.ledger_client.spending import paid_jointly, separately, spending_limit
+from dds.placement.selection import Bend
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError, LimitError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.money import apportion
 from dds.primitives.units import MIB
-from dds.protocol.nines import relaxed_subnets, stated_nines
+from dds.protocol.nines import bent_subnets, stated_nines
 from dds.runtime.grouping import Grouping, Seat
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog
@@ -179,22 +180,28 @@ class GroupPuts:
         for member, result, share, (encoded, sent) in zip(members, results, shares, moved, strict=True):
             if isinstance(result, PutResult):
                 if result.parity is None:  # it was published with the pack
-                    result = self._with_pack_terms(result, desk, packed.notes)
+                    result = self._with_pack_terms(result, desk, packed.bends)
                 paid = replace_fields(result.payment or payments[0], **share)
                 result = replace(result, encoded_bytes=encoded, sent_bytes=sent, link=link_text(result.content))
                 result = await self._storing.finish(member.put, replace(result, payment=paid, notes=[*notes, *result.notes]))
             outcomes.append(result)
         return outcomes
 
-    def _with_pack_terms(self, result: PutResult, payment: PutPayment, notes: Sequence[str]) -> PutResult:
+    def _with_pack_terms(self, result: PutResult, payment: PutPayment, bends: Sequence[Bend]) -> PutResult:
         m = payment.geometry.m
-        shape, subnets = Geometry(result.nodes - m, m), [relaxed_subnets(notes, result.nodes)]
+        shape, subnets = Geometry(result.nodes - m, m), [bent_subnets(bends, result.nodes)]
         return replace(
             result,
             payment=payment.payment(),
             losses_survived=m if result.class_name == SMALL_CLASS else None,
             parity=m,
-            nines=stated_nines([(shape, shape.n)], payment.terms.params, len(self._network.storing_nodes()), subnets),
+            nines=stated_nines(
+                [(shape, shape.n)],
+                payment.terms.params,
+                len(self._network.storing_nodes()),
+                subnets,
+                payment.ledger.numbers.held_bytes,
+            ),
         )
 
 

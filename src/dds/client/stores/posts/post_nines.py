@@ -46,7 +46,8 @@ class PostNines:
             return self._last[1]
         needed = [(Geometry(1, copies - 1), copies), (Geometry(width - copies + 1, copies - 1), width)]
         subnets = map(self._by_subnet, (holders.preferred, holders.group.nodes))
-        self._last = inputs, stated_nines(needed, params, nodes, subnets)
+        ledger = self._network.configured_ledger()
+        self._last = inputs, stated_nines(needed, params, nodes, subnets, ledger.numbers.held_bytes if ledger else 0)
         return self._last[1]
 
     def _by_subnet(self, nodes: Sequence[NodeID]) -> Counter[str]:

@@ -16,7 +16,7 @@ JOINING_MAX: Final = 6  # nodes at a time
 ABSENCE_DAYS: Final = (1, 2, 8, 20, 35, 100, 400)
 EXIT_S: Final = 8.0  # time allowed for an exiting node's handovers
 EXIT_EPOCHS: Final = Params().reservation_epochs + 2
-WIDENED_NODES_MIN: Final = 13  # network size from which holders widen small objects
+WIDENED_NODES_MIN: Final = 7  # network size from which holders widen small objects
 WIDENING_EPOCHS: Final = 4  # a heartbeat, the votes and the move
 PRICE_FACTORS: Final = (0.25, 4)
 
@@ -80,7 +80,9 @@ class Changes:
         self._faults.has_changed = True
         price = int(Params().price_start * self._random.choice(PRICE_FACTORS))
         for number in range(min(self._world.founding_nodes, JOINING_MAX)):
-            await self._world.dds(self._world.founder, "stake ask", number, "--price", price, "--wallet", f"operator-{number}")
+            await self._world.dds(
+                self._world.founder, "stake ask", number, "--price", price, "--wallet", self._world.operator_of(number)
+            )
 
     async def empty_wallet(self) -> None:
         """Empty a wallet, and in half the cases its escrow too."""

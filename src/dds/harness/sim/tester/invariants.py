@@ -16,7 +16,7 @@ from dds.harness.sim.tester.history import Violation
 from dds.harness.sim.tester.world import HOUR_S, Host, World
 from dds.ledger.audit_money import check_state
 from dds.ledger.events import Event
-from dds.ledger.records import NODES, RESERVATIONS, SEGMENTS, STANDINGS, Holding, Node, number_key
+from dds.ledger.records import NODES, RESERVATIONS, SEGMENTS, STANDINGS, Holding, Node, Segment, number_key
 from dds.ledger.rules.holding import AWAY
 from dds.ledger.rules.succession import CROWDED, ENDANGERED
 from dds.placement.subnet import UNOBSERVED, subnet_label
@@ -47,6 +47,11 @@ class Invariants:
 
         setattr(EmbeddedEngine, "_commit", checked)  # noqa: B010 - mypy refuses the assignment
 
+    def segments(self) -> list[Segment]:
+        """The paid segments. The ledger must be running."""
+        found = (decode(value, Segment) for key, value in self._replica.store.entries() if key.startswith(SEGMENTS.prefix))
+        return [each for each in found if each.sponsors]
+
     def check_sums(self) -> None:
         """Money is conserved, and every counter agrees with what it counts. The ledger must be running."""
         if problems := check_state((key, decoded(key, value)) for key, value in self._replica.store.entries()):
@@ -73,6 +78,7 @@ class Invariants:
             "segment-reencoded",
             "segment-moved",
             "rules-hold",
+            "taken-up",
         )
         if event.name in ("slash", "slash-bond"):
             self._slashed(event)
@@ -96,18 +102,18 @@ class Invariants:
         assert node is not None
         return node
 
-    def _host(self, number: int) -> Host:
+    def host(self, number: int) -> Host:
         node_id = self._node(number).node_id
         return next(each for each in self._world.nodes if load_or_create_key(each.home.node.key_file).public == node_id)
 
     def _located(self, number: int) -> None:
-        host, subnet = self._host(number), self._node(number).subnet
+        host, subnet = self.host(number), self._node(number).subnet
         own = {subnet_label(ip_address(ip)) for ip, each in self._world.network.machines.items() if each is host.machine}
         if subnet not in {*own, UNOBSERVED}:
             raise Violation(f"{host.name} is located in subnet {subnet}, where it has no address")
 
     def _slashed(self, event: Event) -> None:
-        host, now_s = self._host(event.node), self._world.scheduler.now_s
+        host, now_s = self.host(event.node), self._world.scheduler.now_s
         if host not in (self._faults.ever_struck if event.name == "slash" else self._faults.damaged):
             raise Violation(f"{host.name} pays {event.amount} ({event.name}: {event.detail}), and nothing was wrong with it")
         if event.detail == AWAY and now_s - self._faults.ever_struck[host] < (self._replica.params.down_epochs - 1) * HOUR_S:
@@ -119,7 +125,7 @@ class Invariants:
     def _hurried(self, event: Event) -> None:
         """The one case in which a short absence gets a node replaced. It must still cost no collateral (`_slashed`)."""
         self._world.history.counts["ledger: replaced at once"] += 1
-        host, segment = self._host(event.node), self._replica.find(SEGMENTS, event.segment)
+        host, segment = self.host(event.node), self._replica.find(SEGMENTS, event.segment)
         assert segment is not None
         held = [
             self._replica.find(STANDINGS, number_key(each.node)) for each in segment.assignments if each.state == Holding.ACTIVE

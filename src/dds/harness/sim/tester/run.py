@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from dds.apps.cli.common import exits
 from dds.erasure.geometry import STANDARD
+from dds.harness.sim.tester._disasters import Disasters
 from dds.harness.sim.tester.buckets import Buckets
 from dds.harness.sim.tester.changes import Changes
 from dds.harness.sim.tester.crowds import Crowds
@@ -44,7 +45,7 @@ from dds.harness.sim.virtual.network import Network
 from dds.harness.sim.virtual.process import Machine, Process, Scheduler, resolve
 from dds.ledger.rules.upgrade import NEWEST
 from dds.ledger.versions import Rules
-from dds.placement.sizing import NODES_MIN
+from dds.placement.sizing import NODES_MIN, outage_geometries
 from dds.primitives.errors import DDSError
 from dds.primitives.units import MIB
 
@@ -52,11 +53,13 @@ Step = Callable[[], Coroutine[Any, Any, None]]
 FEATURES: Final = ("objects", "posts", "sites", "bucket", "daemon", "uploads")
 FAULTS: Final = (
     "outages", "links", "bad-nodes", "node-disks", "departures", "homes", "reverts", "growth", "money", "time",
-    "ledger-restore", "expiry", "crowds", "subnets", "hosts",
+    "ledger-restore", "expiry", "crowds", "subnets", "hosts", "blackout",
 )  # fmt: skip
-COSTLY_FAULTS: Final = ("growth", "expiry", "crowds", "subnets", "hosts")  # each takes as long as several other runs
+COSTLY_FAULTS: Final = ("growth", "expiry", "crowds", "subnets", "hosts", "blackout")  # each takes as long as several runs
 COSTLY_CHANCE: Final = 0.35  # relative to the other kinds
-NODES: Final = {3: 30, 4: 30, 5: 12, 6: 8, 8: 12, 11: 4, 17: 3, 34: 1, 26: 1, 38: 1}  # initial network size -> its weight
+NODES: Final = {3: 30, 4: 30, 5: 12, 6: 6, 7: 6, 8: 8, 10: 4, 18: 3, 34: 1, 26: 1, 38: 1}  # initial network size -> its weight
+OPERATORS: Final = (1, 2, 3, 0, 0)  # of the first nodes; 0: one each
+LAST_LOSSES_CHANCE: Final = 0.3
 DISTANCES_S: Final = (0.001, 0.02, 0.1, 0.25)  # between regions, one way
 STEPS: Final = (8, 16)
 LONG_STEPS: Final = (200, 300)
@@ -76,6 +79,7 @@ OVERLAP_S_MAX: Final = 1.0
 EARLIER_RULES_CHANCE: Final = 0.15
 AUDITED_DAY_CHANCE: Final = 0.06  # after damage; it costs as much as ten runs
 AUDITED_DAY_NODES_MAX: Final = 8
+BLACKOUT_NODES_MAX: Final = 11
 SAMPLE_BYTES: Final = MIB  # smaller objects may survive more losses than logs and heads do
 WARM_UP_S: Final = 1.0  # in which the first nodes meet
 
@@ -191,6 +195,12 @@ class Run:
         self._reading.is_all_sound = not self._faults.damaged and not (self._faults.rollbacks and self._is_mixed)
         for user in users.all:
             await self._reading.check(user, must_succeed=True)
+        if self._reading.is_all_sound and self._rules >= Rules.V8 and all(each.is_up for each in world.nodes):
+            self._reading.is_all_sound, disasters = False, Disasters(users, self._faults, self._reading, invariants)
+            if "blackout" in self._kinds and len(world.nodes) <= BLACKOUT_NODES_MAX:
+                await disasters.blackout(may_claim=self._rules >= Rules.V9)
+            elif random.random() < LAST_LOSSES_CHANCE:
+                await disasters.stated_losses()
         invariants.check_sums()
 
     async def _round(self, steps: int, operations: Sequence[Step], events: list[Step]) -> None:
@@ -226,7 +236,10 @@ class Run:
         (nodes,) = random.choices(list(NODES), list(NODES.values()))
         nodes = self._options.nodes or nodes
         rules = self._rules = NEWEST - (random.random() < EARLIER_RULES_CHANCE)
-        world.history.note(f"{nodes} nodes, {world.network.distance_s} s between regions, rules {rules}")
+        world.operators = random.choice(OPERATORS) * ("hosts" not in self._kinds)  # there a minority tries first
+        world.history.note(
+            f"{nodes} nodes of {world.operators or nodes} operators, {world.network.distance_s} s between regions, rules {rules}"
+        )
         await world.found(nodes, rules)
         for name in ("owner", "stranger")[: random.choice((1, 1, 2))]:
             world.connect(home := world.new_host(name))
@@ -244,6 +257,7 @@ class Run:
             await world.dds(users.all[0].homes[0], "put", users.write({"": bytes(SAMPLE_BYTES)}, "sample"), "--explain")
         )
         users.losses_survived = min(told.results[0]["losses_survived"], STANDARD.m)  # a wide put may fall back to standard
+        users.losses_survived = min(users.losses_survived, outage_geometries(len(world.nodes))[-1].m)
         if world.founding_nodes == NODES_MIN:  # a known gap: users are told 2, but a head with 3 holders needs 2 of them
             users.losses_survived = 1
         if len(world.nodes) < STANDARD.n and "objects" in self._features and self._random.random() < 2 / 3:
@@ -307,6 +321,7 @@ class Run:
             "time": (changes.minutes, changes.minutes, changes.epochs, changes.absence, changes.absence),
             "ledger-restore": (faults.ledger_restored,),
             "expiry": (),
+            "blackout": (),
             "crowds": (crowd,),
             "hosts": (hosts.vote, hosts.appointment),
             "subnets": (rack,),

@@ -152,6 +152,7 @@ class World:
         self.founder = self.new_host("founder")  # has the supply, and the keys of the first operators
         self.nodes: list[Host] = []  # in the order of their creation
         self.founding_nodes = 0
+        self.operators = 0  # that share the founding nodes; 0: each has its own
         self.steps: list[asyncio.Task[None]] = []  # that overlap with later ones
         self.steps_begun = self.steps_running = 0
         self.skipped_epochs: list[range] = []
@@ -203,8 +204,11 @@ class World:
         private_directory(host.home.root)
         key = load_or_create_key(private_directory(host.home.node.root) / host.home.node.key_file.name)
         roles: tuple[Role, ...] = ("ssn", "witness") if number < WITNESSES else ("ssn",)
-        labels = host.machine.region, f"operator-{number}", f"subnet-{number}"
+        labels = host.machine.region, self.operator_of(number), f"subnet-{number}"
         return Member(host.name, id_text(key.public), *labels, roles, f"{host.machine.ip}:{PORT}")
+
+    def operator_of(self, number: int) -> str:
+        return f"operator-{number % self.operators if self.operators and number < self.founding_nodes else number}"
 
     def configure_node(self, host: Host, member: Member) -> None:
         self.connect(host)
