@@ -1,10 +1,6 @@
 """Two homes of a key that share no catalog store one file. The copy with the long term outlives the later, short one."""
 
-import os
-import subprocess
-import sys
 from functools import partial
-from pathlib import Path
 from random import Random
 
 from msgspec import structs
@@ -14,9 +10,8 @@ from dds.harness.sim.tester import run
 from dds.harness.sim.tester import world as worlds
 from dds.harness.sim.tester.changes import Changes
 from dds.harness.sim.tester.users import Users, require
-from dds.harness.sim.virtual.system import load_product
 from dds.primitives.ids import id_text
-from dds.transport.open_files import need_open_files
+from tests.support.virtual_time import play
 
 PHOTO = Random(1).randbytes(300_000)
 GRACE_MS, TRASH_S = 7_200_000, 3600  # instead of a week each
@@ -30,6 +25,9 @@ async def story(world):
         (segment,) = (await dds(home, "stat", content))["segments"]
         return {each["node"] for each in segment["holders"]}
 
+    usual = ledger.ledger_params
+    ledger.ledger_params = lambda *args, **kwargs: structs.replace(usual(*args, **kwargs), grace_ms=GRACE_MS)
+    worlds.NodeConfig = partial(worlds.NodeConfig, trash_window_s=TRASH_S)
     await world.found(4, run.NEWEST)
     users, (first, second) = Users(world), map(world.new_host, ("first", "second"))
     for home in first, second:
@@ -60,19 +58,4 @@ async def story(world):
 
 
 def test_prepaid_content_stays_readable_after_a_later_copy_has_ended(tmp_path):
-    """Virtual time takes over its whole process."""
-    command, environment = [sys.executable, __file__, str(tmp_path)], os.environ | {"PYTHONHASHSEED": "0"}
-    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
-
-
-if __name__ == "__main__":
-    load_product()
-    need_open_files(0, 16_384)
-    usual = ledger.ledger_params
-    ledger.ledger_params = lambda *args, **kwargs: structs.replace(usual(*args, **kwargs), grace_ms=GRACE_MS)
-    worlds.NodeConfig = partial(worlds.NodeConfig, trash_window_s=TRASH_S)
-    run.Run.play = lambda self: story(self._world)
-    report = run.play(1, Path(sys.argv[1]), run.Options())
-    os.write(1, "\n".join([*report.history, report.violation]).encode())
-    os._exit(bool(report.violation))
+    play(story, tmp_path)

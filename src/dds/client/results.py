@@ -35,6 +35,7 @@ class PutOptions:
     previous: CID | None = None  # the version to deduplicate against; None: the newest of this name. Only with ack "all"
     by_default: bool = False  # set with the class: none was named, so the content may be widened later
     version_name: str = ""  # names the put's reference, if that is a site's version; only with ack "all"
+    usual: tuple[str, int, int] | None = None  # class, k and m before an outage narrowed them: that contract pays
 
 
 def noted_geometry(options: PutOptions) -> tuple[int | None, int | None]:
@@ -203,6 +204,7 @@ class ContentStat:
     subnet_fragments_max: int = 0  # the most live fragments of one segment in one subnet
     losses_after_subnet: int = 0  # `losses_survived` without the worst subnet; negative: its loss alone loses data
     is_crowded: bool = False  # the network has the subnets to spread it further, which repair does
+    links_losses_survived: int | None = None  # `losses_survived` of the weakest among it and all that it needs
     weakest_link: str | None = (
         None  # a head, log, index or catalog that it needs and that has fewer nines; `nines` includes all
     )

@@ -149,7 +149,14 @@ class ClientSession(ContentWriter):
                 findings.append(f"the nines leave out {name}, which cannot be examined: {error.message}")
         weakest = min([stat, *links], key=lambda each: each.nines or 0)
         nines = (await self._with_risks(stat, links)).nines if links else stat.nines
-        return replace(stat, nines=nines, weakest_link=names.get(weakest.content), findings=[*stat.findings, *findings])
+        losses = min(each.losses_survived for each in (stat, *links))
+        return replace(
+            stat,
+            links_losses_survived=losses,
+            nines=nines,
+            weakest_link=names.get(weakest.content),
+            findings=[*stat.findings, *findings],
+        )
 
     async def _anchor_stat(self, post: CID) -> ContentStat | None:
         if await self._log.logged([post]):

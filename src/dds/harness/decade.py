@@ -19,16 +19,20 @@ from dds.apps.cli.common import exits
 from dds.harness.sim.decade.decade import Report, play
 from dds.harness.sim.decade.health import Sample
 from dds.harness.sim.decade.plot import plot
-from dds.harness.sim.decade.scenario import Scenario
+from dds.harness.sim.decade.scenario import NODES_PER_OPERATOR, Scenario
 from dds.ledger.params import EPOCHS_PER_YEAR
 from dds.ledger.rules.upgrade import NEWEST
 from dds.ledger.versions import Rules
+from dds.placement.sizing import NODES_MIN
+from dds.primitives.amounts import parse_rate
+from dds.primitives.errors import InputError
 from dds.primitives.money import TOKEN
 from dds.runtime.signals import end_like_ctrl_c
 
 YEARS_MIN: Final = 0.1  # shorter runs leave no time to recover between the events
 YEARS_MAX: Final = 100.0
 RULES_MIN: Final = Rules.V3  # released name
+NODES_MAX: Final = 1000
 PROGRESS_S: Final = 10.0
 
 
@@ -96,7 +100,19 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--seed", type=int, default=1, help="the same seed gives the same run [1]")
     parser.add_argument("--rules", type=int, default=NEWEST, help=f"the version of the ledger's rules [{NEWEST}]")
     parser.add_argument("--plot", type=Path, metavar="FILE", help="write a plot of health and balances to this SVG file")
+    parser.add_argument("--nodes", type=int, default=Scenario().nodes, help="the size of the network [%(default)s]")
+    parser.add_argument("--operators", type=int, help="how many share the nodes [one for every four nodes]")
+    parser.add_argument(
+        "--link", default="0", metavar="RATE", help="each node's uplink, such as 20Mbit; repairs then take time"
+    )
     arguments = parser.parse_args(argv)
+    operators = -(-arguments.nodes // NODES_PER_OPERATOR) if arguments.operators is None else arguments.operators
+    if not NODES_MIN <= arguments.nodes <= NODES_MAX or not 1 <= operators <= arguments.nodes:
+        parser.error(f"--nodes must be {NODES_MIN} to {NODES_MAX}, and each operator needs one")
+    try:
+        link = parse_rate(arguments.link)
+    except InputError as error:
+        parser.error(f"--link: {error.message}")
     if not YEARS_MIN <= arguments.years <= YEARS_MAX:
         parser.error(f"--years must be {YEARS_MIN:g} to {YEARS_MAX:g}")
     if not Rules.V3 <= arguments.rules <= NEWEST:
@@ -105,9 +121,10 @@ def main(argv: Sequence[str] | None = None) -> int:
         parser.error("--seed must be 0 to 2^63 - 1")
     if arguments.plot is not None and (arguments.plot.is_dir() or not arguments.plot.parent.is_dir()):
         parser.error(f"--plot: not a file in an existing directory: {arguments.plot}")
+    scenario = Scenario(arguments.years, operators, rules=arguments.rules, node_count=arguments.nodes, link_bytes_per_s=link)
     end_like_ctrl_c()
     try:
-        report = play(arguments.seed, Scenario(arguments.years, rules=arguments.rules), _progress())
+        report = play(arguments.seed, scenario, _progress())
     except KeyboardInterrupt:
         return exits.INTERRUPTED
     print(summary(report))

@@ -64,7 +64,7 @@ NAMES: Final[dict[str, str]] = {
     "redrawn": "a new node was selected",
     "handing-over": "handover started; the holder keeps the share until its successor has it",
     "successor-ended": "the successor did not accept the share",
-    "taken-up": "the previous holder took the share back",
+    "taken-up": "the node registered a share that it had already",
     "locked": "collateral locked for an assignment",
     "freed": "an assignment ended and its collateral is free",
     # tiering
@@ -125,6 +125,7 @@ NAMES: Final[dict[str, str]] = {
     # hosts
     "hosts-proposed": "the operator proposed other ledger hosts",
     "hosts-voted": "the operator voted on the ledger's hosts",
+    "payout-voted": "the operator voted on a payment from the fund",
     "hosts-decided": "a change of the ledger's hosts is final",
     "hosts-changed": "the ledger has new hosts",
     "host-expelled": "a validator signed two blocks at one height, and was removed",

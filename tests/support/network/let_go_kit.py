@@ -106,10 +106,10 @@ class Books:
             1,
         )
 
-    def passes(self, *nodes: int, epoch: int | None = None) -> None:
-        """They passed the audit of `epoch`, the next one if not said, and that is known."""
+    def passes(self, *nodes: int, epoch: int | None = None, count: int = 10**6) -> None:
+        """They pass so many audits from `epoch` on, the next one if not said."""
         for node in nodes:
-            run = Run(self.epoch + 1 if epoch is None else epoch, 1, 0)
+            run = Run(self.epoch + 1 if epoch is None else epoch, count, 0)
             self.standings[number_key(node)] = Standing((run,), passed=1, judged=1)
 
 

@@ -1,5 +1,6 @@
 """The bond chooses the ledger's hosts, and members follow only what it has chosen."""
 
+import dataclasses
 from contextlib import closing
 from itertools import combinations
 
@@ -26,6 +27,8 @@ from dds.wire.ledger_hosts import HostsOffer
 from tests.support.engines.abci_client import Recorder
 from tests.support.ledger import village as kit
 from tests.support.ledger.village import BOND, FOUNDER, HOSTS, NETWORK, OPERATORS, Village
+
+BY_BOND = pytest.mark.parametrize("village", [{"rules": 8}], indirect=True)
 
 
 @pytest.fixture
@@ -84,6 +87,7 @@ def test_an_operator_has_one_vote_and_others_have_none(village):
     assert village.send(HOSTS[8], wire.VoteHosts(second)) == "not-an-operator"  # it has no node
 
 
+@BY_BOND
 def test_a_proposal_with_little_bond_makes_room_and_an_old_one_expires(village, monkeypatch):
     monkeypatch.setattr(rules, "PROPOSALS_MAX", 1)
     village.propose("nats", HOSTS[:3], OPERATORS[:1])
@@ -140,6 +144,7 @@ def test_an_appointment_needs_two_thirds_and_opens_recovery(village):
     assert village.present == [HOSTS[1]] and village.replica.find(ROLLBACKS)
 
 
+@BY_BOND
 def test_a_silent_node_retires_with_its_vote_and_both_return(village):
     state = State(village.replica)
     for _ in range(state.params.gone_epochs):
@@ -197,10 +202,10 @@ def test_no_minority_appoints_a_host(village):
             assert followed(village.member(), HostsOffer(village.appointment(HOSTS[1], signers))) == {chosen.public}
 
 
-@pytest.mark.parametrize("village", [{"operators": 1}], indirect=True)
+@pytest.mark.parametrize("village", [{"operators": 0, "rules": 8}, {"operators": 0}], indirect=True)
 @pytest.mark.parametrize("after_ms", [1, 10 * LAPSE_MS])
 def test_an_operator_that_once_held_all_the_bond_cannot_appoint_from_that_state(village, after_ms):
-    village.block()
+    village.enrol(0)
     old = HostsOffer(village.appointment(HOSTS[8], OPERATORS[:1], after_ms))
     founders, village.founders = village.founders, replace(village.founders, hosts=kit.entries([FOUNDER, HOSTS[8]]))
     padded = village.appointment(HOSTS[8], OPERATORS[:1], after_ms, [FOUNDER])  # it names its own key among the founders
@@ -218,9 +223,10 @@ def test_an_operator_that_once_held_all_the_bond_cannot_appoint_from_that_state(
     assert followed(village.stranger(), old, village.offer()) == followed(village.member(), old) == keys_of(HOSTS[1:4])
 
 
+@BY_BOND
 def test_a_former_host_cannot_take_members_back(village, tmp_path):
     village.change("nats", HOSTS[1:4])
-    forged = Village(tmp_path / "forged.sqlite")
+    forged = Village(tmp_path / "forged.sqlite", rules=8)
     with closing(forged.replica):
         forged.now_ms += 100 * LAPSE_MS
         assert not forged.send(OPERATORS[0], wire.Bond(50 * BOND, []))
@@ -307,3 +313,18 @@ def test_an_unnamed_server_is_removed_only_once_it_cannot_be_a_host():
     found = Placement("A", servers, servers, 4)
     assert next_step(found, "ABCD", [unnamed]) is None
     assert next_step(found, "ABD", [unnamed]) == Step(expel=unnamed)
+
+
+@pytest.mark.parametrize("village", [{"rules": 8}, {"rules": 9}], indirect=True)
+def test_survivors_without_two_thirds_are_followed_only_by_those_who_accept_them(village):
+    village.block()
+    member, stranger = village.member(), village.stranger()
+    assert village.block(own=[wire.AppointHost(village.appointment(HOSTS[1], OPERATORS[:2])[-1], village.founders)])
+    chain = village.appointment(HOSTS[1], [*OPERATORS[:2], HOSTS[1]])
+    refusal = village.block(own=[wire.AppointHost(chain[-1], village.founders)])
+    assert refusal == ("not-approved" if village.replica.genesis.rules == 8 else "")
+    assert followed(member, HostsOffer(chain)) == followed(stranger, HostsOffer(chain)) == {FOUNDER.public}
+    if not refusal:
+        village.change("nats", HOSTS[1:4])
+        assert followed(dataclasses.replace(member, changes=chain), village.offer()) == keys_of(HOSTS[1:4])
+        assert followed(member, village.offer()) == {FOUNDER.public}

@@ -14,10 +14,12 @@ from dds.protocol.quote import segments_of
     ("nodes", "name", "large", "little"),
     [
         (4, "small", (1, 2), (1, 2)),
-        (16, "standard", (10, 6), (10, 6)),
+        (7, "small", (2, 4), (2, 4)),
+        (17, "small", (8, 6), (8, 6)),
+        (18, "standard", (10, 6), (10, 6)),
         (24, "standard", (10, 6), (10, 6)),
         (25, "wide", (12, 8), (10, 10)),
-        (37, "wide", (12, 8), (10, 10)),
+        (37, "wide", (15, 10), (10, 10)),
         (38, "wide", (18, 12), (10, 10)),
         (50, "wide", (24, 16), (10, 10)),
         (63, "wide", (30, 20), (10, 10)),
@@ -58,6 +60,6 @@ def test_any_default_put_on_70_nodes_has_nine_nines(size: int) -> None:
 
 def test_missing_fragments_lower_the_nines() -> None:
     nines = [stated_nines([(Geometry(10, 6), live)], None, 20) for live in (16, 12, 10, 9)]
-    assert nines[0] == 5.2 and nines[-1] == 0 and nines == sorted(set(nines), key=lambda each: -(each or 0))
+    assert nines[0] == 8.3 and nines[-1] == 0 and nines == sorted(set(nines), key=lambda each: -(each or 0))
     assert stated_nines([(Geometry(1, 0), 1)], None, 20) == 0.1 and stated_nines([(Geometry(1, 0), 0)], None, 20) == 0
     assert stated_nines([], None, 20) is None

@@ -17,10 +17,11 @@ HOUR_MS = 3_600_000
 @pytest.mark.parametrize(
     ("k", "m", "expected"),
     [
-        (10, 6, Levels(14, 12, 11)),
-        (10, 10, Levels(17, 13, 11)),
+        (10, 6, Levels(15, 12, 11)),
+        (10, 10, Levels(19, 13, 11)),
         (16, 16, Levels(27, 21, 17)),
-        (1, 6, Levels(5, 3, 2)),
+        (1, 6, Levels(6, 3, 2)),
+        (18, 12, Levels(27, 22, 19)),
         (1, 1, Levels(1, 1, 1)),
         (4, 2, Levels(5, 5, 5)),
         (4, 0, Levels(4, 4, 4)),
@@ -33,7 +34,7 @@ def test_how_much_may_be_missing_before_anything_is_moved(k, m, expected):
 def test_a_segment_becomes_more_urgent_with_each_loss_until_it_is_hopeless():
     seen = [urgency(10, 6, there) for there in range(16, 8, -1)]
     u = Urgency
-    assert seen == [u.WHOLE, u.WAITING, u.DUE, u.DUE, u.URGENT, u.AT_ONCE, u.AT_ONCE, u.HOPELESS]
+    assert seen == [u.WHOLE, u.DUE, u.DUE, u.DUE, u.URGENT, u.AT_ONCE, u.AT_ONCE, u.HOPELESS]
     for k, m in [(1, 1), (1, 4), (3, 2), (10, 6), (64, 64)]:
         ranks = [urgency(k, m, there) for there in range(k + m, k - 2, -1)]
         assert ranks == sorted(ranks) and ranks[0] == u.WHOLE and ranks[-1] == u.HOPELESS

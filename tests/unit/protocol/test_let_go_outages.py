@@ -260,3 +260,12 @@ async def test_what_an_earlier_release_threw_away_too_early_is_held_again_at_the
     assert node.is_held() and node.is_announced()
     node.replace()
     assert await node.pass_epochs(2) == 1  # since when it is unassigned was not forgotten
+
+
+async def test_nothing_is_deleted_while_the_witnesses_reach_no_verdict(node: Node) -> None:
+    node.replace()
+    node.books.passes(OTHER, count=1)
+    node.books.epoch += LONG
+    assert await node.pass_epochs(LONG) == 0
+    node.books.passes(OTHER, epoch=node.books.epoch)
+    assert await node.pass_epochs(1) == 1

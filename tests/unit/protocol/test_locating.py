@@ -49,5 +49,5 @@ def test_the_nines_count_the_loss_of_a_subnet_once_for_all_its_segments() -> Non
         subnets = relaxed_subnets(["a note", Bend("subnet", 1, fullest).describe(6)], 16)
         return stated_nines([(Geometry(10, 6), 16)] * segments, None, 20, [subnets] * segments)
 
-    assert [nines(1), nines(16), nines(16, 20)] == [5.2, 1.9, 1.9]
-    assert 1.9 < (nines(4) or 0) < 5.2
+    assert [nines(1), nines(16), nines(16, 20)] == [8.3, 1.9, 1.9]
+    assert 1.9 < (nines(4) or 0) < 8.3

@@ -136,9 +136,9 @@ def test_an_endangered_segment_is_queued_after_one_missed_audit_by_a_holder_that
     assert not network.queued(*range(16))
 
 
-def test_the_brake_comes_off_when_the_nodes_return_and_one_or_two_losses_are_no_outage() -> None:
-    network = Network(16)
-    network.silence([0, 1, 2])
+def test_the_brake_comes_off_when_the_nodes_return_and_a_few_losses_are_no_outage() -> None:
+    network = Network(24)
+    network.silence([0, 1, 2, *range(16, 21)])
     network.pass_epochs(PARAMS.down_epochs)
     assert network.is_braked
     del network.missed[2]
@@ -151,15 +151,13 @@ def test_a_node_that_starts_during_an_outage_brakes_before_it_has_heard_any_vote
     network.silence([0, 1, 2, *range(50, 66)])
     network.pass_epochs(PARAMS.down_epochs)
     network.absences = Absences()
-    network.look()
-    assert network.absences.gone.keys() == {0, 1, 2} and not network.queued(*range(16))
+    network.look(holders=55)
+    assert network.absences.gone.keys() == {0, 1, 2, *range(50, 55)} and not network.queued(*range(16))
 
 
 @pytest.mark.parametrize("epoch_ms", [1_000, PARAMS.epoch_ms])
-def test_repair_begins_a_day_after_the_second_loss_however_long_an_epoch_is(epoch_ms: int) -> None:
+def test_repair_begins_a_day_after_the_first_loss_however_long_an_epoch_is(epoch_ms: int) -> None:
     network = Network(100, params=replace(PARAMS, epoch_ms=epoch_ms))
-    network.silence([0])
-    network.pass_epochs(2 * PARAMS.down_epochs)
     network.silence([1])
     network.pass_epochs(PARAMS.down_epochs - 1)
     assert not network.queued(*range(16))

@@ -36,8 +36,8 @@ SECTIONS: Final = {  # the headings of `dds --help`
     "Transfer": ("put", "publish", "get", "ls", "cid", "import", "export", "gateway", "s3", "cache"),
     "Your content": ("list", "stat", "renew", "rm", "compact", "index", "site", "catalog", "daemon", "key"),
     "Durability": ("audit", "repair", "recover", "plan", "policy", "tier", "placement"),
-    "Payments": ("wallet", "fund", "market", "contract", "endow", "sponsor", "explain", "verify-evidence"),
-    "Networks": ("network", "node", "service", "stake", "ledger", "devnet"),
+    "Payments": ("wallet", "market", "contract", "endow", "sponsor", "explain", "verify-evidence"),
+    "Networks": ("network", "node", "service", "stake", "ledger", "fund", "devnet"),
     "Diagnostics": ("doctor", "top", "version"),
 }
 

@@ -108,6 +108,7 @@ class PutPayment:
     until_ms_min: int = 0  # the term is extended to reach this time
     cost_max: int = 0  # set by `begin`: the quote, or what the spending limits leave if that is less
     has_budget: bool = False  # the identity has a renewal budget; set by `offer` and `begin`
+    usual: Geometry | None = field(default=None, kw_only=True)  # the contract's, if that is another
     _paid_price: int = 0  # for the last segment
     _ends: set[int] = field(default_factory=set)  # the first unpaid epoch of each stored or reused segment
     _escrow: PutEscrow = field(init=False)
@@ -118,7 +119,7 @@ class PutPayment:
     _in_flight: set[asyncio.Task[Any]] = field(default_factory=set)  # ledger requests in flight
 
     def __post_init__(self) -> None:
-        self._escrow = PutEscrow(self.ledger, self.key, self.class_name, self.geometry, self.claims, self.spent)
+        self._escrow = PutEscrow(self.ledger, self.key, self.class_name, self.usual or self.geometry, self.claims, self.spent)
 
     @property
     def terms(self) -> PutTerms:
@@ -540,8 +541,11 @@ def open_payment(
 ) -> PutPayment:
     """Create the payment for one put. All puts of a session share `ledger` and `claims`."""
     geometry = class_geometry(options.class_name, options.k, options.m)
-    name = contract_class(options.class_name, *geometry)
-    payment = PutPayment(ledger, key, name, geometry, options.term, options.price_max, confirm, claims, standing)
+    class_name, k, m = options.usual or (options.class_name, *geometry)
+    name = contract_class(class_name, k, m)
+    payment = PutPayment(
+        ledger, key, name, geometry, options.term, options.price_max, confirm, claims, standing, usual=Geometry(k, m)
+    )
     payment.sealed, payment.until_ms_min = options.sealed, options.until_ms_min
     return payment
 

@@ -200,7 +200,12 @@ def narrow(choice: Choice, nodes: int, geometries: Sequence[Geometry], width_max
     choice = replace(choice, has_narrower=geometry != geometries[-1])
     if geometry == geometries[0]:
         return choice
-    options = replace(choice.options, class_name=SMALL_CLASS, k=geometry.k, m=geometry.m)
+    usual = (
+        choice.options.class_name,
+        geometries[0].k,
+        geometries[0].m,
+    )  # under another contract, reused data would be paid twice
+    options = replace(choice.options, class_name=SMALL_CLASS, k=geometry.k, m=geometry.m, usual=usual)
     return replace(_narrowed(choice, geometry, geometries[0], nodes), options=options)
 
 

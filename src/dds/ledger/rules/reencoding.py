@@ -64,6 +64,7 @@ def _check_replaceable(state: State, old: Segment, target: bytes, sender: bytes)
     contract = find_contract(state, target)
     was_moved = state.rules >= Rules.V7 and old.role != storage_role(contract.class_name)  # by tiering
     was_moved |= state.rules >= Rules.V8 and old.former is not None and old.loss_tolerance > contract.m  # by widening
+    was_moved |= state.rules >= Rules.V9 and old.loss_tolerance < contract.m  # or was stored narrower, during an outage
     require(
         was_moved or all(entry.contract != target for entry in old.sponsors),
         "same-contract",

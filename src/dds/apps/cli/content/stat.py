@@ -117,7 +117,11 @@ def describe(result: ContentStat, *, verbose: bool) -> list[str]:
         f"may lose     {_losses(result.losses_survived)}",
         *([f"subnets      {_subnets(result)}"] if result.subnets and result.losses_survived >= 0 else []),
         *([] if result.nines is None else [f"durability   {nines_text(result.nines)}"]),
-        *([f"weakest link {printable(result.weakest_link)}"] if result.weakest_link else []),
+        *(
+            [f"weakest link {printable(result.weakest_link)}; may lose {_losses(result.links_losses_survived or 0)}"]
+            if result.weakest_link
+            else []
+        ),
         *(["health       is that of its publisher's posts.log: see 'dds list' and 'dds repair' there"] if is_logged else []),
         *([f"sealed       {result.sealed}: each node must store a unique copy"] if result.sealed else []),
         *([f"stored until {term}"] if (term := term_text(result, wall_clock_ms())) else []),

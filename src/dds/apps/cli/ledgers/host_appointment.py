@@ -249,9 +249,9 @@ def _accept_risks(session: Session, share: str, nominee: Member, *, yes: bool) -
 
     from dds.apps.cli.common.asking import ask_yes
 
-    session.say(f"warning: {share} has signed this appointment. Without two thirds:")
+    session.say(f"warning: {share} has signed this appointment, and it will not wait for two thirds")
     for risk in RISKS:
-        session.say(f"  - {risk.format(host=f'{nominee.host}:{nominee.port}')}")
+        session.say(f"warning: {risk.format(host=f'{nominee.host}:{nominee.port}')}")
     if not yes and (session.json or not sys.stdin.isatty()):
         raise InputError("going on without a majority needs confirmation", hint="pass --yes to accept these risks")
     if not yes:

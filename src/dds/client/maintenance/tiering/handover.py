@@ -31,7 +31,7 @@ def plan_handover(segment: bytes, entry: Segment, source: Contract, name: str, t
         )
     (sponsor,) = entry.sponsors
     size = rent.sponsored_bytes(entry.stripes, sponsor.stripes)
-    share = source.withdrawable * size // max(size, source.rent_bytes)
+    share = 0 if source.class_name == name else source.withdrawable * size // max(size, source.rent_bytes)
     return Handover(
         segment=segment,
         source=sponsor.contract,

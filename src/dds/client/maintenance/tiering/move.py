@@ -223,7 +223,10 @@ class Move:
         target = contract_id(self.network.key.public, self.target.contract_name)
         is_in_lane = entry.role == storage_role(self.target.class_name)  # holders move segments without changing the contract
         is_widened = entry.former is not None and entry.loss_tolerance > self.target.geometry.m
-        is_paid = is_in_lane and not is_widened and any(sponsor.contract == target for sponsor in entry.sponsors)
+        is_narrowed = entry.loss_tolerance < self.target.geometry.m and payment.ledger.upgrade.version >= Rules.V9
+        is_paid = (
+            is_in_lane and not (is_widened or is_narrowed) and any(sponsor.contract == target for sponsor in entry.sponsors)
+        )
         if (is_paid or (is_in_lane and entry.role == ASN)) and list(entry.stripes) == stripe_runs(shapes):
             return entry, True
         if is_paid:

@@ -109,7 +109,7 @@ class Decade:
         network.count_money(self.ledger.turn(epoch * self.ledger.params.epoch_ms))
         self.operators.step()
         for at, event in self._events:
-            if at == epoch:
+            if at == epoch and not self.scenario.is_as_modelled:
                 event()
         self.health.check()
         self._audit()

@@ -4,7 +4,7 @@ A funded segment is lost when fewer than k of its shares are on living nodes. It
 ledger names are online and have their share. For a segment that the ledger does not have, the holders named by its manifest
 count instead. The DHT is not simulated and not relied on. Outages may make a segment unfindable, but not for long. Nor may a
 segment wait long for a repair that is due: surviving that would be luck. Under rules 8 no segment may come within
-`MARGIN_SHARES` of being lost.
+`MARGIN_SHARES` of being lost. The last two hold only for a network with nodes to spare.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class Health:
         self._check_findable(funded)
 
     def _check_shares(self, funded: list[Stored]) -> None:
-        epoch, due = self.network.epoch, {}
+        epoch, scenario, due = self.network.epoch, self.network.scenario, {}
         counts = [len(each.indices()) for each in funded]
         if spare := [count - each.k for each, count in zip(funded, counts, strict=True)]:
             self._spare_min = min(spare if self._spare_min is None else [self._spare_min, *spare])
@@ -87,12 +87,12 @@ class Health:
             self.fewest[shape] = min(count, self.fewest.get(shape, count))
             if count < each.k:
                 raise Violation(f"a segment funded by the {each.publisher} is lost: {count} of its shares are left")
-            if count <= each.k + MARGIN_SHARES and self.network.scenario.rules >= Rules.V8:
+            if count <= each.k + MARGIN_SHARES and scenario.rules >= Rules.V8 and scenario.has_spares:
                 raise Violation(f"a segment of the {each.publisher} is close to its limit: {count} shares are left ({shape})")
             if count <= levels(each.k, each.m).due and self.network.ledger.find(SEGMENTS, each.segment_id) is not None:
                 since = due[each.segment_id] = self._due.get(each.segment_id, epoch)
                 self.due_epochs_max = max(self.due_epochs_max, epoch - since)
-                if epoch - since > DUE_EPOCHS_MAX:
+                if epoch - since > DUE_EPOCHS_MAX and scenario.has_spares:
                     raise Violation(f"a segment funded by the {each.publisher} was not repaired for two weeks: {count} shares")
         self._due = due
 

@@ -30,7 +30,13 @@ TERM_EPOCHS_MAX: Final = rates.LIFE_EPOCHS
 def first_hosts(scenario: Scenario) -> list[Host]:
     operators = [key_of(f"operator {number}") for number in range(scenario.operators)]
     return [
-        Host(key_of(f"node {at}"), operators[at % len(operators)], f"region-{at % rates.REGIONS}", at < rates.WITNESSES, at)
+        Host(
+            key_of(f"node {at}"),
+            operators[at % len(operators)],
+            f"region-{at % rates.REGIONS}",
+            at < min(rates.WITNESSES, len(operators)),
+            at,
+        )
         for at in range(scenario.nodes)
     ]
 
@@ -92,8 +98,9 @@ class Operators:
     def _begin(self, host: Host) -> None:
         self.living[host] = None
         self.network.set_online(host, True)
-        self._after(self._about(rates.LIFE_EPOCHS), partial(self._die, host))
-        self._after(self._about(rates.OUTAGE_EVERY_EPOCHS), partial(self._go_offline, host))
+        self._after(self._about(self.network.scenario.life_epochs), partial(self._die, host))
+        if not self.network.scenario.is_as_modelled:
+            self._after(self._about(rates.OUTAGE_EVERY_EPOCHS), partial(self._go_offline, host))
 
     def _go_offline(self, host: Host) -> None:
         rng = self.network.rng
@@ -117,7 +124,8 @@ class Operators:
             self.network.counts["nodes died"] += 1
             del self.living[host]
             self._uncollected.append(host)
-            self._after(self.network.rng.uniform(rates.DAY_EPOCHS, rates.REPLACED_EPOCHS_MAX), partial(self._replace, host))
+            epochs = self.network.rng.uniform(rates.DAY_EPOCHS, rates.REPLACED_EPOCHS_MAX)
+            self._after(rates.WEEK_EPOCHS if self.network.scenario.is_as_modelled else epochs, partial(self._replace, host))
 
     def _replace(self, dead: Host) -> None:
         host = Host(key_of(f"node {self._born}"), dead.operator, self._moved.get(dead.region, dead.region), dead.is_witness)

@@ -25,7 +25,7 @@ from dds.ledger.genesis import GenesisAccount
 from dds.ledger.params import EPOCHS_PER_YEAR
 from dds.ledger.records import ACCOUNTS, CONTRACTS, ENDOWMENTS, RESERVATIONS, SEGMENTS, contract_id, reservation_id
 from dds.ledger.versions import Rules
-from dds.placement.sizing import DefaultClass, class_within
+from dds.placement.sizing import DefaultClass, default_class
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID
 from dds.primitives.money import MILLION, TOKEN
@@ -94,9 +94,8 @@ class Publishers:
 
     def _class(self, part: Part) -> DefaultClass:
         nodes = self.network.scenario.nodes
-        if not self._is_budgeted:
-            return DefaultClass("standard", STANDARD)
-        return class_within(nodes, nodes, 0 if part.room else part.data_bytes)
+        found = default_class(nodes, 0 if part.room else part.data_bytes) if self._is_budgeted else None
+        return found or DefaultClass("standard", STANDARD)
 
     def _contract(self, part: Part) -> bytes:
         name, geometry = self._class(part)

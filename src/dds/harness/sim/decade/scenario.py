@@ -10,14 +10,19 @@ from dataclasses import dataclass
 from itertools import pairwise
 from typing import Final
 
+from dds.erasure.geometry import Geometry
 from dds.ledger.params import EPOCHS_PER_YEAR, Params
 from dds.ledger.rules.upgrade import NEWEST
+from dds.placement.sizing import STANDARD_NODES_MIN, default_class
+from dds.protocol._deaths import Conditions
+from dds.protocol.durability import waits_of
 
 DAY_EPOCHS: Final = 24
 WEEK_EPOCHS: Final = 7 * DAY_EPOCHS
 MONTH_EPOCHS: Final = 30 * DAY_EPOCHS
 
 NODES_PER_OPERATOR: Final = 4
+STORED_BYTES: Final = 10**12  # the simulated segments are a sample of so much
 REGIONS: Final = 6
 WITNESSES: Final = 12  # operators whose first node is a witness too
 LIFE_EPOCHS: Final = EPOCHS_PER_YEAR  # a node's mean lifetime; it dies without notice
@@ -45,10 +50,31 @@ class Scenario:
     operators: int = 27
     segments: int = 16  # of the largest size, funded for the whole run: half a site's and a bucket's, half endowed
     rules: int = NEWEST
+    node_count: int = 0  # 0: NODES_PER_OPERATOR for each operator
+    link_bytes_per_s: int = 0  # a repair takes as long as such links need if the network stores STORED_BYTES; 0: no time
+    life_epochs: int = LIFE_EPOCHS
+    is_as_modelled: bool = False  # as protocol/_deaths.py assumes: no outage or disaster, and a replacement after a week
 
     @property
     def nodes(self) -> int:
-        return self.operators * NODES_PER_OPERATOR
+        return self.node_count or self.operators * NODES_PER_OPERATOR
+
+    @property
+    def has_spares(self) -> bool:
+        """Whether a repair always finds a node, so that no segment may wait long or come close to its limit."""
+        return self.nodes >= STANDARD_NODES_MIN and not self.is_as_modelled
+
+    @property
+    def conditions(self) -> Conditions:
+        held_bytes = int(STORED_BYTES * self.geometry.expansion / self.nodes)
+        wait_days, life_years = waits_of(Params(), self.nodes).wait_days, self.life_epochs / EPOCHS_PER_YEAR
+        return Conditions(self.nodes, wait_days, held_bytes, self.link_bytes_per_s, life_years)
+
+    @property
+    def geometry(self) -> Geometry:
+        found = default_class(self.nodes)
+        assert found is not None, "too few nodes"
+        return found.geometry
 
     @property
     def epochs(self) -> int:

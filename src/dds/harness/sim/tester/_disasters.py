@@ -8,6 +8,7 @@ from typing import Final
 from dds.harness.sim.tester.faults import Faults
 from dds.harness.sim.tester.history import Violation
 from dds.harness.sim.tester.invariants import Invariants
+from dds.harness.sim.tester.oracle import instant
 from dds.harness.sim.tester.reading import Reading
 from dds.harness.sim.tester.users import Users
 from dds.harness.sim.tester.world import HOUR_S, WITNESSES, Host
@@ -18,6 +19,7 @@ from dds.ledger.records import Holding
 REPAIR_HOURS: Final = (4, Params().down_epochs + 1, Params().repair_turn_epochs)  # a loss is noticed, is due, is tried again
 ROUND_S: Final = 30.0  # for a node's pings, its repairs, and the copying of rooms
 CLAIM_EPOCHS: Final = 7  # until dead holders have missed three audits, and the claims are in
+OBJECTS_MAX: Final = 16  # more take too long to examine
 BEYOND_PARITY: Final = 2  # losses
 
 
@@ -29,11 +31,19 @@ class Disasters:
         self._world, self._note = users.world, users.world.history.note
 
     async def stated_losses(self) -> None:
-        """Destroy as many nodes at once as a user's last listing says that everything survives."""
+        """Destroy as many nodes at once as `dds stat` says that all of a user's objects survive."""
         user = self._users.pick()[0]
-        listings = [result for home in user.homes for result in (await self._world.dds(home, "list")).results]
-        stated = [row["losses_survived"] for each in listings for row in each["contents"] if row["term"] == "paid"]
-        if stated and None not in stated and min(stated) > 0:
+        home, world = user.homes[-1], self._world
+        rows = [row for each in (await world.dds(home, "list")).results for row in each["contents"]]
+        contents = {*(row["content"] for row in rows), *(each.content for each in user.promises.due(world.now_ms(), instant()))}
+        if len(contents) > OBJECTS_MAX:
+            return
+        stated = [
+            each["links_losses_survived"]
+            for content in sorted(contents)
+            for each in (await world.dds(home, "stat", content)).results
+        ]
+        if stated and min(stated) > 0:
             for host in self._users.random.sample(self._world.nodes, min(stated)):
                 self._destroy(host)
             await self._reading.check(user, must_succeed=True)

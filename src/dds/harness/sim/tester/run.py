@@ -237,9 +237,8 @@ class Run:
         nodes = self._options.nodes or nodes
         rules = self._rules = NEWEST - (random.random() < EARLIER_RULES_CHANCE)
         world.operators = random.choice(OPERATORS) * ("hosts" not in self._kinds)  # there a minority tries first
-        world.history.note(
-            f"{nodes} nodes of {world.operators or nodes} operators, {world.network.distance_s} s between regions, rules {rules}"
-        )
+        world.history.note(f"{nodes} nodes, {world.network.distance_s} s between regions, rules {rules}")
+        world.history.note(f"operators: {world.operators or nodes}")
         await world.found(nodes, rules)
         for name in ("owner", "stranger")[: random.choice((1, 1, 2))]:
             world.connect(home := world.new_host(name))

@@ -1,0 +1,223 @@
+"""Small networks with production parameters, on the real programs in virtual time."""
+
+import asyncio
+from collections import Counter
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+
+from dds.harness.sim.tester._disasters import CLAIM_EPOCHS, Disasters
+from dds.harness.sim.tester.buckets import Buckets
+from dds.harness.sim.tester.changes import Changes
+from dds.harness.sim.tester.faults import Faults
+from dds.harness.sim.tester.invariants import Invariants
+from dds.harness.sim.tester.reading import Reading
+from dds.harness.sim.tester.sites import Sites
+from dds.harness.sim.tester.uploads import Uploads
+from dds.harness.sim.tester.users import Users, require
+from dds.harness.sim.tester.world import DAY_S, HOUR_S, PORT, WITNESSES
+from dds.ledger.danger import needed_shape
+from dds.ledger.records import Holding
+from dds.ledger.rules.upgrade import NEWEST
+from dds.primitives.ids import id_text
+from dds.primitives.money import TOKEN
+from dds.storage.homes.keyfile import load_key
+from tests.support.virtual_time import play
+
+PHOTO = Random(1).randbytes(1_200_000)
+
+
+async def village(world, nodes, *, with_content=True):
+    """A funded owner and, with `with_content`, its photo, site and bucket."""
+
+    async def dds(home, *words):
+        return require(await world.dds(home, *words)).results[0]
+
+    async def read_everything():
+        await reading.check(owner, must_succeed=True)
+        await buckets.stop()
+        await dds(owner.homes[-1], "get", made.photo, "-o", out := users.write({}, "out"))
+        assert out.read_bytes() == PHOTO
+
+    world.network.distance_s = 0.001
+    await world.found(nodes, NEWEST)
+    users = Users(world)
+    world.connect(home := world.new_host("owner"))
+    owner = await users.add("owner", home)
+    buckets, users.terms = Buckets(users, owner, "1y"), ("1y",)
+    faults, reading = Faults(users, buckets), Reading(users, buckets, Uploads(users, owner))
+    ledger = Invariants(world, faults)
+    made = SimpleNamespace(**locals(), disasters=Disasters(users, faults, reading, ledger))
+    await asyncio.sleep(1)
+    require(await world.pay(owner.account))
+    if with_content:
+        await buckets.put((1_500_000,))
+        await buckets.put_small()
+        await buckets.stop()
+        await Sites(users).publish()
+        made.photo = (await dds(home, "put", users.write({"": PHOTO}, "photo"), "--term", "1y", "--yes"))["content"]
+        await read_everything()
+        assert all(world.history.counts[f"{each} read back"] for each in ("sites", "buckets"))
+    return made
+
+
+def node_id(host):
+    return id_text(load_key(host.home.node.key_file).public)
+
+
+async def eight_holders_die_after_the_ledger(world):
+    v = await village(world, 20)
+    (segment,) = (await v.dds(v.home, "stat", v.photo))["segments"]
+    assert (segment["k"], segment["n"]) == (10, 16)
+    holders = {each["node"] for each in segment["holders"]}
+    await v.disasters.stop_ledger()
+    for host in [each for each in world.nodes[WITNESSES - 1 :] if node_id(each) in holders][:8]:
+        await v.disasters.lose(host)
+    await v.read_everything()
+
+    survivors = {number: host for number, host in enumerate(world.nodes) if host.is_up}
+    world.connect(volunteer := world.new_host("volunteer"))
+    volunteer.ledger_dir = volunteer.home.root / "ledger"
+    offer = await v.dds(volunteer, "ledger appoint", "--self", "--advertise", f"{volunteer.machine.ip}:{PORT}", "--no-start")
+    await world.start(volunteer).started()
+    go_on = "ledger appoint", offer["ledger"], "--without-majority"
+    for number in survivors:
+        assert not (await v.dds(world.founder, *go_on[:2], "--wallet", f"operator-{number}"))["appointed"]
+    assert "must run this command first" in (await world.dds(v.home, *go_on, "--yes")).stderr
+    unconfirmed = await world.dds(volunteer, *go_on)
+    assert not unconfirmed.ok and "60.0 % of the votes" in unconfirmed.stderr and "splits in two" in unconfirmed.stderr
+    v.faults.rollbacks += 1
+    for host in (volunteer, *survivors.values()):
+        await v.dds(host, *go_on, "--yes")
+    await asyncio.sleep(90)
+    unasked = await world.dds(v.home, "ledger hosts")
+    assert not unasked.ok and "--without-majority" in unasked.stderr
+    await v.dds(v.home, *go_on, "--yes")
+
+    await world.pass_epochs(CLAIM_EPOCHS + 3)
+    for each in v.ledger.segments():
+        paid = sum(one.state == Holding.ACTIVE and one.node in survivors for one in each.assignments)
+        assert paid == min(len(survivors), len(each.assignments)), each
+    assert world.history.counts["ledger: taken-up"]
+    for host in survivors.values():
+        assert (await v.dds(host, "node earnings"))["storing"]["pay"] > 0
+    v.ledger.check_sums()
+    assert (await v.buckets.start(v.home)).hosted.store.is_writer
+    assert not await v.buckets.check(v.buckets.server)
+    newcomer = world.new_host("newcomer")
+    joined = await v.dds(newcomer, "network join", (await v.dds(v.home, "network invite", "--gift", 1, "--yes"))["invitation"])
+    assert joined["balance"] == TOKEN
+
+
+async def the_witnesses_die(world):
+    v = await village(world, 8)
+    world.power_off(v.home)
+    for host in world.nodes[1:7]:
+        await v.disasters.lose(host)
+    assert any(
+        sum(world.nodes[one.node].is_up for one in each.assignments) < needed_shape(each)[0] for each in v.ledger.segments()
+    )
+    await v.read_everything()
+
+
+async def the_network_grows(world, is_owner_away):
+    v = await village(world, 4)
+    before = Counter(sponsor.end_epoch for each in v.ledger.segments() if each.room for sponsor in each.sponsors)
+    await v.dds(v.home, "tier upgrade", "--yes")
+    for _ in range(3):
+        await Changes(v.users, None)._join()
+    await world.pass_epochs(2)
+    assert {each.loss_tolerance for each in v.ledger.segments()} == {2}, "newcomers alone move nothing"
+    if is_owner_away:
+        await world.leap(22 * DAY_S)
+    else:
+        await v.dds(v.home, "tier upgrade", "--yes")
+    await world.pass_epochs(8)
+    assert {each.loss_tolerance for each in v.ledger.segments()} == {4}, [
+        (each.room, each.stripes) for each in v.ledger.segments()
+    ]
+    if is_owner_away:
+        assert before == Counter(sponsor.end_epoch for each in v.ledger.segments() if each.room for sponsor in each.sponsors)
+    v.ledger.check_sums()
+    assert not world.history.counts["ledger: slash"]
+    (site,) = v.owner.promises.sites.values()
+    assert (await v.dds(v.home, "stat", site.address))["nines"] >= 6
+    for host in world.nodes[:4]:
+        world.power_off(host)
+    await v.read_everything()
+
+
+async def puts_during_an_outage(world, nodes, down, survived):
+    world.operators = 2
+    v = await village(world, nodes, with_content=False)
+    await v.buckets.put_small()
+    await Sites(v.users).publish()
+    first = await v.dds(v.home, "put", photo := v.users.write({"": PHOTO}, "photo"), "--yes")
+    for host in world.nodes[-down:]:
+        host.machine.is_connected = False
+    put = await v.dds(v.home, "put", v.users.write({"": PHOTO[::-1]}, "other"), "--yes")
+    assert put["losses_survived"] == survived
+    assert any(f"survives the loss of any {survived} nodes" in each for each in put["notes"])
+    await v.dds(v.home, "put", v.users.write({"": b"a post"}, "post"), "--yes")
+    await v.dds(v.home, "publish", v.users.write({"index.html": b"new"}, "site"), "--name", "blog", "--yes")
+    await v.buckets.put((1_500_000,))
+    assert world.history.counts["acknowledged S3 requests"] == 2
+    if down == 1:
+        again = await v.dds(v.home, "put", photo, "--yes")
+        assert again["sent_bytes"] == 0 and again["payment"]["rent"] < first["payment"]["rent"] / 10, again
+    if nodes == 5:
+        world.network.reconnect(world.nodes[-1].machine)
+        await world.pass_epochs(2)
+        await v.dds(v.home, "tier upgrade", "--yes")
+        assert (await v.dds(v.home, "stat", put["content"]))["losses_survived"] == 3
+        v.ledger.check_sums()
+
+
+async def the_fund_pays_by_a_vote(world):
+    v, founder = await village(world, 5, with_content=False), world.founder
+
+    async def vote(number, proposal, *words):
+        await v.dds(founder, "ledger vote", proposal, "--wallet", f"operator-{number}", *words)
+
+    async def propose(amount):
+        words = v.owner.account, amount, "--for", "a <new> node", "--wallet", "operator-0", "--yes"
+        proposal = (await v.dds(founder, "fund propose", *words))["proposal"]
+        await vote(1, proposal)
+        await vote(2, proposal[:8].upper())
+        return proposal
+
+    await v.dds(founder, "fund give", 1000, "--yes")
+    assert "can vote" in (await world.dds(v.home, "fund propose", "identity", 1, "--yes")).error
+    _, opposed = await propose(100), await propose(10)
+    await vote(4, opposed, "--against")
+    assert opposed[:8] in str((await world.dds(v.home, "doctor")).results)
+    await world.leap(7 * DAY_S - HOUR_S)
+    assert (await v.dds(v.home, "fund show"))["balance"] == 1000 * TOKEN
+    await world.leap(2 * HOUR_S)
+    assert [each["proposal"] for each in (await v.dds(v.home, "ledger votes"))["proposals"]] == [opposed]
+    await vote(3, opposed)
+    assert (await v.dds(v.home, "wallet show"))["balance"] == 310 * TOKEN
+    v.ledger.check_sums()
+
+
+def test_content_outlives_the_ledger_and_eight_holders_and_the_survivors_are_paid(tmp_path):
+    play(eight_holders_die_after_the_ledger, tmp_path)
+
+
+def test_holders_repair_without_a_quorum_of_witnesses(tmp_path):
+    play(the_witnesses_die, tmp_path)
+
+
+@pytest.mark.parametrize("is_owner_away", [False, True])
+def test_data_and_rooms_widen_in_place_and_then_survive_all_first_nodes(tmp_path, is_owner_away):
+    play(the_network_grows, tmp_path, is_owner_away)
+
+
+@pytest.mark.parametrize(("nodes", "down", "survived"), [(5, 1, 2), (7, 1, 4), (10, 2, 5)])
+def test_puts_work_while_a_fifth_is_down_and_say_what_they_survive(tmp_path, nodes, down, survived):
+    play(puts_during_an_outage, tmp_path, nodes, down, survived)
+
+
+def test_the_fund_pays_after_a_week_unless_the_proposal_is_opposed(tmp_path):
+    play(the_fund_pays_by_a_vote, tmp_path)
