@@ -19,7 +19,7 @@ LIFE_DAYS: Final = {7: 20, 10: 25, 20: 25}  # by the number of nodes
 YEARS: Final = 0.25
 SEGMENTS: Final = 8
 OTHER_SEGMENTS: Final = 7  # a scenario's rooms and indexes
-RUNS: Final = 20
+RUNS: Final = 8
 
 
 def compare(nodes: int, runs: int) -> tuple[int, float]:

@@ -101,7 +101,7 @@ async def eight_holders_die_after_the_ledger(world):
         assert paid == min(len(survivors), len(each.assignments)), each
     assert world.history.counts["ledger: taken-up"]
     for host in survivors.values():
-        assert (await v.dds(host, "node earnings"))["storing"]["pay"] > 0
+        assert (await v.dds(host, "node earnings", "--collect"))["storing"]["pay"] > 0
     v.ledger.check_sums()
     assert (await v.buckets.start(v.home)).hosted.store.is_writer
     assert not await v.buckets.check(v.buckets.server)
