@@ -44,3 +44,9 @@ def test_bad_options_are_refused_before_the_run(wrong: list[str]) -> None:
     with pytest.raises(SystemExit) as ended:
         decade.main(wrong)
     assert ended.value.code == exits.BAD_INPUT
+
+
+def test_ten_nodes_of_three_operators_repair_on_slow_links_without_their_witnesses(capsys: pytest.CaptureFixture[str]) -> None:
+    assert decade.main(["--years", "0.25", "--nodes", "10", "--operators", "3", "--link", "20 Mbit/s"]) == exits.OK
+    said = capsys.readouterr().out
+    assert "shares repaired without a quorum" in said and "rooms of 4+5: " in said

@@ -38,8 +38,15 @@ class PutOptions:
     usual: tuple[str, int, int] | None = None  # class, k and m before an outage narrowed them: that contract pays
 
 
+def noted_class(options: PutOptions, stored_as: str) -> str:
+    """Return the class for the catalog, which finds an object's contract by it."""
+    return options.usual[0] if options.usual else stored_as
+
+
 def noted_geometry(options: PutOptions) -> tuple[int | None, int | None]:
     """Return the geometry for the catalog. In class standard only a default put records one, which tells the two apart."""
+    if options.usual:
+        return options.usual[1:]
     return STANDARD if options.by_default and options.class_name == "standard" else (options.k, options.m)
 
 

@@ -54,7 +54,7 @@ async def test_a_node_freed_while_it_was_away_keeps_what_nobody_took_over(node: 
 
 
 async def test_it_goes_only_when_the_node_that_took_over_has_passed_an_audit_since(node: Node) -> None:
-    node.books.passes(OTHER, epoch=node.books.epoch)  # before it had this share
+    node.books.passes(OTHER, epoch=node.books.epoch, count=1)  # before it had this share
     node.books.assign(node.what, OTHER, state=Holding.PENDING)
     assert await node.pass_epochs(LONG) == 0
     node.books.assign(node.what, OTHER)

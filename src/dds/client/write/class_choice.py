@@ -137,6 +137,7 @@ async def choose_class(source: Path | BinaryIO | Facts, options: PutOptions, pol
     chosen = replace(
         options,
         class_name=decision.class_name,
+        usual=None,
         k=decision.k,
         m=decision.m,
         term=options.term or decision.term,

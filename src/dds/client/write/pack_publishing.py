@@ -17,7 +17,7 @@ from dds.client.discovery.segments import Segment
 from dds.client.objects.home_terms import need_of, remembered_segment
 from dds.client.objects.segment_lock import using_segments
 from dds.client.objects.settling import relying
-from dds.client.results import Payment, PutOptions, PutResult, noted_geometry
+from dds.client.results import Payment, PutOptions, PutResult, noted_class, noted_geometry
 from dds.client.transfer.manifest import takes_manifest
 from dds.client.write.anchor_source import has_rooms
 from dds.client.write.dedup import HOME
@@ -156,7 +156,9 @@ class PackPublishing:
         holders = tuple(keepers[: segment.record.loss_tolerance + 1])
         for (source, options), manifest, raw in members:
             content, size, put_ms = manifest.content, manifest.content_bytes, manifest.created_ms
-            note = ContentNote(content, listed_name(source), size, manifest.class_name, manifest.kind, put_ms, holders)
+            note = ContentNote(
+                content, listed_name(source), size, noted_class(options, manifest.class_name), manifest.kind, put_ms, holders
+            )
             catalog.add_content(note, TierNote(*noted_geometry(options), options.archive_after_days))
             catalog.care.note_manifest(content, raw)
             rows = sum((1 << run.count) - 1 << run.first for run in manifest.body.runs)

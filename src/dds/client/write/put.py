@@ -28,7 +28,7 @@ from dds.client.objects.segment_lock import using_segments
 from dds.client.objects.settling import relying
 from dds.client.payment.holds import holding
 from dds.client.payment.put_payment import PutPayment
-from dds.client.results import Payment, Progress, PutOptions, PutResult, noted_geometry
+from dds.client.results import Payment, Progress, PutOptions, PutResult, noted_class, noted_geometry
 from dds.client.write.anchor_source import anchor_tree
 from dds.client.write.dedup import NETWORK, Reuse
 from dds.client.write.earlier_copy import EarlierCopyStays, Replacement
@@ -414,7 +414,15 @@ class Put:
         content, put_ms, holders = manifest.content, manifest.created_ms, tuple(self.manifest_holders)
         if isinstance(source, KeptSource) and source.is_partial:
             self.catalog.care.note_partial(content, put_ms)
-        note = ContentNote(content, name, manifest.content_bytes, manifest.class_name, manifest.kind, put_ms, holders)
+        note = ContentNote(
+            content,
+            name,
+            manifest.content_bytes,
+            noted_class(self.options, manifest.class_name),
+            manifest.kind,
+            put_ms,
+            holders,
+        )
         tier = TierNote(*noted_geometry(self.options), self.options.archive_after_days)
         ends_ms = None if self.desk is None else self.desk.payment().until_ms
         if any(run.segment in self.packed.paid for run in self._packer.runs):

@@ -10,6 +10,7 @@ from statistics import median_low
 from typing import Final
 
 from dds.harness.sim.decade import scenario as events
+from dds.harness.sim.decade._outages import OutageRepairs
 from dds.harness.sim.decade.health import Health, Sample, Shape
 from dds.harness.sim.decade.network import Network
 from dds.harness.sim.decade.operators import Operators, first_hosts, genesis_entries
@@ -61,6 +62,7 @@ class Decade:
         self.network = network = Network(scenario, self.ledger, Random(seed))  # noqa: S311 - replayable
         self.operators, self.publishers = Operators(network, hosts), Publishers(network)
         self.repairs, self.keeping, self.health = Repairs(network), ShareKeeping(network), Health(network)
+        self._outages = OutageRepairs(network)
         self.samples: list[Sample] = []
         self._backup: Backup | None = None
         self._passed = 0  # a bit for each node that passed the last epoch's audit
@@ -114,6 +116,7 @@ class Decade:
         self.health.check()
         self._audit()
         self.repairs.step()
+        self._outages.step()
         if epoch % events.DAY_EPOCHS == 0:
             self.keeping.check()
         if self.publishers.unstored:

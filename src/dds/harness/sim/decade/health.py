@@ -2,7 +2,8 @@
 
 A funded segment is lost when fewer than k of its shares are on living nodes. It is findable while k of the holders that the
 ledger names are online and have their share. For a segment that the ledger does not have, the holders named by its manifest
-count instead. The DHT is not simulated and not relied on. Outages may make a segment unfindable, but not for long. Nor may a
+count instead. Provisional shares count too. The DHT is not simulated and not relied on.
+Outages may make a segment unfindable, but not for long. Nor may a
 segment wait long for a repair that is due: surviving that would be luck. Under rules 8 no segment may come within
 `MARGIN_SHARES` of being lost. The last two hold only for a network with nodes to spare.
 """
@@ -118,4 +119,6 @@ class Health:
             raise Violation(f"the ledger has ended a segment that the {stored.publisher} still funds")
         if segment is not None:
             named = [(hosts[each.node], at) for at, each in enumerate(segment.assignments) if each.state == Holding.ACTIVE]
-        return sum(share[0].is_online and share in stored.shares for share in named)
+        return len(
+            {index for host, index in (*named, *stored.provisional) if host.is_online and (host, index) in stored.shares}
+        )

@@ -46,6 +46,7 @@ class Stored:
     room: Room | None = None
     shares: dict[tuple[Host, int], None] = field(default_factory=dict)  # on the disks of living nodes: (node, index), in order
     first_holders: list[tuple[Host, int]] = field(default_factory=list)  # as its manifest names them
+    provisional: list[tuple[Host, int]] = field(default_factory=list)  # rebuilt during an outage, and not registered
 
     @property
     def k(self) -> int:
