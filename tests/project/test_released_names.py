@@ -61,7 +61,7 @@ def test_modules_that_have_moved_are_imported_by_their_old_names() -> None:
     from dds.protocol import healing
 
     assert RepairResult.__module__ == "dds.client.maintenance.repair.results" and mend.__name__ == "repair_segment"
-    assert healing.levels(10, 6).due == 14
+    assert healing.levels(10, 6).due == 15
     with pytest.raises(ModuleNotFoundError):
         importlib.import_module("dds.client.mend.nothing")
 

@@ -32,7 +32,9 @@ async def village(world, nodes, *, with_content=True):
     """A funded owner and, with `with_content`, its photo, site and bucket."""
 
     async def dds(home, *words):
-        return require(await world.dds(home, *words)).results[0]
+        answer = await world.dds(home, *words)
+        assert answer.ok, answer
+        return answer.results[0]
 
     async def read_everything():
         await reading.check(owner, must_succeed=True)

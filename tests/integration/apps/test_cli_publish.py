@@ -97,7 +97,7 @@ def fetch(port: int, path: str, **headers: str) -> tuple[HTTPResponse, bytes]:
 def test_a_site_outlives_its_publisher_six_nodes_and_the_ledger_and_a_new_home_publishes_the_next_version(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    with world_of(tmp_path, 16, capsys) as world:
+    with world_of(tmp_path, 18, capsys) as world:
         laptop, nodes = world.creator("laptop"), world.paid.nodes
         first, second = world.publish(laptop, "one", "--ttl", "10min"), world.publish(laptop, "two")
         address, name = first["address"], first["address"].removeprefix("/ipns/")

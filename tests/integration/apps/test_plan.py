@@ -32,10 +32,10 @@ def planned(capsys: Capture, home: Path, *argv: str) -> dict[str, Any]:
     return made
 
 
-def test_ten_nines_for_five_years_take_class_archive(tmp_path: Path, capsys: Capture) -> None:
-    found = planned(capsys, tmp_path, "--nines", "10", "--for", "5y", "--size", "100GB")
+def test_sixteen_nines_for_five_years_take_class_archive(tmp_path: Path, capsys: Capture) -> None:
+    found = planned(capsys, tmp_path, "--nines", "16", "--for", "5y", "--size", "100GB")
     assert found["recommended"]["command"] == "dds put --class archive PATH"
-    assert found["recommended"]["nines"] >= 10 > max(each["nines"] for each in found["options"][:2])
+    assert found["recommended"]["nines"] >= 16 > max(each["nines"] for each in found["options"][:2])
     assert found["would_do"] == [] and found["recommended"]["price_month"] is None
 
 
@@ -54,10 +54,10 @@ def test_people_read_the_class_and_one_line_of_assumptions(tmp_path: Path, capsy
 
 def test_no_speed_of_repair_makes_up_for_the_wait_of_the_rules(tmp_path: Path, capsys: Capture) -> None:
     found = planned(capsys, tmp_path, "--size", "1MiB", "--repair-within", "1min")
-    assert found["waits"]["wait_days"] == pytest.approx(30 / 24) and 1e-9 < found["options"][0]["loss"] < 1e-7
+    assert found["waits"]["wait_days"] == pytest.approx(30 / 24) and 1e-10 < found["options"][0]["loss"] < 1e-9
 
 
-@pytest.mark.parametrize(("nines", "repair_days", "advice"), [("18", 1, "nodes per segment:"), ("3", 45, "repairs within")])
+@pytest.mark.parametrize(("nines", "repair_days", "advice"), [("25", 1, "nodes per segment:"), ("3", 700, "repairs within")])
 def test_where_no_class_is_enough_it_says_what_would_be(
     nines: str, repair_days: int, advice: str, tmp_path: Path, capsys: Capture
 ) -> None:
@@ -70,9 +70,8 @@ def test_where_no_class_is_enough_it_says_what_would_be(
     for way in found["would_do"]:
         days, nodes = way.get("repair_days", repair_days), str(way.get("nodes_max", 16))
         own = ["-k", str(way["k"]), "-m", str(way["m"])]
-        assert way["command"] == " ".join(
-            ["dds put --class", way["class_name"], *own * (way["class_name"] == "custom"), "PATH"]
-        )
+        flags = {"small": [], "custom": ["--class custom", *own]}.get(way["class_name"], ["--class", way["class_name"]])
+        assert way["command"] == " ".join(["dds put", *flags, "PATH"])
         again = planned(capsys, tmp_path, "--nines", nines, "--repair-within", f"{days:.9f}", "--nodes", nodes)
         assert again["recommended"] is not None
 
@@ -108,7 +107,7 @@ def test_a_network_without_nodes_has_no_class_that_is_enough() -> None:
 
 
 def test_what_would_be_enough_is_no_more_than_that() -> None:
-    hard = wish(nines=16, nodes_max=20)
+    hard = wish(nines=16, nodes_max=16)
     found = sooner(hard, [option(hard, "standard", STANDARD)])
     assert found is not None and found[0].is_enough and found[0].nines == pytest.approx(16, abs=0.01)
     wide = wider(hard)

@@ -302,7 +302,7 @@ async def test_packs_are_narrower_while_nodes_hang_and_are_widened_afterwards(tm
         async with machine(paid, "first") as (client, store):
             await store.create_bucket("media")
             anchor = client.catalog.segment(client.logs.key("default.buckets", ROOM_BYTES).anchor.segment)
-        async with machine(paid, "second", PutOptions()) as (client, store):  # the default here is 2+2
+        async with machine(paid, "second", PutOptions()) as (client, store):  # the default here is 2+3
             for node in paid.nodes:
                 node.lies = {} if node.node_id in anchor.holders else EveryRoute()
             try:

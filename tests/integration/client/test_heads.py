@@ -104,7 +104,7 @@ async def test_two_writers_lose_nothing_and_the_head_outlives_all_its_first_hold
 
 
 async def test_a_head_follows_its_anchor_to_another_class_and_can_be_created_again_after_it_has_expired(tmp_path: Path) -> None:
-    async with paid_network(tmp_path, 7) as paid:
+    async with paid_network(tmp_path, 7, rules=8) as paid:
         nodes = paid.nodes
         async with open_client(home_of(tmp_path / "one", nodes, CREATOR, paid.desk.home.client_config().ledger)) as client:
             key = client.heads.key("notes")

@@ -32,7 +32,7 @@ async def quoted_post(here: World, name: str, usual_days: int = 30) -> tuple[CID
     """Returns the post and its quote."""
     home, offers, path = here.client.home, [], here.paid.directory / name
     path.write_bytes(data_of(name))
-    StandingTerms(home.terms_dir).note(contract_id(CREATOR.public, "small-2-2"), 24 * usual_days)
+    StandingTerms(home.terms_dir).note(contract_id(CREATOR.public, "small-2-3"), 24 * usual_days)
     async with open_client(home) as client:
         result = await client.put(path, LOGGED, confirm=lambda offer: offers.append(offer) is None)
     assert result.class_name == "log"

@@ -101,7 +101,7 @@ async def check_listed_and_deniable(nodes: Sequence[Site], content: CID) -> None
 
 @asynccontextmanager
 async def world(directory: Path) -> AsyncIterator[World]:
-    """Five nodes: class small, 2 + 2."""
+    """Five nodes: class small, 2 + 3."""
     async with paid_network(directory, 5) as paid:
         address = paid.desk.home.client_config().ledger
         async with (
@@ -124,7 +124,7 @@ async def test_frequent_small_puts_need_no_transaction_and_every_command_works_o
         post, large = await here.put("d", USUAL), await here.put("e", USUAL, 60 * KIB)
         secret, album = await here.put("f", replace(USUAL, private=True)), await client.put(tmp_path / "album", USUAL)
         piped = await client.put(io.BytesIO(b"piped"), replace(USUAL, private=True, ack="local"))
-        assert here.height == height and (post.nodes, post.parity) == (3, 2)
+        assert here.height == height and (post.nodes, post.parity) == (4, 3)
         assert post.payment is not None and post.payment.total == 0
 
         async def check_readable() -> None:
@@ -312,8 +312,8 @@ async def test_a_denylisted_post_holds_up_no_other_and_is_given_up_only_on_the_w
 
     async def pack_to_a_denier(put: Put, pack: KeptPack, size: int) -> Packed:
         packed = await run_pack(put, pack, size)
-        ((holder, *_),) = put.catalog.holders(list(packed.segments)).values()
-        deny([node for node in nodes if node.node_id == holder], posts["c"])
+        (holders,) = put.catalog.holders(list(packed.segments)).values()
+        deny([node for node in nodes if node.node_id in holders[:2]], posts["c"])
         return packed
 
     run_pack = Put.run_pack
@@ -321,14 +321,14 @@ async def test_a_denylisted_post_holds_up_no_other_and_is_given_up_only_on_the_w
     async with world(tmp_path) as here:
         client, nodes, log = here.client, here.paid.nodes, PostLog(here.client.logs)
         anchor, posts = log.key.anchor.segment, {name: (await here.put(name, size=100)).content for name in "abc"}
-        first, second, third, spare = (node for node in nodes if node.store.holding([anchor])[0])
+        first, second, third, fourth, spare = (node for node in nodes if node.store.holding([anchor])[0])
         spare.lies["POST", LOG_PATH] = lacks_the_route
         records, writer = await log.records(), await log.open()
         await asyncio.gather(*(writer.append(each.data, each.post) for each in records))  # again, in one batch
         await writer.truncate(writer.end - len(records))
         client.catalog.posts.replace(writer.end, [each.row for each in log.posts_in(await log.records())])
 
-        deny([first, second], posts["a"])  # they may be lying, and the third may only be slow
+        deny([first, second, fourth], posts["a"])  # they may be lying, and the third may only be slow
         third.logs.discard(anchor, *third.logs.listing(anchor))
         await client.pack()
         assert await classes(client) == {"a": "log", "b": "small", "c": "small", "posts.log": "small"}

@@ -127,8 +127,10 @@ async def test_a_widened_segment_stays_wide_and_may_be_widened_further(tmp_path:
         await paid.ledger.submit(CREATOR, SetRenewalBudget(TOKEN))
         it = await stack.enter_async_context(homes(paid, PutOptions()))
         await resize(paid, 19)
-        await work(paid, start_tiering(paid, stack)[0], [it.old])
-        assert geometry(paid, it.old) == "10+6"
+        parts = start_tiering(paid, stack)[0]
+        for wider in "2+4", "10+6":
+            await work(paid, parts, [it.old])
+            assert geometry(paid, it.old) == wider
         assert (await it.purge()).tiering.widens
 
 

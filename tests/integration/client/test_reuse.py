@@ -17,7 +17,7 @@ from tests.support.network.paid_network import paid_network
 
 @pytest.mark.parametrize("from_other_home", [False, True])
 async def test_an_update_reuses_a_segment_with_an_offline_holder_and_says_so(tmp_path: Path, from_other_home: bool) -> None:
-    async with paid_network(tmp_path, 5) as paid, open_client(home_on(paid, "a")) as a, open_client(home_on(paid, "b")) as b:
+    async with paid_network(tmp_path, 7) as paid, open_client(home_on(paid, "a")) as a, open_client(home_on(paid, "b")) as b:
         first = await a.put(album(tmp_path / "album", 1, 2, 3))
         await a.catalog_sync.sync()
         await b.refresh_catalog()
@@ -27,9 +27,10 @@ async def test_an_update_reuses_a_segment_with_an_offline_holder_and_says_so(tmp
         client = b if from_other_home else a
         second = await client.put(album(tmp_path / "album", 4))
         assert second.reused_bytes >= 90_000 and second.nines < first.nines
-        assert second.losses_survived == second.parity == (await client.stat(second.content)).losses_survived == 1
+        assert second.losses_survived == second.parity == (await client.stat(second.content)).losses_survived == 3
         assert any("1 reused segment are absent" in note for note in second.notes)
-        await holders[1].stop()
+        for holder in holders[1:4]:
+            await holder.stop()
         await client.get(second.content, tmp_path / "copy")
         assert (tmp_path / "copy/1.jpg").read_bytes() == (tmp_path / "album/1.jpg").read_bytes()
 

@@ -14,7 +14,7 @@ from dds.client.maintenance.tiering.upgrade import Upgrader, UpgradeResult
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession, open_client
 from dds.ledger.records import ACCOUNTS, CONTRACTS, SEGMENTS, contract_id
-from dds.placement.sizing import default_geometry, upgrade_geometry
+from dds.placement.sizing import default_geometry, upgrade_class, upgrade_geometry
 from dds.primitives.errors import LedgerRefused, NotEnoughNodes, OverLimit, PeerUnreachable, UnavailableError
 from dds.primitives.money import TOKEN
 from dds.primitives.units import MIB
@@ -30,10 +30,19 @@ DATA = Random(1).randbytes(200_000)
 
 def test_the_default_by_size_and_the_sizes_at_which_content_can_be_upgraded() -> None:
     first = {str(default_geometry(nodes)): nodes for nodes in reversed(range(40))}
-    assert first == {"None": 0, "1+2": 3, "2+2": 5, "3+3": 7, "4+4": 9, "5+5": 11, "6+6": 13, "10+6": 16}
-    for holders, m, least in ((3, 2, 9), (4, 2, 10), (6, 3, 14), (8, 4, 18), (10, 5, 25), (12, 6, 42)):
-        assert next((nodes for nodes in range(99) if upgrade_geometry(nodes, holders, m, MIB)), None) == least
-    assert [str(upgrade_geometry(nodes, 3, 2, MIB)) for nodes in (18, 19)] == ["6+6", "10+6"]
+    assert first == {"None": 0, "1+2": 3, "2+3": 5, "2+4": 7, "3+5": 9, "4+5": 10, "5+5": 12, "6+6": 13, "8+6": 16, "10+6": 18}
+    for holders, m, in_place, before in (
+        (3, 2, 5, 8),
+        (4, 2, 5, 9),
+        (6, 3, 7, 12),
+        (8, 4, 9, 16),
+        (10, 5, 13, 25),
+        (12, 6, 25, 42),
+    ):
+        assert next(nodes for nodes in range(99) if upgrade_class(nodes, holders, m, MIB, in_place=True)) == in_place
+        assert next(nodes for nodes in range(99) if upgrade_geometry(nodes, holders, m, MIB)) == before
+    assert upgrade_class(8, 6, 3, 192 * MIB, in_place=True) is None, "a full segment of 3+3 does not fit 2+4"
+    assert [str(upgrade_geometry(nodes, 3, 2, MIB)) for nodes in (18, 19)] == ["8+6", "10+6"]
 
 
 async def resize(paid: PaidNetwork, count: int) -> None:
@@ -48,7 +57,7 @@ async def upgraded(paid: PaidNetwork, client: ClientSession, *, unasked: bool = 
         return await upgrader.run(lambda plan: [step for step in plan.steps if step.is_within_limit or not unasked])
 
 
-async def test_only_the_default_is_fitted_and_an_outage_does_not_lower_it(tmp_path: Path) -> None:
+async def test_only_the_default_is_fitted_and_an_outage_lowers_it_by_a_fifth_at_most(tmp_path: Path) -> None:
     async with paid_network(tmp_path, 7) as paid:
         source, home, quotes = connect(paid), paid.desk.home, []
         source.write_bytes(DATA)
@@ -64,15 +73,18 @@ async def test_only_the_default_is_fitted_and_an_outage_does_not_lower_it(tmp_pa
             assert not quotes
             (tmp_path / "post").write_text("hello")
             post = await client.put(tmp_path / "post")
-            assert (post.class_name, post.nodes) == ("standard", 7)
+            assert (post.class_name, post.nodes) == ("small", 5)
         await paid.nodes[-1].stop()
         async with open_client(home) as client:
-            assert "any 3 nodes" in (await client.explain(source)).notes[0]
+            assert "any 4 nodes" in (await client.explain(source)).notes[0]
             put = await client.put(source)
-            assert (put.class_name, put.nodes, put.losses_survived) == ("small", 6, 3)
-            await paid.nodes[-2].stop()
-            with pytest.raises(NotEnoughNodes, match="not lowered during an outage"):
-                await client.put(io.BytesIO(DATA[::-1]))
+            assert (put.class_name, put.nodes, put.losses_survived) == ("small", 6, 4)
+        await paid.nodes[-2].stop()
+        async with open_client(home) as client:
+            assert (await client.put(io.BytesIO(DATA[::-1]))).losses_survived == 3
+            await paid.nodes[-3].stop()
+            with pytest.raises(NotEnoughNodes, match="not lowered further during an outage"):
+                await client.put(io.BytesIO(DATA[1:]))
 
 
 async def test_an_upgrade_keeps_term_escrow_and_manifests_though_it_is_cut_off(
@@ -82,7 +94,7 @@ async def test_an_upgrade_keeps_term_escrow_and_manifests_though_it_is_cut_off(
         source, site = connect(paid), tmp_path / "site"
         site.mkdir()
         (site / "film").write_bytes(DATA)
-        old, new = (contract_id(CREATOR.public, name) for name in ("small-1-2", "small-3-3"))
+        old, new = (contract_id(CREATOR.public, name) for name in ("small-1-2", "small-3-5"))
         async with open_client(paid.desk.home) as client:
             await resize(paid, 2)
             with pytest.raises(LedgerRefused, match=r"(?s)needs 3 ssn nodes, but the network has 2.*-k 1 -m 1"):
@@ -92,7 +104,7 @@ async def test_an_upgrade_keeps_term_escrow_and_manifests_though_it_is_cut_off(
             named = await client.put(source, PutOptions(class_name="custom", k=1, m=2))
             (segment,) = {each.segment for put in puts for each in (await client.stat(put.content)).segments}
             await paid.ledger.submit(CREATOR, TopUp(old, TOKEN))
-            assert "an upgrade needs 9 storage nodes, but the network has 3" in (await client.contents()).notes[-1]
+            assert not (await client.contents()).notes
             await resize(paid, 9)
             await paid.pass_epochs(2)
             assert "dds tier upgrade" in (await client.contents()).notes[-1]
@@ -111,13 +123,13 @@ async def test_an_upgrade_keeps_term_escrow_and_manifests_though_it_is_cut_off(
             assert not (await upgraded(paid, client)).failed
 
             after, emptied, target, left = await paid.ledger.find_many(wanted)
-            assert (after.loss_tolerance, after.sponsors[0].end_epoch) == (3, before.sponsors[0].end_epoch)
+            assert (after.loss_tolerance, after.sponsors[0].end_epoch) == (5, before.sponsors[0].end_epoch)
             assert (emptied.escrow, target.escrow, target.term_epochs) == (0, funded.escrow, funded.term_epochs)
-            assert left.balance > account.balance  # two bytes stored for each, not three
+            assert left.balance > account.balance  # fewer bytes are stored
             widths = {row.content: row.fragments for row in (await client.contents()).contents}
-            assert widths == {named.content: 3, **{put.content: 6 for put in puts}}
+            assert widths == {named.content: 3, **{put.content: 8 for put in puts}}
         for put in puts:
-            assert sum(bool(node.store.manifests(put.content, 1, b"")) for node in paid.nodes[3:]) >= 4
+            assert sum(bool(node.store.manifests(put.content, 1, b"")) for node in paid.nodes) >= 6
 
 
 async def test_an_upgrade_beyond_the_accepted_price_limit_waits_for_approval(tmp_path: Path) -> None:

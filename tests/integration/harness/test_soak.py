@@ -76,10 +76,10 @@ def test_a_segment_may_lose_six_holders_and_no_seventh() -> None:
     assert not health.may_lose("node-06", HOLDERS[:6])
 
 
-def test_with_the_production_policy_a_segment_may_lack_one_holder_at_the_end() -> None:
+def test_with_the_production_policy_a_standard_segment_may_lack_no_holder_at_the_end() -> None:
     health = Health(Record(1), Policy())
     health.see({bytes([lost]): SegmentHolders(10, (*[None] * lost, *HOLDERS[lost:])) for lost in (0, 1, 2, 7)}, {}, 0)
-    assert health.lacking() == {b"\x02": "14 of 16 holders", b"\x07": "9 of 16 holders"}
+    assert health.lacking() == {b"\x01": "15 of 16 holders", b"\x02": "14 of 16 holders", b"\x07": "9 of 16 holders"}
 
 
 def test_a_node_that_leaves_has_to_hand_everything_over() -> None:

@@ -43,7 +43,7 @@ def test_a_boost_fits_the_network_and_ends_before_the_term() -> None:
 
 
 async def test_a_popular_post_gains_parity_within_the_budget_and_loses_it(tmp_path: Path) -> None:
-    async with paid_network(tmp_path, 10) as paid, AsyncExitStack() as stack:
+    async with paid_network(tmp_path, 12) as paid, AsyncExitStack() as stack:
         connect(paid)
         await resize(paid, 5)
         async with open_client(paid.desk.home) as client:
@@ -63,12 +63,12 @@ async def test_a_popular_post_gains_parity_within_the_budget_and_loses_it(tmp_pa
             async with reader(paid.nodes[:5]) as network:
                 for _ in range(105):
                     await Reading(network, post).to_stream(io.BytesIO(), "", None)
-            assert "needs 10 established nodes" in (await boost(TOKEN)).left[post]
-            await resize(paid, 10)
+            assert "needs 12 established nodes" in (await boost(TOKEN)).left[post]
+            await resize(paid, 12)
             assert "more than is left" in (await boost(1)).left[post]
             assert await boost(TOKEN) == await boost(TOKEN) == Boosts([post])
         parts = start_tiering(paid, stack)[0]
-        for epochs, expected in ((0, "2+3"), (BOOST_MS // HOUR_MS, "2+2")):
+        for epochs, expected in ((0, "2+4"), (BOOST_MS // HOUR_MS, "2+3")):
             paid.desk.pass_epochs(epochs)
             await work(paid, parts, [segment])
             assert geometry(paid, segment) == expected

@@ -77,16 +77,14 @@ async def test_holders_widen_default_content_while_its_publisher_is_off(tmp_path
         parts, segments = start_tiering(paid, stack)[0], [segment for _, segment in puts]
         ends = [paid.segment(each).sponsors[0].end_epoch for each in segments]
 
-        await resize(paid, 18)
-        await work(paid, parts, segments)
-        assert [geometry(paid, each) for each in segments] == ["1+2"] * 3
-        await resize(paid, 19)
-        await work(paid, parts, segments)
-        assert [geometry(paid, each) for each in segments] == ["10+6", "10+6", "1+2"]
+        for nodes, expected in (6, "1+2"), (7, "2+4"), (17, "2+4"), (19, "10+6"):
+            await resize(paid, nodes)
+            await work(paid, parts, segments)
+            assert [geometry(paid, each) for each in segments] == [expected, expected, "1+2"]
         assert [paid.segment(each).sponsors[0].end_epoch for each in segments] == ends
         assert [each.tiering.other.stripes[0].m for each in map(paid.segment, segments[:2]) if each.tiering] == [10, 20]
-        async with reader(paid.nodes[9:]) as network:  # without the first holders, and six of the new ones
-            for node in paid.nodes[:9]:
+        async with reader(paid.nodes[6:]) as network:  # without the first holders, and three others
+            for node in paid.nodes[:6]:
                 await node.stop()
             for number, (content, _) in enumerate(puts[:2]):
                 assert await read(network, content, tmp_path / f"out-{number}") == data[number]

@@ -105,7 +105,7 @@ async def test_sealed_copies_are_handed_over_repaired_and_moved_and_sealed_anew_
 
         await client.move(put.content, "custom", k=1, m=1)
         moved = await sealed_at(paid)
-        assert not repaired & moved
+        assert len(moved) == 2
         for node in paid.nodes:
             if node.number not in moved:
                 await node.stop()

@@ -19,7 +19,7 @@ from dds.client.results import PutOptions
 from dds.erasure.geometry import ARCHIVE_CLASS, CUSTOM_CLASS, STANDARD, Geometry, class_geometry
 from dds.placement.policy import AUTO
 from dds.placement.selection import SPARES
-from dds.placement.sizing import default_geometry
+from dds.placement.sizing import default_geometry, outage_geometries
 from dds.primitives.errors import LedgerRefused, NotEnoughNodes
 from dds.primitives.ids import NodeID
 from dds.runtime.tasks import cancel_all
@@ -96,9 +96,14 @@ class Outage:
         (usual, live), options = self._usual_and_live(), replace(self._options, avoid=self._unreachable)
         if usual is not None and live >= usual.n:
             return options
-        if usual is None or live <= usual.m or options.class_name != AUTO:
+        if usual is None or options.class_name != AUTO or live <= self._parity_min(usual):
             return self._options
-        return replace(options, class_name=CUSTOM_CLASS, k=live - usual.m, m=usual.m)
+        m = min(usual.m, live - 1)
+        return replace(options, class_name=CUSTOM_CLASS, k=live - m, m=m)
+
+    def _parity_min(self, usual: Geometry) -> int:
+        """As for any other put during an outage."""
+        return min(each.m for each in (usual, *outage_geometries(len(self._network.storing_nodes()))))
 
     def _usual_and_live(self) -> tuple[Geometry | None, int]:
         """Return the geometry without an outage, and the number of nodes that could take a fragment, without archive nodes."""

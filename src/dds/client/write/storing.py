@@ -41,7 +41,14 @@ from dds.ledger_client.outage import surviving_outages
 from dds.ledger_client.spending import quoted, separately
 from dds.placement.policy import AUTO, FALLBACK_CLASS, Facts
 from dds.placement.roles import storage_role
-from dds.placement.sizing import WIDE_BYTES_MIN, nodes_for_wide, nodes_in_outage, outage_geometries, widest_geometry
+from dds.placement.sizing import (
+    STANDARD_NODES_MIN,
+    WIDE_BYTES_MIN,
+    nodes_for_wide,
+    nodes_in_outage,
+    outage_geometries,
+    widest_geometry,
+)
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, NotEnoughNodes
 from dds.primitives.ids import ID_BYTES
@@ -134,11 +141,13 @@ class Storing:
             return await self._put_stream(source, options, put)
         if options.ack == "all" and self.network.connections.is_distant and is_small_file(source):
             self.network.connections.keep_open()  # the nodes' handshakes overlap the exchanges with the ledger
-            if (
-                nodes_in_outage(len(self.network.storing_nodes())) >= STANDARD.n
-            ):  # skip the count; the reservation checks it too
+            known = len(self.network.storing_nodes())
+            if known >= STANDARD_NODES_MIN:  # skip the count; the reservation checks it too
                 try:
                     return await self._fitted(partial(self.choose, source, options, counting=False), partial(put, source))
+                except NotEnoughNodes:
+                    if nodes_in_outage(known) >= STANDARD.n or options.class_name != AUTO:
+                        raise
                 except LedgerRefused as refusal:
                     if refusal.refusal != NO_NODES:
                         raise

@@ -19,6 +19,7 @@ from dds.ledger.rules.funding import find_contract
 from dds.ledger.rules.holding import release_holders, touch_living
 from dds.ledger.state import State
 from dds.ledger.tiering import open_lease, total_bytes
+from dds.ledger.versions import Rules
 from dds.placement.explain import Drawing
 from dds.primitives.hashing import sha256
 from dds.wire.ledger import Encoding, FinishMove, Tx, WidenRoom, stripe_runs
@@ -54,7 +55,7 @@ def widening_begun(state: State, tx: Tx, body: WidenRoom, *, explained: bool = F
 
 
 def finish_move(state: State, tx: Tx, body: FinishMove) -> None:
-    found = state.find(SEGMENTS, body.segment_id)
+    found = state.find(SEGMENTS, body.segment_id) if state.rules >= Rules.V9 else None
     if found is None or found.tiering is None or not is_widening(found):
         tiering.finish_move(state, tx, body)
         return

@@ -55,6 +55,7 @@ from dds.wire.ledger import ClaimShare, RegisterHeld, ReportRollback, ReviveSegm
 from dds.wire.receipts import Receipt
 
 REPORTING_PART: Final = 3  # more than 1/3 of the bond must report
+CLAIMED: Final = "rebuilt there during an outage"
 CLOSED: Final = "no-rollback"
 
 
@@ -203,7 +204,7 @@ def claim_share(state: State, tx: Tx, body: ClaimShare) -> None:
     segment = replace(end_loss(state, segment_id, segment, index), redraws=segment.redraws + 1)
     pending = replace(pending_at(state, segment, index, number, 0), draw=segment.redraws)
     keep(state, segment_id, hold(state, segment_id, segment, index, pending))
-    state.emit("taken-up", node=number, segment=segment_id, index=index, detail="rebuilt there during an outage")
+    state.emit("taken-up", node=number, segment=segment_id, index=index, detail=CLAIMED)
 
 
 def _crowding(state: State, segment: Segment, number: int, others: Sequence[int]) -> str:

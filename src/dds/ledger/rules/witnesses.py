@@ -303,7 +303,7 @@ def _close(state: State, epoch: int) -> None:
         state.emit("epoch-unknown", detail=detail)
     else:
         _judge(state, epoch, record, needed)
-        if (verdicts := state.find(VERDICTS)) is not None:  # rules 9
+        if state.rules >= Rules.V9 and (verdicts := state.find(VERDICTS)) is not None:
             state.put(VERDICTS, b"", after_verdict(verdicts, epoch))
         if state.rules >= Rules.V2:
             end_due(state, tick(state))

@@ -301,7 +301,7 @@ def _assumptions(wish: Wish) -> str:
     wait, link = duration_text(round(wish.waits.wait_days * DAY_MS)), f"{wish.link_bytes_per_s * 8 / 1e6:g} Mbit/s"
     return (
         f"nodes stay {life} on average and fail independently, are replaced in a week and hold {human_bytes(wish.held_bytes)} "
-        f"besides; a repair begins {wait} after the loss and takes {repair}, or what links of {link} need; "
+        f"besides; a repair takes {repair}, or what links of {link} need, and begins {wait} after the loss; "
         f"{wish.waits.network_nodes} nodes in {place}, terms are renewed"
     )
 

@@ -249,11 +249,11 @@ def _accept_risks(session: Session, share: str, nominee: Member, *, yes: bool) -
 
     from dds.apps.cli.common.asking import ask_yes
 
-    session.say(f"warning: {share} has signed this appointment, and it will not wait for two thirds")
-    for risk in RISKS:
-        session.say(f"warning: {risk.format(host=f'{nominee.host}:{nominee.port}')}")
+    risks = [f"only {share} has signed", *(each.format(host=f"{nominee.host}:{nominee.port}") for each in RISKS)]
+    for risk in risks:
+        session.say(f"warning: {risk}")
     if not yes and (session.json or not sys.stdin.isatty()):
-        raise InputError("going on without a majority needs confirmation", hint="pass --yes to accept these risks")
+        raise InputError("going on without a majority needs confirmation", hint="pass --yes to accept the risks", risks=risks)
     if not yes:
         ask_yes("Go on?", abort=True)
 

@@ -54,22 +54,17 @@ def hosts(session: Session) -> None:
     Exits with status 4 if none of them answers.
     """
 
-    async def work(desk: LedgerSession) -> tuple[HostsState, list[ProposalRow]]:
+    async def work(desk: LedgerSession) -> tuple[HostsState, list[ProposalRow], str]:
         assert desk.client.follower is not None
         await desk.client.follower.look()
-        if address := desk.client.follower.survivors_host:
-            session.say(
-                f"a node follows a host that has started without two thirds of the votes. If members whom you trust confirm "
-                f"that: {command_hint(f'ledger appoint {printable(address)} --without-majority', session)}"
-            )
         found, rows = await hosts_state(desk.client), list[ProposalRow]()
         with suppress(RemoteError):  # the table says why
             if any(row.head_seen for row in found.hosts):
                 poll = await read_poll(desk.client)
                 rows = [await _row(desk, each, poll) for each in poll.changes]
-        return found, rows
+        return found, rows, desk.client.follower.survivors_host
 
-    found, proposals = with_ledger(session, work)
+    found, proposals, survivors = with_ledger(session, work)
     session.result(
         {**found.document(), "proposals": proposals}, "\n\n".join([found.text(), *(each.text() for each in proposals)])
     )
@@ -77,7 +72,9 @@ def hosts(session: Session) -> None:
         if each.stage == "voting":
             session.say(f"operators agree with: {command_hint(f'ledger vote {each.proposal[:SHORT_CHARS]}', session)}")
     if not any(row.head_seen for row in found.hosts):
-        raise UnavailableError("no ledger host answers")
+        accept = command_hint(f"ledger appoint {printable(survivors)} --without-majority", session)
+        hint = f"a node follows a host that has started without two thirds. If members whom you trust confirm that: {accept}"
+        raise UnavailableError("no ledger host answers", hint=hint if survivors else None)
 
 
 def propose(

@@ -21,6 +21,7 @@ from dds.ledger.genesis import GENESIS_BYTES_MAX, Genesis
 from dds.ledger.machine import MISTAKES, TxResult
 from dds.ledger.records import CONTRACTS, SEGMENTS, Assignment, Holding, Segment, reservation_id
 from dds.ledger.rules._room_moves import widening_begun
+from dds.ledger.rules.recovery import CLAIMED
 from dds.ledger.rules.reservations import redrawn, reservations_drawn
 from dds.ledger.rules.succession import handed_over
 from dds.ledger.rules.tiering import move_begun
@@ -78,6 +79,7 @@ class DrawWatch:
 
     wanted: Mapping[bytes, bytes]
     draws: dict[bytes, list[Drawn]] = field(default_factory=dict)  # by segment id
+    claims: set[tuple[bytes, int, int]] = field(default_factory=set)  # segment, index and node
     _maybe: list[tuple[bytes, Drawn]] = field(default_factory=list)  # from the transaction being applied
 
     def before(self, state: State, tx: Tx, height: int) -> None:
@@ -102,6 +104,7 @@ class DrawWatch:
             state.drop()
 
     def after(self, result: TxResult) -> None:
+        self.claims.update((each.segment, each.index, each.node) for each in result.events if each.detail == CLAIMED)
         for segment_id, drawn in self._maybe if result.ok else ():
             self.draws.setdefault(segment_id, []).append(drawn)
 
@@ -144,17 +147,22 @@ def derive(copy: Copy, watch: DrawWatch, segment_id: bytes) -> Derived:
     ]
     numbers = {each.node for each in said.assignments if each.state != Holding.FREED}
     nodes = {number: NodeID(copy.state.node(number).node_id) for number in numbers}
-    seats = tuple(_seat(index, each, nodes, draws) for index, each in enumerate(said.assignments))
+    seats = tuple(
+        _seat(index, each, nodes, draws, (segment_id, index, each.node) in watch.claims)
+        for index, each in enumerate(said.assignments)
+    )
     problems += [f"index {seat.index}: {seat.how}" for seat in seats if not seat.follows]
     return Derived(segment_id, said, draws, seats, tuple(problems))
 
 
-def _seat(index: int, held: Assignment, nodes: Mapping[int, NodeID], draws: Sequence[Drawn]) -> Seat:
+def _seat(index: int, held: Assignment, nodes: Mapping[int, NodeID], draws: Sequence[Drawn], is_claimed: bool) -> Seat:
     state = Holding(held.state).name.lower()
     if held.state == Holding.FREED:
         return Seat(index, None, state, held.draw, "unassigned: waiting for a new node to be selected")
     node = nodes[held.node]
     drawn = next((each for each in draws if each.number == held.draw and index in each.indices), None)
+    if drawn is None and is_claimed:
+        return Seat(index, node, state, held.draw, CLAIMED)
     if drawn is None:
         return Seat(index, node, state, held.draw, f"held by {id_text(node)} without a node selection", follows=False)
     found = drawn.drawing.found

@@ -48,7 +48,7 @@ from dds.erasure.geometry import (
 from dds.erasure.rooms import blank_segment
 from dds.erasure.segment_builder import ClosedSegment, SegmentBuilder
 from dds.ledger import rent
-from dds.ledger.records import CHAIN, CONTRACTS, NODES, PARAMS, SEGMENTS, Holding, contract_id, number_key, room_of
+from dds.ledger.records import CHAIN, CONTRACTS, NODES, PARAMS, SEGMENTS, UPGRADE, Holding, contract_id, number_key, room_of
 from dds.ledger.records import Segment as LedgerSegment
 from dds.ledger.versions import Rules
 from dds.placement.roles import ASN, storage_role
@@ -154,6 +154,7 @@ class Move:
     only: SegmentID | None = None  # move just this segment; the content keeps its class
     _notes: list[str] = field(default_factory=list)
     _sent_bytes: int = 0
+    _is_in_place: bool = False  # the ledger lets old holders take new shares
     _random: random.Random = field(default_factory=random.SystemRandom)
 
     async def run(self) -> MoveResult:
@@ -212,7 +213,8 @@ class Move:
         Raises:
             InputError, UnavailableError: this home cannot move it, or not now.
         """
-        chain, entry = await payment.ledger.find_many([(CHAIN, b""), (SEGMENTS, segment_id)])
+        chain, entry, upgrade = await payment.ledger.find_many([(CHAIN, b""), (SEGMENTS, segment_id), (UPGRADE, b"")])
+        self._is_in_place = upgrade is not None and upgrade.version >= Rules.V9
         name = f"segment {id_text(segment_id)[:16]}"
         if entry is None or not entry.sponsors:
             raise UnavailableError(
@@ -223,7 +225,7 @@ class Move:
         target = contract_id(self.network.key.public, self.target.contract_name)
         is_in_lane = entry.role == storage_role(self.target.class_name)  # holders move segments without changing the contract
         is_widened = entry.former is not None and entry.loss_tolerance > self.target.geometry.m
-        is_narrowed = entry.loss_tolerance < self.target.geometry.m and payment.ledger.upgrade.version >= Rules.V9
+        is_narrowed = entry.loss_tolerance < self.target.geometry.m and self._is_in_place
         is_paid = (
             is_in_lane and not (is_widened or is_narrowed) and any(sponsor.contract == target for sponsor in entry.sponsors)
         )
@@ -302,8 +304,7 @@ class Move:
         sizes = sizes_by_index(part.shapes)
         wanted = Wanted(self.target.class_name, len(sizes), self.target.geometry.m, max(sizes))
         taken, sharing = await self._old_holders(part), await self._sharing(part.row.segment_id)
-        is_in_place = self.desk is not None and self.desk.ledger.upgrade.version >= Rules.V9
-        sender, reserved = await placing.open(self._source_key(part), 0, wanted, () if is_in_place else taken)
+        sender, reserved = await placing.open(self._source_key(part), 0, wanted, () if self._is_in_place else taken)
         try:
             sender.room = room = room_of(part.paid)
             closed = await (self._send(blocks, part, sender, total) if room is None else self._blank(room))

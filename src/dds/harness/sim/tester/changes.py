@@ -6,10 +6,13 @@ import asyncio
 from typing import Final
 
 from dds.harness.sim.tester.faults import Faults
-from dds.harness.sim.tester.users import Users
+from dds.harness.sim.tester.history import Violation
+from dds.harness.sim.tester.users import Users, require
 from dds.harness.sim.tester.world import DAY_S, HOUR_S, Host
 from dds.ledger.params import Params
 from dds.primitives.ids import id_text
+from dds.primitives.money import TOKEN
+from dds.storage.homes.keyfile import load_key
 
 NODES_MAX: Final = 40
 JOINING_MAX: Final = 6  # nodes at a time
@@ -108,6 +111,26 @@ class Changes:
                 await users.dds(
                     home, "contract set", self._random.choice(contracts), self._random.choice(("--renew", "--no-renew"))
                 )
+
+    async def payout(self) -> None:
+        """The fund pays the founder back, exactly once and only by two thirds."""
+        world, founder = self._world, self._world.founder
+        await self._faults.end()
+        await world.start(world.ledger).started()
+        if not (await world.dds(founder, "fund give", 2, "--yes")).ok:  # before rules 9
+            return
+        votes, agreed = require(await world.dds(founder, "ledger votes")).results[0], 0
+        weights = {each["operator"]: each["weight"] for each in votes["voters"]}
+        for name in dict.fromkeys(map(world.operator_of, range(world.founding_nodes))):
+            await world.dds(founder, "fund propose", "identity", 1, "--wallet", name, "--yes")
+            agreed += weights.get(id_text(load_key(founder.home.wallets_dir / f"{name}.key").public), 0)
+            is_approved = 3 * agreed >= 2 * votes["total_weight"]
+            if require(await world.dds(founder, "fund show")).results[0]["balance"] != (2 - is_approved) * TOKEN:
+                raise Violation(
+                    f"the fund's balance is wrong after {agreed} of {votes['total_weight']} have voted for a payout"
+                )
+            if is_approved:
+                return
 
     async def _contracts(self, home: Host) -> list[str]:
         return [

@@ -322,7 +322,7 @@ class Run:
             "expiry": (),
             "blackout": (),
             "crowds": (crowd,),
-            "hosts": (hosts.vote, hosts.appointment),
+            "hosts": (hosts.vote, hosts.appointment, changes.payout),
             "subnets": (rack,),
         }
         self._is_mixed, self._expires = len(kinds) > 1, "expiry" in kinds
@@ -344,7 +344,7 @@ class Run:
             changes.prices,
             faults.ledger_restored,
         )
-        stories = changes.grow_unattended, crowd, rack, hosts.vote, hosts.appointment
+        stories = changes.grow_unattended, crowd, rack, hosts.vote, hosts.appointment, changes.payout
         self._alone, self._once = (*self._alone, *stories), (*self._once, *stories)
         weights = [each for table in (upkeep, *(by_feature[name] for name in features)) for each in table.items()]
         teller = Stories(self._users, sites, uploads)
