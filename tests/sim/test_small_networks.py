@@ -4,8 +4,10 @@ import asyncio
 from collections import Counter
 from random import Random
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
+from msgspec.structs import replace
 
 from dds.harness.sim.tester._disasters import CLAIM_EPOCHS, Disasters
 from dds.harness.sim.tester.buckets import Buckets
@@ -20,9 +22,13 @@ from dds.harness.sim.tester.world import DAY_S, HOUR_S, PORT, WITNESSES
 from dds.ledger.danger import needed_shape
 from dds.ledger.records import Holding
 from dds.ledger.rules.upgrade import NEWEST
+from dds.node.keep.admission import Admission
+from dds.primitives.errors import PaymentRequired
 from dds.primitives.ids import id_text
 from dds.primitives.money import TOKEN
 from dds.storage.homes.keyfile import load_key
+from dds.wire.codec import decode, encode
+from dds.wire.ledger_api import EntriesReply
 from tests.support.virtual_time import play
 
 PHOTO = Random(1).randbytes(1_200_000)
@@ -123,6 +129,46 @@ async def the_witnesses_die(world):
     await v.read_everything()
 
 
+async def a_node_checks_a_provisional_share(world):
+    """Before the first such commit, the node gets variations of it."""
+    check, refusals = Admission.check, []
+
+    async def refusal(*arguments):
+        with pytest.raises(PaymentRequired) as raised:
+            await check(*arguments)
+        refusals.append(raised.value.message)
+
+    async def with_variations(admission, writer, commit, ticket):
+        Admission.check, shares, proven = check, admission.provisional, decode(ticket, EntriesReply, max_bytes=len(ticket))
+        forged = replace(proven.entries[0], value=proven.entries[0].value[:-1] + b"?")
+        await refusal(admission, writer, commit, encode(replace(proven, entries=[forged, *proven.entries[1:]])))
+        await refusal(admission, bytes(32), commit, ticket)
+        await refusal(admission, writer, replace(commit, contract=bytes(len(commit.contract))), ticket)
+        await refusal(admission, writer, replace(commit, index=99), ticket)
+        with patch.object(shares, "used_bytes", shares._store.config.capacity_bytes // 4):
+            await refusal(admission, writer, commit, ticket)
+        with patch.object(shares._watcher, "outage", None):
+            await refusal(admission, writer, commit, ticket)
+        return await check(admission, writer, commit, ticket)
+
+    v = await village(world, 4, with_content=False)
+    put = await v.dds(v.home, "put", v.users.write({"": PHOTO}, "photo"), "--yes")
+    holder = (await v.dds(v.home, "stat", put["content"]))["segments"][0]["holders"][0]["node"]
+    await v.disasters.stop_ledger()
+    Admission.check = with_variations
+    await v.disasters.lose(next(each for each in world.nodes if node_id(each) == holder))
+    expected = "prove the segment", "prove the number", "does not match", "no index 99", "a quarter", "no outage"
+    assert all(part in message for part, message in zip(expected, refusals, strict=True)), refusals
+
+
+async def a_second_home_puts_after_a_short_term(world):
+    v = await village(world, 4, with_content=False)
+    for data in b"first", b"second":
+        await v.dds(v.home, "put", v.users.write({"": data}, "draft"), "--term", "2", "--yes")
+    put = await v.dds(await v.users.restore(v.owner), "put", v.users.write({"": PHOTO}, "photo"), "--yes")
+    assert put["payment"]["term_epochs"] == 30 * 24
+
+
 async def the_network_grows(world, is_owner_away):
     v = await village(world, 4)
     before = Counter(sponsor.end_epoch for each in v.ledger.segments() if each.room for sponsor in each.sponsors)
@@ -209,6 +255,14 @@ def test_content_outlives_the_ledger_and_eight_holders_and_the_survivors_are_pai
 
 def test_holders_repair_without_a_quorum_of_witnesses(tmp_path):
     play(the_witnesses_die, tmp_path)
+
+
+def test_a_provisional_share_needs_a_proof_a_member_an_outage_and_space(tmp_path):
+    play(a_node_checks_a_provisional_share, tmp_path)
+
+
+def test_a_put_does_not_inherit_the_short_term_of_another_homes_put(tmp_path):
+    play(a_second_home_puts_after_a_short_term, tmp_path)
 
 
 @pytest.mark.parametrize("is_owner_away", [False, True])

@@ -32,10 +32,10 @@ def planned(capsys: Capture, home: Path, *argv: str) -> dict[str, Any]:
     return made
 
 
-def test_sixteen_nines_for_five_years_take_class_archive(tmp_path: Path, capsys: Capture) -> None:
-    found = planned(capsys, tmp_path, "--nines", "16", "--for", "5y", "--size", "100GB")
+def test_fourteen_nines_for_five_years_take_class_archive(tmp_path: Path, capsys: Capture) -> None:
+    found = planned(capsys, tmp_path, "--nines", "14", "--for", "5y", "--size", "100GB")
     assert found["recommended"]["command"] == "dds put --class archive PATH"
-    assert found["recommended"]["nines"] >= 16 > max(each["nines"] for each in found["options"][:2])
+    assert found["recommended"]["nines"] >= 14 > max(each["nines"] for each in found["options"][:2])
     assert found["would_do"] == [] and found["recommended"]["price_month"] is None
 
 

@@ -24,6 +24,7 @@ from dds.client.session import ClientSession, open_client
 from dds.client.sites.sites import publish
 from dds.client.stores.posts.choice import BUSY_MS, wants_anchor
 from dds.client.stores.posts.post_log import PostLog
+from dds.client.stores.posts.posts import Posts
 from dds.client.write.put import KeptPack, Packed, Put
 from dds.node.home.packing import AGE_MS_MAX, PackingJob
 from dds.node.home.session import HomeSession
@@ -100,9 +101,9 @@ async def check_listed_and_deniable(nodes: Sequence[Site], content: CID) -> None
 
 
 @asynccontextmanager
-async def world(directory: Path) -> AsyncIterator[World]:
-    """Five nodes: class small, 2 + 3."""
-    async with paid_network(directory, 5) as paid:
+async def world(directory: Path, nodes: int = 5) -> AsyncIterator[World]:
+    """Class small, 2 + 3."""
+    async with paid_network(directory, nodes) as paid:
         address = paid.desk.home.client_config().ledger
         async with (
             open_client(home_of(directory / "own", paid.nodes, CREATOR, address)) as client,
@@ -313,12 +314,20 @@ async def test_a_denylisted_post_holds_up_no_other_and_is_given_up_only_on_the_w
     async def pack_to_a_denier(put: Put, pack: KeptPack, size: int) -> Packed:
         packed = await run_pack(put, pack, size)
         (holders,) = put.catalog.holders(list(packed.segments)).values()
-        deny([node for node in nodes if node.node_id in holders[:2]], posts["c"])
+        deniers.extend(node for node in nodes if node.node_id in holders[:2])
+        deny(deniers, posts["c"])
         return packed
 
-    run_pack = Put.run_pack
+    async def put_with_one_denier(*arguments):
+        """The network has one spare node."""
+        if len(deniers) == 2:
+            deniers.pop().service._refused.remove([cid_text(posts["c"])])
+        return await put_alone(*arguments)
+
+    run_pack, put_alone, deniers = Put.run_pack, Posts._put_alone, []
     monkeypatch.setattr(Put, "run_pack", pack_to_a_denier)
-    async with world(tmp_path) as here:
+    monkeypatch.setattr(Posts, "_put_alone", put_with_one_denier)
+    async with world(tmp_path, 6) as here:
         client, nodes, log = here.client, here.paid.nodes, PostLog(here.client.logs)
         anchor, posts = log.key.anchor.segment, {name: (await here.put(name, size=100)).content for name in "abc"}
         first, second, third, fourth, spare = (node for node in nodes if node.store.holding([anchor])[0])

@@ -119,7 +119,8 @@ def settle_terms(
     if usual is None:
         usual = default if contract is None else contract.term_epochs
     epoch = max(chain.epoch, params.epoch_of(now_ms))  # an idle ledger reports an old epoch
-    epochs = parse_term(term, params.epoch_ms) if term else usual
+    is_doubtful = standing_epochs is None and usual < default
+    epochs = parse_term(term, params.epoch_ms) if term else default if is_doubtful else usual
     # New data gets one epoch beyond its term. Ignore that epoch here, or every put would outlast the previous one.
     if until_ms_min and (needed := params.epoch_of(until_ms_min - 1) + 1 - epoch) > epochs + 1:
         epochs = needed
@@ -133,5 +134,5 @@ def settle_terms(
         price_now=lane.price,
         reference=lane.reference,
         limit=price_max,
-        is_usual_doubtful=standing_epochs is None and usual < default,
+        is_usual_doubtful=is_doubtful,
     )

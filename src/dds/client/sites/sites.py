@@ -24,6 +24,7 @@ from dds.client.payment.offers import Confirm, accept
 from dds.client.payment.put_terms import TERM
 from dds.client.reader import silent
 from dds.client.replicated.heads.anchors import ANCHOR_ENDING
+from dds.client.replicated.heads.holders import ledger_group
 from dds.client.replicated.heads.names import TTL_S_MAX
 from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.session import ClientSession
@@ -34,8 +35,10 @@ from dds.client.sites.site_head import (
     anchors_of,
     change_site,
     find_site,
+    read_head,
     require_published,
     require_unrevoked,
+    write_head,
 )
 from dds.ledger_client.spending import counting, quoted
 from dds.primitives.amounts import parse_duration_ms
@@ -355,8 +358,15 @@ async def keep_anchors(client: ClientSession, head: SiteHead, like: PutOptions, 
     """Keep the address paid as long as the version. A build server also renews the owner's head."""
     await client.heads.keep(head.key, like, until_ms)
     parent = ed25519_public(head.history.parent)
-    if parent is not None and client.network.configured_ledger() is not None:
+    if parent is None or (ledger := client.network.configured_ledger()) is None:
+        return
+    own = client.heads.key(head.key.label)
+    if own.signer.public != parent or await ledger_group(ledger, own.anchor.segment) is not None:
         await client.heads.anchors.extend(head.key.label, anchor_of(parent).content, like.term, until_ms)
+        return
+    expired = require_published(await read_head(client, own), head.key.label.removesuffix(LABEL_ENDING))
+    await client.heads.keep(own, like, until_ms)  # if it cannot be revived, its new holders lack the record
+    await write_head(client, await read_head(client, own), expired.history, expired.ttl_s, f"/ipns/{head.key.name}")
 
 
 async def _remove_old_versions(client: ClientSession, name: str, before: SiteHead, after: SiteHead) -> Publication:

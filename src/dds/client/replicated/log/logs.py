@@ -27,7 +27,7 @@ from dds.client.replicated.log.writer import Log
 from dds.client.results import PutOptions, PutResult
 from dds.client.write.storing import Storing
 from dds.erasure.geometry import CUSTOM_CLASS, STANDARD
-from dds.primitives.errors import InputError, LogFenced, NotEnoughNodes, NotFoundError
+from dds.primitives.errors import InputError, LogFenced, NotEnoughNodes, NotFoundError, RemoteError
 from dds.protocol.log import marks_of, tail_of
 from dds.wire.rooms import Room
 
@@ -88,8 +88,11 @@ class Logs:
 
     async def glimpse_lapsed(self, key: LogKey) -> list[Logged]:
         """As `glimpse`, for a log that has no anchor. Asks the nodes that claim to still hold it."""
+        return await self._glimpse_claimed(key) if await self.has_lapsed(key) else []
+
+    async def _glimpse_claimed(self, key: LogKey) -> list[Logged]:
         holders = Holders(self._network, None, key.anchor.segment, key.signer.public, key.room_bytes)
-        return await read_unconfirmed(holders) if await self.has_lapsed(key) and await holders.find() else []
+        return await read_unconfirmed(holders) if await holders.find() else []
 
     async def _drop_remains(self, key: LogKey) -> None:
         """Drop the remains of an expired log, which holders that were selected again may still have. This happens only if every
@@ -127,8 +130,11 @@ class Logs:
         return None if holders is None else (await read_chain(holders, thorough=True)).salvage
 
     async def glimpse(self, key: LogKey) -> list[Logged]:
-        """Read without a quorum; see `read_unconfirmed`. A missing record proves nothing."""
-        holders = await self._find(key)
+        """Read without a quorum or the ledger; see `read_unconfirmed`. A missing record proves nothing."""
+        try:
+            holders = await self._find(key)
+        except RemoteError:
+            return await self._glimpse_claimed(key)
         return [] if holders is None else await read_unconfirmed(holders)
 
     async def extent(self, key: LogKey) -> tuple[int, int] | None:

@@ -49,6 +49,7 @@ from dds.primitives.errors import (
     NotEnoughNodes,
     NotFoundError,
     OverLimit,
+    RemoteError,
     UnavailableError,
 )
 from dds.primitives.hashing import tagged_hash
@@ -96,7 +97,7 @@ class Posts:
             found = None if (replay := await logs.read(key)) is None else Salvage(*replay, [], 0)
         except LogIncomplete:
             found = await logs.salvage(key)
-        except NotEnoughNodes:
+        except (NotEnoughNodes, RemoteError):
             if is_synced:  # list the visible posts and forget none; the next read with a quorum corrects this
                 await self._record_glimpsed(await logs.glimpse(key), known)
             raise

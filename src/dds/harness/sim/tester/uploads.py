@@ -153,7 +153,8 @@ class Uploads:
         async with self._starting:
             if self._gateway is not None:
                 await self._gateway.program.stop()
-                await self._users.dds(self._random.choice(self._user.homes), "gateway repair", "--yes")
+                is_valid = self._promised.is_promised(self._world.now_ms())
+                await self._users.dds(self._random.choice(self._user.homes), "gateway repair", "--yes", is_valid=is_valid)
 
     async def block_stranger(self) -> None:
         """The gateway's own home passes a decision on, between the users' writes."""
