@@ -181,6 +181,7 @@ async def the_network_grows(world, is_owner_away):
         await world.leap(22 * DAY_S)
     else:
         await v.dds(v.home, "tier upgrade", "--yes")
+        assert (await v.dds(v.home, "stat", v.photo))["losses_survived"] == 4
     await world.pass_epochs(8)
     assert {each.loss_tolerance for each in v.ledger.segments()} == {4}, [
         (each.room, each.stripes) for each in v.ledger.segments()
@@ -239,6 +240,7 @@ async def the_fund_pays_by_a_vote(world):
     assert "can vote" in (await world.dds(v.home, "fund propose", "identity", 1, "--yes")).error
     _, opposed = await propose(100), await propose(10)
     await vote(4, opposed, "--against")
+    assert opposed in (await v.dds(founder, "ledger vote", "--withdraw", "--wallet", "operator-1"))["payouts"]
     assert opposed[:8] in str((await world.dds(v.home, "doctor")).results)
     await world.leap(7 * DAY_S - HOUR_S)
     assert (await v.dds(v.home, "fund show"))["balance"] == 1000 * TOKEN

@@ -30,7 +30,8 @@ HEDGE_FACTOR: Final = 3  # times the duration of recent requests: on a slow link
 RECENT_REQUESTS: Final = 3
 AWAY_HINT: Final = (
     "check that the ledger host is running ('dds service start' on its machine). If it is gone for good, the nodes' operators "
-    "can replace it: see 'dds ledger appoint --help'. Reading content needs no ledger"
+    "can replace it: see 'dds ledger appoint --help', and 'dds ledger hosts' for whether they have. "
+    "Reading content needs no ledger"
 )
 MOVED_HINT: Final = "the ledger is moving to other hosts: try again in a minute, or see 'dds ledger hosts'"
 NOT_FOUND: Final = 404

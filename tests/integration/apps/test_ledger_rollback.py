@@ -172,7 +172,7 @@ async def test_a_node_deletes_nothing_after_a_rollback_until_its_operator_accept
     assert await world.collect_garbage(holder) == 0 and holder.segments()
     check = check_rollback(holder.root, holder.recovery.health())
     assert check is not None and check.grade == "fail" and "KiB is kept unpaid" in check.found
-    assert ("was replaced" if case == "replaced" else f"lacks block {height} ") in check.found
+    assert ("was replaced" if case == "replaced" else f"lack block {height} ") in check.found
     assert "dds_ledger_rollback 1" in holder.metrics.render()
     assert await holder.recovery.count_unrecovered() == 1  # so a graceful exit is not finished
     if case != "restarted":

@@ -144,3 +144,9 @@ def test_chances_are_told_with_two_digits() -> None:
         1e-20: "less than 1 in 10^15",
     }
     assert {chance: odds(chance) for chance in told} == told
+
+
+def test_the_default_wins_a_tie_and_a_link_needs_its_unit(tmp_path: Path, capsys: Capture) -> None:
+    found = planned(capsys, tmp_path, "--size", "1TB", "--nodes", "7", "--nines", "6")
+    assert found["recommended"]["command"] == "dds put PATH"
+    assert run(["plan", "--link", "2M", "--home", str(tmp_path)]) != exits.OK and "bits or bytes" in capsys.readouterr().err

@@ -92,7 +92,7 @@ async def test_a_put_that_finds_too_few_nodes_is_stored_narrower_and_says_so(tmp
             async with open_client(paid.desk.home) as client:
                 done = await client.put(file_of(tmp_path, size), confirm=confirm)
             told = quotes[-1].narrowed
-            return done.class_name, done.nodes, told in done.notes and f"a segment has {done.nines} nines" in told
+            return done.class_name, done.nodes, told in done.notes and f"a full segment has {done.nines} nines" in told
 
         async def ask(price: int, term_epochs_max: int) -> None:
             for node in paid.nodes[:6]:

@@ -119,6 +119,11 @@ class ContentBlocks:
         """Load a segment with its encoding record and its index."""
         return await self._loaded(row)
 
+    async def avoid(self, row: SegmentRow) -> None:
+        """From now on, load the segment under another encoding record."""
+        self._resolver.refuse(await self._segment(row))
+        self._drop(row.segment_id)
+
     def forget(self, segment_id: SegmentID) -> None:
         """Drop a segment from the cache."""
         self._drop(segment_id)

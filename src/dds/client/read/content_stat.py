@@ -13,7 +13,7 @@ Source: docs/spec/deduplication.md, "Statistics".
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import islice
@@ -127,6 +127,7 @@ class ContentStatistics:
     payers: Payers | None = None
     shares: dict[SegmentID, list[int]] = field(default_factory=dict)  # by stripe
     stripes: dict[SegmentID, list[int]] = field(default_factory=dict)  # the stripes that the object uses
+    _is_repeated: bool = False
 
     async def run(self) -> ContentStat:
         """Raises NotFoundError, NotEnoughFragments or FormatError if this manifest is unusable."""
@@ -153,16 +154,25 @@ class ContentStatistics:
                     stats.append(stat)
                     self.blocks.forget(row.segment_id)
         result = self._result(usage, tally if is_measured else None, stats, findings)
-        return await self._with_payers(result)
+        return await self._with_payers(result, usage.rows | meta.rows)
 
-    async def _with_payers(self, stat: ContentStat) -> ContentStat:
-        """Add the bytes that others also pay for, if the ledger is available."""
+    async def _with_payers(self, stat: ContentStat, rows: Mapping[SegmentID, SegmentRow]) -> ContentStat:
+        """Add the bytes that others also pay for, if the ledger is available. Just after a move, nodes still offer the former
+        encoding; the statistics are then computed again without it.
+        """
         if self.payers is None or not stat.is_measured:
             return stat
         try:
             paid = await self.payers([segment.segment for segment in stat.segments])
         except DDSError as error:
             return replace(stat, findings=[*stat.findings, f"cannot determine who pays for it: {error.message}"])
+        pairs = () if self._is_repeated or stat.class_name == LOGGED_CLASS else zip(stat.segments, paid, strict=True)
+        if moved := [each.segment for each, entry in pairs if entry is not None and len(entry.assignments) != each.n]:
+            with suppress(DDSError):
+                for segment_id in moved:
+                    await self.blocks.avoid(rows[segment_id])
+                if (again := await replace(self, shares={}, stripes={}, _is_repeated=True).run()).is_measured:
+                    return again
         segments = [
             segment if entry is None else self._with_sponsors(segment, entry)
             for segment, entry in zip(stat.segments, paid, strict=True)

@@ -214,7 +214,7 @@ def _narrowed(choice: Choice, geometry: Geometry, usual: Geometry, nodes: int) -
     nines, usual_nines = (stated_nines([(each, each.n)], None, nodes) for each in (geometry, usual))
     sized = (
         f"{geometry} instead of {usual}, because too few nodes can take data now: it survives the loss of any {geometry.m} "
-        f"nodes, and a segment has {nines} nines a year instead of {usual_nines}"
+        f"nodes, and a full segment has {nines} nines a year instead of {usual_nines}"
     )
     return replace(choice, sized=sized, is_narrowed=True)
 

@@ -65,7 +65,7 @@ from dds.wire.rooms import Room
 
 OUTAGE_HINT: Final = (
     "the default class is not lowered further during an outage: repeat the put when the nodes are back, or choose a geometry "
-    "with --class custom -k K -m M"
+    "with --class custom -k K -m M, which needs K + M nodes and survives the loss of M"
 )
 
 WIDE_HINT: Final = "repeat the put when more nodes are online, or use fewer of them: --class standard"

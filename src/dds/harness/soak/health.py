@@ -74,7 +74,6 @@ class Health:
                 record.repaired.append(max(0.0, outcome.at_ms / 1000 - hurt.since_s))
 
     def needs_repair(self, k: int, width: int, there: int) -> bool:
-        """With production parameters a standard segment rightly waits for its second loss."""
         found = urgency(k, width - k, there)
         return found == Urgency.HOPELESS or self.policy.is_due(found, width - there, silent_ppm=0)
 

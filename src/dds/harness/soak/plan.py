@@ -19,7 +19,7 @@ from dds.ledger.params import DEVNET_AWAY_MS
 
 AT_FAULT_MAX: Final = 6  # nodes: what a segment of 10+6 may lose
 CABLED_MAX: Final = 4  # nodes whose links may be cut: all requests to them pass through the soak's process
-DEATHS: Final = 2  # nodes that never return: with production parameters a segment is repaired after its second loss
+DEATHS: Final = 2  # nodes that never return
 DEATHS_AT: Final = 0.25  # as a fraction of the soak's length
 GAP_S: Final = (2.0, 12.0)  # between the beginnings of two faults
 RECOVERY_S: Final = 20.0  # how long a node still counts as faulty after its fault: it restarts, and others notice

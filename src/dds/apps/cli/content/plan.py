@@ -100,6 +100,8 @@ def plan(
     if usual is not None and not isinstance(market, str):
         most = max(most, usual.geometry.n)
     held_bytes = session.size(held) if held is not None else 0 if isinstance(market, str) else market.held_bytes
+    if "b" not in link.lower():
+        raise InputError(f"--link needs a unit of bits or bytes, not {link[:40]!r}", hint="for example 20Mbit/s or 2.5MB/s")
     if not (link_bytes_per_s := parse_rate(link)):
         raise InputError("--link must be greater than zero", hint="for example: --link 20Mbit/s")
     wish = Wish(wanted, years, sure, life_years, repair_days, regions, most, archive_most, waits, held_bytes, link_bytes_per_s)
@@ -108,7 +110,7 @@ def plan(
         found.append(default)
     prices = [None if isinstance(market, str) else _month(each, wanted, market) for each in found]
     costs = {each: each.geometry.expansion if price is None else price for each, price in zip(found, prices, strict=True)}
-    best = cheapest(found, costs.__getitem__)
+    best = cheapest(sorted(found, key=lambda each: each != default), costs.__getitem__)  # only the default is upgraded later
     no_price = market if isinstance(market, str) else ""
     data = {**_data(wish, costs, best, no_price), "default": default and {**_row(default), "network_nodes": network_nodes}}
     session.result(data, _lines(wish, costs, best, no_price, _default_lines(default, network_nodes, wish)))
@@ -222,7 +224,7 @@ def _default_lines(default: Option | None, nodes: int, wish: Wish) -> list[str]:
 
 
 def _nines(option: Option) -> str:
-    return f"{option.nines:.1f}" if option.nines <= NINES_SHOWN_MAX else f"over {NINES_SHOWN_MAX}"
+    return f"{int(10 * option.nines) / 10:.1f}" if option.nines <= NINES_SHOWN_MAX else f"over {NINES_SHOWN_MAX}"
 
 
 def _lines(wish: Wish, costs: dict[Option, float], best: Option | None, no_price: str, default: list[str]) -> list[str]:
@@ -252,6 +254,7 @@ def _lines(wish: Wish, costs: dict[Option, float], best: Option | None, no_price
             for each in costs
             if not _fits(each, wish)
         ),
+        "after losing a region: the chance of a loss until that is repaired",
         *default,
         *([f"cheapest: {_put(best)}"] if best else _none(wish, costs)),
         f"assumed: {_assumptions(wish)}",
@@ -302,7 +305,7 @@ def _assumptions(wish: Wish) -> str:
     return (
         f"nodes stay {life} on average and fail independently, are replaced in a week and hold {human_bytes(wish.held_bytes)} "
         f"besides; a repair takes {repair}, or what links of {link} need, and begins {wait} after the loss; "
-        f"{wish.waits.network_nodes} nodes in {place}, terms are renewed"
+        f"{wish.waits.network_nodes} nodes in {place}, each at its own site (on one LAN: under 2 nines); terms are renewed"
     )
 
 

@@ -266,7 +266,8 @@ async def _nomination(peers: PeerClient, nominee: Member) -> Nomination:
     try:
         raw = await peers.get(nominee.node_id, NOMINATION_PATH, max_bytes=OFFER_BYTES_MAX, timeout_s=TIMEOUT_S)
     except RemoteError as error:
-        hint = "it must run 'dds ledger appoint --self' first, and its port must be open"
+        hint = "it must run 'dds ledger appoint --self' first, and its port must be open. "
+        hint += "If it has started already, 'dds ledger hosts' finds it, or says how to accept it"
         raise UnavailableError(f"{nominee.host}:{nominee.port} offers no ledger: {error.message}", hint=hint) from None
     return decode(raw, Nomination, max_bytes=OFFER_BYTES_MAX)
 

@@ -129,20 +129,26 @@ def vote(
     An operator can support one change of hosts at a time, so such a vote replaces an earlier one.
     """
     if withdraw == (proposal is not None) or (withdraw and against):
-        raise InputError(
-            "name one proposal, or pass --withdraw", hint=f"list them with: {command_hint('ledger votes', session)}"
-        )
+        hint = f"PROPOSAL --against takes back a vote for it; list them with: {command_hint('ledger votes', session)}"
+        raise InputError("name one proposal, or pass --withdraw", hint=hint)
 
     async def work(desk: LedgerSession) -> None:
         from dds.wire.ledger import OpposeHosts, VoteHosts, VotePayout
 
         if proposal is None:
-            told(session, await desk.send(VoteHosts(b"")), "your vote is withdrawn", proposal=None)
+            kept = [
+                id_text(each.identifier) for each in (await read_poll(desk.client)).payouts if desk.key.public in each.votes
+            ]
+            told(session, await desk.send(VoteHosts(b"")), "your votes on hosts are withdrawn", proposal=None, payouts=kept)
+            for name in kept:
+                oppose = command_hint(f"ledger vote {name[:SHORT_CHARS]} --against", session)
+                session.say(f"warning: you still support a payment from the fund; to change that: {oppose}")
             return
         wanted, poll = proposal.strip().lower(), await read_poll(desk.client)
         found = [each for each in poll.proposals if id_text(each.identifier).startswith(wanted)]
         if len(found) != 1 or len(wanted) < SHORT_CHARS:
-            hint = f"it may have taken effect already; see: {command_hint('ledger votes', session)}"
+            cause = f"type at least {SHORT_CHARS} characters" if found else "it may have taken effect already"
+            hint = f"{cause}; see: {command_hint('ledger votes', session)}"
             raise NotFoundError(f"{proposal[:64]!r} does not name one open proposal", hint=hint)
         identifier, is_payout = found[0].identifier, found[0] in poll.payouts
         body = (

@@ -62,7 +62,9 @@ def check_rollback(root: Path, health: Mapping[str, Any]) -> Check | None:
     if alarm is None:
         return None
     size, lost = health.get("rollback", {}).get("protected_bytes"), alarm.lost
-    seen = "" if lost is None or alarm.kind == "replaced" else f", and lacks block {lost.height:,} of {date_text(lost.time_ms)}"
+    seen = (
+        "" if lost is None or alarm.kind == "replaced" else f", and may lack block {lost.height:,} of {date_text(lost.time_ms)}"
+    )
     kept = "the node keeps the shares that it held at that time" if size is None else f"{human_bytes(size)} is kept unpaid"
     detail = {"kind": alarm.kind, "noticed_ms": alarm.noticed_ms, "lost_height": lost and lost.height, "protected_bytes": size}
     found = f"the ledger {KINDS[alarm.kind]} (noticed {date_text(alarm.noticed_ms)}){seen}; {kept}"

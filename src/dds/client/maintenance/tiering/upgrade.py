@@ -34,7 +34,7 @@ from dds.client.payment.registry import count_nodes
 from dds.client.results import Progress
 from dds.client.write.widening import allow_widening
 from dds.erasure.geometry import SIZED_CLASSES, WIDE_LADDER, WIDE_SHORT
-from dds.ledger.records import CONTRACTS, RENEWAL_BUDGETS, UPGRADE, Segment, contract_id
+from dds.ledger.records import CONTRACTS, RENEWAL_BUDGETS, SEGMENTS, UPGRADE, Segment, contract_id
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.spending import spending_limit
@@ -111,12 +111,22 @@ class Upgrader:
                     try:
                         await self._move(step, journal)
                     except DDSError as error:
-                        failed.update({note.cid: error for note in step.contents})
+                        if not await self._was_widened(step):
+                            failed.update({note.cid: error for note in step.contents})
                     finally:  # after Ctrl-C too
                         await self._finish(journal)
         done = dict.fromkeys(note.cid for step in steps for note in step.contents if note.cid not in failed)
         allowed = await self._allow_widening(await self._read_terms() if steps else found, failed)
         return UpgradeResult(list(done), failed, plan.waiting, allowed)
+
+    async def _was_widened(self, step: Step) -> bool:
+        """Whether it is a room that has the target's parity by now. Its holders widen it without being asked."""
+        with suppress(DDSError):
+            entry = await self.ledger.find(SEGMENTS, step.segment)
+            if entry is not None and entry.room and entry.loss_tolerance >= step.target.geometry.m:
+                target = contract_id(self.network.key.public, step.target.contract_name)
+                return all(each.contract != target for each in entry.sponsors)  # otherwise this step moved it, and then failed
+        return False
 
     async def _read_terms(self) -> HomeTerms:
         notes = await asyncio.to_thread(upgradable_contents, self.catalog)
