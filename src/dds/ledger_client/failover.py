@@ -25,6 +25,7 @@ from dds.wire.ledger_hosts import HOSTS_CHANGED
 
 READ_TIMEOUT_S: Final = 15.0
 SEND_ATTEMPTS_MAX: Final = 4  # rounds over all hosts
+MOVE_ATTEMPTS_MAX: Final = 6  # while the former hosts have stopped and the new ones have not begun
 SEND_PAUSE_S: Final = 0.25  # before the second round; doubled each time
 HEDGE_FACTOR: Final = 3  # times the duration of recent requests: on a slow link every host is slow
 RECENT_REQUESTS: Final = 3
@@ -102,7 +103,7 @@ class Failover:
                 outages += 1
                 continue
             error = _best_error(errors)
-            if failures + 1 >= SEND_ATTEMPTS_MAX or not _is_transient(error):
+            if failures + 1 >= (MOVE_ATTEMPTS_MAX if is_moved(error) else SEND_ATTEMPTS_MAX if _is_transient(error) else 1):
                 raise _explained(error, len(usable))
             await asyncio.sleep(SEND_PAUSE_S * 2**failures)
             failures += 1

@@ -15,7 +15,7 @@ import os
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Hashable, Iterator
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -34,7 +34,7 @@ from dds.content.block import Block, Built
 from dds.content.builder import Sink
 from dds.ledger_client.outage import surviving_outages
 from dds.primitives.cid import CID, RAW, cid_from_digest, cid_of
-from dds.primitives.errors import ConfigError, DDSError, InputError
+from dds.primitives.errors import ConfigError, DDSError, InputError, RemoteError
 from dds.primitives.ipns_names import key_text
 from dds.primitives.units import CHUNK_BYTES, MIB, human_bytes
 from dds.protocol.buckets.changes import Transaction
@@ -335,10 +335,17 @@ async def open_uploads(client: ClientSession, policy: Policy) -> AsyncIterator[U
 
 
 @asynccontextmanager
-async def read_owners(client: ClientSession) -> AsyncIterator[Owners]:
-    """Read a snapshot, without disturbing a gateway. Raises as `open_store`."""
+async def read_owners(client: ClientSession, *, or_without_ledger: bool = False) -> AsyncIterator[Owners]:
+    """Read a snapshot, without disturbing a gateway. One read without the ledger may be outdated. Raises as `open_store`."""
+    snapshot = partial(open_store, client, STORE_NAME, read_only=True, room_bytes=ROOM_BYTES)
     with _in_own_terms():
-        async with open_store(client, STORE_NAME, read_only=True, room_bytes=ROOM_BYTES) as store:
+        async with AsyncExitStack() as stack:
+            try:
+                store = await stack.enter_async_context(snapshot())
+            except RemoteError:
+                if not or_without_ledger:
+                    raise
+                store = await stack.enter_async_context(snapshot(ask_ledger=False))
             yield Owners(store)
 
 

@@ -104,7 +104,7 @@ def users(session: Session) -> None:
         from dds.client.uploads.store import read_owners
 
         waiting = len(Decisions(client.home).waiting())
-        async with read_owners(client) as owners:
+        async with read_owners(client, or_without_ledger=True) as owners:
             found, total = sorted(owners.users(), key=lambda each: -each[1].used_bytes), owners.total()
         rows, lines = [], []
         for key, user in found:

@@ -195,7 +195,7 @@ class Uploads:
                 self._world.history.counts["names read back"] += 1
 
     async def _read_owners(self, home: Host, began: float) -> None:
-        async with open_client(home.home) as client, store.read_owners(client) as owners:
+        async with open_client(home.home) as client, store.read_owners(client, or_without_ledger=True) as owners:
             self._check_owners(owners, began)
 
     def _check_owners(self, owners: Owners, began: float) -> None:
