@@ -169,6 +169,24 @@ async def a_second_home_puts_after_a_short_term(world):
     assert put["payment"]["term_epochs"] == 30 * 24
 
 
+async def a_post_is_listed_without_the_ledger(world):
+    v = await village(world, 4, with_content=False)
+    put = await v.dds(v.home, "put", v.users.write({"": b"a post"}, "post"), "--append-log", "--yes")
+    await v.disasters.stop_ledger()
+    listed = await v.dds(await v.users.restore(v.owner), "list")
+    assert {each["content"]: each["class_name"] for each in listed["contents"]}[put["content"]] == "log"
+
+
+async def a_site_with_a_build_key_expires(world):
+    v, options = await village(world, 4, with_content=False), ("--name", "blog", "--term", "10d", "--yes")
+    await v.dds(v.home, "publish", v.users.write({"index.html": b"old"}, "site"), *options)
+    await v.dds(v.home, "site key", "blog", "--out", world.root / "builder", "--budget", 5)
+    await world.leap(35 * DAY_S)
+    await world.pass_epochs(2)
+    new = await v.dds(await v.users.restore(v.owner), "publish", v.users.write({"index.html": b"new"}, "site"), *options)
+    assert (await v.dds(v.home, "stat", new["address"]))["content"] == new["content"]
+
+
 async def the_network_grows(world, is_owner_away):
     v = await village(world, 4)
     before = Counter(sponsor.end_epoch for each in v.ledger.segments() if each.room for sponsor in each.sponsors)
@@ -265,6 +283,14 @@ def test_a_provisional_share_needs_a_proof_a_member_an_outage_and_space(tmp_path
 
 def test_a_put_does_not_inherit_the_short_term_of_another_homes_put(tmp_path):
     play(a_second_home_puts_after_a_short_term, tmp_path)
+
+
+def test_a_restored_home_lists_its_posts_while_the_ledger_is_dead(tmp_path):
+    play(a_post_is_listed_without_the_ledger, tmp_path)
+
+
+def test_the_owner_publishes_an_expired_site_that_has_a_build_key(tmp_path):
+    play(a_site_with_a_build_key_expires, tmp_path)
 
 
 @pytest.mark.parametrize("is_owner_away", [False, True])
