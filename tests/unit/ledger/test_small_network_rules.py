@@ -7,8 +7,10 @@ from dds.content.anchors import ROOM_UNIT_BYTES, anchor_sizes, find_anchor
 from dds.erasure.geometry import Geometry
 from dds.ledger import money, rent
 from dds.ledger._outages import CLAIM_EPOCHS
+from dds.ledger.awaited import awaited
 from dds.ledger.host_records import FUND, OBJECTION_EPOCHS, PROPOSAL_EPOCHS, Payout
 from dds.ledger.params import HOUR_MS
+from dds.ledger.records import OPERATORS as OPERATOR_TABLE
 from dds.ledger.records import PAYOUTS, SEGMENTS, STANDINGS, UPGRADE, VOTERS, Standing, number_key
 from dds.ledger.rules import voters
 from dds.ledger.rules._room_widening import blank_record
@@ -158,6 +160,23 @@ def test_claims_end_a_week_after_the_outage_and_keep_the_spread_rules():
     assert claim(ledger, other, 0) == "not-eligible"
     miss(ledger, CLAIM_EPOCHS, holders[0])
     assert claim(ledger, other, 0) == "no-outage"
+
+
+@pytest.mark.parametrize("rules", [8, 9])
+@pytest.mark.parametrize("outsider", [0, 1, None])
+def test_a_share_goes_to_its_own_operator_only_under_rules_9_and_if_no_other_has_a_node(rules, outsider):
+    ledger = Storage(storers=5, rules=rules)
+    ledger.open(term=1000)
+    _, holders = ledger.store()
+    ledger.pass_until(4)
+    spares, operator = [each for each in ledger.storing if each not in holders], ledger.node(holders[0]).operator
+    own = (holders[0], *(each for at, each in enumerate(spares) if at != outsider))
+    ledger.state.put(OPERATOR_TABLE, operator, replace(ledger.state.find(OPERATOR_TABLE, operator), nodes=own))
+    ledger.state.keep()
+    code = ledger.send(ledger.nodes[holders[0]], wire.HandOver(sha256(b"one"), [0])).code
+    assert code == ("not-enough-nodes" if (rules, outsider) == (8, None) else "")
+    if outsider is not None:
+        assert awaited(ledger.state.find(SEGMENTS, sha256(b"one")))[0].node == spares[outsider]
 
 
 def test_a_reservation_records_relaxed_rules_as_numbers():
