@@ -55,7 +55,12 @@ class Disasters:
         if not shapes or self._faults.has_changed:  # an exiting node takes no shares
             return
         count = min(min(n - k for k, n in shapes) + BEYOND_PARITY, len(world.nodes) - max(k for k, _ in shapes) - 1)
-        victims = world.nodes[:0:-1][:count]  # the witnesses last, and never the node that new homes ask first
+        victims = world.nodes[:0:-1]  # the witnesses last, and never the node that new homes ask first
+        if len(world.nodes) - count < WITNESSES:  # they cannot all be spared, so one segment's holders go first
+            widest = max(self._invariants.segments(), key=lambda each: (needed_shape(each), not each.room))
+            holders = {self._invariants.host(each.node) for each in widest.assignments if each.state == Holding.ACTIVE}
+            victims.sort(key=lambda each: each not in holders)
+        del victims[count:]
         await self.stop_ledger()
         for host in victims:
             await self.lose(host)

@@ -95,6 +95,7 @@ class Options:
     story: str = ""  # the only operation; there are then no faults besides `faults`
     is_backed_up: bool | None = None  # for every user
     uses_python: bool = True
+    has_earlier_rules: bool = False  # in every run
 
 
 @dataclass(frozen=True, slots=True)
@@ -235,7 +236,7 @@ class Run:
         world, random, users = self._world, self._random, self._users
         (nodes,) = random.choices(list(NODES), list(NODES.values()))
         nodes = self._options.nodes or nodes
-        rules = self._rules = NEWEST - (random.random() < EARLIER_RULES_CHANCE)
+        rules = self._rules = NEWEST - (random.random() < EARLIER_RULES_CHANCE or self._options.has_earlier_rules)
         world.operators = random.choice(OPERATORS) * ("hosts" not in self._kinds)  # there a minority tries first
         world.history.note(f"{nodes} nodes, {world.network.distance_s} s between regions, rules {rules}")
         world.history.note(f"operators: {world.operators or nodes}")
