@@ -39,6 +39,10 @@ def is_unseated(seat: Seat | None, params: Params) -> bool:
     return seat is not None and seat.unheard >= params.unseat_epochs * EPOCH_STEPS
 
 
+def unheard_of(state: State, number: int) -> int:
+    return (state.find(SEATS, number_key(number)) or Seat()).unheard
+
+
 def steps_of(reports: int, seats: int) -> int:
     """How much an epoch with this many reports adds to the other witnesses' absence."""
     return EPOCH_STEPS if 2 * reports >= seats else MINORITY_STEPS if 3 * reports > seats else REMNANT_STEPS

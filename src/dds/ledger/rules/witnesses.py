@@ -38,7 +38,7 @@ from dds.ledger.records import (
 from dds.ledger.rules.holding import end_due, release
 from dds.ledger.rules.presence import count_silence
 from dds.ledger.rules.rates import tick
-from dds.ledger.rules.seats import WITNESS_ROLE, count_absence, is_unseated, pay, reporters_of
+from dds.ledger.rules.seats import WITNESS_ROLE, count_absence, is_unseated, pay, reporters_of, unheard_of
 from dds.ledger.rules.serving import close_refusals
 from dds.ledger.rules.slashing import take_bond
 from dds.ledger.rules.standing import is_suspended, record_miss, record_passes, score_ppm
@@ -379,11 +379,17 @@ def _draw_committee(state: State, epoch: int, beacon: bytes) -> tuple[int, ...]:
 
 
 def _fit_witnesses(state: State, epoch: int, *, with_unseated: bool) -> dict[bytes, tuple[int, int]]:
-    """By operator: the number of its first eligible witness, and its weight."""
-    weights: dict[bytes, tuple[int, int]] = {}
-    params = state.params
+    """By operator: the number of the witness that stands for it, and its weight. That is its first eligible one.
+
+    Rules 9, after an epoch without a quorum: the one heard last. If nobody reported, no absence was counted, so they take turns.
+    An operator has one seat whichever of its nodes fills it, so this needs no waiting.
+    """
+    fit: dict[bytes, list[tuple[int, int]]] = {}
+    params, may_replace = state.params, state.rules >= Rules.V9 and epoch >= REVEAL_DELAY
+    closed = _record(state, epoch - REVEAL_DELAY) if may_replace else None
+    is_stalled = may_replace and (closed is None or closed.reported.bit_count() < quorum(params, len(closed.committee)))
     for node, operator, standing in state.members():
-        if node.operator in weights or node.status != NodeStatus.ACTIVE or WITNESS_ROLE not in node.roles:
+        if (node.operator in fit and not is_stalled) or node.status != NodeStatus.ACTIVE or WITNESS_ROLE not in node.roles:
             continue
         if not with_unseated and is_unseated(state.find(SEATS, number_key(node.number)), params):
             continue
@@ -391,8 +397,10 @@ def _fit_witnesses(state: State, epoch: int, *, with_unseated: bool) -> dict[byt
             continue
         weight = operator.bond * score_ppm(standing, params) ** 2
         if weight:
-            weights[node.operator] = (node.number, weight)
-    return weights
+            fit.setdefault(node.operator, []).append((node.number, weight))
+    if is_stalled and closed is not None:
+        return {name: min(its, key=lambda each: unheard_of(state, each[0])) for name, its in fit.items()}
+    return {name: its[epoch % len(its)] for name, its in fit.items()}
 
 
 def _audited(state: State) -> bytes:
