@@ -251,3 +251,16 @@ def test_the_treasury_pays_each_report_on_a_judged_epoch_and_no_more_when_others
     each = treasury // 2_000 // 4
     assert each > 0
     assert paid == [{arena.operator(number).public: each for number in numbers} for numbers in (range(4), range(1, 4), ())]
+
+
+@pytest.mark.parametrize("dead", [{0, 1, 2}, {0, 1}, {0, 1, 2, 3, 7}])
+def test_operators_other_witnesses_replace_a_dead_committee_within_three_days(dead: set[int]) -> None:
+    arena = Arena(4, params=Params(), witnesses=9, owners={number: f"owner {number % 3}" for number in range(9)})
+    arena.tick()
+    arena.turn(DAY)
+    assert set(arena.seats()) == {0, 1, 2}
+    arena.down = dead
+    assert judged_in(arena, 3 * DAY) > DAY
+    assert judged_in(arena, DAY) == DAY
+    assert not dead & set(arena.seats())
+    assert bonds(arena, range(9)) == {BOND}
