@@ -10,11 +10,26 @@ const WAIT_S = 30;
 const POLL_MS = 5000;
 
 const $ = (id) => document.getElementById(id);
-const saved = JSON.parse(localStorage.timeline ?? '{ "following": [], "sequences": {} }');
-const save = () => (localStorage.timeline = JSON.stringify(saved));
+const NO_STORAGE = "This page cannot use your browser's storage, so it cannot keep a key. Allow site data, or open it at its own address.";
+const saved = { following: [], sequences: {} };
+try {
+  Object.assign(saved, JSON.parse(localStorage.timeline ?? "{}"));
+} catch {
+  say(NO_STORAGE);
+}
+const watched = new Set();
 const feeds = new Map(); // by name
 let cards = new Map();
 let keys = saved.secret && (await keysOf(unhex(saved.secret)));
+
+// Returns whether it worked.
+function save() {
+  try {
+    return Boolean((localStorage.timeline = JSON.stringify(saved)));
+  } catch {
+    return say(NO_STORAGE);
+  }
+}
 
 // -- reading
 
@@ -31,13 +46,16 @@ async function refresh(name, waitS = 0) {
 
 async function watch(name) {
   const waitS = saved.following.indexOf(name) < WAITING_MAX ? WAIT_S : 0;
-  for (let problem; ; ) {
+  if (watched.has(name)) return;
+  watched.add(name);
+  for (let problem; saved.following.includes(name); ) {
     const isNew = await refresh(name, waitS).then(
       (changed) => (problem === $("problem").textContent && say(""), changed),
       (error) => say((problem = error.message)),
     );
     if (!isNew) await new Promise((done) => setTimeout(done, waitS ? POLL_MS / 10 : POLL_MS));
   }
+  watched.delete(name);
 }
 
 // -- writing
@@ -81,10 +99,22 @@ function show(name, feed) {
   feeds.set(name, feed);
   saved.sequences[name] = feed.sequence;
   save();
-  const all = [...feeds].flatMap(([name, { author, posts }]) => posts.map((post) => ({ ...post, name, author })));
+  draw();
+}
+
+function draw() {
+  $("following").replaceChildren(...saved.following.map(followed));
+  const wanted = [...feeds].filter(([name]) => name === keys?.name || saved.following.includes(name));
+  const all = wanted.flatMap(([name, { author, posts }]) => posts.map((post) => ({ ...post, name, author })));
   const newest = all.sort((one, other) => other.time - one.time).slice(0, POSTS_MAX);
   cards = new Map(newest.map((post) => [JSON.stringify(post), cards.get(JSON.stringify(post)) ?? card(post)]));
   $("posts").replaceChildren(...cards.values());
+}
+
+function followed(name) {
+  const onclick = () => ((saved.following = saved.following.filter((each) => each !== name)), save(), draw());
+  const who = element("span", { title: name }, feeds.get(name)?.author ?? "No posts yet", element("small", {}, ` …${name.slice(-6)}`));
+  return element("div", { className: "row" }, who, element("button", { onclick }, "Unfollow"));
 }
 
 function card({ name, author, text, time, photo }) {
@@ -121,7 +151,7 @@ $("start").onsubmit = busy(async ({ author }) => {
   const secret = crypto.getRandomValues(new Uint8Array(32));
   keys = await keysOf(secret).catch(() => Promise.reject(new Error("This page needs HTTPS, and a browser with Ed25519.")));
   Object.assign(saved, { secret: hex(secret), author: author.value });
-  save();
+  if (!save()) keys = saved.secret = saved.author = undefined; // posts under a key that is lost could never be deleted
   showUser();
 });
 
@@ -137,9 +167,11 @@ $("follow").onsubmit = busy(async ({ address }) => {
   if (saved.following.includes(name)) return;
   saved.following.push(name);
   save();
+  draw();
   watch(name);
 });
 
 showUser();
+draw();
 saved.following.forEach(watch);
 if (keys) refresh(keys.name).catch((error) => say(error.message));

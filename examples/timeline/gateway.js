@@ -67,6 +67,7 @@ async function request(gateway, path, options) {
   const response = await fetch(new URL(path, gateway), { ...options, signal: AbortSignal.timeout(1000 * TIMEOUT_S) }).catch(() => {
     throw new Error(`The gateway ${gateway} does not answer.`);
   });
+  if (response.status > 501) throw new Error(`Storage is unavailable: ${response.headers.get("X-Reason") ?? response.status}.`);
   if (!response.ok) throw new Error(`The gateway says: ${response.headers.get("X-Reason") ?? response.status}.`);
   return response;
 }

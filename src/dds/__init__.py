@@ -22,6 +22,7 @@ if TYPE_CHECKING:
         Compacted,
         Endowed,
         Entry,
+        Erased,
         HomeContent,
         Moved,
         Published,
@@ -63,10 +64,11 @@ __version__ = "0.2.0"
 
 __all__ = [
     "AuditProblem", "Audited", "Client", "Compacted", "ConfigError", "CorruptError", "DDSError", "DiskFullError", "Endowed",
-    "Entry", "File", "FormatError", "HomeContent", "InputError", "IntegrityError", "LedgerRefused", "LimitError", "LinkDown",
-    "LocalError", "Moved", "NoEntryError", "NotEnoughFragments", "NotEnoughNodes", "NotFoundError", "PaymentRequired",
-    "PrivateError", "Progress", "Published", "Quote", "RemoteError", "Renewed", "Repaired", "SourceChangedError", "Sponsorship",
-    "Stat", "StorageError", "Stored", "SyncClient", "SyncFile", "UnavailableError", "UnsupportedVersion", "__version__",
+    "Entry", "Erased", "File", "FormatError", "HomeContent", "InputError", "IntegrityError", "LedgerRefused", "LimitError",
+    "LinkDown", "LocalError", "Moved", "NoEntryError", "NotEnoughFragments", "NotEnoughNodes", "NotFoundError",
+    "PaymentRequired", "PrivateError", "Progress", "Published", "Quote", "RemoteError", "Renewed", "Repaired",
+    "SourceChangedError", "Sponsorship", "Stat", "StorageError", "Stored", "SyncClient", "SyncFile", "UnavailableError",
+    "UnsupportedVersion", "__version__",
 ]  # fmt: skip
 
 # Searched in this order, the cheapest import first.

@@ -29,6 +29,7 @@ from dds.api.results import (
     Compacted,
     Endowed,
     Entry,
+    Erased,
     HomeContent,
     Moved,
     Published,
@@ -40,6 +41,7 @@ from dds.api.results import (
     Stored,
     audited_of,
     home_content_of,
+    moment,
     moved_of,
     published_of,
     quote_of,
@@ -57,7 +59,7 @@ from dds.client.results import Progress
 from dds.content.names import default_name
 from dds.primitives.amounts import parse_rate
 from dds.primitives.cid import CID
-from dds.primitives.errors import ConfigError, InputError, PrivateError
+from dds.primitives.errors import ConfigError, InputError, PrivateError, UnavailableError
 from dds.primitives.money import AMOUNT_MAX
 from dds.storage.client_state.selection import Selection
 from dds.storage.homes.home import Home, home_path, setup_hint
@@ -215,14 +217,18 @@ class Client:
             result = await patrons.renew(client, [*map(site_or_content, contents)], checked_term(term), confirm)
         return [renewed_of(row) for row in result.contents]
 
-    async def remove(self, *contents: str, force: bool = False, max_cost: str | int | None = None) -> None:
+    async def remove(
+        self, *contents: str, force: bool = False, max_cost: str | int | None = None, erase: bool = False
+    ) -> Erased | None:
         """Stop paying for content and remove it from this home's list. Local files are not touched. Nodes then delete it,
         unless it shares a segment with other objects: see `compact`. Content that is also a version of a site or a user's
         upload stays stored for them, unless `force` is set. What it shared is repacked if that saves more than it costs,
-        and costs at most `max_cost`.
+        and costs at most `max_cost`. With `erase`, nodes stop serving it now, also if it was removed earlier, and the result
+        says by when its bytes leave their disks.
 
         Raises:
             InputError: this home did not store it; or it is kept for a site, a bucket or an upload, and `force` is not set.
+            UnavailableError: the erasure is not finished. The home's daemon goes on with it; or repeat the call.
         """
         from dds.client.removing import remove
         from dds.protocol.references import Role
@@ -230,9 +236,17 @@ class Client:
         chosen = [content_id(text) for text in contents]
         client, home = self._opened()
         with accepting(home, AMOUNT_MAX if max_cost is None else max_cost, "repacking") as confirm:
-            await remove(
-                client, chosen, how_to_force="pass force=True", force=list(Role) if force else (), confirm_repack=confirm
+            plan = await remove(
+                client,
+                chosen,
+                how_to_force="pass force=True",
+                force=list(Role) if force else (),
+                confirm_repack=confirm,
+                erase=erase,
             )
+        if plan.erasure is not None and plan.erasure.problems:
+            raise UnavailableError(f"the erasure is not finished: {'; '.join(plan.erasure.problems)}", hint="try again")
+        return None if plan.erasure is None else Erased(moment(plan.erasure.gone_by_ms), plan.erasure.staying)
 
     async def compact(
         self, *, purge: bool = False, max_cost: str | int | None = None, progress: Callable[[Progress], None] = _silent

@@ -225,6 +225,14 @@ class Compacted:
     problems: list[str]  # what failed; repeat the call to try again
 
 
+@dataclass(frozen=True, slots=True)
+class Erased:
+    """The result of `remove(erase=True)`."""
+
+    gone_by: datetime | None  # when the bytes have left the nodes' disks, except for what `staying` names
+    staying: list[str]  # what stays on the network, and why
+
+
 def moment(time_ms: int | None) -> datetime | None:
     """0 and None mean unknown."""
     return datetime.fromtimestamp(min(time_ms, LAST_MS) / 1000, UTC) if time_ms else None

@@ -26,6 +26,7 @@ from dds.api.results import (
     Compacted,
     Endowed,
     Entry,
+    Erased,
     HomeContent,
     Moved,
     Published,
@@ -246,9 +247,11 @@ class SyncClient:
         """As `Client.renew`."""
         return self._run(self._client.renew(*contents, term=term, max_cost=max_cost))
 
-    def remove(self, *contents: str, force: bool = False, max_cost: str | int | None = None) -> None:
+    def remove(
+        self, *contents: str, force: bool = False, max_cost: str | int | None = None, erase: bool = False
+    ) -> Erased | None:
         """As `Client.remove`."""
-        self._run(self._client.remove(*contents, force=force, max_cost=max_cost))
+        return self._run(self._client.remove(*contents, force=force, max_cost=max_cost, erase=erase))
 
     def compact(
         self, *, purge: bool = False, max_cost: str | int | None = None, progress: Callable[[Progress], None] = lambda _: None

@@ -155,6 +155,7 @@ class Lifecycle:
     ) -> CompactionResult:
         compaction = self._compaction(progress)
         compaction.only_home, compaction.purge = only_home, purge
+        compaction.due = await asyncio.to_thread(self._catalog.removed.due, self.network.now_ms())
         with quoted(confirm, may_pay_for_reads=True) as limiting:
             return await compaction.plan() if dry_run else await compaction.run(confirm=limiting)
 

@@ -63,6 +63,10 @@ class Reader:
             files = HomeCache(home.cache_dir, home.client_config().cache_bytes_max, DenylistFile.of_home(home))
             self._contents.disk = DiskCache(files)
 
+    @property
+    def disk_cache(self) -> DiskCache | None:
+        return self._contents.disk
+
     async def name_inside(self, content: CID, key: bytes) -> str:
         """Return the name that its author gave a private object, if that is a safe file name, else "". Raises as `open`."""
         async with self.telling_its_end(content):

@@ -8,15 +8,21 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
 
-from dds.client.objects.removal import RemovalPlan
+from dds.client._erasing import purge_due, recording, withdraw_queued
+from dds.client.maintenance.compaction.compaction import UNLIMITED_BYTES
+from dds.client.objects.removal import Erasure, RemovalPlan
 from dds.client.reader import silent
 from dds.client.results import Progress
 from dds.client.session import ClientSession
 from dds.client.sites.site_parts import harm_to_buckets, harm_to_sites, site_parts
 from dds.client.uploads.removal import harm_to_owners, record_uploads
+from dds.client.write.local_puts import held_here
+from dds.ledger.records import PARAMS
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError
+from dds.protocol._erasure import gone_by_ms
 from dds.protocol.compaction import CompactionResult
 from dds.protocol.references import SITE_PREFIX, Reference, Role, reference_of
 
@@ -32,13 +38,16 @@ async def remove(
     confirm: Callable[[RemovalPlan], bool] = lambda plan: True,
     confirm_repack: Callable[[CompactionResult], bool] = lambda plan: True,
     progress: Callable[[Progress], None] = silent,
+    erase: bool = False,
 ) -> RemovalPlan:
     """`force`: the roles whose owners may lose the object. `sites`: these are removed as a whole, so that of their versions
-    only their own references go.
+    only their own references go. `erase`: also withdraw and purge them, even if they were removed earlier.
 
     Raises:
         InputError: an object has no reference that may be removed. As `ClientSession.remove`.
     """
+    if erase:  # an object that only another home lists must not count as removed
+        await client.refresh_catalog(to_list=True)
     catalog, parts = client.catalog, [each for each in await site_parts(client) if each.content in contents]
     for part in parts:  # an older release recorded only one reference
         if part.role != "address":
@@ -62,7 +71,41 @@ async def remove(
         is_queued = content in gone and reference.role == Role.PUT  # in the daemon
         return is_queued or reference.key in {each.key for each in going[content]}
 
-    return await client.remove(contents, confirm=confirm, progress=progress, which=which, confirm_repack=confirm_repack)
+    queued = {each.content for each in await asyncio.to_thread(held_here, client.home, contents)} if erase else set()
+    listed, plan = (
+        [cid for cid in contents if not erase or references[cid] or cid in queued],
+        RemovalPlan([], 0, 0, 0, 0, None, [], []),
+    )
+    async with recording(client, contents, erase=erase, wait_ms=0):
+        if listed or not erase:
+            repack = (lambda plan: False) if erase else confirm_repack  # the purge does it
+            plan = await client.remove(listed, confirm=confirm, progress=progress, which=which, confirm_repack=repack)
+        elif not confirm(plan):
+            raise InputError("nothing was erased", hint="pass --yes to confirm")
+    return await _erase(client, contents, plan, confirm_repack, progress) if erase else plan
+
+
+async def _erase(
+    client: ClientSession,
+    contents: Sequence[CID],
+    plan: RemovalPlan,
+    confirm: Callable[[CompactionResult], bool],
+    progress: Callable[[Progress], None],
+) -> RemovalPlan:
+    found, ledger = await withdraw_queued(client, wait_ms=0), client.network.configured_ledger()
+    purged = await purge_due(client, bytes_max=UNLIMITED_BYTES, confirm=confirm, progress=progress, only_erased=True)
+    kept = await asyncio.to_thread(lambda: {cid: left for cid in contents if (left := client.catalog.references(cid))})
+    whys = found.staying | {cid: f"it stays stored as {', '.join(each.name for each in left)}" for cid, left in kept.items()}
+    withdrawn = [cid for cid in contents if cid in found.done and cid not in kept]
+    staying = [f"{cid_text(cid)}: {whys[cid]}" for cid in contents if cid in whys] + ([] if purged.problems else purged.notes)
+    problems = [f"{cid_text(cid)} is still served: {found.problems[cid]}" for cid in contents if cid in found.problems]
+    problems += [f"a shared segment is not repacked yet: {each}" for each in purged.problems]
+    date_ms = None
+    if ledger is None:
+        staying.append("this network has no ledger, so nodes delete nothing")
+    elif not (problems or purged.unpurged) and set(withdrawn) - whys.keys() and (params := await ledger.find(PARAMS)):
+        date_ms = gone_by_ms(client.network.now_ms(), params.grace_ms)
+    return replace(plan, in_log=0, compaction=purged, erasure=Erasure(withdrawn, date_ms, staying, problems))
 
 
 def _chosen(

@@ -1,7 +1,8 @@
 """Serves any file of the network by the SHA-256 of its bytes: `GET /SHA256[.EXT]` (Blossom BUD-01).
 
 A file of one block has that hash in its ContentID. For a larger one anybody may name a ContentID (wire/labels.py), so the
-gateway hashes the whole file before it serves a byte, and remembers the result. Source: docs/spec/uploads.md, "Reading".
+gateway hashes the whole file before it serves a byte, and remembers the result. HEAD serves none, and takes the label's word.
+Source: docs/spec/uploads.md, "Reading".
 """
 
 from __future__ import annotations
@@ -47,7 +48,8 @@ class Blobs:
         self._network, self._contents, self._refused, self._own = network, contents, refused, own
         self._verified: dict[bytes, CID] = {}  # oldest first
         self._digests: dict[CID, bytes] = {}
-        self._searches: dict[bytes, asyncio.Task[CID | None]] = {}  # they outlive a request that times out
+        self._searches: dict[tuple[bytes, bool], asyncio.Task[CID | None]] = {}  # they outlive a request that times out
+        self.knows_all: Callable[[], bool] = lambda: False  # `own` has every large blob that is served
         self._hashing = asyncio.Semaphore(HASHED_AT_ONCE)
 
     async def answer(self, digest: str, ending: str, wanted: dict[str, str], *, is_head: bool) -> Answer:
@@ -61,11 +63,12 @@ class Blobs:
             raise Refusal(*no)
         if blob is not None and not blob.owners:
             raise Refusal(404, "this blob was deleted")
-        content = await self._find(single, bytes.fromhex(digest)) if blob is None else CID(blob.content)
+        content = await self._find(single, bytes.fromhex(digest), is_head=is_head) if blob is None else CID(blob.content)
+        is_sure = blob is not None or content in (single, self._verified.get(bytes.fromhex(digest)))
         asked = GatewayRequest(Place(content, content, (), False), "", wanted, is_head)
         made = {
             "ETag": f'"{digest}"',
-            "Cache-Control": headers.IMMUTABLE,
+            "Cache-Control": headers.IMMUTABLE if is_sure else "no-store",
             "X-Ipfs-Path": f"/ipfs/{cid_text(content)}",
             "Content-Security-Policy": INERT,
             "X-Content-Type-Options": "nosniff",
@@ -73,8 +76,25 @@ class Blobs:
         async with self._opened(content) as opened:
             if asked.is_unmodified(made["ETag"]):
                 return Answer(304, made)
-            made["Content-Type"] = blob.type if blob is not None and blob.type != UNKNOWN else await _guess(opened, ending)
-        return part_of(asked, made, opened.size, lambda start, stop: opened.read_range(start, stop))
+            if blob is not None and blob.type != UNKNOWN:
+                made["Content-Type"] = blob.type
+            else:
+                made["Content-Type"] = await _guess(opened, ending) if is_sure else type_by_name("blob" + ending) or UNKNOWN
+        found = part_of(asked, made, opened.size, lambda start, stop: opened.read_range(start, stop))
+        found.content = found.file = content
+        return found
+
+    async def open(self, digest: str) -> OpenedContent:
+        """Open a blob, also one that was deleted here while the network has it. Raises as `answer`."""
+        single, blob = cid_from_digest(bytes.fromhex(digest), RAW), self._own(digest)
+        async with self._opened(
+            await self._find(single, bytes.fromhex(digest)) if blob is None else CID(blob.content)
+        ) as opened:
+            return opened
+
+    def digest_of(self, content: CID) -> bytes | None:
+        """The SHA-256 of a file that this gateway has hashed."""
+        return self._digests.get(content)
 
     @asynccontextmanager
     async def _opened(self, content: CID) -> AsyncIterator[OpenedContent]:
@@ -82,7 +102,9 @@ class Blobs:
             step = Step(content, ref)
             yield await Reading(held, step, self._refused, self._contents.saw).open(step)
 
-    async def _find(self, single: CID, digest: bytes) -> CID:
+    async def _find(self, single: CID, digest: bytes, *, is_head: bool = False) -> CID:
+        if self.knows_all():
+            return single
         if digest in self._verified:
             return self._verified[digest]
 
@@ -95,7 +117,7 @@ class Blobs:
             await asyncio.wait([small], timeout=self._network.connections.wait_s(HEAD_START_S))
             if small.done() and small.exception() is None:
                 return single
-            large = self._searches.get(digest) or self._search(digest)
+            large = self._searches.get((digest, is_head)) or self._search(digest, is_head)
             await asyncio.wait([small, large], return_when=asyncio.FIRST_COMPLETED)
             if large.done() and large.exception() is None and (found := large.result()):
                 return found
@@ -108,12 +130,15 @@ class Blobs:
         finally:
             await cancel_all([small])
 
-    def _search(self, digest: bytes) -> asyncio.Task[CID | None]:
+    def _search(self, digest: bytes, is_head: bool) -> asyncio.Task[CID | None]:
         if len(self._searches) >= SEARCHES_MAX:
             raise Refusal(503, "too many blobs are being looked up at once", "try again in a moment")
 
         async def check(_id: CID, value: bytes) -> CID:
             content = cid_from_bytes(value)
+            if is_head and content not in self._digests:
+                async with self._opened(content):
+                    return content
             if content not in self._digests:  # also of false labels, which would have one large file hashed again and again
                 self._digests[content] = await self._hash(content)
                 if len(self._digests) > VERIFIED_KEPT_MAX:
@@ -125,8 +150,8 @@ class Blobs:
                 del self._verified[next(iter(self._verified))]
             return content
 
-        task = self._searches[digest] = asyncio.create_task(best_value(self._network, blob_label(digest), check))
-        task.add_done_callback(lambda done: (self._searches.pop(digest), done.cancelled() or done.exception()))
+        task = self._searches[digest, is_head] = asyncio.create_task(best_value(self._network, blob_label(digest), check))
+        task.add_done_callback(lambda done: (self._searches.pop((digest, is_head)), done.cancelled() or done.exception()))
         return task
 
     async def _hash(self, content: CID) -> bytes:

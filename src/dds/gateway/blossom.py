@@ -1,30 +1,36 @@
-"""Blossom's routes for writing: `PUT` and `HEAD /upload`, `GET /list/KEY` and `DELETE /SHA256`. blobs.py serves the blobs.
+"""Blossom's routes for writing: `/upload`, `/mirror`, `GET /list/KEY` and `DELETE /SHA256`. blobs.py serves the blobs.
 
-Everything that can be refused without the body is refused before it. Source: Blossom's BUD-02, 06, 11 and 12.
+Everything that can be refused without the body is refused before it. Source: Blossom's BUD-02, 04, 06, 11 and 12.
 """
 
 from __future__ import annotations
 
+import asyncio
 import re
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import aclosing
 from pathlib import Path
 from typing import Final
 
+import msgspec
 from aiohttp import web
 
 from dds.client.uploads.keeper import Keeper
 from dds.gateway import headers
 from dds.gateway.address import fields_of, split_host
-from dds.gateway.bodies import Writes, as_refusals, declared_bytes, received
-from dds.gateway.errors import Refusal
+from dds.gateway.blobs import Blobs
+from dds.gateway.bodies import Writes, as_refusals, body_pieces, read_body, spooled
+from dds.gateway.errors import Refusal, refusal_of
 from dds.gateway.interfaces import Refused
-from dds.gateway.types import UNKNOWN, ending_of
+from dds.gateway.reply import Pieces
+from dds.gateway.types import UNKNOWN, ending_of, is_allowed, type_by_name, uploaded_type
 from dds.primitives.cid import CID, RAW, cid_from_digest, cid_text
-from dds.primitives.errors import FormatError
-from dds.protocol.uploads import Upload
+from dds.primitives.errors import DDSError, FormatError
+from dds.protocol.uploads import Policy, Upload
 from dds.runtime.proxies import Origin
 from dds.wire.nostr import HEX_32, Token, open_token
 
+LOOKUP_S: Final = 120.0  # for a blob that is to be mirrored
 LISTED_MAX: Final = 1000  # blobs in one response
 _TYPE: Final = re.compile(r"[a-z0-9][\w.+-]{0,62}/[a-z0-9][\w.+-]{0,62}(?:; ?charset=[\w-]{1,20})?", re.ASCII)
 _NUMBER: Final = re.compile(r"[0-9]{1,15}")
@@ -39,10 +45,30 @@ async def read_only(request: web.BaseRequest, origin: Origin) -> web.StreamRespo
     raise Refusal(403, "this gateway does not accept uploads", "its operator can run it with --uploads")
 
 
-class Blossom:
-    """Route handlers. `spool`: the directory for temporary files."""
+async def no_media(request: web.BaseRequest, origin: Origin) -> web.StreamResponse:
+    """Apps try /media first, and some fall back only on 404."""
+    if request.method == "OPTIONS":
+        return web.Response(status=204, headers=headers.WRITING_CORS)
+    raise Refusal(404, "this gateway does not convert media", "send the blob with PUT /upload")
 
-    def __init__(self, keeper: Keeper, writes: Writes, refused: Refused, spool: Path, clock_ms: Callable[[], int]) -> None:
+
+class _Mirror(msgspec.Struct):
+    url: str
+
+
+class Blossom:
+    """Route handlers. `spool`: the directory for temporary files. `blobs` reads what is to be mirrored."""
+
+    def __init__(
+        self,
+        keeper: Keeper,
+        writes: Writes,
+        refused: Refused,
+        spool: Path,
+        clock_ms: Callable[[], int],
+        blobs: Blobs | None = None,
+    ) -> None:
+        self._blobs = blobs
         self._keeper, self._writes, self._refused, self._spool, self._clock_ms = keeper, writes, refused, spool, clock_ms
 
     async def upload(self, request: web.BaseRequest, origin: Origin) -> web.StreamResponse:
@@ -56,17 +82,68 @@ class Blossom:
         expected = announced or (min(token.blobs) if len(token.blobs) == 1 else "")
         if expected or not token.blobs:
             self._check_blob(token, expected)
+        if request.method == "PUT":
+            type_, size = _media_type(request.headers.get("Content-Type", "")), request.content_length
+            return await self._store(token, origin, body_pieces(request), size, type_, expected, is_announced=bool(announced))
         with as_refusals():
             uploads = await self._keeper.writer()
-            if request.method == "HEAD":
-                if "X-Content-Length" not in request.headers:
-                    raise Refusal(411, "this request needs X-Content-Length")
-                uploads.check(token.key, _number(request.headers["X-Content-Length"], "X-Content-Length"), expected)
-                return web.Response(headers=_FRESH)
-            size = declared_bytes(request)
-            with uploads.admit(token.key, size, expected), self._writes.one(token.key, size):
-                async with received(request, _media_type(request), self._spool) as blob:
-                    if announced and blob.digest != announced:
+            if "X-Content-Length" not in request.headers:
+                raise Refusal(411, "this request needs X-Content-Length")
+            uploads.check(token.key, _number(request.headers["X-Content-Length"], "X-Content-Length"), expected)
+        _checked_type(uploads.policy, _media_type(request.headers.get("X-Content-Type", "")))
+        return web.Response(headers=_FRESH)
+
+    async def mirror(self, request: web.BaseRequest, origin: Origin) -> web.StreamResponse:
+        """The URL only names the blob, which is read from the network. It is never requested."""
+        if request.method == "OPTIONS":
+            return web.Response(status=204, headers=headers.WRITING_CORS)
+        if request.method != "PUT" or request.path != "/mirror" or (blobs := self._blobs) is None:
+            raise Refusal(400, "mirror a blob with PUT /mirror")
+        token = self._token(request, origin, "upload")
+        try:
+            url = msgspec.json.decode(await read_body(request), type=_Mirror).url.partition("?")[0].lower()
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            raise Refusal(400, 'the body must be JSON, as in {"url": "https://host/SHA256"}') from None
+        digest = (HEX_32.findall(url) or [min(token.blobs, default="")])[-1]
+        self._check_blob(token, digest)
+
+        async def read() -> Pieces:
+            try:
+                async with asyncio.timeout(LOOKUP_S):
+                    opened = await blobs.open(digest)
+                async with aclosing(opened.read_range()) as pieces:
+                    async for piece in pieces:
+                        yield piece
+            except DDSError as error:
+                raise refusal_of(error) from None
+
+        type_ = _media_type(request.headers.get("X-Content-Type") or type_by_name(url.rpartition("/")[2]) or "")
+        async with aclosing(read()) as pieces:
+            return await self._store(token, origin, pieces, None, type_, digest, is_announced=True)
+
+    async def _store(
+        self,
+        token: Token,
+        origin: Origin,
+        pieces: AsyncIterator[bytes],
+        size: int | None,
+        type_: str,
+        expected: str,
+        *,
+        is_announced: bool,
+    ) -> web.StreamResponse:
+        async def counted() -> AsyncIterator[bytes]:
+            async for piece in pieces:
+                against_quotas(len(piece))
+                against_disk(len(piece))
+                yield piece
+
+        with as_refusals():
+            uploads = await self._keeper.writer()
+            _checked_type(uploads.policy, type_)
+            with uploads.receiving(token.key, size, expected) as against_quotas, self._writes.one(token.key, 0) as against_disk:
+                async with spooled(counted(), lambda start: _checked_type(uploads.policy, type_, start), self._spool) as blob:
+                    if is_announced and blob.digest != expected:
                         raise Refusal(409, "the body does not have the hash in X-SHA-256")
                     self._check_blob(token, blob.digest)
                     upload, is_new = await uploads.add(token.key, blob, self._check_served)
@@ -112,8 +189,15 @@ def _check_named(token: Token, digest: str) -> None:
         raise Refusal(401, "the token is not for this blob", "give the blob's SHA-256 in a tag x")
 
 
-def _media_type(request: web.BaseRequest) -> str:
-    found = _TYPE.match(request.headers.get("Content-Type", "").strip().lower())
+def _checked_type(policy: Policy, declared: str, start: bytes | None = None) -> str:
+    type_ = declared if start is None else uploaded_type(declared, start)
+    if (start is not None or type_ != UNKNOWN) and not is_allowed(policy.types, type_, start):
+        raise Refusal(415, f"this gateway accepts only {', '.join(policy.types)}")
+    return type_
+
+
+def _media_type(text: str) -> str:
+    found = _TYPE.match(text.strip().lower())
     return UNKNOWN if found is None or found[0] == _FORM else found[0]
 
 

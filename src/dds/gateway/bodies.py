@@ -6,8 +6,8 @@ import asyncio
 import hashlib
 import logging
 import shutil
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -16,8 +16,8 @@ from aiohttp.http import HttpProcessingError
 
 from dds.client.uploads.store import Received
 from dds.gateway.errors import Refusal
+from dds.gateway.types import SNIFFED_BYTES
 from dds.primitives.errors import DDSError
-from dds.primitives.hashing import sha256
 from dds.primitives.units import GIB, KIB
 from dds.protocol import uploads
 from dds.protocol.buckets.errors import OutOfMoney
@@ -51,19 +51,26 @@ class Writes:
         self._keys, self._spooled_bytes = list[str](), 0
 
     @contextmanager
-    def one(self, key: str, size: int) -> Iterator[None]:
-        """Raises Refusal if there are too many."""
+    def one(self, key: str, size: int) -> Iterator[Callable[[int], None]]:
+        """Yield a function that counts further bytes. Both raise Refusal if there are too many."""
         if self._keys.count(key) >= KEY_WRITES_MAX:
             raise Refusal(429, f"this key has {KEY_WRITES_MAX} uploads in progress", "wait for one to end", wait_s=1)
-        if len(self._keys) >= WRITES_MAX or self._spooled_bytes + size > SPOOLED_BYTES_MAX:
-            raise Refusal(503, "this gateway has too many uploads in progress", "try again in a moment")
+        counted = 0
+
+        def arrived(count: int) -> None:
+            nonlocal counted
+            if len(self._keys) > WRITES_MAX or self._spooled_bytes + count > SPOOLED_BYTES_MAX:
+                raise Refusal(503, "this gateway has too many uploads in progress", "try again in a moment")
+            counted += count
+            self._spooled_bytes += count
+
         self._keys.append(key)
-        self._spooled_bytes += size
         try:
-            yield
+            arrived(size)
+            yield arrived
         finally:
             self._keys.remove(key)
-            self._spooled_bytes -= size
+            self._spooled_bytes -= counted
 
 
 @contextmanager
@@ -83,52 +90,66 @@ def as_refusals() -> Iterator[None]:
         raise Refusal(503, "this gateway cannot store anything now", "try again later") from None
 
 
-def declared_bytes(request: web.BaseRequest) -> int:
+def declared_bytes(request: web.BaseRequest) -> int:  # released name
     if request.content_length is None:
         raise Refusal(411, "an upload needs a Content-Length")
     return request.content_length
 
 
-async def read_body(request: web.BaseRequest) -> bytes:
-    """The caller has checked its declared size. Raises Refusal if it is too slow or cut off."""
-    return b"".join([piece async for piece in _pieces(request)])
+async def read_body(request: web.BaseRequest, bytes_max: int = POST_BYTES_MAX) -> bytes:
+    """Raises Refusal if it is too large, too slow or cut off."""
+    body, pieces = b"", body_pieces(request)
+    while max(len(body), request.content_length or 0) <= bytes_max:
+        if not (piece := await anext(pieces, b"")):
+            return body
+        body += piece
+    raise Refusal(413, f"this body may have at most {bytes_max:,} bytes")
+
+
+def received(request: web.BaseRequest, type_: str, spool: Path) -> AbstractAsyncContextManager[Received]:  # released name
+    return spooled(body_pieces(request), lambda start: type_, spool)
 
 
 @asynccontextmanager
-async def received(request: web.BaseRequest, type_: str, spool: Path) -> AsyncIterator[Received]:
-    """As `read_body`, but what is too large for the log of posts goes into a temporary file."""
-    if (size := declared_bytes(request)) <= POST_BYTES_MAX:
-        body = await read_body(request)
-        yield Received(sha256(body).hex(), size, type_, body)
+async def spooled(pieces: AsyncIterator[bytes], type_of: Callable[[bytes], str], spool: Path) -> AsyncIterator[Received]:
+    """What is too large for the log of posts goes into a temporary file. `type_of` gets the first bytes, and may raise."""
+    start = bytearray()
+    while len(start) <= POST_BYTES_MAX and (piece := await anext(pieces, b"")):
+        start += piece
+    hashed, type_ = hashlib.sha256(start), type_of(bytes(start[:SNIFFED_BYTES]))
+    if len(start) <= POST_BYTES_MAX:
+        yield Received(hashed.hexdigest(), len(start), type_, bytes(start))
         return
-    hashed = hashlib.sha256()
     with disk_errors(f"writing to {spool}"):
         directory = await asyncio.to_thread(make_scratch, spool)
         try:
             with (path := directory / "body").open("wb") as file:
-                async for piece in _pieces(request):
+                size = await asyncio.to_thread(file.write, start)
+                start.clear()
+                async for piece in pieces:
                     hashed.update(piece)
-                    await asyncio.to_thread(file.write, piece)
+                    size += await asyncio.to_thread(file.write, piece)
             yield Received(hashed.hexdigest(), size, type_, path)
         finally:
             shutil.rmtree(directory, ignore_errors=True)
 
 
-async def _pieces(request: web.BaseRequest) -> AsyncIterator[bytes]:
-    now_s, left = asyncio.get_running_loop().time, declared_bytes(request)
+async def body_pieces(request: web.BaseRequest) -> AsyncIterator[bytes]:
+    """The body may be chunked. Raises Refusal if it is too slow or cut off."""
+    now_s = asyncio.get_running_loop().time
     credit_s = PAUSE_S_MAX  # only the time spent waiting for the client counts
     try:
         if request.version >= HttpVersion11 and request.headers.get("Expect", "").lower() == "100-continue":
             await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
             request.writer.output_size = 0
-        while left:
+        while True:
             began_s = now_s()
             async with asyncio.timeout(credit_s):
-                if not (piece := await request.content.read(min(left, PIECE_BYTES_MAX))):
-                    raise ConnectionResetError
-            credit_s, left = min(PAUSE_S_MAX, credit_s - (now_s() - began_s) + len(piece) / BYTES_PER_S_MIN), left - len(piece)
+                if not (piece := await request.content.read(PIECE_BYTES_MAX)):
+                    return
+            credit_s = min(PAUSE_S_MAX, credit_s - (now_s() - began_s) + len(piece) / BYTES_PER_S_MIN)
             yield piece
     except TimeoutError:
         raise Refusal(408, f"the body is slower than {BYTES_PER_S_MIN // KIB} KiB a second", "use a faster link") from None
     except (OSError, ClientPayloadError, HttpProcessingError):
-        raise Refusal(400, "the body is shorter than its Content-Length") from None
+        raise Refusal(400, "the body was cut off") from None

@@ -1,6 +1,6 @@
 """Parses and evaluates shared denylists. No I/O: subscriptions.py fetches them.
 
-The last rule that matches decides, and one that begins with `!` allows. Hints and the header's other fields are ignored.
+The last rule that matches decides, and one that begins with `!` or `+` allows. Hints and other header fields are ignored.
 Source: the IPFS specification "Compact Denylist Format", version 1.
 """
 
@@ -15,6 +15,7 @@ from urllib.parse import unquote_to_bytes
 
 from libipld import decode_multibase, encode_multibase
 
+from dds.primitives.edited import decode_lenient
 from dds.primitives.errors import FormatError
 from dds.primitives.foreign_cid import CID_TEXT_CHARS_MAX, HASH_SHA2_256, split_cid
 from dds.primitives.hashing import sha256
@@ -29,6 +30,11 @@ _HEADER_END: Final = re.compile(rb"^---[ \t]*\r?$", re.MULTILINE)
 _VERSION: Final = re.compile(rb"^version:[ \t]*['\"]?([^\s'\"#]*)", re.MULTILINE)
 _LEGACY: Final = re.compile(rb"[0-9a-fA-F]{64}")
 _SHA256: Final = bytes((HASH_SHA2_256, 32))
+_EMPTY: Final = {  # the empty block, directory and maps, which much content shares, are never denied
+    multihash
+    for block in (b"", b"\x0a\x02\x08\x01", b"\x0a\x04\x08\x02\x18\x00", b"\xa0", b"{}")
+    for multihash in (_SHA256 + sha256(block), bytes((0, len(block))) + block)
+}
 _KEY_CID: Final = b"\x01\x72"
 
 
@@ -50,7 +56,9 @@ class DenyRules:
         Raises:
             FormatError: it is of another version, or too long.
         """
-        text, ignored = text.removeprefix(b"\xef\xbb\xbf"), []
+        if b"\0" in text[:4]:  # UTF-16
+            text = decode_lenient(text).encode(errors="replace")
+        text, ignored = text.removeprefix(b"\xef\xbb\xbf").replace(b"\r\n", b"\n").replace(b"\r", b"\n"), []
         start = end.end() if (end := _HEADER_END.search(text, 0, HEADER_BYTES_MAX)) else 0
         if (version := _VERSION.search(text, 0, start)) and version[1] != b"1":
             raise FormatError(f"it has version {version[1][:20].decode(errors='replace')!r}, and only 1 is known")
@@ -59,7 +67,7 @@ class DenyRules:
                 if self.count == RULES_MAX:
                     raise FormatError(f"the denylists have more than {RULES_MAX:,} rules")
                 try:
-                    self._add(words[0].removeprefix(b"!"), (self.count + 1) * (-1 if words[0].startswith(b"!") else 1))
+                    self._add(words[0].lstrip(b"!+"), (self.count + 1) * (-1 if words[0][:1] in b"!+" else 1))
                     self.count += 1
                 except (ValueError, FormatError):
                     ignored.append(number)
@@ -89,6 +97,8 @@ class DenyRules:
         return bool(self.count) and self._decide(b"ipns", _name(name), _KEY_CID + key if key else b"", b"/".join(names))
 
     def _decide(self, kind: bytes, subject: bytes, cid: bytes, path: bytes) -> bool:
+        if subject in _EMPTY:
+            return False
         rules = self._plain.get(kind + subject, ())
         verdicts = [each.verdict for each in rules if (path.startswith(each.path) if each.is_prefix else path == each.path)]
         if self._hashed:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from http import HTTPStatus
 from typing import Final
 
@@ -13,6 +14,7 @@ from dds.primitives.errors import (
     IntegrityError,
     NoEntryError,
     NotFoundError,
+    PaymentRequired,
     PeerTimeout,
     RemoteError,
     StorageError,
@@ -45,8 +47,15 @@ class Refusal(Exception):
         return self.status in (HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.GATEWAY_TIMEOUT)
 
 
-def refusal_of(error: DDSError) -> Refusal:
-    """The response for a failed read. Errors of other kinds are invalid input: 400."""
+def refusal_of(error: DDSError, *, is_operator: bool = False) -> Refusal:
+    """The response for a failed read. Errors of other kinds are invalid input: 400. Those of the network and the disk may name
+    addresses, debts and files, so only the operator sees them.
+    """
     status = next((status for kind, status in _BY_KIND if isinstance(error, kind)), HTTPStatus.BAD_REQUEST)
+    if not is_operator and (status >= HTTPStatus.INTERNAL_SERVER_ERROR or isinstance(error, PaymentRequired)):
+        logging.getLogger(__name__).info("a read failed: %s; %s", error.message, error.hint)
+        return Refusal(max(status, HTTPStatus.BAD_GATEWAY), "this gateway cannot fetch this content now", "try again later")
+    if not is_operator and isinstance(error, NotFoundError):
+        return Refusal(status, error.message, "check the link; its publisher may have removed it")
     hint = "" if isinstance(error, NoEntryError) else error.hint or ""  # that hint is for the command line
     return Refusal(status, error.message, hint)

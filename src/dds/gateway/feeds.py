@@ -16,7 +16,7 @@ from aiohttp import web
 
 from dds.client.replicated.heads.names import NameCache
 from dds.client.uploads.keeper import Keeper
-from dds.gateway.bodies import Writes, as_refusals, declared_bytes, read_body
+from dds.gateway.bodies import Writes, as_refusals, read_body
 from dds.gateway.errors import Refusal
 from dds.primitives.errors import DDSError, FormatError
 from dds.primitives.ipns_names import ed25519_public, key_text, read_key
@@ -71,15 +71,13 @@ class Feeds:
             raise Refusal(501, "this gateway does not accept records", "its operator can run it with --uploads")
         if ed25519_public(name := key_text(key)) is None:
             raise Refusal(400, "this gateway accepts only records of Ed25519 keys")
-        if (size := declared_bytes(request)) > RECORD_BYTES_MAX:
-            raise Refusal(413, f"a record has at most {RECORD_BYTES_MAX:,} bytes")
         try:
-            record = open_record(key, await read_body(request))
+            record = open_record(key, await read_body(request, RECORD_BYTES_MAX))
         except FormatError as error:
             raise Refusal(400, f"the record is invalid: {error.message}") from None
         if record.ends_ms <= self._clock_ms():
             raise Refusal(400, "the record has expired", "sign it with a longer validity")
-        with self._writes.one(name, size), as_refusals():
+        with self._writes.one(name, len(record.raw)), as_refusals():
             uploads = await self._keeper.writer()
             uploads.owners.check_access(uploads.policy, name)
             is_news = await self._is_news(name, record)

@@ -66,7 +66,9 @@ async def _file(asked: GatewayRequest, opened: OpenedContent, found: Found, name
     if asked.filename or asked.is_saved:
         kind = "attachment" if asked.is_saved else "inline"
         made["Content-Disposition"] = headers.disposition(kind, called or found.end.text)
-    return part_of(asked, made, opened.size, lambda start, stop: opened.read_range(start, stop))
+    served = part_of(asked, made, opened.size, lambda start, stop: opened.read_range(start, stop))
+    served.file = opened.cid
+    return served
 
 
 async def media_type(opened: OpenedContent, name: str) -> str:

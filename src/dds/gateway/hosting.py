@@ -3,39 +3,58 @@
 from __future__ import annotations
 
 import asyncio
+import logging
+import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import aclosing, asynccontextmanager
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 from typing import Final, NoReturn
 
 from dds.client.discovery.pointers import is_indexed
 from dds.client.session import ClientSession
-from dds.client.uploads.keeper import Keeper
+from dds.client.uploads.keeper import Keeper, restore_takedowns
+from dds.client.uploads.store import read_owners
+from dds.gateway._admission import Admission
+from dds.gateway._board import BOARD_BYTES, Board
+from dds.gateway._front import REQUESTS_LOG
+from dds.gateway._status import status_routes
+from dds.gateway._visitors import REQUESTS_PER_MINUTE, Visitors
+from dds.gateway._workers import Orders, working
 from dds.gateway.blobs import Blobs
-from dds.gateway.blossom import Blossom, read_only
+from dds.gateway.blossom import Blossom, no_media, read_only
 from dds.gateway.bodies import Writes
 from dds.gateway.feeds import Feeds
 from dds.gateway.interfaces import RouteHandler, refused_by
 from dds.gateway.kubo_rpc import KuboRpc
 from dds.gateway.names import Names, Pointer
+from dds.gateway.page._moderation import Moderation, about
 from dds.gateway.page.routes import page_routes
 from dds.gateway.routing import Routing
 from dds.gateway.served import ServedContents
-from dds.gateway.server import DOMAINS, REQUESTS_MAX, STREAMS_MAX, Gateway, serving
+from dds.gateway.server import DOMAINS, REQUESTS_MAX, STREAMS_MAX, Gateway
 from dds.gateway.subscriptions import Subscriptions
 from dds.primitives.cid import CID, RAW, cid_from_digest, cid_text, codec_of
+from dds.primitives.errors import DDSError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ipns_names import ed25519_key
 from dds.primitives.keys import SigningKey
-from dds.protocol.uploads import Blob, Policy
+from dds.protocol.references import Role
+from dds.protocol.uploads import STORE_NAME, Blob, Policy
+from dds.runtime.http_server import SharedPort, listening
+from dds.runtime.logs import TOLD, logging_to_file
 from dds.runtime.proxies import LOOPBACK, Proxies
-from dds.runtime.tasks import cancel_all
+from dds.runtime.tasks import cancel_all, within
+from dds.storage.homes.catalog_mode import catalog_mode
 from dds.storage.homes.home import Home
 from dds.storage.node_state.denylist import DenylistFile
+from dds.storage.node_state.home_cache import EXPIRE_EVERY_S
 from dds.transport.open_files import CLIENT_OPEN_FILES_WANTED, need_open_files
 
 DENYLISTS_DIRECTORY: Final = "denylists"
+TAKEDOWNS_S: Final = 20.0  # to read them at the start
+DECISIONS_S: Final = 3.0  # to save the last ones at the end
 OPEN_FILES_WANTED: Final = CLIENT_OPEN_FILES_WANTED + REQUESTS_MAX + STREAMS_MAX  # a connection and a temporary file each
 
 
@@ -49,6 +68,13 @@ class Settings:
     drain_s: float = 0  # how long shutdown waits for requests in progress
     uploads: Policy | None = None  # None: users cannot upload
     denylists: Sequence[str] = ()  # URLs and files of shared denylists
+    only_own: bool = False  # serve only this home's content and its users' uploads
+    name: str = ""  # shown to visitors, with `contact`
+    contact: str = ""
+    visitor_rate: int = REQUESTS_PER_MINUTE
+    request_log: Path | None = None
+    workers: int = 1  # processes
+    port: SharedPort | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,10 +83,12 @@ class Hosted:
     keeper: Keeper | None
     subscriptions: Subscriptions
     background: Sequence[asyncio.Task[NoReturn]]
+    contents: Admission | None = None
 
     async def supervise(self) -> NoReturn:
-        """Raises as `Keeper.run`."""
-        await asyncio.gather(*self.background)
+        """Raises as `Keeper.run`. Cancelling this leaves the work running, for the requests in progress."""
+        for task in (await asyncio.wait(self.background, return_when=asyncio.FIRST_COMPLETED))[0]:
+            task.result()
         raise AssertionError("the background work has no end")
 
 
@@ -86,36 +114,91 @@ async def host_gateway(client: ClientSession, home: Home, settings: Settings) ->
     subscriptions = Subscriptions(settings.denylists, home.root / DENYLISTS_DIRECTORY)
     await subscriptions.refresh()
     keeper = None if settings.uploads is None else Keeper(client, settings.uploads)
-    background = [asyncio.create_task(subscriptions.keep_current())]
+    background = [asyncio.create_task(subscriptions.keep_current()), asyncio.create_task(_keep_tidy(client))]
+    async with AsyncExitStack() as stack:
+        stack.push_async_callback(_stop, keeper, background)
+        board_fd, shared, workers = -1, settings.port, None
+        if settings.request_log is not None:
+            stack.enter_context(logging_to_file(settings.request_log, REQUESTS_LOG))
+        if settings.workers > 1:
+            (file := stack.enter_context(tempfile.TemporaryFile())).truncate(BOARD_BYTES)  # noqa: SIM115 - the stack closes it
+            board_fd, shared = file.fileno(), shared or SharedPort()
+        parts = _assembled(client, home, settings, keeper, subscriptions, Board(board_fd))
+        gateway, feeds, admission = await stack.enter_async_context(parts)
+        if settings.workers > 1:
+            files = str(DenylistFile.of_home(home).root), settings.trusted_proxies, str(settings.request_log or "")
+            workers = await stack.enter_async_context(
+                working(gateway.handle_forwarded, Orders(board_fd, *files, settings.drain_s))
+            )
+        port = await stack.enter_async_context(
+            listening(gateway.handle, settings.host, settings.ports, settings.drain_s, shared)
+        )
+        stack.push_async_callback(feeds.aclose)
+        if workers is not None and shared is not None:
+            workers.start(settings.workers, shared)
+            stack.callback(workers.stop)
+        await client.network.dht()  # join now, so that the first reader does not wait
+        await client.network.connections.open()
+        if keeper is not None:
+            background.append(keeping := asyncio.create_task(keeper.run()))
+            await keeper.tried.wait()
+            if keeping.done():
+                keeping.result()
+        if (keeper is None or keeper.current is None) and catalog_mode(home).is_on:
+            await _read_takedowns(client, admission)
+        admission.is_ready.set()
+        yield Hosted(port, keeper, subscriptions, background, admission)
+
+
+async def _read_takedowns(client: ClientSession, admission: Admission) -> None:
+    """For a gateway that is not the writer of its key's uploads."""
     try:
-        async with (
-            _assembled(client, home, settings, keeper, subscriptions) as (gateway, feeds),
-            serving(gateway, settings.host, *settings.ports, drain_s=settings.drain_s) as port,
-            aclosing(feeds),
-        ):
-            await client.network.dht()  # join now, so that the first reader does not wait
-            await client.network.connections.open()
-            if keeper is not None:
-                background.append(keeping := asyncio.create_task(keeper.run()))
-                await keeper.tried.wait()
-                if keeping.done():
-                    keeping.result()
-            yield Hosted(port, keeper, subscriptions, background)
+        async with asyncio.timeout(TAKEDOWNS_S):
+            await admission.refresh_catalog()
+            if await asyncio.to_thread(client.catalog.referred, Role.STORE_LOG, STORE_NAME):
+                async with read_owners(client, or_without_ledger=True) as owners:
+                    restore_takedowns(client.home, owners)
+    except (DDSError, TimeoutError):
+        logging.getLogger(TOLD).warning("cannot read what other homes of this key have taken down; the local denylist applies")
+
+
+async def _keep_tidy(client: ClientSession) -> NoReturn:
+    while True:
+        await asyncio.sleep(EXPIRE_EVERY_S)
+        if client.disk_cache is not None:
+            client.disk_cache.tidy()
+
+
+async def _stop(keeper: Keeper | None, background: Sequence[asyncio.Task[NoReturn]]) -> None:
+    try:
+        with suppress(DDSError, TimeoutError):
+            if keeper is not None and keeper.current is not None:
+                await within(keeper.writer(), DECISIONS_S)
     finally:
         await cancel_all(background)
 
 
 @asynccontextmanager
 async def _assembled(
-    client: ClientSession, home: Home, settings: Settings, keeper: Keeper | None, subscriptions: Subscriptions
-) -> AsyncIterator[tuple[Gateway, Feeds]]:
+    client: ClientSession, home: Home, settings: Settings, keeper: Keeper | None, subscriptions: Subscriptions, board: Board
+) -> AsyncIterator[tuple[Gateway, Feeds, Admission]]:
     domains = (*(name.lower().strip(".") for name in settings.domains), *DOMAINS)
     denylist, proxies, now_ms = DenylistFile.of_home(home), Proxies(settings.trusted_proxies), client.network.now_ms
-    served, listed = ServedContents(client, denylist, partial(is_indexed, client.network)), refused_by(denylist)
+    allowed, listed = ServedContents(client, denylist, partial(is_indexed, client.network)), refused_by(denylist)
+    served, anybodys = Admission(client, allowed, keeper, only_own=settings.only_own), Admission(client, allowed, None)
+    anybodys.is_ready, subscriptions.on_change, disk = served.is_ready, board.announce, client.disk_cache
+
+    def forget(content: CID) -> None:
+        served.forget(content)
+        anybodys.forget(content)
+        board.announce(content)
+
+    if keeper is not None:
+        keeper.on_deletion = forget
 
     def refused(content: CID) -> tuple[int, str] | None:
         uploads = None if keeper is None or codec_of(content) == RAW else keeper.current
-        digest = None if uploads is None else uploads.owners.digest_of(content)
+        digest = (None if uploads is None else uploads.owners.digest_of(content)) or blobs.digest_of(content)
         for each in [content] if digest is None else [content, cid_from_digest(digest, RAW)]:
             if subscriptions.rules.denies(each) or listed(each):
                 return 410, f"this gateway does not serve {cid_text(content)}"
@@ -125,31 +208,49 @@ async def _assembled(
         return None if keeper is None or keeper.current is None else keeper.current.owners.blob(digest)
 
     writes = Writes()
-    feeds, blobs = Feeds(client.heads.names, keeper, writes, now_ms), Blobs(client.network, served, refused, own_blob)
+    feeds = Feeds(client.heads.names, keeper, writes, now_ms)
+    blobs: Blobs = Blobs(client.network, served, refused, own_blob)
+    blobs.knows_all = lambda: settings.only_own and keeper is not None and keeper.current is not None
+    mirrored = Blobs(client.network, anybodys, refused, own_blob) if settings.only_own else blobs
     names = Names(
         home.names_dir, _dns(settings.dns), heads=feeds.record, denied=lambda name: subscriptions.rules.denies_name(name)
     )
-    blossom = None if keeper is None else Blossom(keeper, writes, refused, home.spool_dir, now_ms)
+    blossom = None if keeper is None else Blossom(keeper, writes, refused, home.spool_dir, now_ms, mirrored)
     routes: dict[str, RouteHandler] = {
         "routing": Routing(served, refused, names, _peer(client.network.key), feeds),
         "api": KuboRpc(client, home),
         "upload": read_only if blossom is None else blossom.upload,
         "list": read_only if blossom is None else blossom.listing,
+        "mirror": read_only if blossom is None else blossom.mirror,
+        "media": no_media,
+        **status_routes(client, keeper, board),
     }
-    async with aclosing(blobs), page_routes(client, home, served, refused) as pages:
+    moderation = None if keeper is None else Moderation(home, keeper, refused)
+    facts = about(settings.name, settings.contact, settings.uploads, only_own=settings.only_own)
+    async with (
+        aclosing(served),
+        aclosing(anybodys),
+        aclosing(blobs),
+        aclosing(mirrored),
+        page_routes(client, home, served, refused, facts, moderation) as pages,
+    ):
         gateway = Gateway(
             served,
             domains=domains,
             refused=refused,
-            revision=lambda: denylist.revision() + subscriptions.revision,
+            revision=denylist.revision,
             doors=routes | pages,
             names=names,
             proxies=proxies,
             blobs=blobs,
             blossom=blossom,
             rules=lambda: subscriptions.rules,
+            board=board,
+            visitors=Visitors(settings.visitor_rate),
+            path_of=(lambda block: "") if disk is None else disk.files.path_of,
         )
-        yield gateway, feeds
+        gateway.now_ms, gateway.on_hit = now_ms, gateway.on_hit if disk is None else disk.files.note_read
+        yield gateway, feeds, served
 
 
 def _dns(resolver: str) -> Callable[[str], Awaitable[Pointer | None]] | None:

@@ -14,6 +14,7 @@ from dds.gateway.errors import Refusal
 from dds.gateway.formats import TYPES, Form, Wanted, read_form
 from dds.gateway.ranges import read_range
 from dds.gateway.walk import Found
+from dds.primitives.cid import CID
 from dds.runtime.file_streams import Pieces as Pieces
 from dds.runtime.file_streams import Span as Span
 
@@ -30,6 +31,8 @@ class Answer:
     body: bytes | Pieces = b""
     size: int | None = None
     span: Span | None = None
+    content: CID | None = None  # the object that it is from
+    file: CID | None = None  # whose bytes it is
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, NoReturn
 
@@ -21,6 +22,7 @@ from dds.storage.disk.fileops import write_atomic
 from dds.storage.homes.home import private_directory
 
 REFRESH_S: Final = 600.0
+FILES_EVERY_S: Final = 2.0
 DOWNLOAD_S_MAX: Final = 120.0
 LIST_BYTES_MAX: Final = 128 * MIB
 _FAILURES: Final = (OSError, TimeoutError, ValueError, aiohttp.ClientError, FormatError)
@@ -35,6 +37,8 @@ class Subscriptions:
         self._sources, self._directory = sources, directory
         self._etags: dict[str, str] = {}
         self.rules, self.revision = DenyRules(), 0
+        self.on_change: Callable[[], None] = lambda: None
+        self._stamps: list[tuple[int, int]] = []
 
     async def refresh(self) -> None:
         """A list that cannot be fetched, or is invalid, keeps its last copy.
@@ -42,7 +46,7 @@ class Subscriptions:
         Raises:
             ConfigError: it has none, or a copy cannot be written or read.
         """
-        is_changed = not self.revision
+        is_changed, self._stamps = not self.revision, self._file_stamps()
         for source in self._sources:
             try:
                 text, etag = await self._fetch(source)
@@ -55,10 +59,22 @@ class Subscriptions:
                 _log.warning("%s; its last copy stays in force", problem)
         if is_changed and self._sources:
             self.rules, self.revision = await asyncio.to_thread(self._load), self.revision + 1
+            self.on_change()
+
+    def _file_stamps(self) -> list[tuple[int, int]]:
+        stamps = []
+        for source in self._sources:
+            with suppress(OSError):
+                stamps += [] if _is_url(source) else [((about := Path(source).stat()).st_mtime_ns, about.st_size)]
+        return stamps
 
     async def keep_current(self) -> NoReturn:
         while True:
-            await asyncio.sleep(REFRESH_S)
+            looks = 1 if all(map(_is_url, self._sources)) else max(1, round(REFRESH_S / FILES_EVERY_S))
+            for _ in range(looks):
+                await asyncio.sleep(REFRESH_S / looks)
+                if self._file_stamps() != self._stamps:
+                    break
             try:
                 await self.refresh()
             except ConfigError as error:
@@ -86,6 +102,10 @@ class Subscriptions:
             return False
         if (ignored := (rules := DenyRules()).add_list(text)) and not rules.count:  # such as an error page
             raise FormatError("none of its lines is a rule, such as /ipfs/CONTENTID")
+        if not rules.count and copy.exists():  # as a failed download leaves it, perhaps with its header
+            rules.add_list(_read(copy))
+            if rules.count:
+                raise FormatError("it has lost all its rules (to lift them, start the gateway without this list)")
         if ignored:
             _log.warning("%s: ignoring %s, first line %d", _shown(source), counted(len(ignored), "invalid rule"), ignored[0])
         private_directory(self._directory)

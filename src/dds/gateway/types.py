@@ -8,6 +8,8 @@ from __future__ import annotations
 import codecs
 import mimetypes
 import re
+from collections.abc import Sequence
+from fnmatch import fnmatchcase
 from typing import Final
 
 import msgspec
@@ -20,29 +22,38 @@ _UTF8: Final = "; charset=utf-8"
 
 _MORE: Final = {
     "": TEXT,
+    ".3g2": "video/3gpp2",
+    ".3gp": "video/3gpp",
     ".7z": "application/x-7z-compressed",
     ".aac": "audio/aac",
+    ".amr": "audio/amr",
     ".apk": "application/vnd.android.package-archive",
     ".apng": "image/apng",
     ".asc": TEXT,
     ".atom": "application/atom+xml",
     ".avif": "image/avif",
+    ".bmp": "image/bmp",
     ".bz2": "application/x-bzip2",
+    ".caf": "audio/x-caf",
     ".car": "application/vnd.ipld.car",
     ".cjs": "text/javascript",
+    ".dng": "image/x-adobe-dng",
     ".docx": "application/vnd.openxmlformats-officedocument.wordprocessingml.document",
     ".eot": "application/vnd.ms-fontobject",
     ".epub": "application/epub+zip",
     ".flac": "audio/flac",
+    ".flv": "video/x-flv",
     ".geojson": "application/geo+json",
     ".glb": "model/gltf-binary",
     ".gltf": "model/gltf+json",
     ".gpx": "application/gpx+xml",
     ".gz": "application/gzip",
     ".heic": "image/heic",
+    ".heif": "image/heif",
     ".ics": "text/calendar",
     ".ipynb": "application/x-ipynb+json",
     ".jar": "application/java-archive",
+    ".jp2": "image/jp2",
     ".js": "text/javascript",
     ".jsonl": "application/x-ndjson",
     ".jsonld": "application/ld+json",
@@ -57,7 +68,9 @@ _MORE: Final = {
     ".m4v": "video/mp4",
     ".map": "application/json",
     ".md": "text/markdown",
+    ".mid": "audio/midi",
     ".mjs": "text/javascript",
+    ".mka": "audio/x-matroska",
     ".mkv": "video/x-matroska",
     ".mp4": "video/mp4",
     ".mpd": "application/dash+xml",
@@ -87,6 +100,8 @@ _MORE: Final = {
     ".webm": "video/webm",
     ".webmanifest": "application/manifest+json",
     ".webp": "image/webp",
+    ".wma": "audio/x-ms-wma",
+    ".wmv": "video/x-ms-wmv",
     ".woff": "font/woff",
     ".woff2": "font/woff2",
     ".xhtml": "application/xhtml+xml",
@@ -100,7 +115,30 @@ _MORE: Final = {
     ".zst": "application/zstd",
 }
 _BY_ENDING: Final = {**mimetypes.MimeTypes(()).types_map[1], **_MORE}
-_USUAL_ENDINGS: Final = {UNKNOWN: ".bin", TEXT: ".txt", "text/html": ".html", "image/jpeg": ".jpg", "audio/mpeg": ".mp3"}
+_USUAL_ENDINGS: Final = {UNKNOWN: ".bin", TEXT: ".txt", "text/html": ".html", "image/jpeg": ".jpg", "audio/mpeg": ".mp3"} | {
+    "application/ogg": ".ogg", "audio/ogg": ".ogg", "audio/opus": ".opus", "audio/3gpp": ".3gp", "video/mp4": ".mp4",
+    "video/mp2t": ".ts",  # by name, that may be TypeScript
+}  # fmt: skip
+_ALIASES: Final = {  # that apps send in place of the usual name
+    "application/vnd.apple.mpegurl": ("application/x-mpegurl", "audio/mpegurl"),
+    "audio/aac": ("audio/x-aac", "audio/aacp"),
+    "audio/flac": ("audio/x-flac",),
+    "audio/mp4": ("audio/m4a", "audio/x-m4a", "audio/x-m4b", "audio/mp4a-latm"),
+    "audio/mpeg": ("audio/mp3", "audio/x-mp3", "audio/x-mpeg"),
+    "audio/wav": ("audio/x-wav", "audio/wave", "audio/vnd.wave"),
+    "image/bmp": ("image/x-bmp", "image/x-ms-bmp"),
+    "image/heic": ("image/heic-sequence",),
+    "image/heif": ("image/heif-sequence",),
+    "image/jpeg": ("image/jpg", "image/pjpeg"),
+    "image/vnd.microsoft.icon": ("image/x-icon",),
+    "video/3gpp": ("video/3gp",),
+    "video/mp4": ("video/x-m4v",),
+    "video/x-matroska": ("video/matroska",),
+    "video/x-msvideo": ("video/avi", "video/vnd.avi"),
+}
+_REGISTERED: Final = {alias: type_ for type_, aliases in _ALIASES.items() for alias in aliases}
+_SOUND_OR_FILM: Final = ("audio/", "video/", "application/ogg", "application/vnd.apple.mpegurl")  # their containers overlap
+_PACKET_BYTES: Final = 188  # of an MPEG transport stream
 _BY_START: Final = (
     (b"%PDF-", "application/pdf"),
     (b"\x89PNG\r\n\x1a\n", "image/png"),
@@ -112,6 +150,13 @@ _BY_START: Final = (
     (b"GIF89a", "image/gif"),
     (b"OggS\x00", "application/ogg"),
     *((b"ID3" + bytes([version]), "audio/mpeg") for version in (2, 3, 4)),
+    *((b"\xff" + bytes([second]), "audio/mpeg") for second in b"\xfb\xf3\xf2"),
+    *((b"\xff" + bytes([second]), "audio/aac") for second in b"\xf1\xf9"),
+    (b"#!AMR\n", "audio/amr"),
+    (b"#EXTM3U", "application/vnd.apple.mpegurl"),
+    (b"\xff\x0a", "image/jxl"),
+    (b"\0\0\0\x0cJXL ", "image/jxl"),
+    (b"FLV\x01", "video/x-flv"),
     (b"fLaC", "audio/flac"),
     (b"\x1aE\xdf\xa3", "video/webm"),
     (b"PK\x03\x04", "application/zip"),
@@ -122,7 +167,18 @@ _BY_START: Final = (
     (b"wOF2", "font/woff2"),
     (b"SQLite format 3\x00", "application/vnd.sqlite3"),
 )
-_FORMS_OF_FTYP: Final = {b"avif": "image/avif", b"heic": "image/heic", b"M4A ": "audio/mp4", b"qt  ": "video/quicktime"}
+_PICTURE_BRANDS: Final = {  # from the MP4 Registration Authority; the most specific first
+    "image/avif": (b"avif", b"avis"),
+    "image/heic": (b"heic", b"heix", b"heim", b"heis", b"hevx"),
+    "image/heif": (b"mif1", b"mif2", b"msf1"),
+}
+_MAJOR_BRANDS: Final = {
+    b"M4A": "audio/mp4",
+    b"M4B": "audio/mp4",
+    b"qt ": "video/quicktime",
+    b"3gp": "video/3gpp",
+    b"3g2": "video/3gpp2",
+}
 _CONTROLS: Final = bytes(set(range(32)) - set(b"\t\n\r\f\x1b"))
 ACTIVE: Final = ("text/html", "application/xhtml+xml", "image/svg+xml", "text/xml", "application/xml")
 
@@ -143,8 +199,29 @@ def type_by_name(name: str) -> str | None:
 
 def ending_of(type_: str) -> str:
     """The usual extension of a media type, with its dot."""
-    bare = type_.partition(";")[0]
+    bare = _bare(type_)
     return _USUAL_ENDINGS.get(bare) or next((ending for ending, each in _BY_ENDING.items() if each == bare), ".bin")
+
+
+def _bare(type_: str) -> str:
+    return _REGISTERED.get(bare := type_.partition(";")[0].lower(), bare)
+
+
+def uploaded_type(declared: str, start: bytes) -> str:
+    """The uploader's type, unless there is none and the first bytes show what it is."""
+    found = type_by_start(start)
+    return found if declared == UNKNOWN and not found.startswith("text/") and not can_act(found) else declared
+
+
+def is_allowed(patterns: Sequence[str], type_: str, start: bytes | None = None) -> bool:
+    """Whether the type matches a pattern such as image/*, and so does what the first bytes show, if anything."""
+    bare, found = _bare(type_), UNKNOWN if start is None else type_by_start(start)
+    is_vague = found == UNKNOWN or (
+        found in (TEXT, "text/xml", "application/zip") and bare.startswith(("text/", "application/"))
+    )
+    agrees = is_vague or (found.startswith(_SOUND_OR_FILM) and bare.startswith(_SOUND_OR_FILM))
+    types = [bare] if agrees else [bare, found]
+    return not patterns or all(any(fnmatchcase(each, _bare(pattern)) for pattern in patterns) for each in types)
 
 
 def type_by_start(start: bytes) -> str:
@@ -187,7 +264,11 @@ def _sniffed(start: bytes) -> str:
         if start.startswith(magic):
             return type_
     if start[4:8] == b"ftyp":
-        return _FORMS_OF_FTYP.get(start[8:12], "video/mp4")
+        brands = [start[at : at + 4] for at in range(8, min(len(start), max(12, int.from_bytes(start[:4], "big"))), 4)]
+        pictures = (type_ for type_, own in _PICTURE_BRANDS.items() if any(brand in own for brand in brands))
+        return next(pictures, _MAJOR_BRANDS.get(start[8:11], "video/mp4"))
+    if start[: 3 * _PACKET_BYTES : _PACKET_BYTES] == b"GGG" and b"\0" in start:
+        return "video/mp2t"
     if start[:4] == b"RIFF":
         return {b"WEBP": "image/webp", b"WAVE": "audio/wav", b"AVI ": "video/x-msvideo"}.get(start[8:12], UNKNOWN)
     if start.startswith(_UTF16_MARKS):

@@ -56,6 +56,7 @@ from dds.storage.node_state.denylist import DenylistFile
 from dds.storage.node_state.exit_state import ExitFiles
 from dds.storage.node_state.head_file import HeadFile
 from dds.transport.routes import Route
+from dds.wire import _withdrawals
 from dds.wire.annotations import annotation_of
 from dds.wire.manifest import Manifest
 from dds.wire.pack_manifest import member_contents
@@ -109,6 +110,8 @@ class Assembly:
         own_client = None if self._heads is None else self._heads.client  # the head keeper stops last, and closes it
         self._logs = self._make_logs(audits)
         meter, collector = make_meter(context, audits), make_garbage_collector(context, audits)
+        if self._manifests is not None and collector is not None:
+            self._manifests.exchange.has_ended = collector.notes.has_ended
         keepers = [each for each in (self._heads, self._logs) if each is not None]
         for keeper in keepers if collector is not None else ():
             keeper.is_rolled_back = HeadFile(context.files.root).is_alarmed
@@ -284,6 +287,8 @@ class Assembly:
 
     def _published(self, manifest: Manifest, list_now: bool = True, turn: int | None = None) -> None:
         """`turn`: the holders of a hinted put divide the index nodes among them, instead of each dialling all."""
+        if manifest.kind == _withdrawals.KIND:
+            return
         if manifest.members:  # after a repair or a move, which no publisher announces
             with suppress(FormatError):
                 for content in member_contents(manifest):

@@ -16,7 +16,7 @@ from typing import Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from dds.primitives.cid import CID
+from dds.primitives.cid import CID, RAW, cid_from_digest
 from dds.primitives.errors import InputError
 from dds.primitives.units import CHUNK_BYTES, GIB, KIB, MIB, human_bytes
 from dds.protocol.buckets.changes import Transaction
@@ -40,6 +40,7 @@ _LISTED: Final = "l/"  # then the key, the time and the SHA-256
 _USER: Final = "u/"  # then the key
 _RECORD: Final = "r/"  # then the name
 _DIGEST: Final = "d/"  # then the ContentID of a blob whose SHA-256 is not part of it
+_REFUSED: Final = "t/"  # then a ContentID that the operator has taken down
 _TOTAL: Final = "total"
 _TAG: Final = "tag"  # since the last repair
 TAG_BYTES: Final = 8  # in a catalog name: of that row, or else of the store's ID
@@ -94,6 +95,7 @@ class Policy:
     total_bytes_max: int = 10 * GIB
     key_writes_per_minute: int = 120
     total_writes_per_minute: int = 6000
+    types: tuple[str, ...] = ()  # the allowed media types, such as image/*; empty: any
 
 
 class Blob(msgspec.Struct, frozen=True, array_like=True):
@@ -102,6 +104,8 @@ class Blob(msgspec.Struct, frozen=True, array_like=True):
     type: str
     owners: int = 0
     deleted_ms: int = 0  # when its last owner left
+    is_erased: bool = False  # it has been withdrawn since
+    segments: bytes = b""  # that held it then, concatenated
 
 
 class Owned(msgspec.Struct, frozen=True, array_like=True):
@@ -192,6 +196,14 @@ class Owners:
     def blobs(self) -> Iterator[tuple[str, Blob]]:
         return ((digest, decode(raw, Blob)) for digest, raw in self._view.settings_under(_BLOB))
 
+    def owners_of(self, digest: str) -> list[tuple[str, Upload]]:
+        """Looks at every key."""
+        found = ((key, upload) for key, _ in self.users() if (upload := self.upload(key, digest)) is not None)
+        return [] if (blob := self.blob(digest)) is None else list(islice(found, blob.owners))
+
+    def refused(self) -> list[CID]:
+        return [CID(bytes.fromhex(name)) for name, _ in self._view.settings_under(_REFUSED)]
+
     def total(self) -> User:
         """A blob with several owners counts once."""
         return self._get(User, _TOTAL) or User()
@@ -238,10 +250,14 @@ class Changes(Owners):
     def __init__(self, transaction: Transaction, now_ms: int) -> None:
         super().__init__(transaction)
         self._transaction, self._now_ms = transaction, now_ms
+        self.deleted: list[Blob] = []  # that have lost their last owner
 
     def add(self, policy: Policy, key: str, digest: str, new: Blob) -> tuple[Upload, bool]:
         """Make the key an owner of a stored blob. Also returns whether it was none before. The first owner's type stays."""
         self.check_access(policy, key)
+        names = new.content, cid_from_digest(bytes.fromhex(digest), RAW)
+        if any(self._view.setting(_REFUSED + name.hex()) is not None for name in names):
+            raise NotAdmitted("this blob is on this gateway's denylist")
         if (found := self.upload(key, digest)) is not None:
             return found, False
         blob = before if (before := self.blob(digest)) is not None and before.owners else replace(new, owners=0, deleted_ms=0)
@@ -264,6 +280,18 @@ class Changes(Owners):
         self._set(f"{_OWNED}{key}/{digest}", None)
         self._set(f"{_LISTED}{key}/{_place(found.uploaded_s, digest)}", None)
         self._count(key, -charged_bytes(found.blob.size), -1, in_total=not owners)
+        self.deleted += [] if owners else [found.blob]
+
+    def set_refused(self, content: CID, *, is_refused: bool) -> None:
+        """Refusing an upload, by its ContentID or the raw CID of its SHA-256, also deletes it for all its owners."""
+        self._transaction.set_setting(_REFUSED + content.hex(), b"" if is_refused else None)
+        for key, upload in self.owners_of(self.blob_digest(content)) if is_refused else ():
+            self.delete(key, upload.digest)
+
+    def note_erased(self, blobs: list[tuple[str, Blob]], segments: dict[str, bytes]) -> None:
+        for digest, blob in blobs:
+            if self.blob(digest) == blob:
+                self._set(_BLOB + digest, replace(blob, is_erased=True, segments=segments[digest]))
 
     def publish(self, policy: Policy, name: str, new: KeptRecord) -> None:
         """Raises StaleRecord, and as `check_access` and `check_room`."""
@@ -348,19 +376,25 @@ class Rates:
     """Allows each key, and all together, a minute's writes at once. A large upload may borrow from the following minutes."""
 
     def __init__(self, policy: Policy) -> None:
-        self._policy, self._all_until_us = policy, 0
+        self._steps_us = MINUTE_US // policy.key_writes_per_minute, MINUTE_US // policy.total_writes_per_minute
+        self._all_until_us = 0
         self._until_us: dict[str, int] = {}  # when a key's writes so far are paid off; longest idle first
 
     def take(self, key: str, size: int, now_ms: int) -> None:
         """Count a write of `size` bytes. `now_ms` is of a clock that is never set back. Raises TooFast."""
-        now_us, writes, policy = 1000 * now_ms, 1 + size // MIB, self._policy
+        now_us = 1000 * now_ms
         own_us, all_us = max(self._until_us.get(key, 0), now_us), max(self._all_until_us, now_us)
-        own_step_us, all_step_us = MINUTE_US // policy.key_writes_per_minute, MINUTE_US // policy.total_writes_per_minute
+        own_step_us, all_step_us = self._steps_us
         for who, until_us in ("this key", own_us + own_step_us), ("this gateway", all_us + all_step_us):
             if (early_us := until_us - now_us - MINUTE_US) > 0:
                 wait_s = -(-early_us // 1_000_000)
                 raise TooFast(f"{who} has had too many writes", hint=f"try again in {wait_s} s", wait_s=wait_s)
-        self._until_us.pop(key, None)
+        self.charge(key, 1 + size // MIB, now_ms)
+
+    def charge(self, key: str, writes: int, now_ms: int) -> None:
+        """Count these even beyond the rates, as the MiB of an upload that has begun."""
+        own_us, all_us = max(self._until_us.pop(key, 0), 1000 * now_ms), max(self._all_until_us, 1000 * now_ms)
+        own_step_us, all_step_us = self._steps_us
         self._until_us[key], self._all_until_us = own_us + writes * own_step_us, all_us + writes * all_step_us
         if len(self._until_us) > RATED_KEYS_MAX:
             del self._until_us[next(iter(self._until_us))]

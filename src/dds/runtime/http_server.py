@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
+import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
 from typing import Final
 
 from aiohttp import web
@@ -21,14 +24,26 @@ LINE_BYTES_MAX: Final = 8 * KIB
 HEADERS_MAX: Final = 100
 DRAIN_S: Final = 25.0  # for requests in progress at shutdown; systemd and Kubernetes kill a server after 30 s or more
 
+HANDOVER_S: Final = 0.5  # for the requests of connections that were accepted just before a restart
+
 _QUIET_LOG: Final = logging.getLogger(__name__)  # would log a traceback for each malformed request
 _QUIET_LOG.setLevel(logging.CRITICAL)
 
 Handler = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
 
 
+@dataclass(slots=True)
+class SharedPort:
+    """Listening sockets that other processes use too. If there are none yet, `listening` adds those that it binds."""
+
+    sockets: list[socket.socket] = field(default_factory=list)
+    stays_open: bool = False  # after the server has stopped: connections then wait for its successor
+
+
 @asynccontextmanager
-async def listening(handle: Handler, host: str, ports: Sequence[int], drain_s: float = 0) -> AsyncIterator[int]:
+async def listening(
+    handle: Handler, host: str, ports: Sequence[int], drain_s: float = 0, shared: SharedPort | None = None
+) -> AsyncIterator[int]:
     """Serve on the first free port, and yield it. On exit, release the port and then wait up to `drain_s` for requests in
     progress; cancellation ends that wait.
 
@@ -48,12 +63,29 @@ async def listening(handle: Handler, host: str, ports: Sequence[int], drain_s: f
     )
     runner = web.ServerRunner(server, shutdown_timeout=1.0)
     await runner.setup()
+    listeners = list[asyncio.Server]()
     try:
-        yield await _bound(runner, host, ports)
+        loop = asyncio.get_running_loop()
+        for each in shared.sockets if shared else ():
+            is_tcp = each.family in (socket.AF_INET, socket.AF_INET6)
+            listeners.append(
+                await (loop.create_server if is_tcp else loop.create_unix_server)(server, sock=each.dup(), backlog=BACKLOG)
+            )
+        if not listeners:
+            listeners.append(await _bound(server, host, ports))
+            if shared is not None:
+                shared.sockets = [socket.socket(fileno=os.dup(each.fileno())) for each in listeners[0].sockets]
+        yield address[1] if isinstance(address := listeners[0].sockets[0].getsockname(), tuple) else 0
     finally:
         try:
-            for site in runner.sites:
-                await site.stop()
+            for listener in listeners:
+                listener.close()
+            requests.is_draining = True
+            if shared is not None and shared.stays_open:
+                await asyncio.sleep(HANDOVER_S)
+            elif shared is not None:
+                for each in shared.sockets:
+                    each.close()
             await requests.drain(drain_s)
         finally:
             await runner.cleanup()
@@ -63,18 +95,17 @@ class _Requests:
     """Tracks requests in progress. aiohttp's own shutdown waits for them too, but stops reading their bodies first."""
 
     def __init__(self, handle: Handler) -> None:
-        self._handle, self._tasks, self._is_draining = handle, set[asyncio.Task[object]](), False
+        self._handle, self._tasks, self.is_draining = handle, set[asyncio.Task[object]](), False
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
         self._tasks.add(task := asyncio.current_task() or request.task)  # which also sends the response
         task.add_done_callback(self._tasks.discard)
         response = await self._handle(request)
-        if self._is_draining:
+        if self.is_draining:
             response.force_close()
         return response
 
     async def drain(self, timeout_s: float) -> None:
-        self._is_draining = True
         if self._tasks and timeout_s:
             logging.getLogger(TOLD).warning("waiting up to %g s for %s to end", timeout_s, counted(len(self._tasks), "request"))
         with suppress(TimeoutError):
@@ -83,15 +114,14 @@ class _Requests:
                     await asyncio.wait(self._tasks)
 
 
-async def _bound(runner: web.ServerRunner, host: str, ports: Sequence[int]) -> int:
+async def _bound(server: web.Server, host: str, ports: Sequence[int]) -> asyncio.Server:
     for port in ports:
         try:
-            await web.TCPSite(runner, host, port, backlog=BACKLOG).start()
+            return await asyncio.get_running_loop().create_server(server, host, port, backlog=BACKLOG)
         except OSError as error:
             if port != ports[-1]:
                 continue
             raise ConfigError(
                 f"cannot listen on {host}, port {port}: {error.strerror or error}", hint="--port 0 picks a free port"
             ) from None
-        return int(runner.addresses[0][1])
     raise AssertionError("no port is given")

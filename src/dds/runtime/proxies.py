@@ -52,6 +52,10 @@ class Proxies:
         peer, forwarded = request.remote or "", _values(request, "X-Forwarded-For")
         return forwarded[-1] if forwarded and _is_within(peer, self._networks) else peer
 
+    def visitor(self, request: web.BaseRequest) -> str:
+        """As `client`, but empty for a trusted proxy that does not say whom it serves."""
+        return "" if _is_within(client := self.client(request), self._networks) else client
+
     def _warn_once(self, peer: str) -> None:
         if not self._has_warned:
             self._has_warned = True

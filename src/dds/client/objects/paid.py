@@ -11,7 +11,9 @@ from dataclasses import replace
 from msgspec.structs import replace as replace_fields
 
 from dds.client.discovery.network import Network
+from dds.client.discovery.own_manifests import with_manifest
 from dds.client.objects.home_terms import load_terms
+from dds.client.objects.removal import holders_of
 from dds.ledger.records import Course, Holding, Segment
 from dds.primitives.cid import CID
 from dds.protocol.terms import LedgerSnapshot, content_end, paid_until_ms
@@ -22,7 +24,8 @@ async def paid_ends(
     network: Network, catalog: Catalog, contents: Collection[CID], *, by_anyone: bool = False
 ) -> dict[CID, int]:
     """Return the end, in Unix milliseconds, of each object that this identity or an endowment pays for in full, and that has
-    enough holders. `by_anyone`: other sponsors and repair reserves count too. Without a ledger there are none.
+    enough holders. `by_anyone`: other sponsors and repair reserves count too. Otherwise a holder must serve its manifest,
+    which another home may have withdrawn. Without a ledger there are none.
 
     Raises:
         RemoteError, UnavailableError: the ledger is unreachable.
@@ -34,7 +37,12 @@ async def paid_ends(
         return {}
     books = replace(books, segments={at: _as_kept(books, each, by_anyone) for at, each in books.segments.items()})
     ends = {cid: content_end(books, {at: need.stripes for at, need in needs.items()}) for cid, needs in found.needs.items()}
-    return {cid: paid_until_ms(books.params, end) for cid, end in ends.items() if end is not None and end > books.epoch}
+    paid = {cid: paid_until_ms(books.params, end) for cid, end in ends.items() if end is not None and end > books.epoch}
+    if by_anyone or not paid or (ledger := network.configured_ledger()) is None:
+        return paid
+    holders = await holders_of(network, ledger, books, {at for cid in paid for at in found.needs[cid]})
+    served = await with_manifest(network, list(paid), {node for nodes in holders.values() for node in nodes})
+    return {cid: end_ms for cid, end_ms in paid.items() if cid in served}
 
 
 def _as_kept(books: LedgerSnapshot, segment: Segment | None, by_anyone: bool) -> Segment | None:

@@ -53,6 +53,16 @@ def every(_content: CID, _reference: Reference) -> bool:
 
 
 @dataclass(frozen=True, slots=True)
+class Erasure:
+    """The outcome of an erasure (docs/spec/erasure.md)."""
+
+    withdrawn: list[CID]
+    gone_by_ms: int | None  # for the objects that `staying` does not name; None: there are none, or there are problems
+    staying: list[str]  # what stays on the network, and why
+    problems: list[str]  # what is not finished
+
+
+@dataclass(frozen=True, slots=True)
 class RemovalPlan:
     """The expected effect of a removal. Amounts are in base units."""
 
@@ -68,6 +78,7 @@ class RemovalPlan:
     in_log: int = 0  # set afterwards: objects that the log's holders still serve until it is packed
     elsewhere: int = 0  # segments that stay paid because another home of this key relies on them
     staying: Mapping[CID, Sequence[Reference]] = field(default_factory=dict)  # objects that other references keep
+    erasure: Erasure | None = None  # set afterwards, if it was asked for
 
     @property
     def notes(self) -> list[str]:

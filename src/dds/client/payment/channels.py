@@ -118,6 +118,10 @@ class Purse:
         self._limit = ReadLimit(amount, now_ms)
         self._terms = PurseTerms((self._terms.deposit or LIMITED_DEPOSIT) if amount else 0, self._terms.price_max)
 
+    def has_spent_half(self) -> bool:
+        """Of the limit that `pay_up_to` has set."""
+        return self._limit is not None and 2 * self._book.left(self._limit) < self._limit.amount
+
     @property
     def is_willing(self) -> bool:
         """Whether this home pays for reads at all."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Sequence
+from itertools import starmap
 from typing import TYPE_CHECKING, Final
 
 from dds.client.read.dag_host import Fetch
@@ -30,7 +31,7 @@ class DiskCache:
     """One client's disk cache. Call `close` at the end."""
 
     def __init__(self, files: HomeCache) -> None:
-        self._files = files
+        self.files = files
         self._queue: deque[tuple[CID, dict[CID, bytes]]] = deque()
         self._queued_bytes = 0
         self._writer: asyncio.Task[None] | None = None
@@ -38,7 +39,7 @@ class DiskCache:
 
     async def fetch(self, content: CID, refs: Sequence[Ref], fetch: Fetch) -> tuple[list[bytes], int]:
         """Return the blocks in order, and how many bytes came from the disk. Raises what `fetch` raises for the others."""
-        found = await asyncio.to_thread(self._files.get, [ref.cid for ref in refs if is_kept(ref.cid)])
+        found = await asyncio.to_thread(self.files.get, [ref.cid for ref in refs if is_kept(ref.cid)])
         missing = [ref for ref in refs if ref.cid not in found or len(found[ref.cid]) > ref.bytes_max]
         fetched = dict(zip((ref.cid for ref in missing), await fetch(missing), strict=True)) if missing else {}
         self._write_later(content, {cid: block for cid, block in fetched.items() if is_kept(cid)})
@@ -50,14 +51,20 @@ class DiskCache:
             return
         self._queue.append((content, blocks))
         self._queued_bytes += _size(blocks)
-        if self._writer is None or self._writer.done():
+        self.tidy()
+
+    def tidy(self) -> None:
+        """In the background, write what is queued and delete what has expired."""
+        if not self._is_closed and (self._writer is None or self._writer.done()):
             self._writer = asyncio.create_task(self._write())
 
     async def _write(self) -> None:
+        if not self._queue:
+            await asyncio.to_thread(self.files.tidy)
         while self._queue:
-            content, blocks = self._queue.popleft()
-            await asyncio.to_thread(self._files.put, content, blocks)
-            self._queued_bytes -= _size(blocks)
+            batch, self._queue = self._queue, deque()
+            await asyncio.to_thread(deque, starmap(self.files.put, batch))
+            self._queued_bytes -= sum(_size(blocks) for _, blocks in batch)
 
     async def close(self) -> None:
         """Finish the queued writes."""
@@ -66,7 +73,7 @@ class DiskCache:
             if self._writer is not None:
                 await finished(within(self._writer, None))
         finally:
-            self._files.close()
+            self.files.close()
 
 
 class CachedSource:

@@ -214,10 +214,13 @@ class Upcoming:
         self._sources = sources
         self._found: asyncio.Task[BlockSource | None] | None = None
 
+    def look_up(self) -> asyncio.Task[BlockSource | None]:
+        self._found = self._found or asyncio.create_task(_next(self._sources))
+        return self._found
+
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
         """Raises NotFoundError or UnavailableError if there is no source, and whatever the source raises."""
-        finding = self._found = self._found or asyncio.create_task(_next(self._sources))
-        source = await asyncio.shield(finding)
+        source = await asyncio.shield(finding := self.look_up())
         if source is None:
             raise NotFoundError("blocks that the edge lacks have no other source")
         root = source.root

@@ -80,6 +80,7 @@ class ContentHandle:
 
     def __init__(self, held: ContentHandles, content: CID) -> None:
         self.root, self.shelf, self.own = Ref(content, 0), held.shelf, held.own
+        self.guard: Callable[[], None] = lambda: None  # may refuse a read from the network, by raising
         self._held = held
         self._search: _Search | None = None
         self._resting: set[asyncio.Task[None]] = set()
@@ -99,6 +100,17 @@ class ContentHandle:
         """Return a block of this object by its CID alone. Raises NotFoundError if the current manifest does not list it."""
         self._check_open()
         return (await self.shelf.fetch([Ref(cid, None)], partial(self._cached, self._from_one)))[0]
+
+    async def confirm(self) -> None:
+        """Look the object up again, whatever the caches have. Later reads use the result.
+
+        Raises:
+            NotFoundError: nodes no longer lead to it. UnavailableError: they do not answer.
+        """
+        self._check_open()
+        self.rest()
+        self._search = _Search(self._held, self.root.cid, asks_nodes=True)
+        await self._searching(_Search.begin)
 
     def _check_open(self) -> None:
         if self._held.is_closed:
@@ -130,6 +142,7 @@ class ContentHandle:
         return await fetch(refs) if disk is None else (await disk.fetch(self.root.cid, refs, fetch))[0]
 
     async def _from_sources(self, refs: Sequence[Ref]) -> list[bytes]:
+        self.guard()
         return await self._searching(lambda search: search.fetch(refs))
 
     async def _from_one(self, refs: Sequence[Ref]) -> list[bytes]:
@@ -157,13 +170,14 @@ class ContentHandle:
 class _Search:
     """One lazy pass through an object's sources."""
 
-    def __init__(self, held: ContentHandles, content: CID) -> None:
+    def __init__(self, held: ContentHandles, content: CID, *, asks_nodes: bool = False) -> None:
         self.users, self.is_over, self.has_served = 0, False, False
         self._began = asyncio.get_running_loop().time()
         self._content, self._network = content, held.network
         self._resolver = Resolver(held.network)
         fetcher = Fetcher(held.network, Retry(RETRY_DEADLINE_S), pieces=held.pieces)
         sources = Sources(held.network, content, held.hints(content), fetcher, self._resolver, held.kept)
+        sources.asks_nodes = asks_nodes
         self._further: AsyncGenerator[BlockSource, None] = sources.all(held.own)
         self._next: asyncio.Task[BlockSource | None] | None = None
         self._found: list[BlockSource] = []
@@ -183,6 +197,11 @@ class _Search:
             return blocks
 
         return await first_working(self._network, self._content, self._order(self._best), use)
+
+    async def begin(self) -> list[bytes]:
+        await self._source(0)
+        self.has_served = True  # so that a failure much later starts a new search
+        return []
 
     async def _order(self, best: int) -> AsyncGenerator[int, None]:
         """Indexes into `_found`, starting with `best`. Searches for further sources only as they are needed."""

@@ -30,8 +30,9 @@ class OwnParts:
         self._segments: dict[SegmentID, Segment] = {}  # most recently used last
 
     def is_part(self, cid: CID) -> bool:
-        """Whether the home has stored this block as a part, and not as an object of its own."""
-        return bool(self._catalog.lookup([cid])) and self._catalog.content(cid) is None
+        """Whether the home has stored this block as a part, and not as an object of its own, listed or removed."""
+        catalog = self._catalog
+        return bool(catalog.lookup([cid])) and catalog.content(cid) is None and not catalog.removed.segments(cid)
 
     async def has(self, cid: CID) -> bool:
         return await asyncio.to_thread(self.is_part, cid)

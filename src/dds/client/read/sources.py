@@ -54,6 +54,7 @@ class Sources:
     ) -> None:
         self._network, self._content, self._hints = network, content, hints
         self._fetcher, self._resolver, self._kept = fetcher, resolver, kept
+        self.asks_nodes = False  # first, so that no edge or known pack stands in for a withdrawn manifest
         self._origin_tried = False
         self._origin: OriginBlocks | None = None
         self._edges: Edges | None = None  # nearby edges, if the network has any
@@ -80,6 +81,8 @@ class Sources:
             if self._edges is not None:
                 upcoming = Upcoming(ordinary)
                 try:
+                    if self.asks_nodes:
+                        await asyncio.shield(upcoming.look_up())
                     yield EdgeFirst(self._edges, upcoming)
                 finally:
                     await upcoming.close()
@@ -93,7 +96,8 @@ class Sources:
         Raises:
             NotFoundError, UnavailableError: no reachable node has a manifest, and the DHT names no origin.
         """
-        if self._kept and self._kept.packs and (packed := self._kept.packs.source(self._content, self._fetcher)):
+        packs = None if self._kept is None or self.asks_nodes else self._kept.packs
+        if packs and (packed := packs.source(self._content, self._fetcher)):
             yield packed
         silence = SilentAnswers(self._network.count_silent).unless_answered
         manifests = self._fetcher.patience.run_stream(lambda: self._resolver.manifests(self._content, self._hints), silence)

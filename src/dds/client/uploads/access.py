@@ -1,4 +1,4 @@
-"""The operator's decisions about keys, on their way from a command to the gateway, which alone writes the store.
+"""The operator's decisions about keys and content, on their way to the gateway, which alone writes the store.
 
 Each is a file in the home. The gateway applies them in order before it accepts a write, and deletes them once they are on the
 network.
@@ -11,15 +11,17 @@ import logging
 import os
 import time
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
 from dds.client.uploads.store import ROWS_AT_ONCE, Uploads
+from dds.primitives.cid import CID
 from dds.primitives.errors import InputError
 from dds.primitives.ipns_names import ed25519_key, ed25519_public, key_text
-from dds.protocol.uploads import Access
+from dds.protocol.uploads import Access, Changes
 from dds.runtime.logs import TOLD
 from dds.storage.disk.fileops import disk_errors, write_atomic
 from dds.storage.homes.home import Home, private_directory
@@ -34,6 +36,7 @@ class Decision(msgspec.Struct, frozen=True):
     access: Access
     bytes_max: int | None = None
     deletes: bool = False  # everything that the keys have stored
+    contents: list[bytes] = []  # taken down if `access` is BLOCKED, and otherwise allowed again
 
 
 def parse_key(text: str) -> str:
@@ -50,6 +53,7 @@ def parse_key(text: str) -> str:
 class Decisions:
     def __init__(self, home: Home) -> None:
         self._directory, self._applying = home.root / DIRECTORY, asyncio.Lock()
+        self.has_deleted = asyncio.Event()
 
     def add(self, decision: Decision) -> None:
         """Raises ConfigError if it cannot be written."""
@@ -72,6 +76,12 @@ class Decisions:
                         logging.getLogger(TOLD).warning("dropping %s: %s", path, error)
                     else:
                         await asyncio.gather(*(_apply(uploads, key, decision) for key in decision.keys))
+                        for content in map(CID, decision.contents):
+                            await uploads.commit(
+                                partial(Changes.set_refused, content=content, is_refused=decision.access is Access.BLOCKED)
+                            )
+                        if decision.deletes or decision.contents:
+                            self.has_deleted.set()
                     path.unlink()
 
 

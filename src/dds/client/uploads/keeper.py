@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NoReturn
 
 from dds.client.session import ClientSession
 from dds.client.uploads.access import Decisions
 from dds.client.uploads.store import RELEASED_MAX, Uploads, open_uploads
+from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, RemoteError, UnavailableError
 from dds.protocol.buckets.errors import Fenced, Outdated
-from dds.protocol.uploads import Policy
+from dds.protocol.uploads import Owners, Policy
 from dds.runtime.logs import TOLD
-from dds.runtime.tasks import cancel_all, within
+from dds.runtime.tasks import cancel_all, wait_for_event, within
+from dds.storage.homes.home import Home
+from dds.storage.node_state.denylist import DenylistFile
 
 CHECK_EVERY_S: Final = 1.0  # for the operator's decisions and new warnings
 OPEN_EVERY_S: Final = 5.0  # while the network does not answer
@@ -31,6 +35,7 @@ class Keeper:
         self._uploads: Uploads | None = None
         self._obstacle, self._warnings = "it is starting", list[str]()
         self.tried = asyncio.Event()  # set after the first attempt to take over
+        self.on_deletion: Callable[[CID], None] = lambda content: None  # see `Uploads`
 
     @property
     def current(self) -> Uploads | None:
@@ -43,6 +48,7 @@ class Keeper:
         Raises:
             UnavailableError: this gateway is not the writer. As a change of the store.
         """
+        await self.tried.wait()
         if (uploads := self.current) is None:
             raise UnavailableError(f"this gateway accepts no uploads now: {self._obstacle}", hint="try again later")
         await self._decisions.apply(uploads)
@@ -69,7 +75,11 @@ class Keeper:
             await asyncio.sleep(OPEN_EVERY_S)
 
     async def _watch(self, uploads: Uploads) -> NoReturn:
-        sweeping = asyncio.create_task(_keep_sweeping(uploads))
+        uploads.on_deletion = self.on_deletion
+        with suppress(DDSError):  # first, or content that was allowed again would return to the denylist
+            await self._decisions.apply(uploads)
+        restore_takedowns(self._client.home, uploads.owners)
+        sweeping = asyncio.create_task(_keep_sweeping(uploads, self._decisions.has_deleted))
         self.tried.set()
         try:
             while True:
@@ -95,12 +105,22 @@ class Keeper:
         self._warnings = warnings
 
 
-async def _keep_sweeping(uploads: Uploads) -> NoReturn:
+def restore_takedowns(home: Home, owners: Owners) -> None:
+    """Add what was taken down in any home of this key to this home's denylist. Raises ConfigError if it cannot be written."""
+    DenylistFile.of_home(home).add(map(cid_text, owners.refused()), "taken down; to undo: dds gateway refuse --remove")
+
+
+async def _keep_sweeping(uploads: Uploads, urgent: asyncio.Event) -> NoReturn:
     while True:
-        await asyncio.sleep(SWEEP_EVERY_S)
+        await wait_for_event(urgent, SWEEP_EVERY_S)
+        urgent.clear()
         try:
             is_behind = uploads.needs_sweep
             while is_behind:
                 is_behind = await uploads.sweep() >= RELEASED_MAX // 2
+            problems = uploads.problems
+            await uploads.purge()
+            for problem in dict.fromkeys([*problems, *uploads.problems]):
+                _log.warning("deleted uploads are not erased yet: %s", problem)
         except DDSError as error:
             _log.warning("deleted uploads are still paid for: %s", error.message)

@@ -21,9 +21,11 @@ from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
+from dds.client._erasing import purge_due, recording, withdraw_queued
 from dds.client.buckets.packs import paying
 from dds.client.buckets.repair import RepairReport, repair_store
 from dds.client.buckets.store import Store, open_store
+from dds.client.maintenance.compaction.compaction import AFTER_REMOVAL_BYTES_MAX, DAEMON_BYTES_MAX
 from dds.client.objects.paid import paid_ends
 from dds.client.payment.renewal_budget import is_supported
 from dds.client.results import PutOptions
@@ -35,8 +37,10 @@ from dds.content.builder import Sink
 from dds.ledger_client.outage import surviving_outages
 from dds.primitives.cid import CID, RAW, cid_from_digest, cid_of
 from dds.primitives.errors import ConfigError, DDSError, InputError, RemoteError
+from dds.primitives.ids import ID_BYTES, SegmentID
 from dds.primitives.ipns_names import key_text
 from dds.primitives.units import CHUNK_BYTES, MIB, human_bytes
+from dds.protocol._erasure import BATCH_MS
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.references import Role
 from dds.protocol.terms import MONTH_MS
@@ -73,6 +77,7 @@ OPTIONS: Final = PutOptions(log=True, dedup="home", private=False)
 PHOTO_PUTS_MAX: Final = 32  # at once, which bounds memory; they share packs
 LARGE_PUTS_MAX: Final = 2
 ROWS_AT_ONCE: Final = 500  # in one commit, or between yields to the event loop
+_EVERYTHING: Final = ""  # in place of a blob that is busy
 RELEASED_MAX: Final = 20_000  # objects in one sweep
 
 
@@ -107,10 +112,22 @@ class Uploads:
         self._rates, self._reserved, self._reserved_bytes = Rates(policy), Counter[str](), 0
         self._busy: dict[Hashable, asyncio.Event] = {}  # blobs and records that are being stored or released
         self._photos, self._large = asyncio.Semaphore(PHOTO_PUTS_MAX), asyncio.Semaphore(LARGE_PUTS_MAX)
-        self.needs_sweep = True
+        self.needs_sweep, self._is_new, self._unswept_bytes = True, True, 0
+        self.on_deletion: Callable[[CID], None] = lambda content: None  # when it is acknowledged, and when it is erased
+        self.problems: list[str] = []  # that kept the last sweep or purge from erasing something
+        self._cleaning = asyncio.Lock()  # one of those at a time
 
-    async def commit(self, change: Callable[[Changes], T]) -> T:
-        return await self.store.commit(lambda transaction: change(Changes(transaction, self._client.network.now_ms())))
+    async def commit(self, change: Callable[[Changes], T], now_ms: int = 0) -> T:
+        def apply(transaction: Transaction) -> tuple[T, list[Blob]]:
+            rows = Changes(transaction, now_ms or self._client.network.now_ms())
+            return change(rows), rows.deleted
+
+        result, deleted = await self.store.commit(apply)
+        for blob in deleted:
+            self.needs_sweep = True
+            self._unswept_bytes += charged_bytes(blob.size)  # they are paid for until then
+            self.on_deletion(CID(blob.content))
+        return result
 
     def check(self, key: str, size: int, digest: str = "") -> int:
         """Check an upload before its body, and return the bytes that it would be charged. Raises UploadRefused."""
@@ -124,35 +141,64 @@ class Uploads:
 
     def _check_growth(self, key: str, size: int) -> None:
         if size > 0:
-            self.owners.check_room(self.policy, key, self._reserved[key] + size, self._reserved_bytes + size)
+            self.owners.check_room(
+                self.policy, key, self._reserved[key] + size, self._reserved_bytes + self._unswept_bytes + size
+            )
         if self.store.money_warning:  # a record that replaces another is paid for too
             raise GatewayFull("this gateway cannot pay for more uploads", hint="use another gateway, or tell its operator")
 
     @contextmanager
     def admit(self, key: str, size: int, digest: str = "") -> Iterator[None]:
         """As `check`, and count the upload against the rates and, while it lasts, against the quotas."""
-        charged = self.check(key, size, digest)
-        self._count_write(key, size)
-        self._reserved[key] += charged
-        self._reserved_bytes += charged
-        try:
+        with self.receiving(key, size, digest) as arrived:
+            arrived(size)
             yield
-        finally:
-            self._reserved -= Counter({key: charged})
-            self._reserved_bytes -= charged
 
-    def _count_write(self, key: str, size: int = 0) -> None:
-        self._rates.take(key, size, int(time.monotonic() * 1000))
+    @contextmanager
+    def receiving(self, key: str, declared: int | None, digest: str = "") -> Iterator[Callable[[int], None]]:
+        """As `admit`, but yield a function that counts bytes as they arrive, and raises as `check`. A declared size takes
+        nothing from other keys.
+        """
+        had = self.owners.upload(key, digest) if digest else None
+        free = 0 if had is None or declared not in (None, had.blob.size) else had.blob.size
+        own, common, size = self.check(key, free if declared is None else declared, digest), 0, 0
+        self._count_write(key)
+
+        def reserve(sign: int) -> None:
+            self._reserved[key] += sign * own
+            self._reserved_bytes += sign * common
+            if not self._reserved[key]:
+                del self._reserved[key]
+
+        def arrived(count: int) -> None:
+            nonlocal own, common, size
+            self._rates.charge(key, (size + count) // MIB - size // MIB, int(time.monotonic() * 1000))
+            size += count
+            reserve(-1)
+            try:
+                common = self.check(key, size) if size > free else 0
+                own = max(own, common)
+            finally:
+                reserve(1)
+
+        reserve(1)
+        try:
+            yield arrived
+        finally:
+            reserve(-1)
+
+    def _count_write(self, key: str) -> None:
+        self._rates.take(key, 0, int(time.monotonic() * 1000))
 
     async def add(
-        self, key: str, received: Received, check: Callable[[CID], object] = lambda content: None
+        self, key: str, received: Received, check: Callable[[CID], object] = lambda content: None, uploaded_ms: int = 0
     ) -> tuple[Upload, bool]:
         """Store a blob for a key. Also returns whether the key did not have it. `check` may refuse its ContentID by raising."""
         async with self._storing(received.digest):
             check(content := await _content_of(received))
             await self._put_blob(received, content)
             blob = Blob(content, received.size, received.type)
-            return await self.commit(lambda rows: rows.add(self.policy, key, received.digest, blob))
+            return await self.commit(lambda rows: rows.add(self.policy, key, received.digest, blob), uploaded_ms)
 
     async def delete(self, key: str, digest: str) -> None:
         """The blob stays while another key has it."""
@@ -177,7 +223,7 @@ class Uploads:
 
     @asynccontextmanager
     async def _storing(self, what: Hashable) -> AsyncIterator[None]:
-        while (other := self._busy.get(what)) is not None:
+        while (other := self._busy.get(what) or self._busy.get(_EVERYTHING)) is not None:
             await other.wait()
         done = self._busy[what] = asyncio.Event()
         try:
@@ -234,16 +280,22 @@ class Uploads:
     # -- releasing ----------------------------------------------------------------------------------------------------------
 
     async def sweep(self) -> int:
-        """Stop paying for deleted blobs, replaced records and interrupted uploads, and return their number.
+        """Stop paying for deleted blobs, replaced records and interrupted uploads, and return their number. Deleted blobs are
+        erased.
 
         Raises:
             As `ClientSession.remove`.
         """
-        self.needs_sweep = False
+        async with self._cleaning:
+            return await self._sweep()
+
+    async def _sweep(self) -> int:
+        self.needs_sweep, unswept_bytes = False, self._unswept_bytes
         try:
             await self._client.refresh_catalog(to_list=True)
-            count = await self._release(await self._unused())
-            await self._forget_deletions()
+            deleted = await self._deletions()
+            count = await self._release(await self._unused(), deleted)
+            self._unswept_bytes = max(0, self._unswept_bytes - unswept_bytes)
         except BaseException:
             self.needs_sweep = True
             raise
@@ -262,15 +314,18 @@ class Uploads:
         self.needs_sweep = True
         return unused
 
-    async def _release(self, unused: dict[CID, str]) -> int:
+    async def _release(self, unused: dict[CID, str], deleted: dict[str, Blob]) -> int:
         """The commit proves that no later gateway has taken over, whose uploads this one would not know."""
         idle = {content: name for content, name in unused.items() if not {content, subject_of(name)} & self._busy.keys()}
-        done, held = asyncio.Event(), {*idle, *map(subject_of, idle.values())}
+        done, held = asyncio.Event(), {*idle, *map(subject_of, idle.values()), *(deleted.keys() - self._busy.keys())}
         self._busy |= dict.fromkeys(held, done)
         try:
             contents = await self.commit(lambda rows: [each for each in idle if rows.is_unused(each, idle[each], self._prefix)])
-            if contents:
-                await self._remove(contents)
+            going = {digest: blob for digest, blob in deleted.items() if digest in held and self.owners.blob(digest) == blob}
+            async with recording(self._client, [CID(blob.content) for blob in going.values()], erase=True):
+                if contents:
+                    await self._remove(contents)
+            self.needs_sweep |= await self._withdraw(going) < len(deleted)
         finally:
             for each in held:
                 del self._busy[each]
@@ -286,14 +341,69 @@ class Uploads:
                 raise
             self.needs_sweep = True
 
-    async def _forget_deletions(self) -> None:
-        old, now_ms = list[str](), self._client.network.now_ms()
+    async def _withdraw(self, blobs: dict[str, Blob]) -> int:
+        """Returns how many need nothing more. The operator may keep the same bytes."""
+        found, references = await withdraw_queued(self._client), self._client.catalog.references
+        self.problems = list(dict.fromkeys(found.problems.values()))
+
+        def is_finished(content: CID) -> bool:
+            return content not in found.problems and all(each.role != Role.UPLOAD for each in references(content))
+
+        done = await asyncio.to_thread(lambda: [each for each in blobs.items() if is_finished(CID(each[1].content))])
+        for _, blob in done:
+            self.on_deletion(CID(blob.content))
+        removed = self._client.catalog.removed
+        segments = await asyncio.to_thread(
+            lambda: {digest: b"".join(removed.segments(CID(blob.content))) for digest, blob in done}
+        )
+        for at in range(0, len(done), ROWS_AT_ONCE):
+            await self.commit(partial(Changes.note_erased, blobs=done[at : at + ROWS_AT_ONCE], segments=segments))
+        return len(done)
+
+    async def purge(self) -> None:
+        """Repack the segments that erased blobs shared. A repack needs a moment without puts, so
+        uploads wait for one that is overdue.
+        """
+        async with self._cleaning:
+            await self._purge()
+
+    async def _purge(self) -> None:
+        late_ms = self._client.network.now_ms() - BATCH_MS // 4
+        is_overdue, done = (
+            bool(await asyncio.to_thread(self._client.catalog.removed.due, late_ms, only_erased=True)),
+            asyncio.Event(),
+        )
+        self._busy |= {_EVERYTHING: done} if is_overdue else {}
+        try:
+            result = await purge_due(self._client, bytes_max=AFTER_REMOVAL_BYTES_MAX if is_overdue else DAEMON_BYTES_MAX)
+        finally:
+            self._busy.pop(_EVERYTHING, None)
+            done.set()
+        self.problems = [*result.problems, *result.notes]
+
+    async def _deletions(self) -> dict[str, Blob]:
+        """Return the deleted blobs that are not erased yet, and forget those of long ago."""
+        old, deleted, now_ms = list[str](), dict[str, Blob](), self._client.network.now_ms()
         for count, (digest, blob) in enumerate(self.owners.blobs(), 1):
-            old += [digest] * is_forgettable(blob, now_ms)
+            old += [digest] * (blob.is_erased and is_forgettable(blob, now_ms))
+            if not (blob.owners or blob.is_erased):
+                deleted[digest] = blob
+            elif self._is_new and blob.segments:  # an earlier gateway may not have repacked them
+                await asyncio.to_thread(self._queue_purge, blob)
             if not count % ROWS_AT_ONCE:
                 await asyncio.sleep(0)
         for at in range(0, len(old), ROWS_AT_ONCE):
             await self.commit(partial(Changes.forget, digests=old[at : at + ROWS_AT_ONCE]))
+        self._is_new = False
+        return deleted
+
+    def _queue_purge(self, blob: Blob) -> None:
+        catalog, named = (
+            self._client.catalog,
+            (blob.segments[at : at + ID_BYTES] for at in range(0, len(blob.segments), ID_BYTES)),
+        )
+        needed = catalog.terms.needed([*map(SegmentID, named)])
+        catalog.removed.add(CID(blob.content), needed, blob.deleted_ms + BATCH_MS, is_erased=True)
 
 
 async def _content_of(received: Received) -> CID:

@@ -15,9 +15,12 @@ from aiohttp import web
 
 from dds.gateway.style import STYLE
 
-_SCRIPTS: Final = {"home": ("common", "storing", "changes", "sites", "home"), "reader": ("common", "content", "reader")}
+_SCRIPTS: Final = {
+    "home": ("common", "storing", "changes", "sites", "moderation", "home"),
+    "reader": ("common", "content", "reader"),
+}
 _ALLOWED: Final = {
-    "home": "connect-src 'self'; img-src data:",
+    "home": "connect-src 'self'; img-src 'self' data:; media-src 'self'",
     "reader": "connect-src http: https:; img-src blob: data:; media-src 'self' blob:; worker-src 'self'; frame-src 'self'",
 }
 _HEADERS: Final = {

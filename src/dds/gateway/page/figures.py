@@ -6,6 +6,7 @@ Amounts are sent as text, because JavaScript numbers lose digits. routes.py hand
 from __future__ import annotations
 
 import asyncio
+import re
 from dataclasses import asdict
 from typing import Final
 
@@ -29,6 +30,8 @@ SEGMENTS_SHOWN_MAX: Final = 50  # the least healthy ones
 EVENTS_READ_MAX: Final = 50_000
 EVENTS_SHOWN_MAX: Final = 30
 
+_ADDRESS: Final = re.compile(r"[\w@.:%\[\]-]+:\d{2,5}\b")
+
 Json = dict[str, object]
 
 
@@ -46,7 +49,8 @@ class Figures:
                 found = await self._observer.picture(whole=False)
                 unit_of = largest(row.pay.month for row in found.nodes if row.pay)
                 nodes = [_node(row, unit_of) for row in found.nodes]
-                self._network = {"name": found.network, "nodes": nodes, "more": found.not_asked, "notes": found.notes}
+                notes = [_ADDRESS.sub("its address", note) for note in found.notes]
+                self._network = {"name": found.network, "nodes": nodes, "more": found.not_asked, "notes": notes}
                 self._fresh_until_s = loop.time() + FRESH_S
         return self._network
 

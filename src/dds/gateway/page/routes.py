@@ -2,7 +2,7 @@
 
     /open/CID/path                        the reader; /open/stream.js lets it play what it decrypts
     /page/blocks/CONTENT/CID              one block of an object; for pages of any origin, and for a saved reader
-    /page/network  nodes/ID  contents/CID public information
+    /page/network  nodes/ID  contents/CID public information; /page/about too
     /page/home/...                        with the token only: the home's list, links and sites; storing and changing
 
 The home's list needs the token, because a ContentID is enough to read the content.
@@ -28,6 +28,7 @@ from dds.gateway.address import names_of
 from dds.gateway.errors import Refusal
 from dds.gateway.interfaces import Contents, Refused, RouteHandler
 from dds.gateway.page import actions, assets
+from dds.gateway.page._moderation import Moderation
 from dds.gateway.page.changes import Action, Changes
 from dds.gateway.page.figures import Figures, Json
 from dds.gateway.page.sites import SITES_SHOWN_MAX, own_sites, site_json
@@ -51,7 +52,12 @@ _BLOCK_HEADERS: Final = {**_JSON_HEADERS, **headers.COMMON, "Cache-Control": hea
 
 @asynccontextmanager
 async def page_routes(
-    client: ClientSession, home: Home, contents: Contents, refused: Refused
+    client: ClientSession,
+    home: Home,
+    contents: Contents,
+    refused: Refused,
+    about: Json | None = None,
+    moderation: Moderation | None = None,
 ) -> AsyncIterator[dict[str, RouteHandler]]:
     """Yield the routes, keyed by the first component of their paths."""
     uploads, changes = Uploads(client, home.spool_dir), Changes()
@@ -59,6 +65,7 @@ async def page_routes(
     try:
         async with Observer(home, client=client, contents=False) as observer:
             routes = _PageRoutes(client, home, contents, refused, Figures(client, home, observer), uploads, changes)
+            routes.about, routes.moderation = about or {}, moderation
             yield {"open": _static, "page": routes.answer}
     finally:
         await cancel_all([tidying])
@@ -84,6 +91,8 @@ class _PageRoutes:
     ) -> None:
         self._client, self._home, self._refused, self._figures, self._uploads = client, home, refused, figures, uploads
         self._contents, self._changes = contents, changes
+        self.about: Json = {}
+        self.moderation: Moderation | None = None
         self._figuring, self._sending = asyncio.Semaphore(FIGURES_AT_ONCE), asyncio.Semaphore(BLOCKS_AT_ONCE)
 
     async def answer(self, request: web.BaseRequest, _origin: Origin) -> web.StreamResponse:
@@ -91,6 +100,8 @@ class _PageRoutes:
             case _, ["home", *rest]:
                 check_token(self._home, request.headers.get("Authorization", ""))
                 found = await self._for_owner(request, rest)
+            case "GET", ["about"]:
+                found = self.about
             case "GET", ["blocks", content, cid]:
                 async with self._sending:
                     return await self._block(request, self._served(content), self._served(cid))
@@ -108,6 +119,9 @@ class _PageRoutes:
             case ["nodes", node]:
                 return await self._figures.node(parse_id(node, "NodeID"))
             case ["contents", content]:
+                if self.about.get("only_own"):
+                    async with self._contents.reading(self._served(content)):
+                        pass
                 return await self._figures.content(self._served(content))
         raise Refusal(404, "no such route")
 
@@ -120,7 +134,9 @@ class _PageRoutes:
             case "GET", ["sites"]:
                 async with asyncio.timeout(PATIENCE_S):
                     return {"sites": [site_json(each) for each in await own_sites(self._client, SITES_SHOWN_MAX)]}
-            case "POST", ["contents" | "sites", *_]:
+            case "GET", ["blobs"] if self.moderation is not None:
+                return await self.moderation.listing(request.query.get("q", ""))
+            case "POST", ["contents" | "sites" | "blobs" | "keys", *_]:
                 action, title = self._action(names, request.query.get("term", "")), request.query.get("title", "")
                 async with asyncio.timeout(PATIENCE_S):
                     return (await self._changes.propose(title[:TITLE_CHARS_MAX], action)).status
@@ -134,6 +150,10 @@ class _PageRoutes:
                 return partial(actions.renew, self._client, [read_spelled_cid(content)[0]], term)
             case ["contents", content, "remove"]:
                 return partial(actions.remove, self._client, read_spelled_cid(content)[0])
+            case ["blobs", digest, "take-down"] if self.moderation is not None:
+                return partial(self.moderation.take_down, digest)
+            case ["keys", key, "block" | "block-and-erase" as how] if self.moderation is not None:
+                return partial(self.moderation.block, key, deletes=how != "block")
             case ["sites", name, "renew"]:
                 return partial(actions.renew_site, self._client, name, term)
             case ["sites", name, "remove"]:

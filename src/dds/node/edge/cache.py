@@ -25,6 +25,7 @@ from dds.node.peers.announce import Announcer
 from dds.node.reads.popularity import ContentCounter
 from dds.primitives.cid import CID, RAW, cid_from_bytes, codec_of
 from dds.primitives.errors import LimitError
+from dds.protocol._erasure import CACHE_LEASE_MS
 from dds.protocol.warming_budget import account_of
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
@@ -61,7 +62,9 @@ class Edge:
     def __init__(self, root: Path, config: NodeConfig, parts: EdgeParts) -> None:
         self._config, self._parts = config, parts
         self._loop = asyncio.get_running_loop()
-        self._cache = BlockCache(root, config.edge_bytes_max, config.edge_ttl_s, parts.seed, on_gone=self._on_gone)
+        self._cache = BlockCache(
+            root, config.edge_bytes_max, config.edge_ttl_s, parts.seed, on_gone=self._on_gone, age_s_max=CACHE_LEASE_MS / 1000
+        )
         self._denied = DeniedBlocks(parts.denylist, self._cache.peek)
         self._members = Members(self._cache.peek)
         self._announced: set[CID] = set()

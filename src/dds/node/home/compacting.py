@@ -1,4 +1,4 @@
-"""The daemon compacts segments after removals, and across kept versions. It never debits the account without consent."""
+"""The daemon compacts segments across kept versions, debiting the account only with consent; and finishes removals."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from dds.primitives.errors import InputError
 from dds.runtime.logs import event
 from dds.runtime.workers import Worker
 
+PURGE_EVERY_MS: Final = 30 * 60_000
 COMPACT_EVERY_MS: Final = 24 * 3_600_000
 
 _log: Final = logging.getLogger("dds.home")
@@ -26,9 +27,21 @@ class CompactionJob(Part):
     def __init__(self, session: HomeSession) -> None:
         self._session = session
         self.rounds = ScheduledJob("compact", COMPACT_EVERY_MS, session, self.compact)
+        self.purges = ScheduledJob("purge", PURGE_EVERY_MS, session, self.purge)
 
     def jobs(self) -> Mapping[str, Worker]:
-        return {"home-compact": self.rounds}
+        return {"home-compact": self.rounds, "home-purge": self.purges}
+
+    async def purge(self, now_ms: int) -> None:
+        removed, only_erased = (await self._session.catalog()).removed, not (await self._session.config()).auto_compact
+        if not await asyncio.to_thread(lambda: removed.erasures() or removed.due(now_ms, only_erased=only_erased)):
+            return
+        from dds.client._erasing import purge_due, withdraw_queued
+
+        async with self._session.client() as client:
+            withdrawn, purged = await withdraw_queued(client), await purge_due(client)
+        for problem in dict.fromkeys([*withdrawn.problems.values(), *purged.problems, *purged.notes]):
+            event(_log, logging.WARNING, "removed data is still on the network", why=problem)
 
     async def compact(self, now_ms: int) -> None:
         """

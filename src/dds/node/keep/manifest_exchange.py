@@ -8,7 +8,7 @@ Source: docs/spec/manifest.md, "Reconciling".
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Executor
 
 from dds.node.keep.service import NodeService, own_manifest
@@ -60,6 +60,7 @@ class ManifestExchange:
     def __init__(self, store: FragmentStore, service: NodeService, pool: Executor, *, is_paid: bool) -> None:
         self._store, self._service, self._pool = store, service, pool
         self._rank_min = Rank.OWNED if is_paid else Rank.ALONE
+        self.has_ended: Callable[[SegmentID], bool] = lambda segment: False
 
     def routes(self) -> list[Route]:
         async def compare(_request: Request, asked: CompareRequest) -> CompareReply:
@@ -118,15 +119,17 @@ class ManifestExchange:
 
     def _held(self, publisher: bytes, contents: Sequence[bytes]) -> HeldReply:
         def has(content: CID) -> bool:
-            return self._is_served(content) and bool(
-                self._store.manifest_of(content, publisher) or members(self._store, content, 1, publisher=publisher)
-            )
+            found = [each.manifest for each in members(self._store, content, 1, publisher=publisher)]
+            found += [own_manifest(raw)] if (raw := self._store.manifest_of(content, publisher)) else []
+            return self._is_served(content) and not all(map(self._service.is_withdrawn, found))
 
         return HeldReply([has(CID(content)) for content in contents])
 
     def _pointers(self, purpose: Purpose, block: CID) -> PointersReply:
         self._service.check_refused(content=block)
         found = pointed_to(self._store, pointer_key(purpose, block), POINTERS_PER_REPLY_MAX)
+        if purpose == Purpose.BLOCKS:  # they would lead to erased content, which has no manifest
+            found = [each for each in found if not self.has_ended(each[0])]
         return PointersReply([(segment, publisher) for segment, publisher in found if self._is_served(segment=segment)])
 
     def _is_served(self, content: CID | None = None, segment: SegmentID | None = None) -> bool:

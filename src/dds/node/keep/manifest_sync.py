@@ -21,6 +21,7 @@ from typing import Final
 
 from dds.ledger.records import NODES, SEGMENTS, Holding, number_key
 from dds.ledger_client.watch import LedgerPort
+from dds.node.keep._relay import Relay
 from dds.node.keep.manifest_exchange import ManifestExchange, file_all
 from dds.node.keep.service import NodeService
 from dds.node.part import Part
@@ -104,6 +105,7 @@ class ManifestSync(Part):
         self._fresh: dict[SegmentID, bool] = {}  # whether it came from a repair
         self._unanswered: dict[SegmentID, int] = {}  # arrivals for which no holder answered -> retries left
         self._arrived = asyncio.Event()
+        self.exchange, self._relay = parts.exchange, Relay(parts.store, parts.client, parts.learn)
         self._step = self._step_now() - 1  # the last completed step
 
     def routes(self) -> Sequence[Route]:
@@ -148,6 +150,7 @@ class ManifestSync(Part):
             StorageError
         """
         await file_all(self._parts.store)
+        await self._relay.step()
         unanswered, self._unanswered = self._unanswered, {}
         await self._reconcile_arrivals(unanswered)
         last, self._step = self._step, self._step_now()

@@ -36,9 +36,11 @@ from dds.storage.fragments.manifest_anchors import file_now
 from dds.storage.fragments.manifest_index import Rank
 from dds.storage.fragments.manifest_order import named_segments as named_segments
 from dds.storage.fragments.pack_members import all_manifests, members
+from dds.storage.fragments.strangers import drop_ended
 from dds.storage.fragments.upkeep import Upkeep
 from dds.storage.node_state.denylist import DenylistFile
 from dds.transport.routes import Span
+from dds.wire import _withdrawals
 from dds.wire.api import (
     COMMIT_INLINE_BYTES_MAX,
     FRAME_BODY_BYTES_MAX,
@@ -195,6 +197,14 @@ class NodeService:
             self.check_none_refused(contents)
         named = named_segments(manifest)
         held = [segment for segment, indices in zip(named, self._store.holding(named), strict=True) if indices]
+        if manifest.kind == _withdrawals.KIND:  # a manifest is served while its shares are in the trash
+            held = self._store.known(named)
+        if self.is_withdrawn(manifest):
+            return manifest, False
+        if (before := self._store.manifest_of(manifest.content, manifest.publisher)) and self.is_withdrawn(
+            own_manifest(before)
+        ):
+            drop_ended(self._store, manifest.content, manifest.publisher, before)  # its date may be the later one
         if not held and self._rank_of(manifest.content, manifest.publisher) == Rank.ALONE:
             raise InputError("this node holds no segment that the manifest lists", hint="send it to the segments' holders")
         rank = Rank.OWNED if not held or has_encoded(self._store, manifest.publisher, held) else Rank.ALONE
@@ -202,6 +212,9 @@ class NodeService:
         if is_kept and contents:
             file_now(self._store, manifest)
         return manifest, is_kept
+
+    def is_withdrawn(self, manifest: Manifest) -> bool:
+        return self._store.manifest_of(_withdrawals.withdrawal_name(manifest), manifest.publisher) is not None
 
     def _rank_of(self, content: CID, publisher: PublisherID) -> Rank:
         packed = members(self._store, content, 1, publisher=publisher)
@@ -217,7 +230,7 @@ class NodeService:
         """
         self.check_refused(content=cid)
         manifests = all_manifests(self._store, cid, MANIFESTS_PER_REPLY_MAX, self.node_id)
-        if not manifests:
+        if not (manifests := [raw for raw in manifests if not self.is_withdrawn(own_manifest(raw))]):
             raise NotFoundError(f"no manifest of {cid_text(cid)} is held here")
         return ContentReply(manifests, *self._parts_of(manifests))
 

@@ -22,7 +22,7 @@ from dds.primitives.cid import CID
 from dds.primitives.ids import ID_BYTES, FragmentRoot, NodeID, SegmentID, UploadID
 from dds.protocol.references import Reference, Role, decode_references, encode_references, name_pattern, reference_of, united
 from dds.protocol.tiering import Tier
-from dds.storage.client_state import keeping_records, needs_index
+from dds.storage.client_state import _removed, keeping_records, needs_index
 from dds.storage.client_state.compaction_journal import TABLES as COMPACTION_TABLES
 from dds.storage.client_state.compaction_journal import CompactionJournal
 from dds.storage.client_state.daemon_records import TABLES as CARE_TABLES
@@ -105,6 +105,7 @@ def _extend(db: sqlite3.Connection) -> None:
         *POST_TABLES,
         *_SYNC_TABLES,
         *keeping_records.TABLES,
+        *_removed.TABLES,
     ):  # older releases ignore them
         add_table(db, statement)
     needs_index.add_index(db)
@@ -216,6 +217,7 @@ class Catalog:
         self.terms, self.care = TermRecords(self._db, self._db.run), DaemonRecords(self._db, self._db.run)
         self.posts, self.sources = PostIndex(self._db), Sources(self._db)
         self.keeping = keeping_records.KeepingRecords(self._db)
+        self.removed = _removed.RemovedRecords(self._db)
         self.compaction = CompactionJournal(self._db, self._db.run)
 
     @property

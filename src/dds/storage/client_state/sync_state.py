@@ -18,7 +18,10 @@ from msgspec.structs import replace
 
 from dds.primitives.cid import CID
 from dds.primitives.ids import ID_BYTES, SegmentID
+from dds.protocol._erasure import PURGE_AFTER_MS
 from dds.protocol.catalog import descends, is_changed, is_stored_again, merge, merge_pins
+from dds.protocol.references import Role, reference_of
+from dds.storage.client_state._removed import RemovedRecords
 from dds.storage.client_state.keeping_records import KeepingRecords
 from dds.storage.client_state.term_records import OWN_PREFIX, unpack_needs
 from dds.storage.client_state.touched_keys import set_touched, touched_keys
@@ -105,7 +108,7 @@ class SyncState:
 
         return self._db.run("comparing the catalog with the network's", look)
 
-    def apply(self, root: Root, changes: Changes, own: Mapping[CID, Entry], *, is_complete: bool) -> int:
+    def apply(self, root: Root, changes: Changes, own: Mapping[CID, Entry], *, is_complete: bool, now_ms: int = 0) -> int:
         """Merge changes from the network, and return how many objects changed. `is_complete` marks a full catalog."""
 
         def write() -> int:
@@ -117,7 +120,7 @@ class SyncState:
             theirs = Changes.fromkeys(key for (key,) in self._db.execute("SELECT key FROM synced")) if is_complete else {}
             released = {segment for (segment,) in self._db.execute(_RELEASED)}
             pins_first = sorted((theirs | changes).items(), key=lambda each: not each[0].startswith(PINS_KEY))
-            count = sum(self._receive(key, value, released) for key, value in pins_first)
+            count = sum(self._receive(key, value, released, now_ms) for key, value in pins_first)
             pending, lost = self._differences()
             set_touched(self._db, [*pending, *lost])
             for cid, entry in [*((CID(key[1:]), decode_entry(value)) for key, value in lost.items()), *own.items()]:
@@ -227,7 +230,7 @@ class SyncState:
                 changes.update((key, b"") for _ in self._db.execute("SELECT 1 FROM guarded WHERE name = ?", (key[1:],)))
         return changes, lost
 
-    def _receive(self, key: bytes, value: bytes | None, released: set[bytes]) -> bool:
+    def _receive(self, key: bytes, value: bytes | None, released: set[bytes], now_ms: int) -> bool:
         base_raw, is_removed = self._synced(key)
         if value == base_raw:
             return False
@@ -252,6 +255,8 @@ class SyncState:
             self._keeping.set_several(cid, (ours and ours.references) or ())  # the network's may have changed
             return False
         self._write(cid, ours, merged)
+        if merged is None and ours is not None and reference_of(ours.name).role in (Role.PUT, Role.UPLOAD):
+            RemovedRecords(self._db).add(cid, unpack_needs(ours.needs or b""), now_ms + PURGE_AFTER_MS)
         if released and merged is not None and not released.isdisjoint(unpack_needs(merged.needs or b"")):
             self._db.execute("REPLACE INTO unchecked VALUES (?)", (cid,))
         return True

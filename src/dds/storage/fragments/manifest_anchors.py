@@ -26,11 +26,13 @@ from dds.storage.fragments.manifest_order import named_segments, parse_stored
 from dds.storage.fragments.pack_members import file_members
 from dds.storage.fragments.pointers import file_pointers
 from dds.storage.fragments.writer import Draft
+from dds.wire._withdrawals import missed_by
 from dds.wire.manifest import Manifest
 from dds.wire.manifest_sync import DIGEST_BYTES
 
 FILED_AT_ONCE: Final = 64  # manifests; writers wait meanwhile
 FILED_BYTES_AT_ONCE: Final = 256 * KIB
+UNDELIVERED: Final = SegmentID(b"undelivered")  # withdrawals that some holders have missed are filed under this too
 PER_SEGMENT_MAX: Final = 1 << 16  # manifests examined; a segment has fewer blocks
 
 
@@ -91,6 +93,7 @@ def _file(store: FragmentStore, index: Index, key: tuple[bytes, bytes]) -> int:
         file_members(index, key, manifest)
     if manifest is not None:
         anchors = anchors_of(manifest, lambda segment: bool(index.holds_of(segment)))
+        anchors |= {UNDELIVERED} if missed_by(manifest) else set()
         index.db.executemany("INSERT INTO manifest_anchors VALUES (?, ?, ?)", [(segment, *key) for segment in anchors])
     return 0 if held is None else held[1].length
 

@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from dds.primitives.errors import CorruptError
 from dds.primitives.ids import FragmentRoot, SegmentID, SegmentRoot
 from dds.primitives.units import MIB
+from dds.protocol._erasure import REWRITE_MS
 from dds.storage.disk.checksum import crc32
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.fragments import image as images
@@ -147,6 +148,7 @@ class Upkeep:
             StorageError
         """
         with disk_errors("compacting the store"):
+            self._store.writer.submit(self._plan_rewrite)
             at_work, at_end = self._store.writer.submit(lambda index: self._compact(index, budget_bytes))
             if at_end:
                 self._drop_pack()
@@ -159,11 +161,23 @@ class Upkeep:
         live = totals["packed_bytes"] + totals["blob_bytes"] + named * _LIVE_RECORD_BYTES
         return max(0, self._store.log.bytes_total - live)
 
+    def _plan_rewrite(self, index: Index) -> Draft[None]:
+        """Deleted fragments must not stay in a pack for ever, however little space they take."""
+        log, now_ms = self._store.log, self._store.time.now_ms()
+        if (last_ms := index.get("rewrite_ms")) and now_ms < last_ms + REWRITE_MS:
+            return Draft(None)
+        index.set("rewrite_ms", now_ms)
+        if last_ms:
+            index.set("rewrite_through", log.current)
+            log.begin_new_next()
+        return Draft(None, noted=True)
+
     def _compact(self, index: Index, budget_bytes: int) -> Draft[tuple[bool, bool]]:
         """Rewrite the live entries in the next part of the pack. The result is (did work, reached the pack's end)."""
         log, pack, at = self._store.log, index.get("compact_pack"), index.get("compact_at")
         if pack not in log.sizes:
-            if len(log.sizes) < 2 or 2 * self.garbage_bytes() < log.bytes_total:
+            is_due = log.numbers[0] <= index.get("rewrite_through") and self._has_room_for(log.sizes[log.numbers[0]])
+            if len(log.sizes) < 2 or not (is_due or 2 * self.garbage_bytes() >= log.bytes_total):
                 return Draft((False, False))
             pack, at = log.numbers[0], 0
         draft = Draft((True, False), noted=True)
@@ -181,6 +195,10 @@ class Upkeep:
         index.set("compact_at", at)
         draft.result = (True, at >= log.sizes[pack])
         return draft
+
+    def _has_room_for(self, size: int) -> bool:
+        store = self._store
+        return store.ops.free_bytes(store.home.path) - store.config.device_reserve_bytes >= size
 
     def _keep_damage(self, index: Index, damage: Damage) -> None:
         found = Recovery(damage=[damage])

@@ -3,8 +3,9 @@
     NODEHOME/edge/XX/CID      one file for each block; XX are the first two hexadecimal digits of its digest
 
 Defines the layout, handles damaged blocks, and applies the evictions chosen by protocol/edge_cache.py. Files are written
-atomically but not synced, and their modification time records the last read. The index is rebuilt from the directories at
-startup, and files that no longer fit are removed. A full or failing disk costs only the block.
+atomically but not synced, and their modification time records the last read or, in a cache with a maximum age, the fetch.
+The index is rebuilt from the directories at startup, and files that no longer fit are removed.
+A full or failing disk costs only the block.
 
 Every method may be called from any thread; changes to the disk happen one at a time. Source: docs/spec/retrieval.md.
 """
@@ -12,6 +13,7 @@ Every method may be called from any thread; changes to the disk happen one at a 
 from __future__ import annotations
 
 import errno
+import math
 import os
 import threading
 import time
@@ -59,6 +61,7 @@ class BlockCache:
 
     Args:
         ttl_s: a block expires after this many seconds without a read.
+        age_s_max: it is not served this long after it was fetched, however often it is read.
         on_gone: called, from any thread, with the blocks that were removed.
     """
 
@@ -72,9 +75,10 @@ class BlockCache:
         on_gone: Callable[[list[CID]], None] = lambda gone: None,
         ops: FileOps | None = None,
         clock: Callable[[], float] = time.time,
+        age_s_max: float = math.inf,
     ) -> None:
         self.counters = CacheCounters()
-        self._root, self._ttl_s = root, ttl_s
+        self._root, self._ttl_s, self._age_s_max = root, min(ttl_s, age_s_max), age_s_max
         self._on_gone, self._ops, self._clock = on_gone, ops or FileOps(), clock
         self._index = EdgeCache(bytes_max, seed)
         self._looking = threading.Lock()  # guards the index; held briefly
@@ -145,7 +149,12 @@ class BlockCache:
         return self._read(cid, self._clock()) if cid in self else None
 
     def _read(self, cid: CID, now: float) -> bytes | None:
-        block = _read_file(self._path(cid), now)
+        with suppress(OSError):
+            if self._age_s_max < math.inf and abs(now - self._path(cid).stat().st_mtime) > self._age_s_max:
+                self.counters.expired += 1
+                self.drop({cid})
+                return None
+        block = _read_file(self._path(cid), None if self._age_s_max < math.inf else now)
         if block is not None and matches(cid, block):
             return block
         self._drop_if_damaged(cid)
@@ -198,6 +207,18 @@ class BlockCache:
             self.counters.expired += len(old)
             self._remove({CID(key) for key in old})
 
+    def drop(self, cids: set[CID]) -> None:
+        with self._changing:
+            with self._looking:
+                for cid in cids:
+                    self._index.drop(cid)
+            self._remove(cids)
+
+    def note_read(self, cid: CID) -> None:
+        """Count a read that went straight to the block's file."""
+        with self._looking:
+            self._index.asked(cid, self._clock())
+
     def __contains__(self, cid: CID) -> bool:
         with self._looking:
             return cid in self._index
@@ -216,7 +237,7 @@ class BlockCache:
     # -- files ------------------------------------------------------------------------------------------------------------
 
     def _path(self, cid: CID) -> Path:
-        return self._root / f"{digest_of(cid)[0]:02x}" / cid_text(cid)
+        return Path(block_path(self._root, cid))
 
     def _write(self, cid: CID, block: bytes) -> bool:
         path = self._path(cid)
@@ -227,6 +248,7 @@ class BlockCache:
                 self._ops.write(fd, [block], 0)
             finally:
                 self._ops.close(fd)
+            os.utime(temporary, (now := self._clock(), now))
             self._ops.rename(temporary, path)
         except OSError as error:
             if error.errno == errno.ENOENT:  # the directory was removed; the next block recreates it
@@ -245,15 +267,20 @@ class BlockCache:
             self._on_gone(sorted(cids))
 
 
-def _read_file(path: Path, now: float) -> bytes | None:
+def block_path(root: Path, cid: CID) -> str:
+    return f"{root}/{digest_of(cid)[0]:02x}/{cid_text(cid)}"
+
+
+def _read_file(path: Path, now: float | None) -> bytes | None:
     """Read a block without verifying it, and record the read. None if it was just evicted, removed or is unreadable."""
     try:
         with path.open("rb") as file:
             block = file.read(min(os.fstat(file.fileno()).st_size, BLOCK_BYTES_MAX))
     except OSError:
         return None
-    with suppress(OSError):
-        os.utime(path, (now, now))
+    if now is not None:
+        with suppress(OSError):
+            os.utime(path, (now, now))
     return block
 
 

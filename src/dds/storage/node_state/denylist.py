@@ -42,7 +42,7 @@ HEADING: Final = """\
 """
 _SEPARATORS: Final = re.compile(r"[\s,;]+")
 _PUNCTUATION: Final = "\"'`“”‘’<>()[].-*"  # of quotes, sentences and bullet lists
-_SHA256: Final = re.compile(r"[0-9a-fA-F]{64}")
+_SHA256: Final = re.compile(r"(?:(?:https?://)?[^/]*/|blossom:)?([0-9a-fA-F]{64})(?:\.[\w.+-]*)?(?:\?.*)?")
 _LINK: Final = re.compile(
     r"(?:(?:dds|ipfs)://|(?:https?://)?[^/]*/(?:ipfs|open)/|https?://(?=\w+\.ipfs\.))?"
     r"(?P<name>[\w-]+)(?:\.ipfs\.[^/]+)?/?(?P<path>(?<=/)[^?]+)?(?:\?.*)?"
@@ -82,14 +82,14 @@ def parse_refused(text: str) -> Refused:
 
 
 def parse_item(name: str) -> bytes:
-    """A segment's identifier, a ContentID in any spelling, alone or in a link, or the SHA-256 of an upload.
+    """A segment's identifier, or a ContentID in any spelling or the SHA-256 of an upload, alone or in a link.
 
     Raises:
         InputError: neither.
     """
     word = name.partition("#")[0].strip().strip(_PUNCTUATION)
-    if _SHA256.fullmatch(word):
-        return cid_from_digest(bytes.fromhex(word), RAW)
+    if blob := _SHA256.fullmatch(word):
+        return cid_from_digest(bytes.fromhex(blob[1]), RAW)
     link = _LINK.fullmatch(word)
     if link is None:
         raise InputError(f"not a ContentID or segment: {word[:80]!r}")

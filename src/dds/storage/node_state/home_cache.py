@@ -1,11 +1,11 @@
 """A home's disk cache: an edge's block cache (block_cache.py) that several processes share.
 
-    HOME/cache/GENERATION/XX/CID    GENERATION is a digest of the denylist
+    HOME/cache/GENERATION/XX/CID    GENERATION is fixed; earlier releases had one for each denylist
     HOME/cache/GENERATION/lock      held by flock(2) by the one process that writes
 
 Every process reads. Only the holder of the lock adds and evicts blocks, so its index bounds the size. Any other process takes
-over once the lock is free, also after `kill -9`. A block does not say which content it belongs to, so a change of the denylist
-starts an empty generation. No failure of the disk is an error: it costs only the block.
+over once the lock is free, also after `kill -9`. Denied blocks, and those that they link to, are
+deleted. No failure of the disk is an error: it costs only the block.
 
 Source: docs/spec/reading.md, "The disk cache".
 """
@@ -26,17 +26,18 @@ from typing import Final
 from dds import platforms
 from dds.primitives.cid import CID
 from dds.primitives.errors import StorageError
-from dds.primitives.hashing import sha256
 from dds.primitives.units import MIB
+from dds.protocol._erasure import CACHE_IDLE_MS
 from dds.storage.disk.fileops import FileOps, close_locked, disk_errors
 from dds.storage.disk.removal import remove
-from dds.storage.node_state.block_cache import BlockCache
+from dds.storage.node_state.block_cache import BlockCache, block_path
 from dds.storage.node_state.denied_blocks import DeniedBlocks
 from dds.storage.node_state.denylist import DenylistFile
 
-TTL_S: Final = 30 * 86_400  # since the last read
+TTL_S: Final = CACHE_IDLE_MS // 1000  # since the last read
 EXPIRE_EVERY_S: Final = 3600.0
 FREE_BYTES_MIN: Final = 256 * MIB  # left on the disk for the catalog and downloads
+GENERATION: Final = "e3b0c44298fc1c14"
 LOCK_NAME: Final = "lock"
 CLEAR_PASSES_MAX: Final = 3  # a write that began before the rename may still add a file
 
@@ -48,9 +49,9 @@ class HomeCache:
 
     def __init__(self, root: Path, bytes_max: int, denylist: DenylistFile, ops: FileOps | None = None) -> None:
         self._root, self._bytes_max, self._denylist, self._ops = root, bytes_max, denylist, ops or FileOps()
-        self._denied = DeniedBlocks(denylist, lambda cid: None)
+        self._denied = DeniedBlocks(denylist, lambda cid: self._current.blocks.get_unindexed(cid))
         self._switching = threading.Lock()
-        self._listed = denylist.look().contents
+        self._listed: frozenset[CID] = frozenset()
         self._current = self._generation()
         self._writing: _Generation | None = None
         self._lock_fd, self._expired_s = -1, 0.0
@@ -63,6 +64,7 @@ class HomeCache:
 
     def put(self, content: CID, blocks: Mapping[CID, bytes]) -> None:
         """Offer blocks of `content`, parents before their children."""
+        self._follow_denylist()
         denied = self._denied.current()
         for cid, block in blocks.items():
             self._denied.note(cid, block)
@@ -76,6 +78,19 @@ class HomeCache:
             _log.debug("cannot write to the disk cache: %s", error)
             self.close()
 
+    def path_of(self, cid: CID) -> str:
+        """Where the block is, if it is cached. Whoever reads it there must check it, and call `note_read`."""
+        return block_path(self._current.directory, cid)
+
+    def note_read(self, cid: CID) -> None:
+        self._current.blocks.note_read(cid)
+
+    def tidy(self) -> None:
+        """Delete denied and expired blocks. As `put`, from one thread at a time."""
+        with suppress(OSError, StorageError):
+            if self._follow_denylist().directory.exists():
+                self._writable()
+
     def close(self) -> None:
         """Let another process write."""
         if self._lock_fd >= 0:
@@ -86,15 +101,14 @@ class HomeCache:
             self._writing, self._lock_fd = None, -1
 
     def _generation(self) -> _Generation:
-        directory = self._root / sha256(b"".join(sorted(self._listed))).hex()[:16]
+        directory = self._root / GENERATION
         return _Generation(directory, BlockCache(directory, self._bytes_max, TTL_S, secrets.token_bytes(32), ops=self._ops))
 
     def _follow_denylist(self) -> _Generation:
         with self._switching:
             if (listed := self._denylist.look().contents) is not self._listed:
-                is_changed, self._listed = listed != self._listed, listed
-                if is_changed:
-                    self._current = self._generation()
+                self._listed = listed
+                self._current.blocks.drop(set(self._denied.current()))
             return self._current
 
     def _writable(self) -> BlockCache | None:

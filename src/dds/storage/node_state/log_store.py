@@ -56,6 +56,7 @@ CREATE INDEX posts_batch ON posts(batch)
 
 def _extend(db: sqlite3.Connection) -> None:
     """Add the tables of later releases. An older release can still open the file."""
+    db.execute("PRAGMA secure_delete = ON")  # an erased post must not stay in a free page
     add_seats(db, "logs")
     db.execute("CREATE TABLE IF NOT EXISTS seals(anchor BLOB PRIMARY KEY, epoch INT NOT NULL)")
 
@@ -113,7 +114,10 @@ class LogStore(AnchoredStore):
             LimitError: the batches do not fit. LogSealed, LogBehind: the write is refused. Nothing has changed then.
         """
 
+        is_truncated = False
+
         def write(db: Database) -> LogState:
+            nonlocal is_truncated
             log, old = _held(db, anchor)
             if offer.fence.value.epoch < old.fence.value.epoch:
                 return old
@@ -121,7 +125,7 @@ class LogStore(AnchoredStore):
                 _check_write(db, anchor, old, offer.writer)
             log = log or _schedule(db, anchor, due_ms, 0)
             marks, used = old.marks.merge(offer.marks), old.used_bytes
-            if marks.start != old.marks.start:
+            if is_truncated := marks.start != old.marks.start:
                 used -= _delete_batches(db, log, marks.start.position)
             batches = [each for each in offer.batches if each.header.end.position > marks.start.position]
             added = sum(_insert(db, log, each, offer) for each in batches)
@@ -135,7 +139,14 @@ class LogStore(AnchoredStore):
                 )
             return new
 
-        return self._write(write)
+        state = self._write(write)
+        if is_truncated:
+            self._drop_old_pages()
+        return state
+
+    def _drop_old_pages(self) -> None:
+        """After batches were deleted: the write-ahead log still has them."""
+        self._do(lambda db: db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall())
 
     def seal(self, anchor: SegmentID, epoch: int) -> None:
         """Refuse further writes of this epoch or a lower one."""
@@ -228,6 +239,7 @@ class LogStore(AnchoredStore):
                 _delete_batches(db, log, 1 << 62)
 
         self._write(write)
+        self._drop_old_pages()
 
 
 def _held(db: Database, anchor: SegmentID) -> tuple[int, LogState]:

@@ -202,6 +202,11 @@ class UnassignedLog:
         with self._db.using("looking up assignments"):
             return self._db.execute(query, hold).fetchone() is not None
 
+    def has_ended(self, segment: bytes) -> bool:
+        """Return whether nobody paid for the segment when it was last looked up, with no commit since."""
+        with self._db.using("looking up assignments"):
+            return self._db.execute("SELECT 1 FROM ended WHERE segment = ?", (segment,)).fetchone() is not None
+
     def promise(self, holds: Iterable[HoldKey], until_epoch: int) -> None:
         statement = "INSERT INTO promised VALUES (?1, ?2, ?3, ?4) ON CONFLICT DO UPDATE SET until = max(until, ?4)"
         with self._db.transaction("recording receipts"):

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import os
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from dds import platforms
 from dds.apps.cli.admin.gateway_page import reader, token
 from dds.apps.cli.admin.gateway_users import (
     BlobOption,
@@ -13,21 +16,26 @@ from dds.apps.cli.admin.gateway_users import (
     KeyRateOption,
     TotalQuotaOption,
     TotalRateOption,
+    TypesOption,
     UploadsOption,
     admit,
     block,
+    import_blobs,
+    refuse,
     repair,
     upload_policy,
     users,
 )
 from dds.apps.cli.common.session import Session, command, group, with_client
-from dds.apps.cli.nodes.node_refuse import refuse
+from dds.primitives.errors import InputError
+from dds.primitives.money import format_tokens, parse_tokens
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
     from dds.client.session import ClientSession
 
 PORT: Final = 8080
+READ_LIMIT: Final = "2"  # tokens in 30 days: about 1 TiB at the nodes' default price
 HostOption = Annotated[str, typer.Option("--host", metavar="ADDRESS", help="The address to listen on.")]
 PortOption = Annotated[
     int | None,
@@ -53,6 +61,12 @@ DenylistOption = Annotated[
 ]
 
 
+RequestLogOption = Annotated[
+    Path | None,
+    typer.Option("--request-log", metavar="FILE", help="Append a line of JSON for each request. The file is rotated."),
+]
+
+
 def app() -> typer.Typer:
     """The `gateway` group."""
     made = group("gateway", "Serve content to browsers and IPFS tools.")
@@ -63,6 +77,7 @@ def app() -> typer.Typer:
     command(made)(admit)
     command(made)(block)
     command(made)(users)
+    command(made, "import")(import_blobs)
     command(made)(repair)
     return made
 
@@ -81,33 +96,83 @@ def run(
     total_quota: TotalQuotaOption = "",
     key_rate: KeyRateOption = None,
     total_rate: TotalRateOption = None,
+    allow_type: TypesOption = None,
+    only_own: Annotated[
+        bool, typer.Option("--only-own", help="Serve only this home's content and its users' uploads.")
+    ] = False,
+    read_limit: Annotated[
+        str,
+        typer.Option(metavar="AMOUNT", help=f"The most to pay for reads in any 30 days, in tokens. [default: {READ_LIMIT}]"),
+    ] = "",
+    visitor_rate: Annotated[
+        int | None,
+        typer.Option(metavar="N", min=0, help="Uncached requests a minute from one address; 0: any. [default: 6000]"),
+    ] = None,
+    name: Annotated[str, typer.Option("--name", metavar="TEXT", help="The server's name, for visitors.")] = "",
+    contact: Annotated[str, typer.Option("--contact", metavar="TEXT", help="Where visitors report abuse.")] = "",
+    request_log: RequestLogOption = None,
+    workers: Annotated[int, typer.Option(metavar="N", min=0, help="Processes that serve; 0: one for each core.")] = 1,
 ) -> None:
     """Serve content over HTTP until interrupted.
 
     The gateway is read-only unless 'dds gateway token' has created a token for its web page, or --uploads lets users
     publish under their own keys, with Blossom and IPNS. Their storage is paid from the home's wallet without asking.
+    SIGUSR2 restarts it without refusing a connection.
     """
-    policy = upload_policy(uploads, max_upload, key_quota, total_quota, key_rate, total_rate)
+    import asyncio
+    import signal
+
+    from dds.gateway._board import WORKERS_MAX
+    from dds.gateway._visitors import REQUESTS_PER_MINUTE
+    from dds.gateway._workers import inherited_port, restart
+
+    policy = upload_policy(uploads, max_upload, key_quota, total_quota, key_rate, total_rate, allow_type or ())
+    read_units, shared = parse_tokens(read_limit or READ_LIMIT), None if platforms.IS_WINDOWS else inherited_port()
+    if shared is None and workers != 1:
+        raise InputError("on Windows a gateway has one process", hint="leave out --workers")
 
     async def work(client: ClientSession) -> None:
         from dds.gateway.hosting import Settings, host_gateway
         from dds.runtime.http_server import DRAIN_S
         from dds.runtime.proxies import LOOPBACK
 
-        ports = (PORT, 0) if port is None else (port,)
-        settings = Settings(host, ports, domain or (), dns, trusted_proxy or LOOPBACK, DRAIN_S, policy, denylist or ())
+        ports, config = (PORT, 0) if port is None else (port,), client.home.client_config()
+        settings = Settings(
+            *(host, ports, domain or (), dns, trusted_proxy or LOOPBACK, DRAIN_S, policy, denylist or ()),
+            only_own=only_own,
+            name=name,
+            contact=contact,
+            visitor_rate=REQUESTS_PER_MINUTE if visitor_rate is None else visitor_rate,
+            request_log=request_log,
+            workers=min(workers or os.cpu_count() or 1, WORKERS_MAX),
+            port=shared,
+        )
+        if client.network.purse is not None and config.ledger and (read_limit or not config.reading_deposit):
+            client.network.purse.pay_up_to(read_units, client.network.now_ms)
+            session.say(f"paying at most {format_tokens(read_units)} in any 30 days for reads beyond the free allowance")
         async with host_gateway(client, session.open_home(), settings) as hosted:
+            serving = asyncio.create_task(hosted.supervise())
+            if shared is not None:
+                asyncio.get_running_loop().add_signal_handler(signal.SIGUSR2, serving.cancel)
             address = f"http://{browser_name(host)}:{hosted.port}"
             session.result({"address": address, "host": host, "port": hosted.port}, address)
             session.say(f"open this address or {address}/ipfs/CONTENTID in a browser; press Ctrl-C to stop")
-            if not is_loopback(host):
+            if not is_loopback(host) and not only_own:
                 session.say("anyone who can reach this machine can read through the gateway, at this home's expense")
             if policy is not None:
                 who, most = "anyone" if policy.is_open else "admitted keys", human_bytes(policy.total_bytes_max)
                 session.say(f"{who} can upload at this home's expense, up to {most} in all; see: dds gateway users")
-            await hosted.supervise()
+            try:
+                await asyncio.wait([serving])
+            finally:
+                serving.cancel()
+            if shared is None or not serving.cancelled():
+                serving.result()
+            shared.stays_open = True
 
     with_client(session, work)
+    assert shared is not None
+    restart(shared)
 
 
 def browser_name(host: str) -> str:

@@ -1,19 +1,24 @@
-"""`dds gateway admit`, `block`, `users` and `repair`, and the options of `dds gateway run` that limit uploads."""
+"""`dds gateway admit`, `block`, `refuse`, `users`, `import` and `repair`, and the options of `run` that limit uploads."""
 
 from __future__ import annotations
 
+import re
 import sys
+from collections.abc import Sequence
 from enum import StrEnum
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from dds.apps.cli.common.asking import ask_yes
-from dds.apps.cli.common.session import Session, with_client
+from dds.apps.cli.common.session import Session, printable, progress_on, with_client
+from dds.apps.cli.nodes import node_refuse
+from dds.apps.cli.nodes.node_refuse import ItemsArgument, ListOption, RemoveOption, WhyOption
 from dds.primitives.amounts import parse_size
 from dds.primitives.errors import InputError
 from dds.primitives.text import counted
-from dds.primitives.units import human_bytes
+from dds.primitives.units import CID_BYTES, human_bytes
 
 if TYPE_CHECKING:
     from dds.client.buckets.repair import RepairReport
@@ -40,18 +45,28 @@ KeyRateOption = Annotated[
 TotalRateOption = Annotated[
     int | None, typer.Option("--total-rate", metavar="N", min=1, help="Writes plus MiB a minute, for all keys. [default: 6000]")
 ]
+TypesOption = Annotated[
+    list[str] | None,
+    typer.Option("--allow-type", metavar="TYPE", help="Accept only these media types, as in image/*,video/mp4."),
+]
 Keys = Annotated[list[str], typer.Argument(metavar="KEY...", help="Nostr public keys (npub or hexadecimal), or IPNS names.")]
 
 
 def upload_policy(
-    who: Uploaders | None, blob: str, key_quota: str, total_quota: str, key_rate: int | None, total_rate: int | None
+    who: Uploaders | None,
+    blob: str,
+    key_quota: str,
+    total_quota: str,
+    key_rate: int | None,
+    total_rate: int | None,
+    types: Sequence[str] = (),
 ) -> Policy | None:
     """Raises InputError."""
     from dds.protocol.uploads import BLOB_BYTES_MAX, Policy
 
     if who is None:
-        if any((blob, key_quota, total_quota, key_rate, total_rate)):
-            raise InputError("quotas and rates apply only to uploads", hint="add --uploads anyone, or --uploads listed")
+        if any((blob, key_quota, total_quota, key_rate, total_rate, types)):
+            raise InputError("quotas, rates and types apply only to uploads", hint="add --uploads anyone, or --uploads listed")
         return None
     usual = Policy()
     policy = Policy(
@@ -61,10 +76,67 @@ def upload_policy(
         parse_size(total_quota) if total_quota else usual.total_bytes_max,
         key_rate or usual.key_writes_per_minute,
         total_rate or usual.total_writes_per_minute,
+        tuple(_type_pattern(word) for each in types for word in each.lower().replace(",", " ").split()),
     )
     if policy.blob_bytes_max > BLOB_BYTES_MAX:
         raise InputError(f"--max-upload can be at most {human_bytes(BLOB_BYTES_MAX)}", hint="other gateways serve no more")
     return policy
+
+
+def _type_pattern(word: str) -> str:
+    if not re.fullmatch(r"(?:application|audio|font|image|model|text|video)(?:/(?:\*|[\w.+-]+))?", word):
+        raise InputError(f"not a media type: {word[:80]!r}", hint="give one such as image/jpeg, or a family such as 'image/*'")
+    return word if "/" in word else f"{word}/*"
+
+
+def refuse(
+    session: Session, items: ItemsArgument = None, remove: RemoveOption = False, show: ListOption = False, why: WhyOption = ""
+) -> None:
+    """Take content down: add it to the denylist of this home's gateway and node.
+
+    An upload is also deleted for its owners and erased from the network, which --remove does not undo. To stop serving it
+    and keep it stored, use 'dds node refuse'.
+    """
+    from dds.client.uploads.access import Decision, Decisions
+    from dds.protocol.uploads import Access
+    from dds.storage.node_state.denylist import parse_item
+
+    node_refuse.refuse(session, items, remove, show, why)
+    if contents := [item for item in map(parse_item, items or ()) if len(item) == CID_BYTES]:
+        Decisions(session.open_home()).add(Decision([], Access.USUAL if remove else Access.BLOCKED, contents=contents))
+        if not remove:
+            session.say("a gateway that runs in this home with --uploads saves this on the network, and erases such an upload")
+
+
+def import_blobs(
+    session: Session,
+    folder: Annotated[Path, typer.Argument(metavar="FOLDER", help="Files named by their SHA-256, in any subfolders.")],
+    owners: Annotated[
+        Path, typer.Option("--owners", metavar="FILE", help="A SHA-256 and its owner's key on each line, as in CSV.")
+    ],
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
+) -> None:
+    """Store the blobs of another Blossom server as its users' uploads.
+
+    Stop the gateway first. Quotas do not apply, and the home pays. Running it again continues an interrupted import.
+    """
+    from dds.gateway._importing import import_found, survey
+
+    found = survey(folder, owners)
+    for note in found.notes:
+        session.say(f"note: {printable(note)}")
+    session.say(
+        f"{counted(len(found.blobs), 'blob')}, {human_bytes(found.size_bytes)}, will be public, and paid for by this home"
+    )
+    if not (yes or (not session.json and sys.stdin.isatty() and ask_yes("Import them?"))):
+        raise InputError("nothing was imported", hint="pass --yes to confirm; 'dds plan --size SIZE' shows the cost")
+    with progress_on(session) as report:
+        done, skipped = with_client(session, lambda client: import_found(client, found, report))
+    session.result({"imported": done, "skipped": skipped, "notes": found.notes}, f"imported {counted(done, 'blob')}")
+    for line in skipped:
+        session.say(f"skipped: {printable(line)}")
+    if skipped:
+        raise typer.Exit(1)
 
 
 def admit(
@@ -79,7 +151,7 @@ def admit(
 def block(
     session: Session,
     keys: Keys,
-    delete: Annotated[bool, typer.Option("--delete", help="Also delete everything that they have stored.")] = False,
+    delete: Annotated[bool, typer.Option("--delete", help="Also erase everything that they have stored.")] = False,
 ) -> None:
     """Refuse further uploads from keys. They can still delete their own."""
     _decide(session, keys, "blocked", None, deletes=delete)

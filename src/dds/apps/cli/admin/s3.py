@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import typer
 
-from dds.apps.cli.admin.gateway import HostOption, ProxyOption, browser_name, is_loopback
+from dds.apps.cli.admin.gateway import READ_LIMIT, HostOption, ProxyOption, RequestLogOption, browser_name, is_loopback
 from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.ledger_text import table
 from dds.apps.cli.common.session import Session, command, fields, group, printable, with_client
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 PORT: Final = 8090  # not the usual 9000, which PeerTube takes
 REGION: Final = "us-east-1"
-READ_LIMIT: Final = "2"  # tokens in 30 days: about 1 TiB at the nodes' default price
+
 SAVE_WAIT_S: Final = 30.0  # for a running server to put a revocation on the network
 SAVE_POLL_S: Final = 0.1
 LINES_SHOWN_MAX: Final = 50  # per list in a repair's report; --json has all
@@ -118,9 +118,7 @@ def run(
     abort_uploads_after: Annotated[
         str, typer.Option(metavar="DURATION", help="Abort multipart uploads that get no part for this long; or 'never'.")
     ] = "7d",
-    request_log: Annotated[
-        Path | None, typer.Option(metavar="FILE", help="Append a line of JSON for each request. The file is rotated.")
-    ] = None,
+    request_log: RequestLogOption = None,
     trusted_proxy: ProxyOption = None,
     read_limit: Annotated[
         str, typer.Option(metavar="AMOUNT", help="The most to pay for reads in any 30 days, in tokens; 0: only free reads.")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -10,14 +11,14 @@ from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.ends_notice import contents_text
 from dds.apps.cli.common.session import Session, command, command_hint, printable, progress_on, with_client
 from dds.apps.cli.content.compact import compaction_json, show_quote, summary
-from dds.apps.cli.content.own_contents import ContentsArgument, named_sites, own_contents, with_sites
+from dds.apps.cli.content.own_contents import ContentsArgument, named_sites, own_and_foreign, own_contents, with_sites
 from dds.primitives.cid import cid_text
-from dds.primitives.errors import InputError
+from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.money import short_tokens
 from dds.primitives.text import counted
 
 if TYPE_CHECKING:
-    from dds.client.objects.removal import RemovalPlan
+    from dds.client.objects.removal import Erasure, RemovalPlan
     from dds.client.session import ClientSession
 
 
@@ -32,24 +33,30 @@ def rm(
     force: Annotated[
         bool, typer.Option("--force", help="Remove a site's live version or address, data of buckets, or users' uploads, too.")
     ] = False,
+    erase: Annotated[
+        bool, typer.Option("--erase", help="Also have nodes and gateways stop serving them now, and purge their data.")
+    ] = False,
 ) -> None:
     """Stop paying for objects so that nodes delete them.
 
     Local files are not touched. Copies that others have downloaded or pay for remain. Segments that your other objects
     still use are compacted if that saves more than it costs. The name of a site stands for its address and all its versions.
     Content that is also a version of a site or a user's upload stays stored for them.
+
+    A removed object stays readable by its ContentID for two weeks or more. --erase ends that, also after an earlier removal.
     """
     if not contents:
         raise InputError("no object to remove was given", hint="list your objects with: dds list")
-    chosen = own_contents(session, with_sites(session, contents, old_versions=True))
+    named = with_sites(session, contents, old_versions=True)
+    chosen = [cid for part in own_and_foreign(session, named) for cid in part] if erase else own_contents(session, named)
     sites = named_sites(session, contents)
 
     def confirm(plan: RemovalPlan) -> bool:
         import sys
 
-        for line in describe(plan):
+        for line in describe(plan, erase=erase):
             session.say(line)
-        return yes or (not session.json and sys.stdin.isatty() and ask_yes("Remove it?"))
+        return yes or (not session.json and sys.stdin.isatty() and ask_yes("Erase it?" if erase else "Remove it?"))
 
     async def work(client: ClientSession) -> RemovalPlan:
         from dds.client.objects.sponsoring import sponsorship_notes
@@ -69,6 +76,7 @@ def rm(
                 confirm=confirm,
                 confirm_repack=lambda plan: show_quote(session, plan),
                 progress=report,
+                erase=erase,
             )
 
     plan = with_client(session, work)
@@ -84,6 +92,9 @@ def rm(
         "readable_in_log": plan.in_log,
         "compaction": None if plan.compaction is None else compaction_json(plan.compaction),
     }
+    if plan.erasure is not None:
+        _show_erasure(session, data, plan, plan.erasure)
+        return
     session.result(data, "\n".join(f"removed {cid_text(note.cid)}  {printable(note.name)}" for note in plan.contents))
     if plan.in_log:
         session.say(
@@ -92,7 +103,7 @@ def rm(
         )
     if plan.shared:
         purge = command_hint("compact --purge", session)
-        session.say(f"note: shared segments may still hold removed data; to have nodes delete it, run: {purge}")
+        session.say(f"note: shared segments may still hold removed data; the daemon repacks them in a week, or run: {purge}")
     if plan.compaction is not None:
         if plan.compaction.segments_before:
             session.say(summary(plan.compaction, "repacked"))
@@ -100,12 +111,34 @@ def rm(
             session.say(f"note: not compacted: {problem}; see: {command_hint('compact', session)}")
 
 
-def describe(plan: RemovalPlan) -> list[str]:
+def _show_erasure(session: Session, data: Mapping[str, object], plan: RemovalPlan, erasure: Erasure) -> None:
+    from dds.runtime.dates import date_text
+
+    names, date_ms = {note.cid: note.name for note in plan.contents}, erasure.gone_by_ms
+    erased = {"erased": [*map(cid_text, erasure.withdrawn)], "gone_by_ms": date_ms}
+    lines = [
+        f"{'erased' if cid in erasure.withdrawn else 'removed'} {cid_text(cid)}  {printable(names.get(cid, ''))}".rstrip()
+        for cid in dict.fromkeys([*names, *erasure.withdrawn])
+    ]
+    session.result({**data, **erased, "staying": erasure.staying, "problems": erasure.problems}, lines)
+    if date_ms is not None:
+        session.say(f"gateways and edges stop serving it within a day, and its bytes leave the disks by {date_text(date_ms)}")
+    for line in erasure.staying:
+        session.say(f"note: {printable(line)}")
+    if erasure.problems:
+        hint = f"the daemon goes on with it; or run: {command_hint('rm --erase CONTENTID', session)}"
+        raise UnavailableError(f"the erasure is not finished: {'; '.join(erasure.problems)}", hint=hint)
+
+
+def describe(plan: RemovalPlan, *, erase: bool = False) -> list[str]:
     """What will happen, one fact per line."""
     from dds.runtime.dates import date_text
 
     lines = [f"{contents_text(len(plan.contents))} will be removed from this home; local files are not touched"]
-    if plan.segments:
+    if erase:
+        lines = lines if plan.contents else ["this home does not list it; whatever this key has stored of it is erased"]
+        lines.append("nodes stop serving it now, and it cannot be recovered; downloaded copies are not affected")
+    elif plan.segments:
         lines.append(
             f"rent stops for {segments_text(plan.segments)} and nodes will delete the data, which stays readable until then; "
             "downloaded copies are not affected"
@@ -113,7 +146,9 @@ def describe(plan: RemovalPlan) -> list[str]:
     lines += map(printable, plan.notes)
     if plan.others_pay:
         lines.append(f"{segments_text(plan.others_pay)} will stay on the network because others also pay for the data")
-    if plan.shared:
+    if plan.shared and erase:
+        lines.append(f"{segments_text(plan.shared)} will be repacked; data that your other objects contain too stays")
+    elif plan.shared:
         lines.append(
             f"you keep paying for {segments_text(plan.shared)} that your other objects still use; "
             "nodes keep all of that, and may serve it, until it is compacted"

@@ -13,16 +13,17 @@ from dds.apps.cli.common.node_home import node_home, start_hint
 from dds.apps.cli.common.session import Session
 from dds.primitives.errors import InputError
 
+ItemsArgument = Annotated[
+    list[str] | None,
+    typer.Argument(metavar="CONTENTID|SEGMENT", help="ContentIDs, links, segment IDs, or SHA-256 hashes of uploads."),
+]
+RemoveOption = Annotated[bool, typer.Option("--remove", help="Remove them from the denylist.")]
+ListOption = Annotated[bool, typer.Option("--list", help="Print the denylist.")]
+WhyOption = Annotated[str, typer.Option("--why", metavar="TEXT", help="A comment to save with the entries.")]
+
 
 def refuse(
-    session: Session,
-    items: Annotated[
-        list[str] | None,
-        typer.Argument(metavar="CONTENTID|SEGMENT", help="ContentIDs, links, segment IDs, or SHA-256 hashes of uploads."),
-    ] = None,
-    remove: Annotated[bool, typer.Option("--remove", help="Remove them from the denylist.")] = False,
-    show: Annotated[bool, typer.Option("--list", help="Print the denylist.")] = False,
-    why: Annotated[str, typer.Option("--why", metavar="TEXT", help="A comment to save with the entries.")] = "",
+    session: Session, items: ItemsArgument = None, remove: RemoveOption = False, show: ListOption = False, why: WhyOption = ""
 ) -> None:
     """Add content to the denylist of this home's node and gateway.
 
@@ -31,7 +32,7 @@ def refuse(
     from dds.runtime import processes
     from dds.storage.homes.home import NodeHome
     from dds.storage.node_state.denylist import DenylistFile, item_text
-    from dds.storage.node_state.home_cache import clear_cache
+    from dds.storage.node_state.home_cache import HomeCache
 
     if bool(items) == show or (remove and why) or (show and (remove or why)):
         raise InputError("give either ContentIDs or --list", hint="dds node refuse CONTENTID, or --remove CONTENTID")
@@ -53,5 +54,5 @@ def refuse(
         session.say("not on the denylist" if remove else "already on the denylist")
     if changed and has_node and not processes.find([refused.root]):
         session.say(f"the node is not running; the change applies when it starts: {start_hint(session, node_home(session))}")
-    if changed:
-        clear_cache(home.cache_dir)  # no longer used, and it may hold the denied blocks
+    if changed and not remove:
+        HomeCache(home.cache_dir, 0, refused).get([])  # deletes the denied blocks

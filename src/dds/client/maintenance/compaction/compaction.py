@@ -45,6 +45,7 @@ from dds.primitives.errors import DDSError, InputError, NotEnoughNodes, Unavaila
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import counted
 from dds.primitives.units import GIB, MIB
+from dds.protocol._erasure import BATCH_MS
 from dds.protocol.compaction import CompactionResult
 from dds.protocol.keeping import running
 from dds.protocol.replacement import may_replace, paying
@@ -78,7 +79,9 @@ class Compaction:
     progress: Callable[[Progress], None] = lambda progress: None
     inline_body_bytes_max: int = INLINE_BODY_BYTES_MAX
     purge: bool = False  # repack every segment with dead blocks, even if that saves nothing
+    due: Collection[SegmentID] = ()  # the same for these segments, from `catalog.removed`
     _problems: list[str] = field(default_factory=list)
+    _examined: set[SegmentID] = field(default_factory=set)  # of those that are due
     _to_purge: dict[SegmentID, str] = field(default_factory=dict)  # with the reason to give if one is left
 
     async def plan(self) -> CompactionResult:
@@ -97,13 +100,22 @@ class Compaction:
             InputError: the plan was declined. UnavailableError: the home is busy, or another home may rely on its segments.
             RemoteError: the ledger is unreachable.
         """
+        began_ms = self.network.now_ms()
+        result = await self._run(near, confirm)
+        if self.due and not result.problems:
+            left = await asyncio.to_thread(self.catalog.terms.needed, self._to_purge)
+            blocked = [each for each in left if self._to_purge[each] != UNFINISHED or not result.segments_before]
+            await asyncio.to_thread(self.catalog.removed.settle, self._examined - left, blocked, began_ms, began_ms + BATCH_MS)
+        return result
+
+    async def _run(self, near: Collection[SegmentID] | None, confirm: Callable[[CompactionResult], bool]) -> CompactionResult:
         async with only_compaction(self.catalog):
             with surviving_outages():
                 await self._publish_pending()
                 found, jobs = await self._jobs(near)
                 if not jobs and not await asyncio.to_thread(self.catalog.compaction.retiring):
                     return self._result([])
-                async with changing_segments(self.catalog, 0):
+                async with changing_segments(self.catalog, LOCK_WAIT_S if self.due else 0):
                     await self._require_only_home(found)
                 if jobs and not confirm(_totals(jobs)):
                     raise InputError("nothing was compacted", hint="confirm with --yes")
@@ -140,8 +152,9 @@ class Compaction:
         seen = await survey(self.network, self.catalog, found, MANIFESTS_PATIENCE_S, only)
         if await self._learn(found, seen, None if near is None else MANIFESTS_PATIENCE_S):
             seen = await survey(self.network, self.catalog, found, MANIFESTS_PATIENCE_S, only)
-        if self.purge and found.books is not None:
-            self._to_purge = may_hold_dead(found.books, seen)
+        if (self.purge or self.due) and found.books is not None:
+            self._examined = set(self.due) - (await asyncio.to_thread(self.catalog.terms.needed, self.due) - seen.users.keys())
+            self._to_purge = {at: why for at, why in may_hold_dead(found.books, seen).items() if self.purge or at in self.due}
             for cid in await asyncio.to_thread(self.catalog.compaction.switching):
                 self._leave(found.needs.get(cid, ()), UNFINISHED)
         jobs = await asyncio.to_thread(plan_jobs, found, seen, self.bytes_max, self._to_purge)

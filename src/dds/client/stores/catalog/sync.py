@@ -161,7 +161,9 @@ class CatalogSync:
         changes = overlay([*layers, root.tail], is_complete=is_complete)
         own = {CID(pack.content): pack.entry for pack in root.packs}
         own |= {self._key.anchor.content: root.anchor} if root.anchor else {}
-        self._received += await asyncio.to_thread(self._notes.apply, root, changes, own, is_complete=is_complete)
+        self._received += await asyncio.to_thread(
+            self._notes.apply, root, changes, own, is_complete=is_complete, now_ms=self._network.now_ms()
+        )
 
     async def _read(self, packs: Sequence[Pack], *, skip_unreadable: bool = False) -> list[Changes]:
         layers = []

@@ -67,7 +67,7 @@ class Change {
     if (told.state === "done") return this.show(sentences(told.lines), row(this.close));
     const changed = told.proposal > 1 && el("p", { class: "warn" }, "The price or the effects have changed, so nothing was done. Check them again.");
     this.show([changed, sentences(told.effects), sentences(told.lines)],
-      row(button(this.verb, () => this.confirm(), this.verb === "Remove" ? "danger" : "main"), this.cancel));
+      row(button(this.verb, () => this.confirm(), /^(Remove|Take down|Block)/.test(this.verb) ? "danger" : "main"), this.cancel));
   }
 
   forget() {

@@ -44,7 +44,7 @@ async function keepDrawn(place, everyMs, make) {
   })();
 }
 
-function drawOpen(place) {
+async function drawOpen(place) {
   const field = el("input", { "aria-label": "ContentID or link", placeholder: "bafy… or a link", required: "", autocomplete: "off", spellcheck: "false" });
   const open = (how) => {
     if (!how && !/#|%23/.test(field.value)) return location.assign(`/ipfs/?uri=${encodeURIComponent(field.value)}`);
@@ -53,14 +53,15 @@ function drawOpen(place) {
   };
   fill(place, el("h1", null, "Open a file, a folder or a site"),
     form(open, field, el("button", { class: "main" }, "Open"), el("button", { value: "check" }, "Verify in browser"), el("button", { value: "where" }, "Storage locations")),
-    quiet("Open relies on this gateway to verify the data. Verify in browser checks it on your device, which private links always do."));
+    quiet("Open relies on this gateway to verify the data. Verify in browser checks it on your device, which private links always do."),
+    aboutCard(await about));
 }
 
-function drawSignIn(place) {
+function drawSignIn(place, title) {
   const field = el("input", { type: "password", "aria-label": "Token", placeholder: "Token", required: "", autocomplete: "off" });
   const signIn = () => (sessionStorage.setItem("token", encodeURIComponent(field.value.trim())), showAgain());
-  fill(place, el("h1", null, "My content"),
-    el("p", null, "Storing spends from this gateway's account, so it requires the access token. ", el("code", null, "dds gateway token"), " prints it."),
+  fill(place, el("h1", null, title),
+    el("p", null, "This page acts for the gateway's account, so it requires the access token. ", el("code", null, "dds gateway token"), " prints it."),
     !isSecureContext && el("p", { class: "warn" }, "This connection is not encrypted: others on the network can read the token and your files."),
     form(signIn, field, el("button", { class: "main" }, "Sign in")));
 }
@@ -97,30 +98,34 @@ function contentRow(row, shared) {
   ];
 }
 
-async function drawMine(place) {
-  if (!token()) return drawSignIn(place);
-  const list = el("div"), shared = el("div");
+const signedIn = (title, draw) => async (place) => {
+  if (!token()) return drawSignIn(place, title);
   try {
-    await keepDrawn(list, CONTENTS_MS, async () => {
-      const [{ contents, size_bytes, rent_month, notes, gateway }, { sites }] = await Promise.all([askHome("contents"), askHome("sites")]);
-      publicGateway = gateway;
-      const byContent = new Map(contents.map((row) => [row.content, row])), others = contents.filter((row) => !sites.some((site) => isOfSite(row, site)));
-      fill(siteNames, sites.map(({ name }) => el("option", { value: name })));
-      const rows = others.sort((one, other) => needsCare(other) - needsCare(one)).slice(0, ROWS_MAX).map((row) => contentRow(row, shared));
-      return [
-        quiet(contents.length ? `${count(contents.length, "object")}, ${bytesText(size_bytes)}${rent_month ? `, ${rent_month} a month` : ""}` : "Nothing is stored yet."),
-        sites.length > 0 && [el("h2", null, "Sites"), ...sites.map((site) => siteCard(site, byContent))],
-        rows.length > 0 && [el("h2", null, "Files and folders"), table(["Name", "Health", "Stored until", "Monthly cost", "Actions"], rows)],
-        others.length > ROWS_MAX && quiet(`Showing ${ROWS_MAX}: those that need attention, then the newest. dds list shows all.`),
-        notes.map((note) => quiet(note)),
-      ];
-    });
+    await draw(place);
   } catch (error) {
     if (error.status !== 401) throw error;
     sessionStorage.removeItem("token");
-    drawSignIn(place);
-    return place.append(problem(error));
+    drawSignIn(place, title);
+    place.append(problem(error));
   }
+};
+
+async function drawMine(place) {
+  const list = el("div"), shared = el("div");
+  await keepDrawn(list, CONTENTS_MS, async () => {
+    const [{ contents, size_bytes, rent_month, notes, gateway }, { sites }] = await Promise.all([askHome("contents"), askHome("sites")]);
+    publicGateway = gateway;
+    const byContent = new Map(contents.map((row) => [row.content, row])), others = contents.filter((row) => !sites.some((site) => isOfSite(row, site)));
+    fill(siteNames, sites.map(({ name }) => el("option", { value: name })));
+    const rows = others.sort((one, other) => needsCare(other) - needsCare(one)).slice(0, ROWS_MAX).map((row) => contentRow(row, shared));
+    return [
+      quiet(contents.length ? `${count(contents.length, "object")}, ${bytesText(size_bytes)}${rent_month ? `, ${rent_month} a month` : ""}` : "Nothing is stored yet."),
+      sites.length > 0 && [el("h2", null, "Sites"), ...sites.map((site) => siteCard(site, byContent))],
+      rows.length > 0 && [el("h2", null, "Files and folders"), table(["Name", "Health", "Stored until", "Monthly cost", "Actions"], rows)],
+      others.length > ROWS_MAX && quiet(`Showing ${ROWS_MAX}: those that need attention, then the newest. dds list shows all.`),
+      notes.map((note) => quiet(note)),
+    ];
+  });
   if (!uploads.firstChild) await Upload.takeUp();
   if (!document.querySelector("dialog")) await Change.takeUp();
   const signOut = () => (sessionStorage.removeItem("token"), location.reload());
@@ -182,7 +187,10 @@ async function drawNode(place, node) {
     el("h2", null, "Recent events"), table(["Epoch", "Event", "Reason", "Amount"], events));
 }
 
-const VIEWS = new Map(Object.entries({ mine: drawMine, network: drawNetwork, content: drawContent, node: drawNode }));
+const about = ask("about").catch(() => ({}));
+about.then(({ uploads: limits }) => (document.querySelector('header a[href="#/uploads"]').hidden = !limits));
+
+const VIEWS = new Map(Object.entries({ mine: signedIn("My content", drawMine), uploads: signedIn("Uploads", drawUploads), network: drawNetwork, content: drawContent, node: drawNode }));
 
 showByAddress((place) => {
   const [, view = "", what = ""] = location.hash.split("/");

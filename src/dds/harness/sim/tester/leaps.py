@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dds.harness.sim.tester.world import World
+from dds.harness.sim.tester.world import DELETION_STOP_S, World
 from dds.harness.sim.virtual.system import patch
 from dds.ledger import machine, queues
 from dds.ledger.records import RENT, EpochRecord
@@ -19,6 +19,7 @@ from dds.ledger.rules.holding import end_due
 from dds.ledger.rules.rates import rent_of, tick
 from dds.ledger.state import State
 from dds.node.keep import manifest_sync
+from dds.storage.fragments import storetime
 from dds.storage.node_state.unassigned import UnassignedLog
 
 SLICES_JOINED: Final = 64
@@ -88,3 +89,4 @@ def _on_nodes() -> None:
         return known, before
 
     patch(UnassignedLog, meet=counting)
+    patch(storetime, STEP_MS_MAX=int(1000 * DELETION_STOP_S))  # a store takes a longer step for a wrong clock

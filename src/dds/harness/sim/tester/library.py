@@ -19,7 +19,7 @@ ANY_COST: Final = "100"  # tokens; for calls that have no quote of their own
 FLAGS: Final[dict[str, dict[str, bool]]] = {
     "--yes": {},
     "--append-log": {"segment": False},
-    **{f"--{name}": {name: True} for name in ("private", "sealed", "purge")},
+    **{f"--{name}": {name: True} for name in ("private", "sealed", "purge", "erase")},
 }
 VALUES: Final = ("--term", "--dedup", "--chunker", "--name", "--keep")
 
@@ -32,7 +32,7 @@ class Library:
     def start(self, home: Host, command: str, words: Sequence[object]) -> Program | None:
         """Returns None if Python has no such call."""
         calls: dict[str, Callable[..., Awaitable[object]]] = {
-            "put": self._put, "publish": _publish, "renew": _renew, "rm": Client.remove, "compact": _compact,
+            "put": self._put, "publish": _publish, "renew": _renew, "rm": _remove, "compact": _compact,
         }  # fmt: skip
         if command not in calls or (parsed := _parse(words)) is None:
             return None
@@ -79,6 +79,11 @@ async def _publish(client: Client, path: Path, **options: Any) -> object:
 async def _renew(client: Client, content: str, term: str) -> object:
     rows = await client.renew(content, term=term, max_cost=ANY_COST)
     return {"contents": [{"content": row.content, "after_ms": _ms(row.paid_until), "problem": row.problem} for row in rows]}
+
+
+async def _remove(client: Client, content: str, *, erase: bool = False) -> object:
+    erased = await client.remove(content, erase=erase)
+    return erased and {"gone_by_ms": _ms(erased.gone_by)}
 
 
 async def _compact(client: Client, *, purge: bool = False) -> None:

@@ -18,6 +18,7 @@ PUT_OPTIONS: Final = ((), (), (), ("--private",), ("--index",), ("--dedup", "off
 AGAIN_OPTIONS: Final = ((), (), ("--append-log",), ("--dedup", "off"))
 SLOW_UPLINK: Final = ("--limit-rate", "200kB")
 RACE_S_MAX: Final = 2.0  # about as long as a put takes on that uplink
+ERASE_CHANCE: Final = 0.3
 CLASS_NODES_MIN: Final = {"standard": 16, "hot": 20}
 
 
@@ -263,9 +264,9 @@ class Objects:
     async def remove(self) -> None:
         user = self._users.pick()[0]
         if (chosen := await self._of(user)) is not None:
-            await self._remove(user, self._home_of(user, chosen), chosen)
+            await self._remove(user, self._home_of(user, chosen), chosen, erases=self._random.random() < ERASE_CHANCE)
 
-    async def _remove(self, user: User, home: Host, chosen: Object) -> None:
+    async def _remove(self, user: User, home: Host, chosen: Object, *, erases: bool = False) -> None:
         """It removes every put of that ContentID that the home knows of."""
         promises, is_valid = user.promises, _is_listed(chosen, home)
         same = [
@@ -276,7 +277,7 @@ class Objects:
             others = [each.disk for each in user.homes if each is not home]  # a disk that is gone may be this one's original
             same = [each for each in same if each.only_listed_in not in others or each.may_be_in_log]
         writes = [each.is_stored.begin(False) for each in same]
-        answer = await self._users.dds(home, "rm", chosen.content, "--yes", is_valid=is_valid)
+        answer = await self._users.dds(home, "rm", chosen.content, *["--erase"] * erases, "--yes", is_valid=is_valid)
         for each, write in zip(same, writes, strict=True):
             if answer.status == exits.BAD_INPUT:
                 write.withdraw()

@@ -19,6 +19,7 @@ from typing import Any, Final
 from dds.apps.cli.common import exits
 from dds.erasure.geometry import STANDARD
 from dds.harness.sim.tester._disasters import Disasters
+from dds.harness.sim.tester._erasure import ERASURES, Erasures
 from dds.harness.sim.tester.buckets import Buckets
 from dds.harness.sim.tester.changes import Changes
 from dds.harness.sim.tester.crowds import Crowds
@@ -59,6 +60,7 @@ COSTLY_FAULTS: Final = ("growth", "expiry", "crowds", "subnets", "hosts", "black
 COSTLY_CHANCE: Final = 0.35  # relative to the other kinds
 NODES: Final = {3: 30, 4: 30, 5: 12, 6: 6, 7: 6, 8: 8, 10: 4, 18: 3, 34: 1, 26: 1, 38: 1}  # initial network size -> its weight
 OPERATORS: Final = (1, 2, 3, 0, 0)  # of the first nodes; 0: one each
+ERASURES_CHANCE: Final = 0.25  # that a run has their stories; the month that follows costs as much as a run
 LAST_LOSSES_CHANCE: Final = 0.3
 DISTANCES_S: Final = (0.001, 0.02, 0.1, 0.25)  # between regions, one way
 STEPS: Final = (8, 16)
@@ -152,13 +154,17 @@ class Run:
         kinds = [each for each in FAULTS if each not in COSTLY_FAULTS or random.random() < COSTLY_CHANCE]
         self._kinds = self._options.faults or random.sample(kinds, random.choice((1, 2, 2, 3)))
         if story := self._options.story:
-            self._features, self._kinds = [name for name in STORIES if story in STORIES[name]], self._options.faults
+            self._features, self._kinds = (
+                [name for table in (STORIES, ERASURES) for name in table if story in table[name]],
+                self._options.faults,
+            )
         self._payments = Payments(users)
         await self._found()
         buckets = Buckets(users, users.all[0], random.choice(("30d", "2y")))
         uploads = Uploads(users, users.all[0])
         self._faults, self._reading = Faults(users, buckets), Reading(users, buckets, uploads)
         invariants, self._changes = Invariants(world, self._faults), Changes(users, self._faults)
+        self._erasures = Erasures(users, self._faults, uploads)
         Quotes(users)
         await self._fund()
         operations, events = self._choose(buckets, uploads)
@@ -187,6 +193,10 @@ class Run:
                 signal.setitimer(signal.ITIMER_PROF, cpu_s, cpu_s)
                 await self._changes.absence()
             await self._round(min(ROUND_STEPS, steps - done), operations, [] if done and random.random() < 1 / 2 else events)
+        if self._erasures.has_run and len(world.nodes) <= AUDITED_DAY_NODES_MAX:
+            for user in users.all:  # the neighbours, before their terms end
+                await self._reading.check(user, must_succeed=True)
+            await self._erasures.check()
         if self._faults.damaged and len(world.nodes) <= AUDITED_DAY_NODES_MAX and random.random() < AUDITED_DAY_CHANCE:
             await self._changes.audited_day()
         if len(world.nodes) <= AUDITED_DAY_NODES_MAX and random.random() < LAST_ABSENCE_CHANCE:
@@ -350,8 +360,12 @@ class Run:
         weights = [each for table in (upkeep, *(by_feature[name] for name in features)) for each in table.items()]
         teller = Stories(self._users, sites, uploads)
         weights += [(getattr(teller, story), 1) for name in features for story in STORIES.get(name, ())]
-        if self._options.story:
-            weights, self._traffic = [(getattr(teller, self._options.story), 1)], None
+        erasing = {story: getattr(self._erasures, story) for name in features for story in ERASURES.get(name, ())}
+        self._alone = (*self._alone, *erasing.values())
+        if story := self._options.story:
+            weights, self._traffic = [(erasing.get(story) or getattr(teller, story), 1)], None
+        elif self._random.random() < ERASURES_CHANCE:
+            weights += [(step, 3) for step in erasing.values()]
         self._world.history.note(f"features: {', '.join(features)}; faults: {', '.join(kinds)}")
         return [step for step, weight in weights for _ in range(weight)], [step for kind in kinds for step in by_kind[kind]]
 

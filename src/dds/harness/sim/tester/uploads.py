@@ -38,6 +38,7 @@ FOREVER_MS: Final = 1200 * MONTH_MS
 class _Gateway:
     program: Program
     hosted: Hosted
+    home: Host
 
 
 class Uploads:
@@ -63,15 +64,19 @@ class Uploads:
         async with self._starting:
             lasts_ms = FOREVER_MS if self.is_renewed else MONTH_MS
             self._promised.until_ms = self._promised.until_ms or self._world.now_ms() + lasts_ms
-            program = self._world.launch(home, "gateway run", "--uploads", "anyone")
-            hosted = self._hosted[program.process] = self._world.kernel.create_future()
-            await asyncio.wait([hosted, program.exited], timeout=COMMAND_S_MAX, return_when=asyncio.FIRST_COMPLETED)
-            if not hosted.done():
-                program.process.end()
-                self._world.history.note(f"  {program.process.name} fails: {self._world.answer_of(program).error}")
-                return None
-            self._gateway = _Gateway(program, hosted.result())
-            return self._gateway
+            started = await self.launch(home, "--uploads", "anyone")
+            self._gateway = started or self._gateway
+            return started
+
+    async def launch(self, home: Host, *options: str) -> _Gateway | None:
+        program = self._world.launch(home, "gateway run", *options)
+        hosted = self._hosted[program.process] = self._world.kernel.create_future()
+        await asyncio.wait([hosted, program.exited], timeout=COMMAND_S_MAX, return_when=asyncio.FIRST_COMPLETED)
+        if not hosted.done():
+            program.process.end()
+            self._world.history.note(f"  {program.process.name} fails: {self._world.answer_of(program).error}")
+            return None
+        return _Gateway(program, hosted.result(), home)
 
     async def restart(self) -> None:
         """Restart in any home. The current gateway is killed or left running."""
@@ -103,9 +108,10 @@ class Uploads:
 
     # -- writing ------------------------------------------------------------------------------------------------------------
 
-    async def _write(self, what: str, work: Callable[[store.Uploads], Awaitable[object]], write: Write[bool]) -> None:
-        if await self._request(what, work):
+    async def _write(self, what: str, work: Callable[[store.Uploads], Awaitable[object]], write: Write[bool]) -> bool:
+        if is_done := await self._request(what, work):
             write.acknowledge()
+        return is_done
 
     async def upload(self) -> None:
         """Upload a new blob, or one that a key has or had."""
@@ -131,9 +137,9 @@ class Uploads:
         if self._promised.owners:
             await self.delete_blob(*self._random.choice(list(self._promised.owners)))
 
-    async def delete_blob(self, key: str, digest: str) -> None:
+    async def delete_blob(self, key: str, digest: str) -> bool:
         write = self._promised.owners[key, digest].begin(False)
-        await self._write(f"deletion of {digest[:8]} by {key[0]}", lambda uploads: uploads.delete(key, digest), write)
+        return await self._write(f"deletion of {digest[:8]} by {key[0]}", lambda uploads: uploads.delete(key, digest), write)
 
     async def publish(self) -> None:
         self._sequence += 1
@@ -147,6 +153,33 @@ class Uploads:
 
     async def sweep(self) -> None:
         await self._request("sweep", lambda uploads: uploads.sweep())
+
+    async def take_down(self, digest: str) -> bool:
+        """Returns whether the gateway has applied it."""
+        if (gateway := self._gateway) is None or not (await self._users.dds(gateway.home, "gateway refuse", digest)).ok:
+            return False
+        return await self._request("takedown", lambda uploads: asyncio.sleep(0)) and self._gateway is gateway
+
+    async def sweep_fully(self) -> bool:
+        """Returns whether the gateway reports no problem; as does `purge_fully`."""
+        return await self._without_problems("sweep", lambda uploads: uploads.sweep())
+
+    async def purge_fully(self) -> bool:
+        return self._gateway is None or (
+            await self.sweep_fully() and await self._without_problems("purge", store.Uploads.purge)
+        )
+
+    async def _without_problems(self, what: str, work: Callable[[store.Uploads], Awaitable[object]]) -> bool:
+        problems = list[str]()
+
+        async def run(uploads: store.Uploads) -> None:
+            await work(uploads)
+            problems.extend(uploads.problems)
+
+        is_done = await self._request(what, run)
+        for problem in problems:
+            self._world.history.note(f"    {problem}")
+        return is_done and not problems
 
     async def repair(self) -> None:
         """Run a repair. Nothing is missing, so it must not drop anything."""

@@ -125,7 +125,9 @@ class Users:
             or '"over-limit"' in answer.stderr
         ):
             self.interrupted(home)
-        if UNKNOWN_SEGMENTS in answer.error:  # true after an interruption, or without a shared catalog
+        if (
+            UNKNOWN_SEGMENTS in answer.error or "another home of this key may have stored" in answer.error
+        ):  # true after an interruption, or without a shared catalog
             is_valid &= all(user.is_tidy and not user.is_split for user in self.all if home in user.homes)
         if is_valid and not answer.ok and self.stayed(calm):
             check_refusal(command, answer.error or f"{answer.stderr} {answer.results}")

@@ -1,0 +1,132 @@
+"""Decides whether a gateway serves an object now: whose it is, whether a user has deleted it, and whether nodes still have it.
+
+The caches know nothing of withdrawals, so each object has a *lease*, which a lookup at the nodes renews.
+Source: docs/spec/erasure.md, "Caches".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from typing import Final
+
+from dds.client.read.handles import ContentHandle
+from dds.client.session import ClientSession
+from dds.client.uploads.keeper import Keeper
+from dds.content.block import Ref
+from dds.gateway.interfaces import Contents
+from dds.primitives.cid import CID, RAW, codec_of
+from dds.primitives.errors import DDSError, NotFoundError, UnavailableError
+from dds.protocol._erasure import CACHE_LEASE_MS
+from dds.protocol.references import Role
+from dds.protocol.uploads import Blob
+from dds.runtime.tasks import cancel_all
+
+LEASES_MAX: Final = 131_072
+OUTAGE_LEASE_MS: Final = 10 * 60_000  # for a cached object, while the nodes do not answer
+LOOKUP_S: Final = 15.0  # then they count as not answering; a search for what nobody has ends sooner
+CATALOG_EVERY_S: Final = 30.0  # at most, to learn what other homes of the key have stored
+
+
+@dataclass(frozen=True, slots=True)
+class _Lease:
+    since_ms: int
+    until_ms: int
+    is_own: bool
+
+
+class Admission:
+    """Implements `Contents`. Nothing is served before `is_ready` is set."""
+
+    def __init__(self, client: ClientSession, contents: Contents, keeper: Keeper | None, *, only_own: bool = False) -> None:
+        self._client, self._contents, self._keeper, self._only_own = client, contents, keeper, only_own
+        self.saw, self.has_at_hand, self.is_ready = contents.saw, contents.has_at_hand, asyncio.Event()
+        self._leases: dict[CID, _Lease] = {}  # oldest first
+        self._renewing: dict[CID, asyncio.Task[_Lease]] = {}
+        self._refreshing, self._refreshed_s = asyncio.Lock(), float("-inf")
+
+    @asynccontextmanager
+    async def reading(self, cid: CID) -> AsyncIterator[tuple[ContentHandle, Ref]]:
+        """Raises NotFoundError if the object is not served here, and as `ServedContents.reading`."""
+        await self.is_ready.wait()
+        async with self._contents.reading(cid) as (held, ref):
+            lease = self._leases.get(content := held.root.cid)
+            if lease is None or not lease.since_ms <= self._client.network.now_ms() < lease.until_ms:
+                lease = await asyncio.shield(self._renewing.get(content) or self._start(held))
+            held.guard = (lambda: None) if lease.is_own else self._check_budget
+            yield held, ref
+
+    def until_ms(self, content: CID) -> int:
+        return lease.until_ms if (lease := self._leases.get(content)) else 0
+
+    def forget(self, content: CID) -> None:
+        self._leases.pop(content, None)
+
+    def is_upload(self, content: CID) -> bool:
+        """Whether a user may have chosen these bytes, and the operator has not stored them too."""
+        if roles := self._roles(content):
+            return roles == {Role.UPLOAD}
+        is_chunk = self._keeper is not None and codec_of(content) == RAW and bool(self._client.catalog.lookup([content]))
+        return is_chunk or self.blob(content) is not None
+
+    def blob(self, content: CID) -> Blob | None:
+        uploads = None if self._keeper is None else self._keeper.current
+        blob = None if uploads is None else uploads.owners.blob(uploads.owners.blob_digest(content))
+        return blob if blob is not None and blob.content == content else None
+
+    def _roles(self, content: CID) -> set[Role]:
+        return {each.role for each in self._client.catalog.references(content)}
+
+    def _start(self, held: ContentHandle) -> asyncio.Task[_Lease]:
+        task = self._renewing[held.root.cid] = asyncio.create_task(self._renew(held))
+        task.add_done_callback(lambda done: (self._renewing.pop(held.root.cid), done.cancelled() or done.exception()))
+        return task
+
+    async def _renew(self, held: ContentHandle) -> _Lease:
+        content, now_ms, disk = held.root.cid, self._client.network.now_ms(), self._client.disk_cache
+        if not (is_own := self._is_own(held)) and self._only_own:
+            await self.refresh_catalog()
+            if not (is_own := self._is_own(held)):
+                raise NotFoundError("this gateway serves only its own content and its users' uploads")
+        self._check_not_deleted(content)
+        is_cached = self.has_at_hand(content) or (disk is not None and os.path.exists(disk.files.path_of(content)))
+        lease = _Lease(now_ms, now_ms + CACHE_LEASE_MS, is_own)
+        try:
+            async with asyncio.timeout(LOOKUP_S if is_cached else None):
+                await held.confirm()
+        except (UnavailableError, TimeoutError) as error:
+            if isinstance(error, NotFoundError) or not is_cached:
+                raise
+            lease = _Lease(now_ms, now_ms + OUTAGE_LEASE_MS, is_own)
+        self._check_not_deleted(content)
+        self.forget(content)
+        self._leases[content] = lease
+        if len(self._leases) > LEASES_MAX:
+            del self._leases[next(iter(self._leases))]
+        return lease
+
+    def _is_own(self, held: ContentHandle) -> bool:
+        blob = self.blob(content := held.root.cid)
+        return bool((blob and blob.owners) or self._roles(content) or (held.own and held.own.is_part(content)))
+
+    def _check_not_deleted(self, content: CID) -> None:
+        """Once it is erased the nodes decide, since another publisher may have the same bytes."""
+        if (blob := self.blob(content)) and not (blob.owners or blob.is_erased) and self._roles(content) <= {Role.UPLOAD}:
+            raise NotFoundError("this blob was deleted")
+
+    def _check_budget(self) -> None:
+        if (purse := self._client.network.purse) is not None and purse.has_spent_half():
+            raise UnavailableError("the rest of the read limit is kept for this gateway's own content")
+
+    async def refresh_catalog(self) -> None:
+        async with self._refreshing:
+            if asyncio.get_running_loop().time() >= self._refreshed_s + CATALOG_EVERY_S:
+                with suppress(DDSError):
+                    await self._client.refresh_catalog(to_list=True)
+                self._refreshed_s = asyncio.get_running_loop().time()
+
+    async def aclose(self) -> None:
+        await cancel_all(list(self._renewing.values()))

@@ -1,0 +1,195 @@
+"""A gateway's further processes (`--workers`), and its restart in place. Linux and macOS only.
+
+Workers accept connections on the main process's port, and answer from a response cache of their own and the shared disk cache.
+They pass every other request to the main process, so that one process has the key, pays, and writes. They end with it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import signal
+import socket
+import sys
+import tempfile
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, nullcontext, suppress
+from pathlib import Path
+from typing import Final, NoReturn
+
+import aiohttp
+import msgspec
+from aiohttp import web
+from multidict import CIMultiDict
+from yarl import URL
+
+from dds import platforms
+from dds.gateway._board import Board
+from dds.gateway._front import REQUESTS_LOG, WHOLE_MAX, Front, Times, error_response, overloaded
+from dds.gateway.reply import Answer, Pieces
+from dds.gateway.response_cache import Request, Terms
+from dds.primitives.errors import UnavailableError
+from dds.primitives.units import KIB
+from dds.runtime.http_server import IDLE_S, Handler, SharedPort, listening
+from dds.runtime.logs import TOLD, logging_to_file
+from dds.runtime.proxies import Proxies
+from dds.storage.node_state.denylist import DenylistFile
+
+PEER_HEADER: Final = "X-Dds-Peer"  # only between the processes
+TERMS_HEADER: Final = "X-Dds-Terms"
+HEADER_BYTES_MAX: Final = 64 * KIB  # in a response: X-Ipfs-Roots grows with the path
+RESPAWN_S: Final = 1.0
+FIRST_FD: Final = 3  # of the sockets that systemd passes on
+_HOP_BY_HOP: Final = frozenset(("connection", "keep-alive", "transfer-encoding", "expect", "upgrade", "te"))
+
+
+class Orders(msgspec.Struct):
+    """What a worker is started with."""
+
+    board_fd: int
+    denylist: str
+    trusted_proxies: Sequence[str]
+    request_log: str
+    drain_s: float
+    number: int = 0
+    main: str = ""  # the main process's Unix socket
+    port_fds: Sequence[int] = ()
+
+
+class Workers:
+    """Use `working`."""
+
+    def __init__(self, orders: Orders) -> None:
+        self._orders, self._stopping = orders, asyncio.Event()
+        self._pipes: dict[int, asyncio.StreamWriter] = {}
+        self.tasks: list[asyncio.Task[None]] = []
+
+    def start(self, count: int, port: SharedPort) -> None:
+        self._orders.port_fds = [each.fileno() for each in port.sockets]
+        self.tasks = [asyncio.create_task(self._keep_running(number)) for number in range(1, count)]
+
+    def stop(self) -> None:
+        """They finish their requests, and exit."""
+        self._stopping.set()
+        for pipe in self._pipes.values():
+            pipe.close()
+
+    async def _keep_running(self, number: int) -> None:
+        orders = msgspec.structs.replace(self._orders, number=number)
+        while not self._stopping.is_set():
+            process = await asyncio.create_subprocess_exec(
+                *(sys.executable, "-P", "-m", __name__, msgspec.json.encode(orders)),
+                stdin=asyncio.subprocess.PIPE,
+                stdout=asyncio.subprocess.DEVNULL,
+                pass_fds=[orders.board_fd, *orders.port_fds],
+                start_new_session=True,  # Ctrl-C is for the main process
+            )
+            assert process.stdin is not None
+            self._pipes[number] = process.stdin
+            if self._stopping.is_set():
+                self.stop()
+            status = await process.wait()
+            if not self._stopping.is_set():
+                logging.getLogger(TOLD).warning("worker %d ended with status %d, and is started again", number, status)
+                await asyncio.sleep(RESPAWN_S)
+
+
+@asynccontextmanager
+async def working(handle: Handler, orders: Orders) -> AsyncIterator[Workers]:
+    """Serve the workers' requests until they have exited."""
+    with tempfile.TemporaryDirectory(prefix="dds-") as directory, socket.socket(socket.AF_UNIX) as inner:
+        orders.main = f"{directory}/main"
+        inner.bind(orders.main)
+        async with listening(handle, "", (), 0, SharedPort([inner])):
+            workers = Workers(orders)
+            try:
+                yield workers
+            finally:
+                workers.stop()
+                await asyncio.gather(*workers.tasks)
+
+
+class _Worker(Front):
+    def __init__(self, orders: Orders, main: aiohttp.ClientSession) -> None:
+        board, denylist = Board(orders.board_fd, orders.number), DenylistFile(Path(orders.denylist))
+        super().__init__(denylist.revision, Proxies(orders.trusted_proxies), board, Times())
+        self._main, self._held_max = main, self._streams_max  # its streams hold only a buffer
+
+    async def respond(self, request: web.BaseRequest, key: Request | None) -> web.StreamResponse:
+        sent = CIMultiDict(each for each in request.headers.items() if each[0].lower() not in _HOP_BY_HOP)
+        sent[PEER_HEADER], url = request.remote or "", URL(f"http://main{request.rel_url.raw_path_qs}", encoded=True)
+        if request.version >= aiohttp.HttpVersion11 and "Expect" in request.headers:
+            await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+            request.writer.output_size = 0
+        body = request.content if request.body_exists else None
+        try:
+            async with self._main.request(request.method, url, headers=sent, data=body, allow_redirects=False) as got:
+                made = {str(name): value for name, value in got.headers.items() if name.lower() not in {*_HOP_BY_HOP, "date"}}
+                terms, found = made.pop(TERMS_HEADER, ""), Answer(got.status, made, _pieces(got), got.content_length)
+                if got.status >= 400 or (terms and self._whole < WHOLE_MAX):
+                    found.body = await got.read()
+                if key is not None and terms:
+                    self._kept.keep(key, found, msgspec.msgpack.decode(bytes.fromhex(terms), type=Terms))
+                response = await self._send(request, found)
+        except (aiohttp.ClientError, ValueError):
+            return error_response(request, overloaded())
+        if not request.content.is_eof():
+            response.force_close()
+        return response
+
+
+async def _pieces(response: aiohttp.ClientResponse) -> Pieces:
+    try:
+        async for piece in response.content.iter_any():
+            yield piece
+    except aiohttp.ClientError:
+        raise UnavailableError("the main process has aborted the response") from None
+
+
+async def _work(orders: Orders) -> None:
+    port = SharedPort([socket.socket(fileno=fd) for fd in orders.port_fds], stays_open=True)
+    main = aiohttp.ClientSession(
+        connector=aiohttp.UnixConnector(orders.main, limit=0, keepalive_timeout=IDLE_S / 2),
+        timeout=aiohttp.ClientTimeout(),
+        auto_decompress=False,
+        skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
+        cookie_jar=aiohttp.DummyCookieJar(),
+        max_field_size=HEADER_BYTES_MAX,
+    )
+    async with main, listening(_Worker(orders, main).handle, "", (), orders.drain_s, port):
+        for each in port.sockets:
+            each.close()
+        await asyncio.to_thread(sys.stdin.buffer.read)
+
+
+def inherited_port() -> SharedPort:
+    """The sockets from systemd's socket activation or from `restart`, if any."""
+    count, is_ours = os.environ.pop("LISTEN_FDS", ""), os.environ.pop("LISTEN_PID", "") == str(os.getpid())
+    sockets = [socket.socket(fileno=FIRST_FD + at) for at in range(int(count) if is_ours and count.isdecimal() else 0)]
+    for each in sockets:
+        each.set_inheritable(False)
+    return SharedPort(sockets)
+
+
+def restart(port: SharedPort) -> NoReturn:
+    """Run this command again in this process, as the release that is installed now."""
+    signal.signal(signal.SIGUSR2, signal.SIG_IGN)  # until it serves
+    for number, fd in enumerate(sorted(each.detach() for each in port.sockets), FIRST_FD):
+        os.dup2(fd, number)
+        os.set_inheritable(number, True)
+    environment = {**os.environ, "LISTEN_PID": str(os.getpid()), "LISTEN_FDS": str(len(port.sockets))}
+    with suppress(OSError):
+        sys.stdout.flush()
+    os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], environment)  # noqa: S606 - this program
+
+
+def main(orders: Orders) -> None:
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)  # systemd signals every process, and the main one then stops this one
+    log = logging_to_file(Path(f"{orders.request_log}.worker-{orders.number}"), REQUESTS_LOG)
+    with log if orders.request_log else nullcontext(), asyncio.Runner(loop_factory=platforms.new_event_loop) as runner:
+        runner.run(_work(orders))
+
+
+if __name__ == "__main__":
+    main(msgspec.json.decode(sys.argv[1], type=Orders))

@@ -1,0 +1,97 @@
+"""What the page tells visitors about the server, and what its operator does there about users' uploads."""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+from typing import Final
+
+from dds.client.uploads.access import Decision, Decisions, parse_key
+from dds.client.uploads.keeper import Keeper
+from dds.gateway.interfaces import Refused
+from dds.gateway.page.changes import Consent, Proposal
+from dds.gateway.page.figures import Json
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import InputError
+from dds.primitives.text import counted
+from dds.primitives.units import CID_BYTES, human_bytes
+from dds.protocol.uploads import Access, Owners, Policy, Upload
+from dds.storage.homes.home import Home
+from dds.storage.node_state.denylist import DenylistFile, parse_item
+
+SHOWN_MAX: Final = 48
+KEYS_AT_ONCE: Final = 200  # between yields to the event loop
+
+
+def about(name: str, contact: str, policy: Policy | None, *, only_own: bool) -> Json:
+    limits = policy and {each: getattr(policy, each) for each in ("is_open", "blob_bytes_max", "key_bytes_max", "types")}
+    return {"name": name, "contact": contact, "only_own": only_own, "uploads": limits}
+
+
+class Moderation:
+    def __init__(self, home: Home, keeper: Keeper, refused: Refused) -> None:
+        self._home, self._keeper, self._refused = home, keeper, refused
+
+    async def listing(self, query: str) -> Json:
+        """The newest uploads; or those of a key, or the owners of a link. Raises InputError if `query` is neither."""
+        owners, state = (await self._keeper.writer()).owners, ""
+        if not (query := query.strip()):
+            found = await _newest(owners)
+        elif query.startswith(("npub", "nostr:")) or owners.user(query.lower()) != owners.user(""):
+            found = [(parse_key(query), each) for each in owners.listing(parse_key(query), SHOWN_MAX)]
+        else:
+            content = _content(query)
+            found, blob = owners.owners_of(digest := owners.blob_digest(content))[:SHOWN_MAX], owners.blob(digest)
+            state = "taken down" if self._refused(content) else "deleted" if blob and not blob.owners else ""
+        total, rows = owners.total(), [_row(owners, *each) for each in found]
+        return {"uploads": rows, "state": state, "objects": total.objects, "used_bytes": total.used_bytes}
+
+    async def take_down(self, link: str, consent: Consent) -> list[str]:
+        content, owners = _content(link), (await self._keeper.writer()).owners
+        count = blob.owners if (blob := owners.blob(owners.blob_digest(content))) else 0
+        effects = [
+            f"It is deleted for its {counted(count, 'owner')} and erased from the network. This cannot be undone.",
+            "This gateway no longer serves or accepts it. A copy that another publisher pays for stays.",
+        ]
+        consent.require(Proposal(0, effects, []))
+        await asyncio.to_thread(DenylistFile.of_home(self._home).add, [cid_text(content)], "taken down on the page")
+        await self._decide(Decision([], Access.BLOCKED, contents=[content]))
+        return ["It is taken down. Other gateways stop serving it within a day."]
+
+    async def block(self, word: str, consent: Consent, *, deletes: bool) -> list[str]:
+        user = (await self._keeper.writer()).owners.user(key := parse_key(word))
+        outcome = "Everything that it has stored is erased. This cannot be undone." if deletes else "Its uploads stay."
+        stored = f"It has {counted(user.objects, 'object')}, {human_bytes(user.used_bytes)}."
+        consent.require(Proposal(0, ["This key can no longer upload.", outcome], [stored]))
+        await self._decide(Decision([key], Access.BLOCKED, deletes=deletes))
+        return [f"The key is blocked. To undo that, run: dds gateway admit {key}"]
+
+    async def _decide(self, decision: Decision) -> None:
+        await asyncio.to_thread(Decisions(self._home).add, decision)
+        await self._keeper.writer()
+
+
+def _content(link: str) -> CID:
+    try:
+        if len(item := parse_item(link)) == CID_BYTES:
+            return CID(item)
+    except InputError:
+        pass
+    raise InputError(
+        "this is neither the link of an upload nor a user's key", hint="paste a link, a SHA-256, a ContentID or npub1…"
+    )
+
+
+async def _newest(owners: Owners) -> list[tuple[str, Upload]]:
+    latest = []
+    for count, (key, _) in enumerate(owners.users(), 1):
+        latest += [(each.uploaded_s, key) for each in owners.listing(key, 1)]
+        if not count % KEYS_AT_ONCE:
+            await asyncio.sleep(0)
+    found = ((key, each) for _, key in heapq.nlargest(SHOWN_MAX, latest) for each in owners.listing(key, SHOWN_MAX))
+    return heapq.nlargest(SHOWN_MAX, found, key=lambda each: each[1].uploaded_s)
+
+
+def _row(owners: Owners, key: str, upload: Upload) -> Json:
+    described = {"sha256": upload.digest, "size": upload.blob.size, "type": upload.blob.type, "uploaded": upload.uploaded_s}
+    return {**described, "owner": key, "blocked": owners.user(key).access is Access.BLOCKED}

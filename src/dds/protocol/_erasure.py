@@ -1,0 +1,21 @@
+"""The deadlines of an erasure, which publishers state and nodes and caches keep. Source: docs/spec/erasure.md."""
+
+from __future__ import annotations
+
+from typing import Final
+
+HOUR_MS: Final = 3_600_000
+DAY_MS: Final = 24 * HOUR_MS
+
+CACHE_LEASE_MS: Final = 23 * HOUR_MS  # a gateway or an edge serves its copy this long without asking the nodes
+CACHE_IDLE_MS: Final = 30 * DAY_MS  # a home's cache deletes a block this long after its last read
+BATCH_MS: Final = DAY_MS  # a server collects erasures this long before it repacks their segments
+PURGE_AFTER_MS: Final = 7 * DAY_MS  # the same for a plain removal
+TRASH_MS: Final = 7 * DAY_MS  # a node's default
+REWRITE_MS: Final = 14 * DAY_MS  # a node rewrites its journal, which holds the small fragments, this often
+MARGIN_MS: Final = 4 * DAY_MS  # for the repack, the end of the rent, and the nodes' scans
+
+
+def gone_by_ms(now_ms: int, grace_ms: int) -> int:
+    """When the bytes of an object that is erased now have left the disks."""
+    return now_ms + max(BATCH_MS + grace_ms + TRASH_MS + REWRITE_MS + MARGIN_MS, CACHE_IDLE_MS + 2 * DAY_MS)
