@@ -33,7 +33,7 @@ ONLY ?=
 STORY ?=
 unexport PYTHONDONTWRITEBYTECODE # a network of twenty processes would compile the program twenty times
 
-.PHONY: help venv demo lab outages soak decade test test-fast mutants lowest conda windows wheels clients lint lint-style lint-types lint-layers compile-tests bench compare minio tahoe kubo cometbft abci-proto sim reference lock clean
+.PHONY: help venv demo lab outages soak decade test test-fast mutants lowest conda windows wheels clients lint lint-style lint-types lint-layers compile-tests bench compare compare-gateways minio tahoe kubo cometbft abci-proto sim reference lock clean
 
 help: ## show this
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -164,6 +164,10 @@ OTHERS := $(if $(filter --systems,$(ARGS)),$(filter minio tahoe kubo,$(ARGS:-tls
 
 compare: $(RUNTIME) $(OTHERS) ## DDS, MinIO, Tahoe-LAFS and Kubo on the same work (ARGS="--systems dds minio --cases 500MB")
 	$(BIN)/python -m benchmarks.compare $(ARGS)
+	$(if $(ARGS),,$(BIN)/python -m benchmarks.compare.gateways)
+
+compare-gateways: $(RUNTIME) kubo ## only the last part of that: reads through DDS's gateway, Kubo's and nginx
+	$(BIN)/python -m benchmarks.compare.gateways $(ARGS)
 
 $(CURDIR)/.tools/minio/bin/minio:
 	@command -v micromamba >/dev/null || { echo "installing MinIO needs micromamba; or name a MinIO server of your own: make compare MINIO=/path/to/minio" >&2; exit 2; }

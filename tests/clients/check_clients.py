@@ -19,6 +19,7 @@ from playwright.async_api import Browser, Page, Route, async_playwright, expect
 from dds.devnet.guard import guard
 from tests.e2e import typist
 from tests.e2e.devnet_cli import Program
+from tests.support.network.blossom_kit import Person
 from tests.support.pages import GUIDES, REPOSITORY
 from tests.support.patience import HANG_S
 
@@ -164,6 +165,13 @@ async def test_a_timeline_outlives_its_gateway(developer: typist.Machine, browse
         await expect(south.locator("article")).to_have_count(3)
         for page, name in (north, "north"), (south, "south"):
             await page.screenshot(path=TOOLS / f"{name}.png")
+        await south.get_by_text("Follow others").click()
+        await expect(south.locator("#following")).to_contain_text("North")
+        await south.screenshot(path=TOOLS / "following.png")
+        await south.get_by_role("button", name="Unfollow").click()
+        await expect(south.locator("article")).to_have_count(1)
+        sandboxed = await visitor(browser, f"{own.replace('localhost', '127.0.0.1')}{app}/")
+        await expect(sandboxed.get_by_role("alert")).to_contain_text("cannot use your browser's storage")
         process.kill()
         process.wait(HANG_S)
         shutil.rmtree(first.home)
@@ -180,6 +188,44 @@ async def test_a_timeline_outlives_its_gateway(developer: typist.Machine, browse
             await expect(later.get_by_role("alert")).to_contain_text(warning)
             await expect(later.locator("article")).to_have_count(0)
         await later.unroute_all(behavior="ignoreErrors")
+
+
+async def test_an_operator_finds_an_upload_by_its_link_and_takes_it_down(developer: typist.Machine, browser: Browser) -> None:
+    about = "--name", "Hikers' <b>media</b>", "--contact", "abuse@example.net", "--allow-type", "image/*", "--only-own"
+    with gateway(developer.dds, "--uploads", "anyone", *about) as (own, _):
+        page, links, users = await browser.new_page(viewport={"width": 1000, "height": 720}), [], [Person("one"), Person("two")]
+        for number, colour in enumerate(("#4a7fd0", "#c04a7f", "#2a9f8f", "#202050")):
+            await page.set_content(PHOTO.replace("#4a7fd0", colour))
+            data = await page.locator("svg").screenshot()
+            token = users[number % 2].token("upload", sha256(data).hexdigest())
+            links.append((await (await page.request.put(f"{own}/upload", data=data, headers=token)).json())["url"])
+        phone = await visitor(browser, own)
+        for words in about[1], about[3], "image/*, up to 100.0 MiB", "keep their metadata":
+            await expect(phone.get_by_label("About this server")).to_contain_text(words)
+        await phone.screenshot(path=TOOLS / "about.png", full_page=True)
+        assert (await page.request.get(f"{own}/page/home/blobs")).status == 401
+        await page.goto(own)
+        await page.get_by_role("link", name="Uploads").click()
+        await page.get_by_label("Token").fill(developer.dds.text("gateway", "token"))
+        await page.get_by_role("button", name="Sign in").click()
+        for number in range(len(links)):
+            await expect(page.get_by_alt_text("Preview").nth(number)).to_have_js_property("naturalWidth", 1000)
+        await page.screenshot(path=TOOLS / "moderation.png")
+        for link, verb, status in (links[1], "Take down", 410), (links[0], "Block and erase", 404):
+            await page.get_by_label("Link or key").fill(link)
+            await page.get_by_role("button", name="Find").click()
+            await expect(page.locator(".uploads li")).to_have_count(1)
+            await expect(page.locator(".uploads li")).to_contain_text(users[links.index(link)].key[:12])
+            await page.get_by_role("button", name=verb).click()
+            await expect(page.get_by_role("dialog")).to_contain_text("cannot be undone")
+            await page.screenshot(path=TOOLS / f"{verb}.png")
+            assert (await page.request.get(link)).status == 200
+            await page.get_by_role("dialog").get_by_role("button", name=verb).click()
+            await expect(page.locator("main")).to_contain_text("This was")
+            await page.get_by_role("button", name="Close").click()
+            assert (await page.request.get(link)).status == status
+            await page.set_viewport_size(PHONE["viewport"])
+        assert [(await page.request.get(link)).status for link in links] == [404, 410, 404, 200]
 
 
 def only_settings(_directory: str, names: list[str]) -> list[str]:

@@ -305,3 +305,17 @@ def test_puts_work_while_a_fifth_is_down_and_say_what_they_survive(tmp_path, nod
 
 def test_the_fund_pays_after_a_week_unless_the_proposal_is_opposed(tmp_path):
     play(the_fund_pays_by_a_vote, tmp_path)
+
+
+async def built_site_after_a_restore(world):
+    it = await village(world, 4, with_content=False)
+    await it.faults.ledger_restored()
+    await Sites(it.users).build_key()
+    await it.faults.end()
+    (site,) = it.owner.promises.sites.values()
+    assert it.faults.rollbacks and len(site.versions) == 2
+    assert (await it.dds(it.home, "stat", site.address))["term"] == "paid"
+
+
+def test_the_owner_recovers_what_a_build_key_published_before_a_ledger_restore(tmp_path):
+    play(built_site_after_a_restore, tmp_path)

@@ -7,17 +7,18 @@ from __future__ import annotations
 
 import asyncio
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
 
 from dds.client.objects.home_terms import all_contents, load_terms
 from dds.client.objects.recovery import RecoveryResult
-from dds.client.objects.renewal import Renewed
+from dds.client.objects.renewal import RenewalOffer, Renewed
 from dds.client.payment.offers import Confirm, accept
 from dds.client.replicated.heads.anchors import is_anchor
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
+from dds.client.sites.site_parts import site_parts
 from dds.erasure.geometry import CUSTOM_CLASS, SIZED_CLASSES
 from dds.ledger_client.spending import counting
 from dds.primitives.cid import CID
@@ -75,3 +76,21 @@ async def _store(client: ClientSession, note: ContentNote, term: str, confirm: C
     if stored.payment is None:
         raise UnavailableError("it was not stored again", hint="use 'dds export --partial', 'dds rm' and 'dds import'")
     return stored.payment.until_ms
+
+
+async def with_built_versions(
+    client: ClientSession, result: RecoveryResult, term: str, confirm: Callable[[RenewalOffer], bool]
+) -> RecoveryResult:
+    """Also recover the live versions that build keys have stored. Their money may be lost too, so this home pays."""
+    live = [each for each in await site_parts(client) if each.role == "live"]
+    for part in await asyncio.to_thread(lambda: [each for each in live if client.catalog.content(each.content) is None]):
+        try:
+            more = await client.recover([part.content], term, confirm=confirm)
+        except UnavailableError as error:
+            result = replace(
+                result, notes=[*result.notes, f"the site {part.site} may be lost; publish it again: {error.message}"]
+            )
+        else:
+            costs = {name: getattr(result, name) + getattr(more, name) for name in ("rent", "fee", "reserve")}
+            result = replace(result, contents=[*result.contents, *more.contents], **costs)
+    return result

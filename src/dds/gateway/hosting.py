@@ -249,7 +249,9 @@ async def _assembled(
             visitors=Visitors(settings.visitor_rate),
             path_of=(lambda block: "") if disk is None else disk.files.path_of,
         )
-        gateway.now_ms, gateway.on_hit = now_ms, gateway.on_hit if disk is None else disk.files.note_read
+        gateway.now_ms = lambda: client.network.now_ms()
+        if disk is not None:
+            gateway.on_hit = disk.files.note_read
         yield gateway, feeds, served
 
 

@@ -21,7 +21,7 @@ from dds.primitives.errors import UnavailableError
 from dds.primitives.units import MIB
 from dds.storage.homes.home import Home, write_client_config
 from dds.storage.node_state.denylist import DenylistFile
-from dds.storage.node_state.home_cache import cache_usage
+from dds.storage.node_state.home_cache import GENERATION, cache_usage
 from tests.support.network.gateway_kit import Browser
 from tests.support.network.node_sites import home_of, sites
 
@@ -76,7 +76,9 @@ async def test_a_restarted_gateway_serves_from_disk_what_get_shows_to_be_lost(
         async with open_client(home) as client:
             with pytest.raises(UnavailableError):
                 await client.block(cid_of(FILM[MIB:]))
-        assert (await dds("cache", "clear"))["blocks"] == 3
+        assert cache_usage(home.cache_dir).blocks == 0, "its blocks are deleted"
+        (home.cache_dir / GENERATION / "00" / "a block").touch()
+        assert (await dds("cache", "clear"))["blocks"] == 1
         assert cache_usage(home.cache_dir).blocks == 0
 
 

@@ -19,7 +19,7 @@ from dds.content.car import CarReader
 from dds.content.dagpb import PBLink, PBNode, encode_node
 from dds.content.reader import read_tree, run
 from dds.content.unixfs import DataType, UnixFSData, encode_unixfs
-from dds.gateway import listing, server
+from dds.gateway import _front, listing
 from dds.gateway.interfaces import refused_by
 from dds.gateway.server import Times
 from dds.primitives.cid import CID, DAG_CBOR, DAG_PB, RAW, cid_of, cid_text, codec_of
@@ -260,7 +260,7 @@ async def test_a_failure_is_told_before_the_first_byte_or_ends_the_connection() 
     address = f"/ipfs/{cid_text(root.cid)}?filename=a.mp4"
     async with browsing(ContentsHere(store.blocks)) as browser:
         told = await browser.get(address, Range="bytes=-5")
-        assert (told.status, told.text) == (404, "nobody has it\n")
+        assert (told.status, told.text.splitlines()[0]) == (404, "nobody has it")
         with pytest.raises(aiohttp.ClientPayloadError):
             await browser.get(address)
         assert (await browser.get(address, Range=f"bytes=0-{400 * KIB - 1}")).body == data[: 400 * KIB]
@@ -282,13 +282,16 @@ async def test_why_content_is_not_to_be_had_is_told(site: tuple[Store, Ref], err
 
     async with browsing(Failing(site[0].blocks)) as browser:
         got = await browser.get(f"/ipfs/{cid_text(site[1].cid)}/")
-        assert (got.status, got.text) == (status, error.message + "\n")
+        assert (got.status, got.text) == (
+            status,
+            error.message + "\n" if status < 500 else "this gateway cannot fetch this content now\ntry again later\n",
+        )
         assert ("Retry-After" in got.headers) == (status > 500)
 
 
 async def test_many_slow_readers_share_what_they_hold_and_are_let_go(monkeypatch: pytest.MonkeyPatch) -> None:
-    untimed: list[server._StallTimer] = []  # their clocks start when the test says so: until then no reader is let go
-    monkeypatch.setattr(server._StallTimer, "__enter__", lambda timer: untimed.append(timer) or timer)
+    untimed: list[_front._StallTimer] = []  # their clocks start when the test says so: until then no reader is let go
+    monkeypatch.setattr(_front._StallTimer, "__enter__", lambda timer: untimed.append(timer) or timer)
     data = random.Random(2).randbytes(24 * MIB)
     store, root = stored(data, chunk_bytes=MIB)
     contents = ContentsHere(store.blocks, MemoryCache(8 * MIB))

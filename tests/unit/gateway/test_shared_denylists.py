@@ -81,3 +81,22 @@ async def test_a_subscription_follows_its_list_and_keeps_the_last_good_copy(tmp_
         assert seen == [(True, False, 1), (False, True, 2), (False, True, 2), (False, True, 1)]
         with pytest.raises(ConfigError, match=r"list\.deny: status 500"):
             await Subscriptions(sources, tmp_path / "new").refresh()
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("end", ["\r", "\r\n"])
+def test_a_list_applies_however_it_was_saved(encoding: str, end: str) -> None:
+    top, rules = f"/ipfs/{cid_text(ONE)}", DenyRules()
+    assert (
+        rules.add_list(end.join(["# ours", f"{top}/*", f"+{top}/free", f"/ipfs/{cid_text(cid_of(b''))}"]).encode(encoding))
+        == []
+    )
+    assert [rules.denies(ONE, [b"a"]), rules.denies(ONE, [b"free"]), rules.denies(cid_of(b""))] == [True, False, False]
+
+
+@pytest.mark.parametrize("rest", ["", "version: 1\n---\n# rules\n"])
+async def test_a_list_that_loses_all_its_rules_stays_in_force(tmp_path: Path, rest: str) -> None:
+    for text, is_denied in (rest, False), (f"/ipfs/{cid_text(ONE)}", True), (rest, True):
+        (tmp_path / "list").write_text(text)
+        await (started := Subscriptions([str(tmp_path / "list")], tmp_path / "copies")).refresh()
+        assert started.rules.denies(ONE) == is_denied

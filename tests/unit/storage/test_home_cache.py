@@ -142,9 +142,10 @@ def test_denied_content_is_dropped_and_not_added_again(tmp_path: Path) -> None:
     cache, leaves = opened(tmp_path), blocks(1, 2)
     node = encode_node(PBNode(tuple(PBLink(cid, b"", 1000) for cid in leaves), b""))
     file = cid_of(node, DAG_PB)
-    cache.put(file, leaves)
+    cache.put(file, {file: node} | leaves)
+    cache.put(CONTENT, blocks(3))
     DenylistFile(tmp_path).add([cid_text(file)])
-    assert cache.get(list(leaves)) == {}
+    assert cache.get([*leaves, *blocks(3)]) == blocks(3), "other content stays cached"
     cache.put(file, leaves)
     cache.put(CONTENT, {file: node})  # as an entry of a directory that is allowed
     cache.put(CONTENT, leaves | blocks(3))

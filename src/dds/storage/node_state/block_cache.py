@@ -74,7 +74,7 @@ class BlockCache:
         *,
         on_gone: Callable[[list[CID]], None] = lambda gone: None,
         ops: FileOps | None = None,
-        clock: Callable[[], float] = time.time,
+        clock: Callable[[], float] = lambda: time.time(),  # looked up late, for the simulator
         age_s_max: float = math.inf,
     ) -> None:
         self.counters = CacheCounters()

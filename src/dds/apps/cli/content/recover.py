@@ -37,8 +37,8 @@ def recover(
     """Register content again that a restored ledger has lost.
 
     Use this after the ledger was restored from a backup or replaced. The nodes still hold the data, so nothing is uploaded.
-    Without arguments, recovers every object that 'dds list' shows as NOT ON LEDGER. Give a ContentID to recover another
-    publisher's object.
+    Without arguments, recovers every object that 'dds list' shows as NOT ON LEDGER, and what build keys have published on
+    your sites. Give a ContentID to recover another publisher's object.
     """
 
     own, others = own_and_foreign(session, contents or [])
@@ -51,7 +51,10 @@ def recover(
             from dds.client._reupload import upload_again
 
             return await upload_again(client, own, term, put.quote_prompt(session, accept=yes))
-        return await client.recover([*own, *others], term, confirm=confirm)
+        from dds.client._reupload import with_built_versions
+
+        result = await client.recover([*own, *others], term, confirm=confirm)
+        return result if contents else await with_built_versions(client, result, term, confirm)
 
     result = with_client(session, work)
     lines = [result_line(row, "recovered") for row in result.contents]

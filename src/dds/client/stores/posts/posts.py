@@ -403,10 +403,14 @@ class Posts:
                 await payment.offer(0)
             terms, sizes = payment.terms, [each.packed_bytes for each in blocks]
 
-            def cost(epochs: int, size: int = sum(sizes)) -> int:
+            def bound(epochs: int, size: int) -> int:
                 return segments_quote(terms.params, list(segments_of(payment.geometry, size)), 0, terms.price_now, epochs).total
 
-            covered = sum(each.cost_max or cost(each.epochs, size) for each, size in zip(quoted, sizes, strict=True))
+            def cost(epochs: int) -> int:
+                """A pack never costs more than its posts would alone, but just above the size of copies its bound does."""
+                return min(bound(epochs, sum(sizes)), sum(bound(epochs, size) for size in sizes))
+
+            covered = sum(each.cost_max or bound(each.epochs, size) for each, size in zip(quoted, sizes, strict=True))
             needed = terms.params.epoch_of(options.until_ms_min - 1) + 1 - terms.epoch
             epochs = pack_epochs(needed, quoted[0].epochs, cost, covered)
             options, extra = replace(options, term=str(epochs)), max(0, cost(epochs) - covered)

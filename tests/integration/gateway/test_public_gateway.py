@@ -1,0 +1,142 @@
+"""A gateway that faces strangers: real apps' uploads, takedowns, limits, and the caches. Real nodes and a ledger."""
+
+import asyncio
+import io
+import json
+import random
+import shutil
+from dataclasses import replace
+
+from dds.client.results import PutOptions
+from dds.primitives.cid import cid_of, cid_text
+from dds.primitives.units import KIB, MIB
+from dds.protocol._erasure import DAY_MS
+from tests.integration.gateway.test_uploads import ANYONE, FIRST, SECOND, chunks, digest, gateway
+from tests.support.network.paid_network import paid_network
+from tests.support.patience import HANG_S
+
+
+def photo(seed, size=100 * KIB):
+    return b"\xff\xd8\xff\xe0" + random.Random(seed).randbytes(size)
+
+
+def paths(data):
+    content = cid_text(cid_of(data))
+    return f"/{digest(data)}.jpg", f"/ipfs/{content}", f"/ipfs/{content}?format=car", f"/page/blocks/{content}/{content}"
+
+
+async def statuses(at, data):
+    return {(await at.get(path)).status for path in paths(data)}
+
+
+async def mirror(at, who, data):
+    return await at.ask(
+        "PUT", "/mirror", json.dumps({"url": f"https://old.invalid/{digest(data)}.jpg"}), **who.token("upload", digest(data))
+    )
+
+
+async def test_apps_stream_and_mirror_within_the_quotas(tmp_path):
+    policy, picture = replace(ANYONE, types=("image/*",), total_bytes_max=3 * MIB), photo(1)
+    async with paid_network(tmp_path, 4) as paid, gateway(paid, "own", policy) as own:
+
+        async def stream(data, path="/upload"):
+            return await own.ask(
+                "PUT", path, chunks(data), **FIRST.token("upload", digest(data)), **{"Content-Type": "image/jpeg"}
+            )
+
+        assert [(await stream(picture, path)).status for path in ("/media", "/upload")] == [404, 201]
+        assert [(await stream(each)).status for each in (photo(2, 2 * MIB), b"<html><script>")] == [413, 415]
+        assert [(await mirror(own, SECOND, each)).status for each in (picture, picture, photo(3))] == [201, 200, 404]
+        assert await own.delete(FIRST, picture) == 200 and await own.uploads.sweep() == 0
+        assert await own.listed(SECOND) == [digest(picture)] and await statuses(own, picture) == {200}
+        large = photo(4, 3 * MIB // 2)
+        with own.uploads.receiving(SECOND.key, 2 * MIB):  # declared, and never sent
+            assert (await own.upload(FIRST, large)).status == 201
+        assert await own.delete(FIRST, large) == 200
+        large = photo(5, 3 * MIB // 2)
+        assert (await own.upload(FIRST, large)).status == 507, "the deleted one is still paid for"
+        await own.uploads.sweep()
+        assert (await own.upload(FIRST, large)).status == 201
+        async with gateway(paid, "stranger") as other:
+            before = other.client.network.received_bytes()
+            head = await other.ask("HEAD", f"/{digest(large)}.jpg")
+            assert (head.status, head.headers["Content-Length"]) == (200, str(len(large)))
+            assert other.client.network.received_bytes() - before < 200 * KIB
+
+
+async def test_what_is_deleted_or_taken_down_leaves_every_route_and_gateway(tmp_path):
+    page, illegal, deleted, kept = b"<!doctype html><script>alert(1)</script>", photo(1), photo(2), photo(3)
+    async with paid_network(tmp_path, 4) as paid, gateway(paid, "stranger") as other:
+        async with gateway(paid, "first", ANYONE) as first:
+            for each in page, illegal, deleted, kept:
+                assert (await first.upload(FIRST, each)).status == 201
+                assert await statuses(first, each) == await statuses(other, each) == {200}
+            for path, host in (paths(page)[1], "127.0.0.1"), ("/", f"{cid_text(cid_of(page))}.ipfs.localhost"):
+                assert (await first.get(path, Host=host)).headers["Content-Security-Policy"].startswith("sandbox;")
+            assert await first.delete(FIRST, deleted) == await first.delete(FIRST, page) == 200
+            assert await statuses(first, deleted) == await statuses(first, page) == {404}
+            assert await first.dds("refuse", f"https://media.example{paths(illegal)[0]}") == 0
+            assert await statuses(first, illegal) == {410} and await first.listed(FIRST) == [digest(kept)]
+            await first.uploads.sweep()
+        async with gateway(paid, "second", ANYONE) as second:
+            assert await statuses(second, illegal) == {410} and (await second.upload(SECOND, illegal)).status == 403
+            shutil.copytree(other.client.home.cache_dir, paid.directory / "restarted" / "cache")
+            async with gateway(paid, "restarted") as restarted:
+                assert [(await restarted.get(paths(each)[1])).status for each in (page, illegal, deleted, kept)] == [
+                    404,
+                    404,
+                    404,
+                    200,
+                ]
+                assert (await second.upload(SECOND, deleted)).status == 201
+                assert await statuses(restarted, deleted) == await statuses(second, deleted) == {200}
+
+
+async def test_only_own_content_is_served_and_one_visitor_is_limited(tmp_path):
+    log, picture = tmp_path / "requests.log", photo(1)
+    async with (
+        paid_network(tmp_path, 4) as paid,
+        gateway(paid, "own", ANYONE, only_own=True, visitor_rate=2, request_log=log) as own,
+    ):
+        await own.client.put(io.BytesIO(b"the operator's"), PutOptions())
+        assert (await own.upload(FIRST, picture)).status == 201
+        async with gateway(paid, "stranger", only_own=True) as other:
+            for each in picture, b"the operator's":
+                assert (await statuses(own, each), await statuses(other, each)) == ({200}, {404})
+            assert [(await at.get("/healthz/writes")).status for at in (own, other)] == [200, 503]
+        visits = [("192.0.2.1", "/healthz")] * 3 + [("192.0.2.2", "/healthz"), ("192.0.2.1", paths(picture)[0])]
+        assert [(await own.get(path, **{"X-Forwarded-For": who})).status for who, path in visits] == [200, 200, 429, 200, 200]
+        assert 'dds_gateway_responses_total{status="4xx"} 1\n' in (await own.get("/metrics")).text
+        assert [line["client"] for line in map(json.loads, log.read_text().splitlines()) if line["status"] == 429] == [
+            "192.0.2.1"
+        ]
+
+
+async def test_half_of_the_read_limit_is_kept_for_own_content(tmp_path, monkeypatch):
+    cached, new = photo(1), photo(2)
+    async with paid_network(tmp_path, 4) as paid, gateway(paid, "own", ANYONE) as own, gateway(paid, "stranger") as other:
+        assert [(await own.upload(FIRST, each)).status for each in (cached, new)] == [201, 201]
+        assert await statuses(other, cached) == {200}
+        for at in own, other:
+            at.client.network.purse.pay_up_to(100, at.client.network.now_ms)
+            monkeypatch.setattr(at.client.network.purse._book, "left", lambda limit: 49)
+        assert [await statuses(*each) for each in ((own, new), (other, cached), (other, new))] == [{200}, {200}, {502}]
+        assert "limit" not in (await other.get(paths(new)[1])).text and (await other.get("/healthz/budget")).status == 503
+
+
+async def test_a_cached_response_is_neither_damaged_nor_older_than_its_lease(tmp_path, monkeypatch):
+    picture = photo(1, 300 * KIB)
+    async with paid_network(tmp_path, 4) as paid, gateway(paid, "own", ANYONE) as own, gateway(paid, "stranger") as other:
+        await own.upload(FIRST, picture)
+        async with asyncio.timeout(HANG_S):
+            while "cache_hits_total 0" in (await other.get("/metrics")).text:  # the block is written in the background
+                assert (await other.get(paths(picture)[0])).body == picture
+        (file,) = other.client.home.cache_dir.rglob(cid_text(cid_of(picture)))
+        for written in picture[:-1], picture[:-1] + b"x", picture:
+            file.write_bytes(written)
+            assert (await other.get(paths(picture)[0])).body == picture
+        assert await own.delete(FIRST, picture) == 200 and await own.uploads.sweep() == 1
+        assert (await other.get(paths(picture)[0])).status == 200
+        tomorrow_ms = other.client.network.now_ms() + DAY_MS
+        monkeypatch.setattr(other.client.network, "now_ms", lambda: tomorrow_ms)
+        assert (await other.get(paths(picture)[0])).status == 404

@@ -1,0 +1,103 @@
+"""Erasure with production parameters, on the real programs in virtual time. The fault tester has the random cases."""
+
+import asyncio
+from random import Random
+
+from dds.harness.sim.tester._erasure import Erasures
+from dds.harness.sim.tester.world import DAY_S, HOUR_S
+from tests.sim.test_small_networks import village
+from tests.support.virtual_time import play
+
+
+async def put(it, seed, *options, home=None, size=2000):
+    return (
+        await it.dds(home or it.home, "put", it.users.write({"": Random(seed).randbytes(size)}, "post"), *options, "--yes")
+    )["content"]
+
+
+async def is_readable(world, it, content):
+    return (await world.dds(world.founder, "get", content, "-o", it.users.write({}, "out"))).ok
+
+
+async def erased_everywhere(world):
+    it = await village(world, 4, with_content=False)
+    erasures = Erasures(it.users, it.faults, it.reading._uploads)
+    for story in erasures.erase_file, erasures.erase_packed, erasures.erase_upload, erasures.erase_post:
+        await story()
+        await it.faults.end()
+    await it.reading.check(it.owner, must_succeed=True)
+    await erasures.check()
+    counts = world.history.counts
+    assert counts["served by an edge before an erasure"] == counts["served by a gateway before an erasure"] == 4, counts
+    assert counts["erasures checked"] == 4 and counts["disks searched for erased bytes"], counts
+
+
+def test_erased_bytes_leave_nodes_edges_and_gateways(tmp_path):
+    play(erased_everywhere, tmp_path)
+
+
+async def absent_holder(world):
+    it = await village(world, 5, with_content=False)
+    content = await put(it, 1, "--class", "custom", "-k", 1, "-m", 4)
+    world.power_off(world.nodes[4])
+    await it.dds(it.home, "rm", content, "--erase", "--yes")
+    await world.start(world.nodes[4]).started()
+    await asyncio.sleep(10)
+    assert await is_readable(world, it, content)
+    await world.leap(HOUR_S / 4)
+    await asyncio.sleep(10)
+    assert not await is_readable(world, it, content)
+
+
+def test_a_holder_that_was_off_gets_the_withdrawal_from_the_others(tmp_path):
+    play(absent_holder, tmp_path)
+
+
+async def others_keep_it(world):
+    it = await village(world, 4, with_content=False)
+    copied, endowed, own = [await put(it, seed, "--term", "1y") for seed in range(3)]
+    await put(it, 0, home=world.founder)
+    await it.dds(world.founder, "endow", endowed, "0.001", "--yes")
+    assert not (await it.dds(world.founder, "rm", own, "--erase", "--yes"))["gone_by_ms"]
+    for content, why in (copied, "another publisher"), (endowed, "endowment"):
+        told = await it.dds(it.home, "rm", content, "--erase", "--yes")
+        assert told["gone_by_ms"] is None and why in told["staying"][0], told
+    assert all([await is_readable(world, it, each) for each in (copied, endowed, own)])
+
+
+def test_what_others_pay_for_stays_and_the_output_says_so(tmp_path):
+    play(others_keep_it, tmp_path)
+
+
+async def put_with_an_earlier_clock(world):
+    it = await village(world, 4, with_content=False)
+    it.home.machine.clock_error_s = 100
+    content = await put(it, 1, size=300_000)
+    it.home.machine.clock_error_s = 0
+    await it.dds(it.home, "rm", content, "--erase", "--yes")
+    assert not await is_readable(world, it, content)
+    assert await put(it, 1, size=300_000) == content and await is_readable(world, it, content)
+
+
+def test_a_withdrawal_spares_a_later_put_with_an_earlier_date(tmp_path):
+    play(put_with_an_earlier_clock, tmp_path)
+
+
+async def purged_unasked(world):
+    async def segment():
+        return (await it.dds(it.home, "stat", posts[1]))["segments"][0]["segment"]
+
+    it = await village(world, 4, with_content=False)
+    posts = [await put(it, seed, "--append-log", size=2000 if seed else 10) for seed in range(4)]
+    await it.dds(it.home, "compact", "--yes")
+    pack = await segment()
+    await it.dds(it.home, "rm", posts[0], "--yes")
+    assert await Erasures(it.users, it.faults, None).start_daemon(it.home)
+    for days, is_repacked in (6, False), (2, True):
+        await world.leap(days * DAY_S)
+        await asyncio.sleep(40)
+        assert (await segment() != pack) == is_repacked and await is_readable(world, it, posts[0])
+
+
+def test_the_daemon_purges_a_removed_post_after_a_week(tmp_path):
+    play(purged_unasked, tmp_path)
