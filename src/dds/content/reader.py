@@ -15,21 +15,23 @@ passed in must already match their CIDs; nothing else about them is trusted.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from dds.content._entry_tables import EntryTables
 from dds.content.block import Ref, child_refs
 from dds.content.events import Data, Event
 from dds.content.expand import Child, Part, Role, Whole, expand, unread
 from dds.content.hamt import HASH_BITS, name_hash
 from dds.content.names import name_text, spellings
-from dds.content.nodes import DirectoryNode, FileNode, Node, OtherNode, ShardNode, bucket_of, parse_node
+from dds.content.nodes import FileNode, Node, OtherNode, ShardNode, bucket_of
 from dds.primitives.cid import CID, RAW, cid_of, codec_of
 from dds.primitives.errors import FormatError, InputError, LimitError, NoEntryError
 from dds.primitives.foreign_cid import inline_block, why_unreadable
 from dds.primitives.units import BLOCK_BYTES_MAX, MIB
 
+_TABLES: Final = EntryTables()
 WINDOW_BYTES: Final = 16 * MIB
 WINDOW_REQUESTS: Final = 256
 OPEN_NODE_BYTES_MAX: Final = 32 * MIB  # total size of the directory and file nodes being walked at once
@@ -270,9 +272,8 @@ def resolve(root: Ref, path: Sequence[bytes]) -> Generator[Ref, bytes, Ref]:
             for spelling in spellings(name):
                 if found is None:
                     found = yield from _find_in_shards(ref, node, spelling)
-        elif isinstance(node, DirectoryNode):
-            entries = {link.name: r for link, r in zip(node.links, child_refs(ref.start, node.links), strict=True)}
-            found = next((entries[spelling] for spelling in spellings(name) if spelling in entries), None)
+        elif isinstance(node, Mapping):
+            found = next((node[spelling] for spelling in spellings(name) if spelling in node), None)
         else:
             where = name_text(b"/".join(path[:depth])) or "the root"
             raise NoEntryError(f"{where} is {_kind(node)}, not a directory")
@@ -284,13 +285,13 @@ def resolve(root: Ref, path: Sequence[bytes]) -> Generator[Ref, bytes, Ref]:
     return ref
 
 
-def _node(ref: Ref) -> Generator[Ref, bytes, Node]:
+def _node(ref: Ref) -> Generator[Ref, bytes, Node | Mapping[bytes, Ref]]:
     """Parse a block, requesting it if necessary."""
     block = _at_hand(ref.cid)
     what = why_unreadable(ref.cid) if block is None else None
     if what is not None:
         return OtherNode(what)
-    return parse_node(ref.cid, (yield ref) if block is None else block)
+    return _TABLES.parse(ref, (yield ref) if block is None else block)
 
 
 def _kind(node: Node) -> str:

@@ -8,6 +8,7 @@ Source: docs/spec/reading.md, "The disk cache".
 from __future__ import annotations
 
 import asyncio
+import os
 from collections import deque
 from collections.abc import Sequence
 from itertools import starmap
@@ -39,7 +40,11 @@ class DiskCache:
 
     async def fetch(self, content: CID, refs: Sequence[Ref], fetch: Fetch) -> tuple[list[bytes], int]:
         """Return the blocks in order, and how many bytes came from the disk. Raises what `fetch` raises for the others."""
-        found = await asyncio.to_thread(self.files.get, [ref.cid for ref in refs if is_kept(ref.cid)])
+        cids, found = [ref.cid for ref in refs if is_kept(ref.cid)], dict[CID, bytes]()
+        if len(cids) == 1 and not os.path.exists(self.files.path_of(cids[0])):  # cheaper than a thread
+            self.files.note_read(cids[0])
+        else:
+            found = await asyncio.to_thread(self.files.get, cids)
         missing = [ref for ref in refs if ref.cid not in found or len(found[ref.cid]) > ref.bytes_max]
         fetched = dict(zip((ref.cid for ref in missing), await fetch(missing), strict=True)) if missing else {}
         self._write_later(content, {cid: block for cid, block in fetched.items() if is_kept(cid)})

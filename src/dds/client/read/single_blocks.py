@@ -24,6 +24,8 @@ class SingleBlocks:
     def __init__(self, contents: ContentHandles) -> None:
         self._contents = contents
         self._places: dict[CID, tuple[CID, Ref]] = {}  # block -> its object and its position there
+        self._recent: set[tuple[CID, Ref]] = set()  # blocks whose links are all among the newer half of those
+        self._recent_links = 0
 
     async def block(self, cid: CID, within: CID | None) -> bytes:
         """Return a block of the object `within`. By default that is the object of an earlier block that linked to it, or else
@@ -48,10 +50,17 @@ class SingleBlocks:
 
     def remember(self, content: CID, ref: Ref, block: bytes) -> None:
         """Record the block's links, so that their targets can be requested by CID alone."""
+        if (content, ref) in self._recent:
+            return
+        has_moved = False
         with suppress(FormatError):  # a malformed block is the requester's concern
             for child in _children(ref, block):
-                self._places.pop(child.cid, None)
+                has_moved |= self._places.pop(child.cid, (content,))[0] != content
                 self._places[child.cid] = content, child
+                self._recent_links += 1
+        if has_moved or self._recent_links + len(self._recent) > PLACES_MAX // 2:
+            self._recent, self._recent_links = set(), 0
+        self._recent.add((content, ref))
         while len(self._places) > PLACES_MAX:
             del self._places[next(iter(self._places))]
 

@@ -179,9 +179,9 @@ class BlockCache:
         with self._looking:
             return cid not in self._index and self._index.would_keep(cid, size)
 
-    def put(self, cid: CID, block: bytes) -> bool:
+    def put(self, cid: CID, block: bytes, *, is_verified: bool = False) -> bool:
         """Cache a block if it matches its CID and is in demand. Returns whether it is cached now."""
-        if len(block) > BLOCK_BYTES_MAX or not matches(cid, block):
+        if len(block) > BLOCK_BYTES_MAX or not (is_verified or matches(cid, block)):
             return False
         with self._changing:
             with self._looking:

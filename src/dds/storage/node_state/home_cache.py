@@ -63,7 +63,7 @@ class HomeCache:
         return {cid: block for cid in cids if (block := read(cid)) is not None}
 
     def put(self, content: CID, blocks: Mapping[CID, bytes]) -> None:
-        """Offer blocks of `content`, parents before their children."""
+        """Offer verified blocks of `content`, parents before their children."""
         self._follow_denylist()
         denied = self._denied.current()
         for cid, block in blocks.items():
@@ -73,7 +73,7 @@ class HomeCache:
             if allowed and (cache := self._writable()) is not None:
                 for cid, block in allowed.items():
                     if self._ops.free_bytes(self._root) - len(block) >= FREE_BYTES_MIN:
-                        cache.put(cid, block)
+                        cache.put(cid, block, is_verified=True)
         except (OSError, StorageError) as error:
             _log.debug("cannot write to the disk cache: %s", error)
             self.close()
