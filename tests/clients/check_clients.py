@@ -119,7 +119,7 @@ async def visitor(browser: Browser, url: str, name: str = "", **options: object)
 async def follow(page: Page, address: str) -> None:
     await page.get_by_text("Follow others").click()
     await page.get_by_label("Address to follow").fill(address)
-    await page.get_by_role("button", name="Follow").click()
+    await page.get_by_role("button", name="Follow", exact=True).click()
 
 
 async def post(author: Page, reader: Page, text: str, photo: Path | None = None) -> float:
