@@ -29,7 +29,7 @@ class EntryTables:
                 return self._tables[key]
             if not isinstance(node := parse_node(ref.cid, block), DirectoryNode):
                 return node
-            table = {link.name: child for link, child in zip(node.links, child_refs(ref.start, node.links), strict=True)}
+            table = {link.name or b"": child for link, child in zip(node.links, child_refs(ref.start, node.links), strict=True)}
             if len(block) >= KIB:
                 self._tables[key], self._bytes = table, self._bytes + len(block)
             while self._bytes > BLOCKS_BYTES_MAX:
