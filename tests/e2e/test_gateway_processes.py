@@ -109,7 +109,11 @@ def test_another_server_s_folder_is_imported_with_its_owners(dds, tmp_path):
     dds.run(*command, code=2)
     for _ in range(2):
         told = json.loads(dds.run(*command, "--yes", code=1).stdout)
-        assert (told["imported"], len(told["skipped"]), told["notes"]) == (2, 1, ["leaving out 1 file without an owner"])
+        assert (told["imported"], len(told["skipped"]), told["notes"]) == (
+            2,
+            1,
+            [f"leaving out 1 file without an owner, first {digest(ownerless)}"],
+        )
     with gateway(dds) as (port, _), connect(port) as connection:
         listed = json.loads(ask(connection, "GET", f"/list/{SECOND.key}")[1])
         assert {each["sha256"]: each["type"] for each in listed} == dict.fromkeys(map(digest, (small, shared)), "image/jpeg")

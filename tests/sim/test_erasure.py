@@ -5,6 +5,7 @@ from random import Random
 
 from dds.harness.sim.tester._erasure import Erasures
 from dds.harness.sim.tester.world import DAY_S, HOUR_S
+from dds.primitives.cid import cid_of, cid_text
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play
 
@@ -101,3 +102,23 @@ async def purged_unasked(world):
 
 def test_the_daemon_purges_a_removed_post_after_a_week(tmp_path):
     play(purged_unasked, tmp_path)
+
+
+async def parts_and_strangers(world):
+    it, photo = await village(world, 4, with_content=False), Random(1).randbytes(300_000)
+    album = (await it.dds(it.home, "put", it.users.write({"a": photo, "b": b"b"}, "album"), "--index", "--yes"))["content"]
+    await asyncio.sleep(70)
+    part = cid_text(cid_of(photo))
+    assert not (await world.dds(it.home, "rm", part, "--erase", "--yes")).ok
+    assert await put(it, 1, size=300_000) == part
+    for content, why in (part, "part of album"), (cid_text(cid_of(b"never stored")), "serve nothing"):
+        told = await it.dds(it.home, "rm", content, "--erase", "--yes")
+        assert told["gone_by_ms"] is None and why in told["staying"][0], told
+    assert await is_readable(world, it, part)
+    assert (await it.dds(it.home, "rm", album, "--erase", "--yes"))["gone_by_ms"]
+    await asyncio.sleep(40)
+    assert not any([await is_readable(world, it, each) for each in (album, part)])
+
+
+def test_an_indexed_file_goes_with_its_directory_and_not_before(tmp_path):
+    play(parts_and_strangers, tmp_path)

@@ -21,6 +21,7 @@ from dds.client.session import ClientSession
 from dds.ledger_client.spending import quoted
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
+from dds.primitives.ids import NodeID
 from dds.protocol._erasure import BATCH_MS, PURGE_AFTER_MS
 from dds.protocol.compaction import CompactionResult
 
@@ -32,6 +33,8 @@ class Withdrawn:
     done: list[CID] = field(default_factory=list)
     staying: dict[CID, str] = field(default_factory=dict)  # those of `done` whose bytes others keep, and why
     problems: dict[CID, str] = field(default_factory=dict)  # still queued
+    seen: set[CID] = field(default_factory=set)  # those of which this key was found to have stored anything
+    missed: set[NodeID] = field(default_factory=set)
 
 
 @asynccontextmanager
@@ -48,6 +51,7 @@ async def recording(
         for cid, note in notes.items():
             if (note is not None or is_finished) and not catalog.references(cid):
                 segments = [*needs.get(cid, ()), *catalog.removed.segments(cid)]
+                segments += [segment for segment, _ in catalog.lookup([cid]).values()] if erase and not segments else []
                 catalog.removed.add(cid, segments, now_ms + (wait_ms if erase else PURGE_AFTER_MS), is_erased=erase)
                 if erase:
                     catalog.removed.begin_erasure(cid, max(now_ms, 0 if note is None else note.put_ms + REPACKS_MS_MAX))
@@ -80,6 +84,8 @@ async def withdraw_queued(client: ClientSession, *, wait_ms: int = BATCH_MS) -> 
                 result.problems[cid] = error.message
                 return
             await asyncio.to_thread(catalog.removed.add, cid, work.segments, client.network.now_ms() + wait_ms, is_erased=True)
+        result.seen |= {cid} if work.segments or work.is_logged else set()
+        result.missed |= work.missed
         if work.is_logged:
             logged.append(cid)
             return
@@ -124,4 +130,4 @@ async def purge_due(
             with quoted(confirm, may_pay_for_reads=True) as limiting:
                 return await compaction.run(due, limiting)
     except DDSError as error:
-        return CompactionResult(problems=[error.message])
+        return CompactionResult(problems=[f"{error.message} ({error.hint})" if error.hint else error.message])

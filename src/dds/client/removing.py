@@ -20,11 +20,13 @@ from dds.client.sites.site_parts import harm_to_buckets, harm_to_sites, site_par
 from dds.client.uploads.removal import harm_to_owners, record_uploads
 from dds.client.write.local_puts import held_here
 from dds.ledger.records import PARAMS
-from dds.primitives.cid import CID, cid_text
+from dds.primitives.cid import CID, RAW, cid_text, codec_of
 from dds.primitives.errors import InputError
+from dds.primitives.text import counted
 from dds.protocol._erasure import gone_by_ms
 from dds.protocol.compaction import CompactionResult
 from dds.protocol.references import SITE_PREFIX, Reference, Role, reference_of
+from dds.storage.client_state.catalog import Catalog
 
 
 async def remove(
@@ -96,16 +98,35 @@ async def _erase(
     purged = await purge_due(client, bytes_max=UNLIMITED_BYTES, confirm=confirm, progress=progress, only_erased=True)
     kept = await asyncio.to_thread(lambda: {cid: left for cid in contents if (left := client.catalog.references(cid))})
     whys = found.staying | {cid: f"it stays stored as {', '.join(each.name for each in left)}" for cid, left in kept.items()}
-    withdrawn = [cid for cid in contents if cid in found.done and cid not in kept]
+    known = found.seen | {note.cid for note in plan.contents}
+    withdrawn = [cid for cid in contents if cid in found.done and cid in known and cid not in kept]
+    for cid in set(found.done).intersection(contents) - kept.keys():
+        if cid not in known:
+            whys[cid] = "only another publisher has stored it" if cid in whys else "nodes serve nothing under this ContentID"
+        elif whole := await asyncio.to_thread(_container, client.catalog, cid):
+            whys[cid] = f"it stays stored as a part of {whole}"
+            if len(contents) == 1 and not plan.contents:
+                raise InputError(whys[cid], hint="store a version without it, and then erase each version that has it")
     staying = [f"{cid_text(cid)}: {whys[cid]}" for cid in contents if cid in whys] + ([] if purged.problems else purged.notes)
     problems = [f"{cid_text(cid)} is still served: {found.problems[cid]}" for cid in contents if cid in found.problems]
     problems += [f"a shared segment is not repacked yet: {each}" for each in purged.problems]
+    if found.missed:
+        staying.append(f"{counted(len(found.missed), 'holder')} did not answer, and may serve it for minutes after coming back")
     date_ms = None
     if ledger is None:
         staying.append("this network has no ledger, so nodes delete nothing")
     elif not (problems or purged.unpurged) and set(withdrawn) - whys.keys() and (params := await ledger.find(PARAMS)):
         date_ms = gone_by_ms(client.network.now_ms(), params.grace_ms)
     return replace(plan, in_log=0, compaction=purged, erasure=Erasure(withdrawn, date_ms, staying, problems))
+
+
+def _container(catalog: Catalog, cid: CID) -> str:
+    """After a purge, name a listed object that has this block. The catalog knows that only by segment."""
+    for segment, _ in () if catalog.removed.segments(cid) else catalog.lookup([cid]).values():
+        users = (catalog.content(each) for each in catalog.terms.users([segment])[0][segment] if codec_of(each) != RAW)
+        if note := next(filter(None, users), None):
+            return f"{note.name or cid_text(note.cid)}, or of an object that is stored with it"
+    return ""
 
 
 def _chosen(

@@ -17,14 +17,15 @@ from dds.client.read.handles import ContentHandle
 from dds.client.session import ClientSession
 from dds.client.uploads.keeper import Keeper
 from dds.content.block import Ref
-from dds.gateway.interfaces import Contents
-from dds.primitives.cid import CID, RAW, codec_of
-from dds.primitives.errors import DDSError, NotFoundError, UnavailableError
+from dds.gateway.interfaces import Contents, Refused, nothing_refused
+from dds.primitives.cid import CID, RAW, cid_text, codec_of
+from dds.primitives.errors import ContentRefused, DDSError, NotFoundError, UnavailableError
 from dds.protocol._erasure import CACHE_LEASE_MS
 from dds.protocol.references import Role
 from dds.protocol.uploads import Blob
 from dds.runtime.tasks import cancel_all
 
+SHARERS_MAX: Final = 16  # objects of a segment that are looked at; a large blob has segments of its own
 LEASES_MAX: Final = 131_072
 OUTAGE_LEASE_MS: Final = 10 * 60_000  # for a cached object, while the nodes do not answer
 LOOKUP_S: Final = 15.0  # then they count as not answering; a search for what nobody has ends sooner
@@ -45,6 +46,8 @@ class Admission:
         self._client, self._contents, self._keeper, self._only_own = client, contents, keeper, only_own
         self.saw, self.has_at_hand, self.is_ready = contents.saw, contents.has_at_hand, asyncio.Event()
         self._leases: dict[CID, _Lease] = {}  # oldest first
+        self._parts: set[CID] = set()  # those of them that were found inside the home's objects
+        self.refused: Refused = nothing_refused
         self._renewing: dict[CID, asyncio.Task[_Lease]] = {}
         self._refreshing, self._refreshed_s = asyncio.Lock(), float("-inf")
 
@@ -54,6 +57,8 @@ class Admission:
         await self.is_ready.wait()
         async with self._contents.reading(cid) as (held, ref):
             lease = self._leases.get(content := held.root.cid)
+            if content != cid and self.refused(content):
+                raise ContentRefused(f"this gateway does not serve {cid_text(cid)}")
             if lease is None or not lease.since_ms <= self._client.network.now_ms() < lease.until_ms:
                 lease = await asyncio.shield(self._renewing.get(content) or self._start(held))
             held.guard = (lambda: None) if lease.is_own else self._check_budget
@@ -62,8 +67,13 @@ class Admission:
     def until_ms(self, content: CID) -> int:
         return lease.until_ms if (lease := self._leases.get(content)) else 0
 
-    def forget(self, content: CID) -> None:
-        self._leases.pop(content, None)
+    def forget(self, content: CID) -> set[CID]:
+        """End the leases of a deleted object and of what may be its parts, and return those CIDs."""
+        ended = {content, *(() if codec_of(content) == RAW else self._parts)}
+        self._parts -= ended
+        for each in ended:
+            self._leases.pop(each, None)
+        return ended
 
     def is_upload(self, content: CID) -> bool:
         """Whether a user may have chosen these bytes, and the operator has not stored them too."""
@@ -91,7 +101,8 @@ class Admission:
             await self.refresh_catalog()
             if not (is_own := self._is_own(held)):
                 raise NotFoundError("this gateway serves only its own content and its users' uploads")
-        self._check_not_deleted(content)
+        is_part = held.own is not None and held.own.is_part(content)
+        self._check_not_deleted(content, is_part)
         is_cached = self.has_at_hand(content) or (disk is not None and os.path.exists(disk.files.path_of(content)))
         lease = _Lease(now_ms, now_ms + CACHE_LEASE_MS, is_own)
         try:
@@ -101,21 +112,30 @@ class Admission:
             if isinstance(error, NotFoundError) or not is_cached:
                 raise
             lease = _Lease(now_ms, now_ms + OUTAGE_LEASE_MS, is_own)
-        self._check_not_deleted(content)
-        self.forget(content)
+        self._check_not_deleted(content, is_part)
+        self._parts |= {content} if is_part else set()
+        self._leases.pop(content, None)
         self._leases[content] = lease
         if len(self._leases) > LEASES_MAX:
-            del self._leases[next(iter(self._leases))]
+            del self._leases[oldest := next(iter(self._leases))]
+            self._parts.discard(oldest)
         return lease
 
     def _is_own(self, held: ContentHandle) -> bool:
         blob = self.blob(content := held.root.cid)
         return bool((blob and blob.owners) or self._roles(content) or (held.own and held.own.is_part(content)))
 
-    def _check_not_deleted(self, content: CID) -> None:
-        """Once it is erased the nodes decide, since another publisher may have the same bytes."""
-        if (blob := self.blob(content)) and not (blob.owners or blob.is_erased) and self._roles(content) <= {Role.UPLOAD}:
+    def _check_not_deleted(self, content: CID, is_part: bool) -> None:
+        catalog, wholes = self._client.catalog, list[CID]()
+        for segment, _ in catalog.lookup([content]).values() if is_part else ():
+            wholes = catalog.terms.users([segment], SHARERS_MAX)[0][segment]
+        if self._is_deleted(content) or (0 < len(wholes) < SHARERS_MAX and all(map(self._is_deleted, wholes))):
             raise NotFoundError("this blob was deleted")
+
+    def _is_deleted(self, content: CID) -> bool:
+        """Once it is erased the nodes decide, since another publisher may have the same bytes."""
+        blob = self.blob(content)
+        return blob is not None and not (blob.owners or blob.is_erased) and self._roles(content) <= {Role.UPLOAD}
 
     def _check_budget(self) -> None:
         if (purse := self._client.network.purse) is not None and purse.has_spent_half():

@@ -79,7 +79,10 @@ def survey(folder: Path, owners: Path) -> Found:
     if not (owned := {digest: each for digest, each in files.items() if each.owners}):
         message = f"no line of {owners} gives an owner for one of the {counted(len(files), 'blob')} in {folder}"
         raise InputError(message, hint="name each file by its SHA-256, and write SHA256,KEY on each line")
-    notes = [f"leaving out {counted(len(files) - len(owned), 'file')} without an owner"] * (len(files) > len(owned))
+    notes = [
+        f"leaving out {counted(len(files) - len(owned), 'file')} without an owner, first {each}"
+        for each in sorted(files.keys() - owned.keys())[:1]
+    ]
     notes += [f"ignoring {counted(len(unmatched), 'line')} without a file or a key, first line {at}" for at in unmatched[:1]]
     return Found(owned, notes)
 

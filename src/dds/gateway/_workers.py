@@ -13,7 +13,7 @@ import signal
 import socket
 import sys
 import tempfile
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Final, NoReturn
@@ -170,6 +170,10 @@ def inherited_port() -> SharedPort:
     for each in sockets:
         each.set_inheritable(False)
     return SharedPort(sockets)
+
+
+def on_restart_signal(callback: Callable[[], object]) -> None:
+    asyncio.get_running_loop().add_signal_handler(signal.SIGUSR2, callback)
 
 
 def restart(port: SharedPort) -> NoReturn:

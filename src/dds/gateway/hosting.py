@@ -189,9 +189,8 @@ async def _assembled(
     anybodys.is_ready, subscriptions.on_change, disk = served.is_ready, board.announce, client.disk_cache
 
     def forget(content: CID) -> None:
-        served.forget(content)
-        anybodys.forget(content)
-        board.announce(content)
+        for each in served.forget(content) | anybodys.forget(content):
+            board.announce(each)
 
     if keeper is not None:
         keeper.on_deletion = forget
@@ -207,7 +206,7 @@ async def _assembled(
     def own_blob(digest: str) -> Blob | None:
         return None if keeper is None or keeper.current is None else keeper.current.owners.blob(digest)
 
-    writes = Writes()
+    served.refused, writes = refused, Writes()
     feeds = Feeds(client.heads.names, keeper, writes, now_ms)
     blobs: Blobs = Blobs(client.network, served, refused, own_blob)
     blobs.knows_all = lambda: settings.only_own and keeper is not None and keeper.current is not None

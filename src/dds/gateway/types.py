@@ -138,6 +138,7 @@ _ALIASES: Final = {  # that apps send in place of the usual name
 }
 _REGISTERED: Final = {alias: type_ for type_, aliases in _ALIASES.items() for alias in aliases}
 _SOUND_OR_FILM: Final = ("audio/", "video/", "application/ogg", "application/vnd.apple.mpegurl")  # their containers overlap
+_ALWAYS_MARKED: Final = ("image/png", "image/jpeg", "image/gif", "image/webp")  # by their first bytes
 _PACKET_BYTES: Final = 188  # of an MPEG transport stream
 _BY_START: Final = (
     (b"%PDF-", "application/pdf"),
@@ -216,7 +217,7 @@ def uploaded_type(declared: str, start: bytes) -> str:
 def is_allowed(patterns: Sequence[str], type_: str, start: bytes | None = None) -> bool:
     """Whether the type matches a pattern such as image/*, and so does what the first bytes show, if anything."""
     bare, found = _bare(type_), UNKNOWN if start is None else type_by_start(start)
-    is_vague = found == UNKNOWN or (
+    is_vague = (found == UNKNOWN and (start is None or bare not in _ALWAYS_MARKED)) or (
         found in (TEXT, "text/xml", "application/zip") and bare.startswith(("text/", "application/"))
     )
     agrees = is_vague or (found.startswith(_SOUND_OR_FILM) and bare.startswith(_SOUND_OR_FILM))

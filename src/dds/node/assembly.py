@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from dds.node.audit.committee import Committee
 from dds.node.context import NodeContext
+from dds.node.keep._erased_pointers import ErasedPointers
 from dds.node.keep.folds import Folds
 from dds.node.keep.garbage_collector import keep_without_ledger
 from dds.node.keep.manifest_keeper import ManifestKeeper
@@ -110,8 +111,8 @@ class Assembly:
         own_client = None if self._heads is None else self._heads.client  # the head keeper stops last, and closes it
         self._logs = self._make_logs(audits)
         meter, collector = make_meter(context, audits), make_garbage_collector(context, audits)
-        if self._manifests is not None and collector is not None:
-            self._manifests.exchange.has_ended = collector.notes.has_ended
+        if self._manifests is not None and collector is not None and audits is not None:
+            self._manifests.exchange.erased = ErasedPointers(context.store, audits.ledger, collector.notes.has_ended)
         keepers = [each for each in (self._heads, self._logs) if each is not None]
         for keeper in keepers if collector is not None else ():
             keeper.is_rolled_back = HeadFile(context.files.root).is_alarmed

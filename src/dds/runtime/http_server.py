@@ -67,10 +67,7 @@ async def listening(
     try:
         loop = asyncio.get_running_loop()
         for each in shared.sockets if shared else ():
-            is_tcp = each.family in (socket.AF_INET, socket.AF_INET6)
-            listeners.append(
-                await (loop.create_server if is_tcp else loop.create_unix_server)(server, sock=each.dup(), backlog=BACKLOG)
-            )
+            listeners.append(await loop.create_server(server, sock=each.dup(), backlog=BACKLOG))
         if not listeners:
             listeners.append(await _bound(server, host, ports))
             if shared is not None:

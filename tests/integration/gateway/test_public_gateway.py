@@ -140,3 +140,18 @@ async def test_a_cached_response_is_neither_damaged_nor_older_than_its_lease(tmp
         tomorrow_ms = other.client.network.now_ms() + DAY_MS
         monkeypatch.setattr(other.client.network, "now_ms", lambda: tomorrow_ms)
         assert (await other.get(paths(picture)[0])).status == 404
+
+
+async def test_the_parts_of_a_large_blob_go_with_it(tmp_path):
+    deleted, illegal = films = photo(1, 3 * MIB // 2), photo(2, 3 * MIB // 2)
+    async with paid_network(tmp_path, 4) as paid, gateway(paid, "own", replace(ANYONE, key_bytes_max=9 * MIB)) as own:
+
+        async def parts():
+            return [(await own.get(paths(each[:MIB])[1])).status for each in films]
+
+        assert [(await own.upload(FIRST, each)).status for each in films] == [201, 201] and await parts() == [200, 200]
+        assert await own.delete(FIRST, deleted) == 200 and await parts() == [404, 200]
+        assert await own.dds("refuse", digest(illegal)) == 0 and await own.listed(FIRST) == []
+        assert await parts() == [404, 404]
+        await own.uploads.sweep()
+        assert await parts() == [404, 404]

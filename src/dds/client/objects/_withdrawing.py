@@ -41,6 +41,7 @@ class Withdrawal:
     through_ms: int  # a later manifest is of a later put
     segments: set[SegmentID] = field(default_factory=set)  # that hold it, as far as is known
     is_logged: bool = False  # the log of posts still has it
+    missed: set[NodeID] = field(default_factory=set)  # holders that did not answer
     stays: str = ""  # why its bytes stay on the network
 
     async def run(self) -> None:
@@ -125,3 +126,4 @@ class Withdrawal:
         keepers = await send(nodes)
         if not (await send(keepers) if missed else keepers):
             raise UnavailableError("none of its holders takes the withdrawal")
+        self.missed |= missed

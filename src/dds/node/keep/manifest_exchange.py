@@ -8,9 +8,10 @@ Source: docs/spec/manifest.md, "Reconciling".
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import Executor
 
+from dds.node.keep._erased_pointers import ErasedPointers
 from dds.node.keep.service import NodeService, own_manifest
 from dds.primitives.cid import CID, parse_cid
 from dds.primitives.errors import ContentRefused, NotFoundError
@@ -60,7 +61,7 @@ class ManifestExchange:
     def __init__(self, store: FragmentStore, service: NodeService, pool: Executor, *, is_paid: bool) -> None:
         self._store, self._service, self._pool = store, service, pool
         self._rank_min = Rank.OWNED if is_paid else Rank.ALONE
-        self.has_ended: Callable[[SegmentID], bool] = lambda segment: False
+        self.erased: ErasedPointers | None = None
 
     def routes(self) -> list[Route]:
         async def compare(_request: Request, asked: CompareRequest) -> CompareReply:
@@ -75,6 +76,8 @@ class ManifestExchange:
             if purpose not in list(Purpose):
                 raise NotFoundError(f"no pointers of kind {purpose[:20]!r}")
             reply = await asyncio.get_running_loop().run_in_executor(self._pool, self._pointers, Purpose(purpose), block)
+            if purpose == Purpose.BLOCKS and (erased := self.erased) is not None:
+                reply = PointersReply([(at, by) for at, by in reply.pointers if not await erased.is_hidden(SegmentID(at), by)])
             return message_response(reply)
 
         most = REQUEST_BYTES_MAX
@@ -128,8 +131,6 @@ class ManifestExchange:
     def _pointers(self, purpose: Purpose, block: CID) -> PointersReply:
         self._service.check_refused(content=block)
         found = pointed_to(self._store, pointer_key(purpose, block), POINTERS_PER_REPLY_MAX)
-        if purpose == Purpose.BLOCKS:  # they would lead to erased content, which has no manifest
-            found = [each for each in found if not self.has_ended(each[0])]
         return PointersReply([(segment, publisher) for segment, publisher in found if self._is_served(segment=segment)])
 
     def _is_served(self, content: CID | None = None, segment: SegmentID | None = None) -> bool:

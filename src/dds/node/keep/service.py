@@ -209,7 +209,7 @@ class NodeService:
             raise InputError("this node holds no segment that the manifest lists", hint="send it to the segments' holders")
         rank = Rank.OWNED if not held or has_encoded(self._store, manifest.publisher, held) else Rank.ALONE
         is_kept = self._store.put_manifest(_note(manifest, raw), rank)
-        if is_kept and contents:
+        if is_kept and (contents or manifest.kind == _withdrawals.KIND):
             file_now(self._store, manifest)
         return manifest, is_kept
 

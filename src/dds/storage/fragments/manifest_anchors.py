@@ -26,6 +26,7 @@ from dds.storage.fragments.manifest_order import named_segments, parse_stored
 from dds.storage.fragments.pack_members import file_members
 from dds.storage.fragments.pointers import file_pointers
 from dds.storage.fragments.writer import Draft
+from dds.wire._withdrawals import KIND as WITHDRAWAL
 from dds.wire._withdrawals import missed_by
 from dds.wire.manifest import Manifest
 from dds.wire.manifest_sync import DIGEST_BYTES
@@ -33,6 +34,7 @@ from dds.wire.manifest_sync import DIGEST_BYTES
 FILED_AT_ONCE: Final = 64  # manifests; writers wait meanwhile
 FILED_BYTES_AT_ONCE: Final = 256 * KIB
 UNDELIVERED: Final = SegmentID(b"undelivered")  # withdrawals that some holders have missed are filed under this too
+_WITHDRAWN: Final = b"withdrawn"  # and all withdrawals under this, followed by each held segment that they name
 PER_SEGMENT_MAX: Final = 1 << 16  # manifests examined; a segment has fewer blocks
 
 
@@ -94,6 +96,8 @@ def _file(store: FragmentStore, index: Index, key: tuple[bytes, bytes]) -> int:
     if manifest is not None:
         anchors = anchors_of(manifest, lambda segment: bool(index.holds_of(segment)))
         anchors |= {UNDELIVERED} if missed_by(manifest) else set()
+        if manifest.kind == WITHDRAWAL:
+            anchors |= {SegmentID(_WITHDRAWN + each) for each in named_segments(manifest) if index.holds_of(each)}
         index.db.executemany("INSERT INTO manifest_anchors VALUES (?, ?, ?)", [(segment, *key) for segment in anchors])
     return 0 if held is None else held[1].length
 
@@ -110,6 +114,11 @@ def anchored(store: FragmentStore, segment: SegmentID, rank_min: Rank = Rank.ALO
     )
     rows = store.query(query, (segment, rank_min, PER_SEGMENT_MAX))
     return [Anchored(CID(row[0]), row[1], row[2], Blob(*row[3:])) for row in rows]
+
+
+def has_withdrawal(store: FragmentStore, segment: SegmentID, publisher: bytes) -> bool:
+    query = "SELECT 1 FROM manifest_anchors WHERE segment = ? AND publisher = ? LIMIT 1"
+    return bool(store.query(query, (_WITHDRAWN + segment, publisher)))
 
 
 def digest_of(manifests: Iterable[Anchored]) -> bytes:

@@ -120,11 +120,10 @@ def run(
     SIGUSR2 restarts it without refusing a connection.
     """
     import asyncio
-    import signal
 
     from dds.gateway._board import WORKERS_MAX
     from dds.gateway._visitors import REQUESTS_PER_MINUTE
-    from dds.gateway._workers import inherited_port, restart
+    from dds.gateway._workers import inherited_port, on_restart_signal, restart
 
     policy = upload_policy(uploads, max_upload, key_quota, total_quota, key_rate, total_rate, allow_type or ())
     read_units, shared = parse_tokens(read_limit or READ_LIMIT), None if platforms.IS_WINDOWS else inherited_port()
@@ -153,7 +152,7 @@ def run(
         async with host_gateway(client, session.open_home(), settings) as hosted:
             serving = asyncio.create_task(hosted.supervise())
             if shared is not None:
-                asyncio.get_running_loop().add_signal_handler(signal.SIGUSR2, serving.cancel)
+                on_restart_signal(serving.cancel)
             address = f"http://{browser_name(host)}:{hosted.port}"
             session.result({"address": address, "host": host, "port": hosted.port}, address)
             session.say(f"open this address or {address}/ipfs/CONTENTID in a browser; press Ctrl-C to stop")

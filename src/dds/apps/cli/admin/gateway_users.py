@@ -104,7 +104,9 @@ def refuse(
     node_refuse.refuse(session, items, remove, show, why)
     if contents := [item for item in map(parse_item, items or ()) if len(item) == CID_BYTES]:
         Decisions(session.open_home()).add(Decision([], Access.USUAL if remove else Access.BLOCKED, contents=contents))
-        if not remove:
+        if remove:
+            session.say("an upload that was erased is served only after it is uploaded again")
+        else:
             session.say("a gateway that runs in this home with --uploads saves this on the network, and erases such an upload")
 
 
@@ -165,7 +167,7 @@ def _decide(session: Session, words: list[str], access: str, bytes_max: int | No
     home.client_config()  # fails with its hint if this is not a home
     Decisions(home).add(Decision(keys, Access(access), bytes_max, deletes))
     session.result({"keys": keys, "access": access}, [f"{access}: {key}" for key in keys])
-    session.say(f"this applies only to a gateway that runs in {home.root} with --uploads, from its next upload")
+    session.say(f"this applies only to a gateway that runs in {home.root} with --uploads, within seconds or when it starts")
 
 
 def users(session: Session) -> None:

@@ -116,8 +116,9 @@ def _show_erasure(session: Session, data: Mapping[str, object], plan: RemovalPla
 
     names, date_ms = {note.cid: note.name for note in plan.contents}, erasure.gone_by_ms
     erased = {"erased": [*map(cid_text, erasure.withdrawn)], "gone_by_ms": date_ms}
+    gone = [cid for cid in erasure.withdrawn if not any(line.startswith(cid_text(cid)) for line in erasure.staying)]
     lines = [
-        f"{'erased' if cid in erasure.withdrawn else 'removed'} {cid_text(cid)}  {printable(names.get(cid, ''))}".rstrip()
+        f"{'erased' if cid in gone else 'removed'} {cid_text(cid)}  {printable(names.get(cid, ''))}".rstrip()
         for cid in dict.fromkeys([*names, *erasure.withdrawn])
     ]
     session.result({**data, **erased, "staying": erasure.staying, "problems": erasure.problems}, lines)
@@ -126,7 +127,8 @@ def _show_erasure(session: Session, data: Mapping[str, object], plan: RemovalPla
     for line in erasure.staying:
         session.say(f"note: {printable(line)}")
     if erasure.problems:
-        hint = f"the daemon goes on with it; or run: {command_hint('rm --erase CONTENTID', session)}"
+        again = " ".join(map(cid_text, dict.fromkeys([*names, *erasure.withdrawn]))) or "CONTENTID"
+        hint = f"a running daemon goes on with it; or run: {command_hint(f'rm --erase {again}', session)}"
         raise UnavailableError(f"the erasure is not finished: {'; '.join(erasure.problems)}", hint=hint)
 
 
@@ -137,7 +139,7 @@ def describe(plan: RemovalPlan, *, erase: bool = False) -> list[str]:
     lines = [f"{contents_text(len(plan.contents))} will be removed from this home; local files are not touched"]
     if erase:
         lines = lines if plan.contents else ["this home does not list it; whatever this key has stored of it is erased"]
-        lines.append("nodes stop serving it now, and it cannot be recovered; downloaded copies are not affected")
+        lines.append("nodes stop serving your copy now, and it cannot be recovered; others' copies are not affected")
     elif plan.segments:
         lines.append(
             f"rent stops for {segments_text(plan.segments)} and nodes will delete the data, which stays readable until then; "

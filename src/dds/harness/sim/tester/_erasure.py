@@ -27,7 +27,7 @@ from dds.primitives.cid import CID, cid_of, cid_text, parse_cid
 from dds.primitives.errors import DDSError
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID, PublisherID
-from dds.protocol._erasure import gone_by_ms
+from dds.protocol._erasure import REWRITE_MS, gone_by_ms
 from dds.storage.fragments.manifest_order import named_segments
 from dds.storage.homes.home import NodeConfig, private_directory, write_node_config
 from dds.storage.homes.keyfile import load_or_create_key
@@ -194,7 +194,7 @@ class Erasures(Objects):
     async def _check_disks(self, erased: _Erased) -> None:
         world, data = self._world, erased.data
         while (left_s := (erased.gone_by_ms - world.now_ms()) / 1000) > 0:
-            await world.leap(min(left_s, DAY_S))
+            await world.leap(left_s - DAY_S if 2 * DAY_S < left_s < REWRITE_MS / 1000 - DAY_S else min(left_s, DAY_S))
         samples = [data[at : at + SAMPLE_BYTES] for at in range(0, len(data) - SAMPLE_BYTES, len(data) // SAMPLES)]
         hosts = [*(each for each in world.nodes if each.is_up), *self._caches, *erased.user.homes]
         for path in (path for host in hosts for path in sorted(host.machine.disk.rglob("*")) if path.is_file()):

@@ -22,6 +22,7 @@ REFUSALS: Final = {
     "renew": "its term (has )?ended",  # likewise
     "contract open": "already exists",
     "site key": "has a build key already",  # that an interrupted command left
+    "rm": "stays stored as a part of",  # with --erase, after its own removal
     "put": "was private when|sealing it for that long costs more than the quote",
 }
 
