@@ -208,7 +208,12 @@ class Posts:
             raise InputError("nothing was removed", hint="pass --yes to confirm")
         if rows and not await self._withdraw(rows):
             plan = replace(plan, in_log=len(rows))
-        if packed := await asyncio.to_thread(lambda: [note.cid for note in logged if self._catalog.content(note.cid)]):
+
+        def is_packed(content: CID) -> bool:
+            note = self._catalog.content(content)
+            return note is not None and any(which(content, each) for each in note.references)
+
+        if packed := await asyncio.to_thread(lambda: [row.cid for row in rows if is_packed(row.cid)]):
             await remove_stored(packed, lambda plan: True)  # another process packed them meanwhile
         return with_logged(plan)
 
