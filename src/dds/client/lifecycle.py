@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 
@@ -38,19 +38,32 @@ class Lifecycle:
         self.network, self._catalog, self._home, self._ledger = network, catalog, home, ledger
 
     async def renew(
-        self, contents: Sequence[CID], term: str, confirm: Callable[[RenewalOffer], bool], *, adopt: bool
+        self,
+        contents: Sequence[CID],
+        term: str,
+        confirm: Callable[[RenewalOffer], bool],
+        *,
+        adopt: bool,
+        listed: Collection[CID] = (),
     ) -> RenewalResult:
         async with using_segments(self._catalog), relying(self.network, self._catalog, self._ledger):
             with quoted(confirm) as limiting:
-                return await self._renew(contents, term, limiting, adopt=adopt)
+                return await self._renew(contents, term, limiting, adopt=adopt, listed=listed)
 
     async def _renew(
-        self, contents: Sequence[CID], term: str, confirm: Callable[[RenewalOffer], bool], *, adopt: bool
+        self,
+        contents: Sequence[CID],
+        term: str,
+        confirm: Callable[[RenewalOffer], bool],
+        *,
+        adopt: bool,
+        listed: Collection[CID],
     ) -> RenewalResult:
         unknown = [cid for cid in dict.fromkeys(contents) if adopt and self._catalog.content(cid) is None]
         waiting = {each.content for each in await asyncio.to_thread(held_here, self._home, unknown)}
         foreign = [cid for cid in unknown if cid not in waiting]
         own = [cid for cid in contents if cid not in foreign]
+        foreign = [cid for cid in foreign if cid not in listed]
         notes, ledger = await asyncio.to_thread(self._own, own), self._ledger
         if ledger is None:
             raise InputError("storage on this network is unpaid, so content has no term")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
@@ -52,7 +52,12 @@ async def outdated_sites(client: ClientSession) -> list[str]:
 
 
 async def renew_with_sites(
-    client: ClientSession, contents: Sequence[CID], addresses: Sequence[str], term: str, confirm: Callable[[RenewalOffer], bool]
+    client: ClientSession,
+    contents: Sequence[CID],
+    addresses: Sequence[str],
+    term: str,
+    confirm: Callable[[RenewalOffer], bool],
+    listed: Collection[CID] = (),
 ) -> RenewalResult:
     """Renew anybody's objects and sites on one quote. This home lists a site's objects under its address.
 
@@ -72,7 +77,7 @@ async def renew_with_sites(
                 client.catalog.add_reference(cid, reference_of(name))
 
     try:
-        result = await client.renew(list(dict.fromkeys([*contents, *names])), term, confirm=confirm, adopt=True)
+        result = await client.renew(list(dict.fromkeys([*contents, *names])), term, confirm=confirm, adopt=True, listed=listed)
     finally:
         await asyncio.to_thread(name_adopted)
     rows = [replace(row, name=names.get(row.content, row.name)) if row.adopted else row for row in result.contents]

@@ -96,7 +96,7 @@ def renew(
     async def work(client: ClientSession) -> RenewalResult:
         from dds.client.sites.by_address import renew_with_sites
 
-        return await renew_with_sites(client, chosen, addresses, term, confirm)
+        return await renew_with_sites(client, chosen, addresses, term, confirm, set(chosen if everything else ()))
 
     result = with_client(session, work)
     failed = [row for row in result.contents if row.problem is not None]
