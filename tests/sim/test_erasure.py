@@ -122,15 +122,3 @@ async def parts_and_strangers(world):
 
 def test_an_indexed_file_goes_with_its_directory_and_not_before(tmp_path):
     play(parts_and_strangers, tmp_path)
-
-
-async def removed_during_a_renewal(world):
-    it = await village(world, 4, with_content=False)
-    content = await put(it, 1, size=300_000)
-    await put(it, 2, "--append-log")  # the renewal packs this first
-    await asyncio.gather(it.dds(it.home, "renew", "--all", "--yes"), it.dds(it.home, "rm", content, "--yes"))
-    assert content not in str(await it.dds(it.home, "list", "--no-health"))
-
-
-def test_renewing_everything_does_not_bring_back_what_is_removed_meanwhile(tmp_path):
-    play(removed_during_a_renewal, tmp_path)

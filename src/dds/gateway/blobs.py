@@ -26,7 +26,7 @@ from dds.gateway.reply import Answer, GatewayRequest, part_of
 from dds.gateway.types import TEXT, UNKNOWN, type_by_name
 from dds.gateway.walk import Reading, Step
 from dds.primitives.cid import CID, RAW, cid_from_bytes, cid_from_digest, cid_text
-from dds.primitives.errors import FormatError, InputError, IntegrityError, NotFoundError
+from dds.primitives.errors import FormatError, InputError, IntegrityError, NotFoundError, UnavailableError
 from dds.protocol.uploads import BLOB_BYTES_MAX, Blob
 from dds.runtime.tasks import cancel_all
 from dds.wire.labels import blob_label
@@ -123,10 +123,12 @@ class Blobs:
                 return found
             try:
                 return await small
-            except NotFoundError:
-                if (found := await asyncio.shield(large)) is None:
+            except UnavailableError as error:
+                if (found := await asyncio.shield(large)) is not None:
+                    return found
+                if isinstance(error, NotFoundError):
                     raise Refusal(404, "no node has a blob with this SHA-256") from None
-                return found
+                raise
         finally:
             await cancel_all([small])
 

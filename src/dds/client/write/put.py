@@ -332,6 +332,8 @@ class Put:
         ahead.finish(packer)
         may_copy = reader.is_repeatable and not self.packed.segments  # a pack has already chosen for all its objects
         is_replacing = self.options.previous is not None
+        if may_copy and self._rows:
+            self._await(ahead.reuse.remember())  # segments are priced from the catalog
         if may_copy and (copies := cheaper_to_copy(self._segments.stored, self.catalog, packer, is_replacing=is_replacing)):
             self._copy(reader, built, copies, ahead)
         packer.finish()

@@ -1,0 +1,43 @@
+"""What a command pays for when others' data or another command is in its way."""
+
+import asyncio
+from random import Random
+
+from dds.client.lifecycle import Lifecycle
+from tests.sim.test_erasure import put
+from tests.sim.test_small_networks import village
+from tests.support.virtual_time import play
+
+
+async def removed_during_a_renewal(world):
+    async def late(*args, **options):
+        states.append("waiting")
+        while "removed" not in states:
+            await asyncio.sleep(1)
+        return await renew(*args, **options)
+
+    it, states, renew = await village(world, 4, with_content=False), [], Lifecycle.renew
+    content, Lifecycle.renew = await put(it, 1, size=300_000), late  # each play has a process of its own
+    renewing = asyncio.create_task(it.dds(it.home, "renew", "--all", "--yes"))
+    while not states:
+        await asyncio.sleep(1)
+    await it.dds(it.home, "rm", content, "--yes")
+    states.append("removed")
+    await renewing
+    assert content not in str(await it.dds(it.home, "list", "--no-health"))
+
+
+def test_renewing_everything_does_not_bring_back_what_is_removed_meanwhile(tmp_path):
+    play(removed_during_a_renewal, tmp_path)
+
+
+async def small_part_of_a_stranger_s_segment(world):
+    it, shared = await village(world, 4, with_content=False), Random(0).randbytes(70_000)
+    for home, size in (world.founder, 900_000), (it.home, 100):
+        told = await it.dds(home, "put", it.users.write({"a": shared, "b": Random(size).randbytes(size)}, "folder"), "--yes")
+        await asyncio.sleep(30)
+    assert "sharing their stripes would cost more" in str(told)
+
+
+def test_blocks_found_on_the_network_are_copied_where_sharing_would_exceed_the_quote(tmp_path):
+    play(small_part_of_a_stranger_s_segment, tmp_path)
