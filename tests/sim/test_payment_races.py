@@ -33,10 +33,10 @@ def test_renewing_everything_does_not_bring_back_what_is_removed_meanwhile(tmp_p
 
 async def small_part_of_a_stranger_s_segment(world):
     it, shared = await village(world, 4, with_content=False), Random(0).randbytes(70_000)
-    for home, size in (world.founder, 900_000), (it.home, 100):
+    for home, size in (world.founder, 3_000_000), (it.home, 1_100_000):
         told = await it.dds(home, "put", it.users.write({"a": shared, "b": Random(size).randbytes(size)}, "folder"), "--yes")
-        await asyncio.sleep(30)
-    assert "sharing their stripes would cost more" in str(told)
+        await asyncio.sleep(60)
+    assert "sharing their stripes would cost more" in str(told), told
 
 
 def test_blocks_found_on_the_network_are_copied_where_sharing_would_exceed_the_quote(tmp_path):

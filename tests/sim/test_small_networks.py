@@ -23,6 +23,7 @@ from dds.ledger.danger import needed_shape
 from dds.ledger.records import Holding
 from dds.ledger.rules.upgrade import NEWEST
 from dds.node.keep.admission import Admission
+from dds.primitives.cid import parse_cid
 from dds.primitives.errors import PaymentRequired
 from dds.primitives.ids import id_text
 from dds.primitives.money import TOKEN
@@ -319,3 +320,21 @@ async def built_site_after_a_restore(world):
 
 def test_the_owner_recovers_what_a_build_key_published_before_a_ledger_restore(tmp_path):
     play(built_site_after_a_restore, tmp_path)
+
+
+async def built_site_at_the_owner_s_gateway(world):
+    it = await village(world, 4, with_content=False)
+    await Sites(it.users).build_key()
+    (site,) = it.owner.promises.sites.values()
+    live = (await it.dds(it.home, "stat", site.address))["content"]
+    gateway = await it.reading._uploads.launch(it.home, "--only-own")
+
+    async def is_served_unlisted():
+        async with gateway.hosted.contents.reading(parse_cid(live)) as (held, ref):
+            return await held.fetch([ref]) and not gateway.hosted.contents._roles(ref.cid)
+
+    assert await gateway.program.call(is_served_unlisted())
+
+
+def test_a_build_key_s_version_counts_as_the_gateway_s_own(tmp_path):
+    play(built_site_at_the_owner_s_gateway, tmp_path)

@@ -15,6 +15,7 @@ from typing import Final
 
 from dds.client.read.handles import ContentHandle
 from dds.client.session import ClientSession
+from dds.client.sites.site_parts import site_parts
 from dds.client.uploads.keeper import Keeper
 from dds.content.block import Ref
 from dds.gateway.interfaces import Contents, Refused, nothing_refused
@@ -29,7 +30,7 @@ SHARERS_MAX: Final = 16  # objects of a segment that are looked at; a large blob
 LEASES_MAX: Final = 131_072
 OUTAGE_LEASE_MS: Final = 10 * 60_000  # for a cached object, while the nodes do not answer
 LOOKUP_S: Final = 15.0  # then they count as not answering; a search for what nobody has ends sooner
-CATALOG_EVERY_S: Final = 30.0  # at most, to learn what other homes of the key have stored
+CATALOG_EVERY_S: Final = 5.0  # at most, to learn what other homes of the key, and build keys, have stored
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +48,7 @@ class Admission:
         self.saw, self.has_at_hand, self.is_ready = contents.saw, contents.has_at_hand, asyncio.Event()
         self._leases: dict[CID, _Lease] = {}  # oldest first
         self._parts: set[CID] = set()  # those of them that were found inside the home's objects
+        self._versions: set[CID] = set()  # of the home's sites; it does not list those of a build key
         self.refused: Refused = nothing_refused
         self._renewing: dict[CID, asyncio.Task[_Lease]] = {}
         self._refreshing, self._refreshed_s = asyncio.Lock(), float("-inf")
@@ -123,7 +125,8 @@ class Admission:
 
     def _is_own(self, held: ContentHandle) -> bool:
         blob = self.blob(content := held.root.cid)
-        return bool((blob and blob.owners) or self._roles(content) or (held.own and held.own.is_part(content)))
+        is_listed = content in self._versions or self._roles(content)
+        return bool((blob and blob.owners) or is_listed or (held.own and held.own.is_part(content)))
 
     def _check_not_deleted(self, content: CID, is_part: bool) -> None:
         catalog, wholes = self._client.catalog, list[CID]()
@@ -146,6 +149,8 @@ class Admission:
             if asyncio.get_running_loop().time() >= self._refreshed_s + CATALOG_EVERY_S:
                 with suppress(DDSError):
                     await self._client.refresh_catalog(to_list=True)
+                    if self._only_own:
+                        self._versions = {each.content for each in await site_parts(self._client)}
                 self._refreshed_s = asyncio.get_running_loop().time()
 
     async def aclose(self) -> None:
