@@ -31,7 +31,7 @@ LEFT_OUT = {
         daemon start, daemon stop, ledger run, node run, service install, service start, service stop, devnet down, devnet kill,
         devnet outage, devnet pause, devnet resume, devnet start, devnet up""",
     "it writes settings and keys on its own machine only": """
-        cache clear, gateway reader, gateway refuse, gateway token, ledger init, ledger invite, node init,
+        cache clear, gateway reader, gateway token, ledger init, ledger invite, node init,
         network gateways, policy init, wallet grant, wallet new""",
     "it needs real sockets; the tester founds its network from a genesis, and nodes stake with `node join`": """
         network create, network invite, network join""",
@@ -40,6 +40,7 @@ LEFT_OUT = {
     "it gives up a promise on purpose": "catalog off, node refuse, node rollback",
     "it is one transaction, which the ledger's property tests draw at random": """
         stake bond, stake drain, stake fund, stake register, stake release, stake retire, stake unbond, node set""",
+    "it adds each file with the same call as an upload": "gateway import",
     "it changes a setting of the store through the same commit as an object": "s3 key add, s3 key revoke",
 }
 

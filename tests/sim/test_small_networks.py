@@ -324,10 +324,11 @@ def test_the_owner_recovers_what_a_build_key_published_before_a_ledger_restore(t
 
 async def built_site_at_the_owner_s_gateway(world):
     it = await village(world, 4, with_content=False)
-    await Sites(it.users).build_key()
+    await (sites := Sites(it.users)).build_key()
     (site,) = it.owner.promises.sites.values()
+    await sites.publish_files(site, sites._builders[site], {"index.html": b"built"}, "30d")
     live = (await it.dds(it.home, "stat", site.address))["content"]
-    gateway = await it.reading._uploads.launch(it.home, "--only-own")
+    gateway = await it.reading._uploads.run_gateway(it.home, "--only-own")
 
     async def is_served_unlisted():
         async with gateway.hosted.contents.reading(parse_cid(live)) as (held, ref):

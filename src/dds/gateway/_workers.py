@@ -33,6 +33,7 @@ from dds.primitives.errors import UnavailableError
 from dds.primitives.units import KIB
 from dds.runtime.http_server import IDLE_S, Handler, SharedPort, listening
 from dds.runtime.logs import TOLD, logging_to_file
+from dds.runtime.processes import python_command
 from dds.runtime.proxies import Proxies
 from dds.storage.node_state.denylist import DenylistFile
 
@@ -79,7 +80,7 @@ class Workers:
         orders = msgspec.structs.replace(self._orders, number=number)
         while not self._stopping.is_set():
             process = await asyncio.create_subprocess_exec(
-                *(sys.executable, "-P", "-m", __name__, msgspec.json.encode(orders)),
+                *python_command(__name__, msgspec.json.encode(orders).decode()),
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.DEVNULL,
                 pass_fds=[orders.board_fd, *orders.port_fds],
@@ -185,7 +186,8 @@ def restart(port: SharedPort) -> NoReturn:
     environment = {**os.environ, "LISTEN_PID": str(os.getpid()), "LISTEN_FDS": str(len(port.sockets))}
     with suppress(OSError):
         sys.stdout.flush()
-    os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], environment)  # noqa: S606 - this program
+    command = python_command("dds.apps.cli.main", *sys.argv[1:])
+    os.execve(command[0], command, environment)  # noqa: S606 - this program
 
 
 def main(orders: Orders) -> None:

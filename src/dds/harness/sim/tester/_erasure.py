@@ -142,7 +142,7 @@ class Erasures(Objects):
                 edge.home.node.config_file, replace(config, bootstrap=settings.bootstrap, dht_bootstrap=settings.dht_bootstrap)
             )
             await world.start(edge).started()
-            self._gateway = await self._uploads.launch(home)
+            self._gateway = await self._uploads.run_gateway(home)
         await self._servers(content)
         await asyncio.sleep(WORK_S / 4)  # the edge fetches in the background
         for server in await self._servers(content):

@@ -264,7 +264,7 @@ class Objects:
     async def remove(self) -> None:
         user = self._users.pick()[0]
         if (chosen := await self._of(user)) is not None:
-            await self._remove(user, self._home_of(user, chosen), chosen, erases=self._random.random() < ERASE_CHANCE)
+            await self._remove(user, self._home_of(user, chosen), chosen, erases=self._users.aside(ERASE_CHANCE))
 
     async def _remove(self, user: User, home: Host, chosen: Object, *, erases: bool = False) -> None:
         """It removes every put of that ContentID that the home knows of."""

@@ -64,11 +64,11 @@ class Uploads:
         async with self._starting:
             lasts_ms = FOREVER_MS if self.is_renewed else MONTH_MS
             self._promised.until_ms = self._promised.until_ms or self._world.now_ms() + lasts_ms
-            started = await self.launch(home, "--uploads", "anyone")
+            started = await self.run_gateway(home, "--uploads", "anyone")
             self._gateway = started or self._gateway
             return started
 
-    async def launch(self, home: Host, *options: str) -> _Gateway | None:
+    async def run_gateway(self, home: Host, *options: str) -> _Gateway | None:
         program = self._world.launch(home, "gateway run", *options)
         hosted = self._hosted[program.process] = self._world.kernel.create_future()
         await asyncio.wait([hosted, program.exited], timeout=COMMAND_S_MAX, return_when=asyncio.FIRST_COMPLETED)

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable
+from copy import copy
 from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
+from random import Random
 from typing import Final
 
 from dds.apps.cli.common import exits
@@ -108,6 +110,10 @@ class Users:
     def _lapse(self) -> None:
         for user in self.all:
             user.promises.lapse(self.world.now_ms())
+
+    def aside(self, chance: float) -> bool:
+        """Draw without advancing the generator, so that a seed's other choices do not depend on this one being made."""
+        return Random(copy(self.random).getrandbits(64)).random() < chance
 
     def pick(self) -> tuple[User, Host]:
         user = self.random.choice(self.all[:1] * 2 + self.all)
