@@ -258,9 +258,9 @@ def test_reused_chunks_of_another_publisher_are_sponsored_stripe_by_stripe_and_s
     reader = other_home(dds, tmp_path / "reader")
     dds.run("wallet", "send", reader.json("wallet", "new")["account"], "1000", "--yes")
     mine = tmp_path / "mine"
-    mine.write_bytes(theirs.read_bytes()[: 3 * MIB] + write_random(tmp_path / "own", MIB, seed=32).read_bytes())
+    mine.write_bytes(theirs.read_bytes()[: 4 * MIB] + write_random(tmp_path / "own", MIB, seed=32).read_bytes())
     told = asyncio.run(put_with_patience(reader, mine))
-    assert told.reused_from_others_bytes == 3 * MIB
+    assert told.reused_from_others_bytes == 4 * MIB
     assert told.payment is not None and (told.payment.segments, told.payment.sponsored) == (1, 1)
     (ours,) = before
     after = sponsors_of(dds, segment)

@@ -19,7 +19,7 @@ from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from dds.content._entry_tables import EntryTables
+from dds.content._entry_tables import parse_for_lookup
 from dds.content.block import Ref, child_refs
 from dds.content.events import Data, Event
 from dds.content.expand import Child, Part, Role, Whole, expand, unread
@@ -31,7 +31,6 @@ from dds.primitives.errors import FormatError, InputError, LimitError, NoEntryEr
 from dds.primitives.foreign_cid import inline_block, why_unreadable
 from dds.primitives.units import BLOCK_BYTES_MAX, MIB
 
-_TABLES: Final = EntryTables()
 WINDOW_BYTES: Final = 16 * MIB
 WINDOW_REQUESTS: Final = 256
 OPEN_NODE_BYTES_MAX: Final = 32 * MIB  # total size of the directory and file nodes being walked at once
@@ -291,7 +290,7 @@ def _node(ref: Ref) -> Generator[Ref, bytes, Node | Mapping[bytes, Ref]]:
     what = why_unreadable(ref.cid) if block is None else None
     if what is not None:
         return OtherNode(what)
-    return _TABLES.parse(ref, (yield ref) if block is None else block)
+    return parse_for_lookup(ref, (yield ref) if block is None else block)
 
 
 def _kind(node: Node) -> str:

@@ -381,7 +381,7 @@ def _draw_committee(state: State, epoch: int, beacon: bytes) -> tuple[int, ...]:
 def _fit_witnesses(state: State, epoch: int, *, with_unseated: bool) -> dict[bytes, tuple[int, int]]:
     """By operator: the number of the witness that stands for it, and its weight. That is its first eligible one.
 
-    Rules 9, after an epoch without a quorum: the one heard last. If nobody reported, no absence was counted, so they take turns.
+    Rules 9, after an epoch without a quorum: the one heard last. If nobody reported, no absence was counted: they take turns.
     An operator has one seat whichever of its nodes fills it, so this needs no waiting.
     """
     fit: dict[bytes, list[tuple[int, int]]] = {}

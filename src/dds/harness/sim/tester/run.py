@@ -364,7 +364,7 @@ class Run:
         self._alone = (*self._alone, *erasing.values())
         if story := self._options.story:
             weights, self._traffic = [(erasing.get(story) or getattr(teller, story), 1)], None
-        elif not self._options.steps and self._users.aside(ERASURES_CHANCE):
+        elif not 0 < self._options.steps <= STEPS[1] and self._users.aside(ERASURES_CHANCE):
             weights += [(step, 3) for step in erasing.values()]
         self._world.history.note(f"features: {', '.join(features)}; faults: {', '.join(kinds)}")
         return [step for step, weight in weights for _ in range(weight)], [step for kind in kinds for step in by_kind[kind]]

@@ -113,7 +113,7 @@ class Users:
 
     def aside(self, chance: float) -> bool:
         """Draw without advancing the generator, so that a seed's other choices do not depend on this one being made."""
-        return Random(copy(self.random).getrandbits(64)).random() < chance
+        return Random(copy(self.random).getrandbits(64)).random() < chance  # noqa: S311 - seeded
 
     def pick(self) -> tuple[User, Host]:
         user = self.random.choice(self.all[:1] * 2 + self.all)
