@@ -30,6 +30,9 @@ TOOLS = Path(sys.argv[1]).absolute()
 PYTHON = TOOLS / "python" / "python.exe"
 PROGRAM = TOOLS / "python" / "Scripts" / "dds.exe"
 HERE = Path(__file__).absolute().parent
+# Debian's Wine has no preloader, so a randomly placed heap may cover a page that Windows has at a fixed address. That process
+# then fails to start (WinError 1359). Child processes inherit this setting.
+WINE = ("setarch", "--addr-no-randomize", "wine")
 LOCAL = ("PYTHON", "DDS_", "PIP_")  # variables that are meant for this machine's own Python
 VARIABLES = {name: value for name, value in os.environ.items() if not name.startswith(LOCAL)} | {
     "WINEPREFIX": str(TOOLS / "prefix"),
@@ -59,7 +62,7 @@ def run(*words: object, given: bytes = b"", status: int = 0, variables: dict[str
 
 
 def windows(*words: object, **options: Any) -> bytes:
-    return run("wine", PROGRAM, *words, **options)
+    return run(*WINE, PROGRAM, *words, **options)
 
 
 def linux(*words: object) -> bytes:
@@ -77,7 +80,7 @@ def wine() -> Iterator[None]:
     quietly: Any = {"env": VARIABLES, "stdin": subprocess.DEVNULL, "stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
     with subprocess.Popen(["wineserver", "--foreground", "--persistent"], **quietly) as server:
         try:
-            subprocess.run(["wine", "winecfg", "-v", "win10"], check=True, timeout=HANG_S, **quietly)
+            subprocess.run([*WINE, "winecfg", "-v", "win10"], check=True, timeout=HANG_S, **quietly)
             yield
         finally:
             server.send_signal(SIGINT)
@@ -93,7 +96,7 @@ def install() -> None:
         shutil.copy(REPOSITORY / name, "checkout")
     for old in (TOOLS / "python" / "Lib" / "site-packages").glob("*dds*"):
         assert remove(old)
-    run("wine", PYTHON, "-m", "pip", "install", "--no-index", "--no-build-isolation", "--editable", "./checkout")
+    run(*WINE, PYTHON, "-m", "pip", "install", "--no-index", "--no-build-isolation", "--editable", "./checkout")
     about = json.loads(windows("version", "--json"))
     assert (about["platform"][:7], about["erasure"], about["hashing"]) == ("Windows", "numpy", "hashlib"), about
 
@@ -137,7 +140,7 @@ def manage(content: str) -> None:
 
 
 def use_python() -> None:
-    run("wine", PYTHON, HERE / "program.py", "link")
+    run(*WINE, PYTHON, HERE / "program.py", "link")
     assert linux("get", Path("link").read_text(), "-o", "-") == b"a secret\r\n\x1a"
 
 
@@ -162,7 +165,7 @@ def get(content: str) -> None:
 
 def serve(content: str, address: str) -> None:
     token, opener = windows("gateway", "token").decode().strip(), urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    words = ["wine", str(PROGRAM), "--json", "gateway", "run", "--port", "0"]
+    words = [*WINE, str(PROGRAM), "--json", "gateway", "run", "--port", "0"]
     pipes: Any = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)  # Wine passes on no other kind reliably
     gateway = subprocess.Popen(words, env=VARIABLES, **pipes)  # it ends with Wine
     started = gateway.stdout.readline()
@@ -198,7 +201,7 @@ if __name__ == "__main__":
         install()
         devnet.result()
         step("network join, doctor; names, locks, key files and sockets")
-        files = pool.submit(run, "wine", PYTHON, HERE / "files.py")
+        files = pool.submit(run, *WINE, PYTHON, HERE / "files.py")
         join()
         step("put")
         content = put()
