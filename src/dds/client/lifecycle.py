@@ -12,7 +12,7 @@ from dds.client.maintenance.compaction.compaction import AFTER_REMOVAL_BYTES_MAX
 from dds.client.objects.adoption import Adoption, find_adopted
 from dds.client.objects.dependencies import Dependencies
 from dds.client.objects.home_terms import all_contents, count_sharing, load_terms
-from dds.client.objects.recovery import Recovering, RecoveryResult
+from dds.client.objects.recovery import Recovering, RecoveryResult, find_unpaid
 from dds.client.objects.removal import Removal, RemovalPlan, Which, every
 from dds.client.objects.renewal import Renewal, RenewalOffer, RenewalResult
 from dds.client.objects.segment_lock import using_segments
@@ -86,14 +86,17 @@ class Lifecycle:
     async def recover(self, contents: Sequence[CID], term: str, confirm: Callable[[RenewalOffer], bool]) -> RecoveryResult:
         if self._ledger is None:
             raise InputError("this network has no ledger: there is nothing to register")
-        notes = await asyncio.to_thread(all_contents, self._catalog)
-        if also := await asyncio.to_thread(Dependencies.needed_by, self._catalog, contents) if contents else notes:
-            found = await load_terms(self.network, self._catalog, self._ledger, also)
-            contents = [*(cid for cid, each in found.terms.items() if each.is_unregistered), *contents]
+        notes = scope = await asyncio.to_thread(all_contents, self._catalog)
+        if named := set(contents):
+            named |= {note.cid for note in await asyncio.to_thread(Dependencies.needed_by, self._catalog, contents)}
+            scope = [note for note in notes if note.cid in named]
+        found = await load_terms(self.network, self._catalog, self._ledger, scope)
+        unpaid = await find_unpaid(self._ledger, self._catalog, found)
+        contents = [*(cid for cid, each in found.terms.items() if each.is_unregistered), *unpaid, *contents]
         known, wanted = {note.cid: note for note in notes}, dict.fromkeys(contents)
         own, foreign = [known[cid] for cid in wanted if cid in known], [cid for cid in wanted if cid not in known]
         with quoted(confirm) as limiting:
-            return await Recovering(self.network, self._catalog, self._ledger, term, limiting).run(own, foreign)
+            return await Recovering(self.network, self._catalog, self._ledger, term, limiting, unpaid).run(own, foreign)
 
     async def remove(
         self,

@@ -19,7 +19,7 @@ from msgspec.structs import replace as replace_fields
 from dds.client.discovery.network import Network
 from dds.client.objects.adoption import PRICE_HEADROOM, Adopted, find_foreign, take_over
 from dds.client.objects.expiry import STORE_AGAIN
-from dds.client.objects.home_terms import load_terms, present_need
+from dds.client.objects.home_terms import HomeTerms, load_terms, present_need
 from dds.client.objects.receipts import HeldReceipts
 from dds.client.objects.renewal import TERM, Renewal, RenewalOffer, RenewalResult, Renewed, require_balance
 from dds.client.payment.books import find_all, read_books
@@ -50,8 +50,9 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.money import share_ppm
+from dds.protocol.keeping import SLACK_EPOCHS
 from dds.protocol.quote import parse_term
-from dds.protocol.terms import PRICE_SLACK_PPM, LedgerSnapshot, Wish, paid_until_ms, plan_segment, wishes
+from dds.protocol.terms import PRICE_SLACK_PPM, LedgerSnapshot, Wish, own_end, paid_until_ms, plan_segment, wishes
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.term_records import Need
 from dds.wire.ledger import OpenContract, RegisterHeld, ReviveSegment, TopUp
@@ -64,7 +65,7 @@ Body = RegisterHeld | ReviveSegment
 
 @dataclass(frozen=True, slots=True)
 class RecoveryResult(RenewalResult):
-    """`contents` lists only objects that lacked a segment on the ledger. `notes` warns of segments that are poorly spread."""
+    """`contents` lists only objects that lacked a segment or a payment. `notes` warns of segments that are poorly spread."""
 
     segments: int = 0
     notes: Sequence[str] = ()
@@ -91,6 +92,7 @@ class Recovering:
     ledger: LedgerClient
     term: str = ""
     confirm: Callable[[RenewalOffer], bool] = lambda offer: True
+    unpaid: Mapping[CID, int] = field(default_factory=dict)  # from `find_unpaid`
     _problems: dict[CID, DDSError] = field(default_factory=dict)
     _spent: Counter[str] = field(default_factory=Counter)  # by event name
     _notes: Counter[str] = field(default_factory=Counter)  # the number of segments for each note
@@ -120,7 +122,7 @@ class Recovering:
         }
         notes = [*own, *(each.note for each in others.values())]
         wanted = await asyncio.to_thread(lambda: [self._lost(n, needs.get(n.cid, {}), books, others.get(n.cid)) for n in notes])
-        lost = [each for each in wanted if each.missing]
+        lost = [each for each in wanted if each.missing or each.note.cid in self.unpaid]
         unread = UnavailableError("its manifest is currently unavailable", hint="try again later")
         self._problems = {note.cid: unread for note in own if note.cid not in needs and not found.terms[note.cid].is_over}
         if lost:
@@ -134,6 +136,8 @@ class Recovering:
     ) -> _Lost:
         params, noted, tier = books.params, self.catalog.terms.end(note.cid), self.catalog.tier(note.cid)
         end = 0 if noted is None or self.term else params.epoch_of(noted.ends_ms - 1) + 1
+        if note.cid in self.unpaid and not self.term:
+            end = params.epoch_of(self.unpaid[note.cid])
         if end <= books.epoch:
             end = books.epoch + parse_term(self.term or TERM, params.epoch_ms)
         k, n = max(((need.k, need.n) for need in needs.values()), default=(1, 2))
@@ -327,6 +331,7 @@ class Recovering:
             confirm = accepting_up_to(self._renewal_max, self.confirm)
             renewal = Renewal(self.ledger, self.network.key, self.catalog, found, "", confirm, self.network.now_ms)
             renewal.until = ends
+            renewal.contracts = {each.note.cid: each.contract for each in done if not each.missing}  # may be lost too
             renewed = await renewal.run()
         failed = [
             Renewed(note.cid, note.name, None, None, error.message, error.hint)
@@ -334,7 +339,7 @@ class Recovering:
             if (error := self._problems.get(note.cid))
         ]
         return RecoveryResult(
-            [*(replace(row, before_ms=None) for row in renewed.contents), *failed],
+            [*(replace(row, before_ms=None, adopted=False, beside=False) for row in renewed.contents), *failed],
             self._spent["rent"] + renewed.rent,
             self._spent["fee"] + renewed.fee,
             self._spent["repair-reserve"] + renewed.reserve,
@@ -354,6 +359,25 @@ def _renewal_costs(books: LedgerSnapshot, asked: Mapping[SegmentID, Wish]) -> li
 def accepting_up_to(amount: int, confirm: Callable[[RenewalOffer], bool]) -> Callable[[RenewalOffer], bool]:
     """Wrap `confirm` to accept up to `amount` without asking, because an accepted quote already includes it."""
     return lambda offer: offer.total <= amount or confirm(offer)
+
+
+async def find_unpaid(ledger: LedgerClient, catalog: Catalog, found: HomeTerms) -> dict[CID, int]:
+    """After a rollback, find the registered objects whose renewal or sponsorship the ledger has lost, with the promised dates.
+    Another publisher's payment does not count: it can end at any time.
+    """
+    if (books := found.books) is None or not is_open(await ledger.find(ROLLBACKS), books.epoch):
+        return {}
+    promised, unpaid = await asyncio.to_thread(catalog.keeping.promised), {}
+    for cid, needs in found.needs.items():
+        if found.terms[cid].end_epoch is None or found.terms[cid].is_over:
+            continue
+        stripes, until_ms = {at: need.stripes for at, need in needs.items()}, promised.get(cid, 0)
+        payers = {each.contract for at in needs if (entry := books.segments[at]) for each in entry.sponsors}
+        is_cancelled = any(books.contracts[each].cancelled_epoch >= 0 for each in payers & books.contracts.keys())
+        is_short = (own_end(books, stripes) or books.epoch) + SLACK_EPOCHS < books.params.epoch_of(until_ms)
+        if is_short and not is_cancelled and not payers & books.endowed.keys():
+            unpaid[cid] = until_ms
+    return unpaid
 
 
 async def find_revivable(

@@ -26,6 +26,7 @@ from dds.protocol.keeping import SLACK_EPOCHS, is_broken, running
 from dds.protocol.terms import is_unpaid, paid_until_ms
 from dds.runtime.logs import TOLD
 from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.keeping_records import RESUMABLE_MS
 from dds.storage.homes.catalog_mode import catalog_mode
 from dds.storage.homes.home import Home
 
@@ -107,6 +108,9 @@ async def keep_promises(network: Network, catalog: Catalog, ledger: LedgerClient
         if is_broken(books, stripes, promised.get(cid, 0)):
             short[cid] = max(promised.get(cid, 0), least_ms)
     result = await keep_until(network, catalog, ledger, short)
+    if books.rules < Rules.V9:  # if that home has removed the object itself, only this one knows that it is paid again
+        taken_back = {at for cid in short for at in needs[cid] if not running(books, at)}
+        await asyncio.to_thread(keeping.queue, taken_back, after_ms=now_ms + RESUMABLE_MS)
     broken = {*(row.content for row in result.contents if row.problem), *(each.cid for each in notes if each.cid not in needs)}
     again = {
         cid for cid in broken if promised.get(cid, 0) > now_ms and not any(is_unpaid(books, at) for at in needs.get(cid, ()))
