@@ -33,6 +33,8 @@ PACKAGES: Final[dict[str, str]] = {  # their modules kept their names, unless MO
 MODULES: Final[dict[str, str]] = {  # old name: new name
     "dds.api.ending": "dds.api.shutdown",
     "dds.apps.cli.common.generated_code": "dds.runtime.generated_code",
+    "dds.apps.cli.common.standing_text": "dds.ledger_client._standing_text",
+    "dds.apps.cli.common.witness_health": "dds.ledger_client._witness_health",
     "dds.apps.decade": "dds.harness.decade",
     "dds.apps.demo": "dds.harness.demo.__main__",
     "dds.apps.demo_files": "dds.harness.demo.files",

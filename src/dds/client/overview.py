@@ -7,6 +7,7 @@ background, so they never delay a refresh. A node's own figures are displayed bu
 from __future__ import annotations
 
 import asyncio
+import re
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
@@ -23,6 +24,7 @@ from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import NodeID, id_text, parse_id
 from dds.primitives.text import and_more
 from dds.primitives.units import KIB
+from dds.protocol._verdict import STATES, STORE, Finding, Verdict
 from dds.protocol.repair.policy import Urgency, urgency
 from dds.runtime.metrics import read_page
 from dds.runtime.tasks import cancel_all, gather_all
@@ -35,6 +37,8 @@ NODES_MAX: Final = 256  # polled per refresh, so that watching does not load a l
 LOOK_EVERY_S: Final = 15.0  # between polls of the ledger and the home's content
 SHORT_CHARS: Final = 12
 FIGURE_MAX: Final = 2.0**62  # a node may report any value
+FINDINGS_MAX: Final = 8
+_FINDING: Final = re.compile(r'dds_node_finding\{code="([a-z-]{1,24})"\}')
 KINDS: Final = ("committed", "staged", "trash", "overhead")
 
 
@@ -64,6 +68,8 @@ class NodeRow:
     repairs: int | None = None  # queued now
     repaired: int | None = None  # segments since it started
     pay: Pay | None = None
+    verdict: str = ""  # its own: ok, warning or failing
+    findings: Sequence[str] = ()  # their codes
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,7 +179,9 @@ class Observer:
         chosen = list(rows.values())[:NODES_MAX]
         room = asyncio.Semaphore(PAGES_AT_ONCE)
         asked = await gather_all([self._ask(row, room) for row in chosen])
-        return sorted(asked, key=lambda row: (row.state == "running", row.name)), len(rows) - len(chosen)
+        return sorted(asked, key=lambda row: (row.state == "running", row.verdict != STATES[-1], row.name)), len(rows) - len(
+            chosen
+        )
 
     async def _ask(self, row: NodeRow, room: asyncio.Semaphore) -> NodeRow:
         """Fill in the row from the node's metrics. A devnet process that is not running is skipped."""
@@ -189,8 +197,12 @@ class Observer:
         received, sent = self._rates(row.id, page)
         used = [page[name] for kind in KINDS if (name := f'dds_store_bytes{{kind="{kind}"}}') in page]
         capacity, repairs = page.get("dds_store_capacity_bytes"), "dds_repair_queue" in page
+        levels = {found[1]: level for name, level in page.items() if (found := _FINDING.fullmatch(name))}
+        verdict = Verdict.of(Finding(code, "", "", is_problem=level > 1) for code, level in levels.items())
         return replace(
             row,
+            verdict=verdict.state() if levels or f'dds_node_verdict{{aspect="{STORE}"}}' in page else "",
+            findings=[each.code for each in verdict.findings[:FINDINGS_MAX]],
             used_bytes=int(sum(used)) if used else None,
             capacity_bytes=None if capacity is None else int(capacity),
             received_per_s=received,

@@ -32,3 +32,8 @@ def replaceable_at_once(segment: Segment, missed: Mapping[int, int]) -> set[int]
     """
     silent = {index for index, epochs in missed.items() if epochs}
     return silent if segment.room is None and is_endangered(*needed_shape(segment), len(missed) - len(silent)) else set()
+
+
+def can_await_absent(k: int, width: int, left: int) -> bool:
+    """Rules 9: whether two thirds of the parity are `left`, so that holders on an announced absence keep their shares."""
+    return 3 * (width - left) <= width - k

@@ -33,6 +33,10 @@ NAMES: Final[dict[str, str]] = {
     "node-back": "the node accepts assignments again",
     "node-offline": "the node is not selected until it shows that it is running",
     "node-online": "the node is running again",
+    "absence": "the node announced an absence, or changed its end",
+    "absence-ended": "the announced absence is over",
+    "downtime-forgotten": "the node has run steadily, so its downtime no longer counts",
+    "intake": "the node paused or resumed accepting new data",
     "node-faulted": "the node lost its assignments",
     "jailed": "the operator was jailed",
     # contracts

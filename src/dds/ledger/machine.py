@@ -20,7 +20,9 @@ from dds.ledger.events import Event
 from dds.ledger.faults import Refused
 from dds.ledger.records import ACCOUNTS
 from dds.ledger.rules import (
+    _absence,
     _fund,
+    _rebalancing,
     _room_moves,
     content_endowments,
     contracts,
@@ -63,6 +65,7 @@ from dds.wire.ledger import (
     AddReceipts,
     AllowMoves,
     AllowWidening,
+    AnnounceAbsence,
     AppointHost,
     BeginMove,
     Bond,
@@ -88,9 +91,11 @@ from dds.wire.ledger import (
     HostReady,
     OpenContract,
     OpposeHosts,
+    PauseIntake,
     PinSegments,
     ProposeHosts,
     ProposePayout,
+    Rebalance,
     RedeemVouchers,
     Redraw,
     Reencode,
@@ -152,6 +157,9 @@ RULES: Final[dict[type, Rule]] = {
     DrainPool: operators.drain_pool,
     RegisterNode: nodes.register_node,
     SetAsk: nodes.set_ask,
+    AnnounceAbsence: _absence.announce_absence,
+    PauseIntake: _absence.pause_intake,
+    Rebalance: _rebalancing.rebalance,
     RetireNode: nodes.retire_node,
     SetRoles: nodes.set_roles,
     CollectPay: rates.collect_pay,
@@ -238,6 +246,7 @@ BODIES_SINCE: Final[dict[type, int]] = {  # the first rules version that has eac
     AllowWidening: Rules.V8,
     BoostSegment: Rules.V8,
     **dict.fromkeys((PinSegments, ReleaseSegments, WidenRoom, ClaimShare, OpposeHosts, ProposePayout, VotePayout), Rules.V9),
+    **dict.fromkeys((AnnounceAbsence, PauseIntake, Rebalance), Rules.V9),
 }
 
 EPOCH_STEPS: Final[tuple[EpochStep, ...]] = (

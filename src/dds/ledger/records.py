@@ -93,6 +93,17 @@ class Standing(Message, frozen=True):
     windows_judged: int = 0  # bit i: there was a verdict in that window
     silent: int = 0  # rules 7: judged epochs since its last sign of life
     refusing_ppm: int = 0  # rules 7: the deficit of its serving score (ledger/rules/serving.py)
+    steady: int = 0  # rules 9: judged epochs since it returned, until its downtime is forgotten (ledger/rules/_absence.py)
+    is_paused: bool = False  # rules 9: it has asked for no new shares
+    absence: Absence | None = None  # rules 9: the announced one, until the node is back or overdue
+    past_absences: tuple[tuple[int, int], ...] = ()  # the first and the end epochs of those in the year before it
+
+
+class Absence(Message, frozen=True):
+    first_epoch: int
+    end_epoch: int
+    collateral: int  # locked when it was announced
+    has_left: bool = False  # the node has counted as offline since
 
 
 class Seat(Message, frozen=True):
@@ -422,8 +433,8 @@ def encoded(record: Message) -> bytes:
         return _encoder.encode(segment_fields(record))
     if type(record) is Ended:  # it has no pins
         return _encoder.encode((astuple(record.segment)[:-1], *astuple(record)[1:]))
-    if type(record) is Standing and not record.refusing_ppm:
-        return _encoder.encode(astuple(record)[: -1 if record.silent else -2])
+    if type(record) is Standing and not (record.steady or record.is_paused or record.absence or record.past_absences):
+        return _encoder.encode(astuple(record)[: -4 if record.refusing_ppm else -5 if record.silent else -6])
     if type(record) is Reservation and not record.relaxed:
         return _encoder.encode(astuple(record)[: -1 if record.asks else -2])
     if type(record) is Ballot:

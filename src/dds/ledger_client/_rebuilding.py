@@ -23,7 +23,7 @@ from dds.ledger_client.copies import NodeCopy, find_copies
 from dds.ledger_client.following import HostFollower
 from dds.ledger_client.reader import BULK_TIMEOUT_S
 from dds.primitives.errors import FormatError, IntegrityError, NotFoundError, RemoteError, UnavailableError
-from dds.primitives.ids import id_text
+from dds.primitives.ids import short_id
 from dds.protocol.host_chain import Signers
 from dds.runtime.logs import TOLD
 from dds.runtime.tasks import finished
@@ -49,7 +49,7 @@ async def rebuild(follower: HostFollower, path: Path, report: Report) -> tuple[G
             try:
                 return await _replay(follower, peers, copy, path, report), copy.signed
             except (RemoteError, FormatError, NotFoundError) as error:
-                _told.warning("the copy of node %s cannot be used: %s", id_text(copy.node)[:8], error.message)
+                _told.warning("the copy of node %s cannot be used: %s", short_id(copy.node), error.message)
     remove_store(path)
     raise UnavailableError(
         "no node that answers has a usable copy of the ledger",

@@ -368,6 +368,7 @@ class LedgerHost:
             "network": head.network,
             "engine": head.engine,
             "version": __version__,
+            "time_ms": wall_clock_ms(),
             "height": head.height,
             "epoch": head.epoch,
             "epochs_behind": self.epochs_behind(),

@@ -11,6 +11,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
+from dds.node._monitor.monitor import Monitor
 from dds.node.audit.committee import Committee
 from dds.node.context import NodeContext
 from dds.node.keep._erased_pointers import ErasedPointers
@@ -52,6 +53,7 @@ from dds.node.roles import (
 from dds.primitives.cid import CID
 from dds.primitives.errors import FormatError
 from dds.primitives.ids import NodeID
+from dds.protocol._node_history import Cap
 from dds.protocol.providers import prompt_lists
 from dds.storage.node_state.denylist import DenylistFile
 from dds.storage.node_state.exit_state import ExitFiles
@@ -95,9 +97,10 @@ class Assembly:
         self.parts = self._make_parts(context, purse, reach)
 
     def all_routes(self) -> list[Route]:
-        own = self._context.repairs.routes(self.routes.routes(stores=self._context.stores))
+        capped = self.monitor.traffic.routes
+        own = self._context.repairs.routes(capped(self.routes.routes(stores=self._context.stores)))
         own = own if self._logs is None else self._logs.with_posts(own)
-        return with_read_rates([*self._committee.routes(own), *(route for part in self.parts for route in part.routes())])
+        return with_read_rates([*self._committee.routes(own), *capped([each for part in self.parts for each in part.routes()])])
 
     def _make_parts(self, context: NodeContext, purse: Purse | None, reach: NodeReach) -> list[Part]:
         """Build all parts, in start order."""
@@ -136,7 +139,10 @@ class Assembly:
         if self._lists is not None:
             self._lists.logs = context.logs
         recovery = make_recovery(context, audits, collector, self._refused)
+        dialback = make_dialback(context)
+        self.monitor = Monitor(context, None if audits is None else audits.ledger, dialback, self._health)
         parts = [
+            self.monitor,
             make_paying(context, purse, audits),
             reach,
             context.announcer,
@@ -148,7 +154,7 @@ class Assembly:
             LanDiscovery(self._node_id, config, context.client, context.peers, context.port) if config.lan else None,
             *home,
             edge,
-            make_dialback(context),
+            dialback,
             audits,
             None if audits is None else audits.probing(reach, config.probe_period_s),
             None if audits is None else audits.locating(context.files.root),
@@ -161,6 +167,7 @@ class Assembly:
             make_spreading(repair),
             self._outage_repair(repair, collector),
             *make_exit(context, repair, self._refused, keepers, recovery, own_client),
+            self._shedding(repair),
             losses,
             self._tiering(repair, collector, popularity),
             None if audits is None or collector is None else audits.sealing(store, collector, context.repairs.others_wait),
@@ -213,6 +220,15 @@ class Assembly:
     def _compare_room(self, encoding: EncodingRecord) -> None:
         for keeper in filter(None, (self._heads, self._logs)):
             keeper.arrived(encoding)
+
+    def _shedding(self, repair: NodeRepair | None) -> Part | None:
+        if repair is None:
+            return None
+        from dds.node.exit._shedding import Shedding
+
+        monitor = self.monitor
+        repair.may_work = lambda: monitor.traffic.reached() < Cap.REPAIRS
+        return Shedding(self._context.files, repair, lambda: monitor.config.rebalance and not monitor.traffic.reached())
 
     def _outage_repair(self, repair: NodeRepair | None, collector: GarbageCollector | None) -> Part | None:
         """Only for a paid storage node."""

@@ -27,6 +27,7 @@ from typing import Final
 import msgspec
 
 from dds import __version__
+from dds.node._monitor.alerts import tell_failure
 from dds.node.assembly import Assembly
 from dds.node.context import NodeContext
 from dds.node.keep.own_store import open_own_store, serve_until
@@ -42,7 +43,7 @@ from dds.node.roles import (
     make_purse,
 )
 from dds.placement.roles import STORAGE_ROLES
-from dds.primitives.errors import ConfigError
+from dds.primitives.errors import ConfigError, DDSError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
@@ -55,7 +56,7 @@ from dds.runtime.tasks import cancel_all
 from dds.runtime.threads import LoopThreads
 from dds.runtime.workers import Worker, start_workers
 from dds.storage.disk.clock import wall_clock_ms
-from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.fragments.fragment_store import FragmentStore, Stats
 from dds.storage.homes.home import (
     Home,
     NodeConfig,
@@ -110,6 +111,8 @@ async def run_node(config: NodeConfig, home: Path, *, ready: Callable[[], None])
         event(_log, logging.INFO, "stopped")
     except BaseException as error:
         event(_log, logging.ERROR, "node failed", error=error)
+        if isinstance(error, DDSError):
+            await tell_failure(config, files, error)
         raise
     finally:
         stop_logging(log)
@@ -170,7 +173,6 @@ class Node:
     ) -> None:
         self.config, self.files, self.store, self.metrics = config, files, store, metrics
         self.node_id = NodeID(key.public)
-        self.stats = store.stats()  # refreshed after each sweep and scrape
         self.refused = DenylistFile(files.root)
         self.addresses: list[str] = []
         self._key, self._pool = key, pool
@@ -224,7 +226,7 @@ class Node:
             metrics_page=self.metrics_page,
             on_sweep=self._after_sweep,
         )
-        self._parts, self.routes, self.edge = made.parts, made.routes, made.edge
+        self._parts, self.routes, self.edge, self._monitor = made.parts, made.routes, made.edge, made.monitor
         limits = ServerLimits(bodies_bytes_max=config.memory_bytes_max)
         self.workers: dict[str, Worker] = {}
         routes = [*made.all_routes(), Route("GET", WORKERS_PATH, self._get_workers, peer_required=True)]
@@ -334,8 +336,14 @@ class Node:
 
     # ---- reporting
 
+    @property
+    def stats(self) -> Stats:
+        """As of the last sweep, scrape or check."""
+        return self._monitor.stats
+
     def health(self) -> dict[str, object]:
         parts = {name: said for part in self._parts for name, said in part.health().items()}
+        parts |= self._monitor.verdict(parts).to_dict()
         is_ready = self._ready and self.dht.running
         return {
             "ok": is_ready and not parts["problems"],
@@ -347,7 +355,11 @@ class Node:
             "dht": self.dht.running,
             "peers": len(self.peers.table),
             "uptime_s": round(time.monotonic() - self._started_s, 1),
-            "free_bytes": self.stats.free_bytes,
+            "time_ms": wall_clock_ms(),
+            "free_bytes": min(self.stats.free_bytes, self._monitor.disk_bytes),
+            "used_bytes": self.stats.used_bytes,
+            "trash_bytes": self.stats.trash_bytes,
+            "capacity_bytes": self._monitor.config.capacity_bytes,
             **parts,
         }
 
@@ -367,7 +379,7 @@ class Node:
             operator=config.operator,
             subnet=config.subnet,
             free_bytes=self._free_bytes(),
-            capacity_bytes=config.capacity_bytes,
+            capacity_bytes=self._monitor.config.capacity_bytes,
             price=0,
             software=f"dds/{__version__}{HINTS_FEATURE + INDEX_FEATURE if self._stores else ''}",
             dht=self._reach.dht_address(),
@@ -377,12 +389,12 @@ class Node:
         )
 
     def _free_bytes(self) -> int:
-        free = self.stats.free_bytes if self._stores else 0
+        free = self.stats.free_bytes if self._stores and not self._monitor.is_paused else 0
         return free // FREE_STEP_BYTES * FREE_STEP_BYTES
 
     async def _refresh_stats(self) -> None:
         """Refresh the store's statistics, in a thread because that waits for the write lock."""
-        self.stats = await asyncio.get_running_loop().run_in_executor(self._pool, self.store.stats)
+        self._monitor.stats = await asyncio.get_running_loop().run_in_executor(self._pool, self.store.stats)
 
     async def _after_sweep(self) -> None:
         await self._refresh_stats()

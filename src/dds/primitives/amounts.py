@@ -19,6 +19,7 @@ YEAR_MS: Final = 365 * 86_400_000 + 21_600_000
 _SPANS_TOLD: Final = ((YEAR_MS, "y"), (86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1_000, "s"), (1, "ms"))
 MONTH_MS: Final = YEAR_MS // 12  # so that 18 months are a year and a half; a bare m means minutes
 _NUMBER = re.compile(r"([0-9]+(?:_[0-9]+)*)(?:\.([0-9]+))? ?([a-z]*)", re.ASCII)
+_NO_LIMIT: Final = ("none", "off", "unlimited")
 _COMMA = re.compile(r"[0-9],[0-9]", re.ASCII)
 _SIZES: Final[dict[str, int]] = {
     **dict.fromkeys(("", "b", "byte", "bytes"), 1),
@@ -82,6 +83,21 @@ def parse_rate(rate: str | float) -> int:
             f"the rate {text!r} is too low: {bytes_per_s:,} bytes per second", hint="the minimum is 16kB/s (128kbit)"
         )
     return bytes_per_s
+
+
+def parse_limit(text: str) -> int:
+    """Like `parse_rate`, but a plain size has no minimum, and `none` is 0."""
+    if text.strip().lower() in _NO_LIMIT:
+        return 0
+    try:
+        return parse_size(text)
+    except InputError:
+        return parse_rate(text)
+
+
+def parse_monthly(text: str) -> int:
+    """`500 GB`, `1 TB/month` -> bytes; `none` -> 0. Raises InputError."""
+    return 0 if text.strip().lower() in _NO_LIMIT else parse_size(re.sub(r"(?i)\s*(/|per |a )\s*mo(nth)?\s*$", "", text))
 
 
 def is_decimal_size(text: str) -> bool:

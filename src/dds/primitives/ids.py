@@ -19,6 +19,7 @@ FragmentRoot = NewType("FragmentRoot", bytes)  # Merkle root over a fragment's l
 UploadID = NewType("UploadID", bytes)  # 16 random bytes, chosen by the uploader
 
 ID_BYTES = 32
+SHORT_ID_CHARS = 12
 UPLOAD_ID_BYTES = 16
 ID_TEXT_CHARS = 52
 
@@ -44,3 +45,8 @@ def parse_id(text: str, what: str = "identifier") -> bytes:
     if id_text(value) != text:
         raise bad
     return value
+
+
+def short_id(raw: bytes) -> str:
+    """How a node or an operator is named for people: the start of its identifier."""
+    return id_text(raw)[:SHORT_ID_CHARS]

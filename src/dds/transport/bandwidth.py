@@ -18,6 +18,7 @@ from dds.primitives.units import KIB
 
 PIECE_BYTES: Final = 64 * KIB  # a capped body passes in pieces of at most this size
 PIECES_PER_S_MIN: Final = 16  # under a low cap, so that concurrent bodies all keep moving
+OVERHEAD_BYTES: Final = 300  # of a message: about what its headers, TLS and TCP add to a small one
 BURST_S: Final = 0.25  # a bucket holds this many seconds of its rate
 LOOK_AGAIN_S: Final = 0.1  # how often background work checks whether it still has to yield
 
@@ -52,6 +53,11 @@ class Gate:
         self.piece_bytes = min(max(bytes_per_s // PIECES_PER_S_MIN, KIB), PIECE_BYTES) if bytes_per_s else PIECE_BYTES
         burst = max(PIECE_BYTES, int(bytes_per_s * BURST_S))
         self._bucket = TokenBucket(bytes_per_s, burst, wait_s_max) if bytes_per_s else None
+        self.counted_bytes = 0
+
+    def count(self, body_bytes: int) -> None:
+        """Record one message that has passed, whether or not there is a cap."""
+        self.counted_bytes += body_bytes + OVERHEAD_BYTES
 
     @property
     def is_open(self) -> bool:
@@ -74,6 +80,9 @@ class BackgroundGate(Gate):
         super().__init__(bytes_per_s, wait_s_max)
         self._shared, self._is_needed = shared, is_needed
         self.piece_bytes = min(self.piece_bytes, shared.piece_bytes)
+
+    def count(self, body_bytes: int) -> None:
+        self._shared.count(body_bytes)
 
     async def take(self, count: int) -> None:
         wait_s = self._wait_s(count) if self._is_needed() else 0.0

@@ -60,6 +60,8 @@ class PooledConnection:
                 is_clean = is_sent and answer.may_go_on and (answer.is_success or len(body) <= JOIN_BYTES_MAX)
         finally:
             self._answer = None
+            caps.up.count(len(body))
+            caps.down.count(answer.size)
             if not is_clean:
                 answer.end()
                 is_cut = self.is_open and len(body) > JOIN_BYTES_MAX

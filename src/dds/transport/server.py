@@ -74,6 +74,7 @@ class PeerServer:
         self._all_closed = asyncio.Event()
         self._scratch = memoryview(bytearray(READ_AHEAD_BYTES))
         self._stopping = False
+        self._counted_bytes = 0
         self._date = (0, "")
 
     async def start(self, host: str = "127.0.0.1", port: int = 0) -> int:
@@ -266,6 +267,9 @@ class PeerServer:
         head, gate = self._head(response, keep), self._bandwidth.up
         body: Body = response.body if with_body else b""
         incoming.connection.enter(Phase.SENDING, self._now(), len(body))
+        gate.count(len(body))
+        self._bandwidth.down.count(self.counters.received_bytes - self._counted_bytes)
+        self._counted_bytes = self.counters.received_bytes
         if gate.is_open and len(body) <= JOIN_BYTES_MAX:
             await incoming.write(head + bytes(body))
         else:

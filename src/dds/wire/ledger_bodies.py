@@ -24,6 +24,8 @@ AnyBody = (
     | DrainPool
     | RegisterNode
     | SetAsk
+    | AnnounceAbsence
+    | PauseIntake
     | RetireNode
     | SetRoles
     | CollectPay
@@ -46,6 +48,7 @@ AnyBody = (
     | ReportLoss
     | Reencode
     | HandOver
+    | Rebalance
     | TakeUp
     | ClaimShare
     | SealStripes

@@ -17,7 +17,7 @@ from msgspec import Meta
 
 from dds.primitives.errors import FormatError, IntegrityError
 from dds.primitives.hashing import tagged_hash
-from dds.primitives.ids import ID_BYTES
+from dds.primitives.ids import ID_BYTES, short_id
 from dds.primitives.keys import SigningKey
 from dds.wire.codec import Message, decode, encode
 from dds.wire.ledger import ID, Amount, Epoch
@@ -126,7 +126,7 @@ def _check_grant(voucher: Voucher, signer: bytes, grant: Grant) -> None:
     if (voucher.payer, signer) != (grant.sponsor, grant.grantee):
         raise IntegrityError("the voucher is not signed by the grantee or does not use the sponsor's deposit")
     if grant.node_id not in (ANY_NODE, voucher.node_id):
-        raise IntegrityError(f"the grant is valid only for node {grant.node_id.hex()[:16]}")
+        raise IntegrityError(f"the grant is valid only for node {short_id(grant.node_id)}")
     if voucher.epoch > grant.expires_epoch:
         raise IntegrityError(
             f"the voucher was signed in epoch {voucher.epoch}, but the grant ended with epoch {grant.expires_epoch}"

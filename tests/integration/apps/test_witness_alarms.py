@@ -11,9 +11,9 @@ from msgspec.structs import replace
 
 from dds.apps.cli.admin.doctor_network import check_quorum
 from dds.apps.cli.common import exits
-from dds.apps.cli.common.witness_health import WitnessHealth
 from dds.ledger.genesis import GenesisOperator
 from dds.ledger.records import SEATS, STANDINGS, number_key
+from dds.ledger_client._witness_health import WitnessHealth
 from dds.ledger_client.client import open_ledger
 from dds.ledger_client.registered_nodes import registered_nodes
 from dds.node.audit.heartbeat import HeartbeatSender

@@ -19,11 +19,11 @@ from dds.apps.cli.admin.doctor_node import (
 )
 from dds.apps.cli.common import exits
 from dds.apps.cli.common.checks import OUTSIDE, SERVES, Check, Grade, exit_code_of
-from dds.apps.cli.common.standing_text import standing_checks, vetting_text
 from dds.apps.cli.main import run
 from dds.apps.cli.nodes.requirements import Requirements
 from dds.ledger.params import Params
 from dds.ledger.records import Node, NodeStatus, Operator, Standing
+from dds.ledger_client._standing_text import standing_checks, vetting_text
 from dds.primitives.ids import id_text
 from dds.primitives.money import TOKEN
 from dds.primitives.units import GIB, MIB

@@ -15,7 +15,7 @@ from dds.erasure.geometry import STANDARD, WIDE_LADDER, Geometry
 from dds.ledger.params import Params
 from dds.ledger.records import CHAIN, NODES, PARAMS, STANDINGS, UPGRADE, Chain, Node, NodeStatus, Standing, Upgrade, number_key
 from dds.ledger.rules.market import wide_ask_max
-from dds.ledger.rules.standing import is_gone, is_offline, is_suspended
+from dds.ledger.rules.standing import is_gone, is_suspended, is_unavailable
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import SSN
@@ -86,7 +86,7 @@ def _stores(node: Node, role: str) -> bool:
 
 def _is_available(node: Node, standing: Standing, chain: Chain, params: Params, rules: int) -> bool:
     """Check the common conditions of ledger/rules/weights.py. The others show when the ledger refuses the reservation."""
-    is_out = is_offline(standing, params) or is_suspended(standing, params, chain.epoch)
+    is_out = is_unavailable(standing, params) or is_suspended(standing, params, chain.epoch)
     has_room = node.capacity_bytes - node.promised_bytes >= SLOT_BYTES_MAX and node.pool_free > 0
     return not is_out and has_room and node.ask_price <= wide_ask_max(chain.lane(SSN), params, rules)
 

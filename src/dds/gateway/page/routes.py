@@ -3,7 +3,7 @@
     /open/CID/path                        the reader; /open/stream.js lets it play what it decrypts
     /page/blocks/CONTENT/CID              one block of an object; for pages of any origin, and for a saved reader
     /page/network  nodes/ID  contents/CID public information; /page/about too
-    /page/home/...                        with the token only: the home's list, links and sites; storing and changing
+    /page/home/...                        with the token only: the home's list, links, sites and node; storing and changing
 
 The home's list needs the token, because a ContentID is enough to read the content.
 """
@@ -29,6 +29,7 @@ from dds.gateway.errors import Refusal
 from dds.gateway.interfaces import Contents, Refused, RouteHandler
 from dds.gateway.page import actions, assets
 from dds.gateway.page._moderation import Moderation
+from dds.gateway.page._my_node import my_node
 from dds.gateway.page.changes import Action, Changes
 from dds.gateway.page.figures import Figures, Json
 from dds.gateway.page.sites import SITES_SHOWN_MAX, own_sites, site_json
@@ -101,7 +102,7 @@ class _PageRoutes:
                 check_token(self._home, request.headers.get("Authorization", ""))
                 found = await self._for_owner(request, rest)
             case "GET", ["about"]:
-                found = self.about
+                found = self.about | ({"has_node": True} if self._home.node.config_file.exists() else {})
             case "GET", ["blocks", content, cid]:
                 async with self._sending:
                     return await self._block(request, self._served(content), self._served(cid))
@@ -129,6 +130,8 @@ class _PageRoutes:
         match request.method, names:
             case "GET", ["contents"]:
                 return await self._figures.home()
+            case "GET", ["node"] if self._home.node.config_file.exists():
+                return await my_node(self._home.node)
             case "GET", ["links", content]:
                 return {"link": await self._client.link(read_spelled_cid(content)[0])}
             case "GET", ["sites"]:

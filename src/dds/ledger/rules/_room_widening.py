@@ -13,7 +13,7 @@ from dds.content.anchors import anchor_sizes, is_room
 from dds.erasure.geometry import Geometry, stored_bytes, stripe_shapes
 from dds.ledger.params import Params
 from dds.ledger.records import Contract, Course, Endowment, Node, NodeStatus, Segment, Standing, contract_id
-from dds.ledger.rules.standing import is_offline
+from dds.ledger.rules.standing import is_unavailable
 from dds.ledger.tiering import total_bytes
 from dds.placement.roles import SSN
 from dds.primitives.ids import SegmentID
@@ -63,7 +63,12 @@ class Payers(NamedTuple):
 def census_of(members: Iterable[tuple[Node, Standing]], params: Params, epoch: int) -> Census:
     nodes = established = 0
     for node, standing in members:
-        if node.status == NodeStatus.ACTIVE and SSN in node.roles and node.term_epochs_max and not is_offline(standing, params):
+        if (
+            node.status == NodeStatus.ACTIVE
+            and SSN in node.roles
+            and node.term_epochs_max
+            and not is_unavailable(standing, params)
+        ):
             nodes += 1
             established += node.genesis or node.registered_epoch + params.vetted_epochs <= epoch
         if established >= STEPS[-1].nodes:

@@ -16,6 +16,7 @@ from dds.ledger.rules.holding import release
 from dds.ledger.rules.slashing import jail, take_bond
 from dds.ledger.state import State
 from dds.primitives.hashing import tagged_hash
+from dds.primitives.ids import short_id
 from dds.primitives.money import MILLION
 from dds.proofs.evidence import CONFLICTING_STATEMENTS, INVALID_ANSWER, WITNESS_EQUIVOCATION, Finding, verify_evidence
 from dds.wire.ledger import SubmitEvidence, Tx
@@ -31,7 +32,7 @@ def submit_evidence(state: State, tx: Tx, body: SubmitEvidence) -> None:
     require(state.find(SPENT_EVIDENCE, finding.digest) is None, "evidence-spent", "this fault was already penalized")
     number = state.node_number(finding.node_id)
     if number is None:
-        raise Refused("no-such-node", f"no node {finding.node_id.hex()[:16]} is registered")
+        raise Refused("no-such-node", f"no node {short_id(finding.node_id)} is registered")
     node = state.node(number)
     state.put(SPENT_EVIDENCE, finding.digest, NumberOf(state.epoch))
     if finding.kind in FRAUDS:

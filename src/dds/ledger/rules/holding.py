@@ -14,6 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from dds.ledger import inventory, money, queues, rent
+from dds.ledger.danger import can_await_absent, needed_shape
 from dds.ledger.ended import forget_ended, remember_ended
 from dds.ledger.faults import require
 from dds.ledger.records import (
@@ -43,6 +44,7 @@ from dds.primitives.money import format_tokens, share_ppm
 
 FREED = Assignment()
 AWAY: Final = "replaced while it was away"
+EXCUSED: Final = "replaced during an announced absence"
 
 
 def touch(state: State, segment_id: bytes) -> Segment:
@@ -168,7 +170,7 @@ def take_over(state: State, segment_id: bytes, segment: Segment, index: int) -> 
 
     The holder is not slashed, unless it has been offline long enough to be replaced for that.
     """
-    is_gone = is_absent(state, segment.assignments[index])
+    is_gone = is_absent(state, segment.assignments[index]) and not is_excused(state, segment.assignments[index])
     slash, reason = (state.params.down_slash_ppm, AWAY) if is_gone else (0, "handed over")
     return _free(state, segment_id, segment, index, reason, slash)
 
@@ -181,6 +183,17 @@ def end_pending(state: State, segment_id: bytes, segment: Segment, index: int, r
 def is_absent(state: State, holder: Assignment) -> bool:
     """Whether a holder has been offline long enough to be replaced."""
     return holder.state == Holding.ACTIVE and is_away(state, holder.node) and could_have_passed(state, holder)
+
+
+def is_excused(state: State, holder: Assignment) -> bool:
+    """Whether a holder is on an announced absence, in which it is replaced without a penalty."""
+    return standing_of(state, holder.node).absence is not None
+
+
+def can_wait(state: State, segment: Segment) -> bool:
+    """Whether enough holders pass their audits for the excused ones to keep their shares."""
+    held = (each.node for each in segment.assignments if each.state == Holding.ACTIVE)
+    return can_await_absent(*needed_shape(segment), sum(not standing_of(state, each).missed_in_row for each in held))
 
 
 def could_have_passed(state: State, holder: Assignment) -> bool:
@@ -259,7 +272,7 @@ def _free(
     """Free an assignment that has been settled. A successor, if there is one, becomes the index's pending assignment."""
     assignment = segment.assignments[index]
     number, slashed = assignment.node, share_ppm(assignment.collateral, slash_ppm)
-    is_lost, withheld = is_remembered(state, segment, assignment, slash_ppm), 0
+    is_lost, withheld = is_remembered(state, segment, assignment, slash_ppm) or reason == EXCUSED, 0
     if slashed:
         withheld = take_collateral(
             state,

@@ -16,7 +16,7 @@ from dds.ledger.location_records import LocationVote, LocationVotes, Survey
 from dds.ledger.locations import coming_holders, crowding, located, subnet_limit, with_database, with_vote
 from dds.ledger.records import LANES, LOCATION_VOTES, SURVEY, NodeStatus, Segment, number_key
 from dds.ledger.rules.roster import rooms_of
-from dds.ledger.rules.standing import is_offline
+from dds.ledger.rules.standing import is_unavailable
 from dds.ledger.rules.witnesses import committee_of
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
@@ -80,7 +80,7 @@ def count_subnets(state: State, _ending: int, _beginning: int) -> None:
         and node.term_epochs_max
         and node.promised_bytes < node.capacity_bytes
         and node.subnet != UNOBSERVED
-        and not is_offline(standing, params)
+        and not is_unavailable(standing, params)
     ]
     rooms = tuple(rooms_of(Counter(node.subnet for node in able if role in node.roles)) for role in LANES)
     if rooms != survey.rooms:

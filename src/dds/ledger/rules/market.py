@@ -23,7 +23,7 @@ import msgspec
 from dds.erasure.geometry import ARCHIVE, STANDARD
 from dds.ledger.params import RATE_DIVISOR, Params
 from dds.ledger.records import LANES, OPERATORS, Lane, Node, NodeStatus, Operator
-from dds.ledger.rules.standing import is_offline, is_suspended
+from dds.ledger.rules.standing import is_suspended, is_unavailable
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
 from dds.placement.roles import ASN, SSN, STORAGE_ROLES
@@ -63,7 +63,7 @@ def asks_at(state: State, epoch: int) -> list[Ask]:
     found = [
         ask
         for node, operator, standing in state.members()
-        if not is_offline(standing, params)
+        if not is_unavailable(standing, params)
         if (ask := ask_of(node, operator, params, epoch)) is not None and not is_suspended(standing, params, epoch)
     ]
     return sorted(found, key=attrgetter("price"))  # stable: equal prices stay in node order

@@ -17,12 +17,14 @@ from dds.ledger.records import ACCOUNTS, NODES, NUMBERS, OPERATORS, Account, Nod
 from dds.ledger.requirements import capacity_least
 from dds.ledger.rules import voters
 from dds.ledger.rules.locations import survey_of
-from dds.ledger.rules.operators import require_ascending, require_free, working_operator
+from dds.ledger.rules.operators import managed_node, require_ascending, require_free, working_operator
 from dds.ledger.rules.standing import forgive_misses
 from dds.ledger.state import State
 from dds.placement.roles import STORAGE_ROLES
 from dds.placement.subnet import UNOBSERVED
+from dds.primitives.ids import short_id
 from dds.primitives.keys import verify_tagged
+from dds.primitives.units import human_bytes
 from dds.wire.discovery import ROLES
 from dds.wire.ledger import CONSENT_TAG, NODES_MAX, RegisterNode, RetireNode, SetAsk, SetRoles, Tx
 
@@ -32,7 +34,7 @@ NODES_PER_OPERATOR_MAX: Final = 1024
 def register_node(state: State, tx: Tx, body: RegisterNode) -> None:
     operator = working_operator(state, tx.sender)
     _require_roles(body.roles)
-    require(state.node_number(body.node_id) is None, "node-known", f"node {body.node_id.hex()[:16]} is already registered")
+    require(state.node_number(body.node_id) is None, "node-known", f"node {short_id(body.node_id)} is already registered")
     number = state.chain.nodes
     require(number < NODES_MAX, "too-many-nodes", f"the ledger has room for {NODES_MAX} nodes")
     require(
@@ -59,12 +61,13 @@ def register_node(state: State, tx: Tx, body: RegisterNode) -> None:
 
 def set_ask(state: State, tx: Tx, body: SetAsk) -> None:
     """Also reactivates a faulted node, once all its assignments are freed."""
-    node = _by_operator_or_itself(state, tx.sender, body.node)
+    node = managed_node(state, tx.sender, body.node)
     require(node.status != NodeStatus.RETIRING, "node-retiring", f"node {node.number} is leaving")
     require(
         body.capacity_bytes >= node.promised_bytes,
         "capacity-promised",
-        f"capacity cannot be {body.capacity_bytes}: {node.promised_bytes} bytes are already committed",
+        f"the node holds {human_bytes(node.promised_bytes)}, more than {human_bytes(body.capacity_bytes)}; "
+        "'dds node set --capacity' on its machine hands over the excess",
     )
     _require_capacity(state, node.roles, body.capacity_bytes)
     if node.status == NodeStatus.FAULTED and node.assignments == 0:
@@ -84,13 +87,12 @@ def set_ask(state: State, tx: Tx, body: SetAsk) -> None:
 
 def set_roles(state: State, tx: Tx, body: SetRoles) -> None:
     """A node with assignments must keep a storage role, or its daemon would stop serving them and be penalized."""
-    node = _by_operator_or_itself(state, tx.sender, body.node)
+    node = managed_node(state, tx.sender, body.node)
     _require_roles(body.roles)
     require(
         node.promised_bytes == 0 or not STORAGE_ROLES.isdisjoint(body.roles),
         "still-storing",
-        f"node {node.number} has {node.promised_bytes} bytes committed and must keep a storage role until those assignments "
-        "end",
+        f"node {node.number} holds {human_bytes(node.promised_bytes)} and must keep a storage role until those assignments end",
     )
     _require_capacity(state, body.roles, node.capacity_bytes)
     state.put_node(replace(node, roles=tuple(body.roles)))
@@ -98,7 +100,7 @@ def set_roles(state: State, tx: Tx, body: SetRoles) -> None:
 
 
 def retire_node(state: State, tx: Tx, body: RetireNode) -> None:
-    node = _by_operator_or_itself(state, tx.sender, body.node)
+    node = managed_node(state, tx.sender, body.node)
     require(
         node.status == NodeStatus.ACTIVE,
         "node-not-active",
@@ -132,15 +134,5 @@ def _require_roles(roles: list[str]) -> None:
 
 def _require_capacity(state: State, roles: Sequence[str], offered: int) -> None:
     least = capacity_least(state.params, roles)
-    text = f"a storage node must offer at least {least:,} bytes on this network, not {offered:,}"
+    text = f"a storage node must offer at least {human_bytes(least)} on this network, not {human_bytes(offered)}"
     require(offered >= least, "too-small", text)
-
-
-def _by_operator_or_itself(state: State, sender: bytes, number: int) -> Node:
-    node = state.node(number)
-    require(
-        sender in (node.operator, node.node_id),
-        "not-the-operator",
-        f"node {number} belongs to operator {node.operator.hex()[:16]}",
-    )
-    return node

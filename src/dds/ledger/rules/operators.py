@@ -16,6 +16,7 @@ from dds.ledger.money import credit, debit
 from dds.ledger.records import OPERATORS, Node, Operator, Unbonding
 from dds.ledger.rules import voters
 from dds.ledger.state import State
+from dds.primitives.ids import short_id
 from dds.primitives.money import format_tokens
 from dds.wire.ledger import Bond, DrainPool, FundPool, ReleaseBond, Tx, Unbond
 
@@ -109,8 +110,14 @@ def own_node(state: State, sender: bytes, number: int) -> Node:
     """Raises Refused if the node does not exist, or the sender is not its operator."""
     node = state.node(number)
     if node.operator != sender:
-        raise Refused("not-the-operator", f"node {number} belongs to operator {node.operator.hex()[:16]}")
+        raise Refused("not-the-operator", f"node {number} belongs to operator {short_id(node.operator)}")
     return node
+
+
+def managed_node(state: State, sender: bytes, number: int) -> Node:
+    """Like `own_node`, but the node itself may be the sender too."""
+    node = state.node(number)
+    return node if sender == node.node_id else own_node(state, sender, number)
 
 
 def working_operator(state: State, account: bytes) -> Operator:

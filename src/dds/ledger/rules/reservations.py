@@ -29,7 +29,7 @@ from dds.ledger.records import (
 )
 from dds.ledger.rules.funding import find_contract, own_contract, require_escrow, require_price
 from dds.ledger.rules.gaps import asks_above, with_asks
-from dds.ledger.rules.holding import AWAY, is_absent, promise, release, touch_living
+from dds.ledger.rules.holding import AWAY, EXCUSED, can_wait, is_absent, is_excused, promise, release, touch_living
 from dds.ledger.rules.market import ceiling, wide_ask_max
 from dds.ledger.rules.node_selection import Draws
 from dds.ledger.rules.rates import keep
@@ -293,7 +293,10 @@ def _without_the_away(state: State, segment_id: bytes, segment: Segment, indices
     for index in indices:
         holder = segment.assignments[index] if index < len(segment.assignments) else Assignment()
         if is_absent(state, holder):
-            release(state, segment_id, index, reason=AWAY, slash_ppm=state.params.down_slash_ppm)
+            if not is_excused(state, holder):
+                release(state, segment_id, index, reason=AWAY, slash_ppm=state.params.down_slash_ppm)
+            elif not can_wait(state, segment):
+                release(state, segment_id, index, reason=EXCUSED)
             segment = state.get(SEGMENTS, segment_id, "no-such-segment", "segment")
     return segment
 

@@ -20,6 +20,7 @@ from dds.ledger.records import DEPOSITS, PAID, DepositEntry, Paid
 from dds.ledger.state import State
 from dds.primitives.errors import FormatError
 from dds.primitives.hashing import sha256, tagged_hash
+from dds.primitives.ids import short_id
 from dds.primitives.money import format_tokens, mul_div_ceil
 from dds.primitives.units import KIB
 from dds.wire.ledger import Deposit, RedeemVouchers, RequestWithdrawal, Tx, Withdraw
@@ -101,7 +102,7 @@ def _redeem(state: State, voucher: Voucher, grant: Grant | None, evidence: bytes
     """Redeem one voucher and return the amount paid."""
     number = state.node_number(voucher.node_id)
     if number is None:
-        raise Refused("no-such-node", f"no node {voucher.node_id.hex()[:16]} is registered")
+        raise Refused("no-such-node", f"no node {short_id(voucher.node_id)} is registered")
     require(voucher.epoch <= state.epoch, "too-early", f"a voucher of epoch {voucher.epoch}; this is {state.epoch}")
     if grant:
         last = grant.expires_epoch

@@ -18,7 +18,7 @@ from operator import attrgetter
 from typing import Final
 
 from dds.ledger.records import LANES, ROSTERS, Node, NodeStatus, Roster
-from dds.ledger.rules.standing import is_offline, is_suspended
+from dds.ledger.rules.standing import is_suspended, is_unavailable
 from dds.ledger.rules.weights import bond_needs, weigh
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
@@ -47,7 +47,7 @@ def prepare(state: State, _ending: int, beginning: int) -> None:
             for node, operator, standing in state.members()
             if role in node.roles
             and node.status == NodeStatus.ACTIVE
-            and not is_offline(standing, params)
+            and not is_unavailable(standing, params)
             and node.ask_price <= price
             and operator is not None
             and operator.bond > 0

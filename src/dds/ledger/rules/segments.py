@@ -39,6 +39,7 @@ from dds.ledger.state import State
 from dds.ledger.versions import Rules
 from dds.placement.roles import storage_role
 from dds.primitives.errors import DDSError
+from dds.primitives.ids import short_id
 from dds.primitives.units import STRIPES_PER_SEGMENT_MAX
 from dds.wire.ledger import AddReceipts, RegisterSegments, ReportLoss, SegmentEntry, Tx, stripes_hash
 from dds.wire.receipts import Receipt, open_receipt
@@ -215,7 +216,7 @@ def receipt_of(state: State, raw: bytes) -> Receipt:
 def _signer(state: State, receipt: Receipt) -> int:
     number = state.node_number(receipt.node_id)
     if number is None:
-        raise Refused("foreign-node", f"a receipt is signed by {receipt.node_id.hex()[:16]}, which is not a registered node")
+        raise Refused("foreign-node", f"a receipt is signed by {short_id(receipt.node_id)}, which is not a registered node")
     status = state.node(number).status
     require(status == NodeStatus.ACTIVE, "node-not-active", f"node {number} accepts no assignments: {NodeStatus(status).name}")
     return number

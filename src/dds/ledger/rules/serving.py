@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from dds.ledger.faults import Refused, require, require_ascending
 from dds.ledger.records import EPOCHS, REFUSALS, STANDINGS, EpochRecord, Refusals, Standing, number_key
 from dds.ledger.state import State
+from dds.ledger.versions import Rules
 from dds.primitives.money import MILLION, mul_div_ceil
 from dds.wire.ledger import ReportRefusals, Tx
 
@@ -55,7 +56,8 @@ def close_refusals(state: State, epoch: int, record: EpochRecord, *, is_judged: 
     refusing = {node: count for node, count in (said.votes if said else ()) if count >= needed}
     changing = [(node.number, each) for node, _, each in state.members() if each.refusing_ppm or node.number in refusing]
     for number, standing in changing:
-        if number in refusing:
+        is_down = state.rules >= Rules.V9 and (standing.missed_in_row > 0 or standing.absence is not None)
+        if number in refusing and not is_down:
             after = standing.refusing_ppm + serving_ppm(standing) // FALL_PART
             detail = f"epoch {epoch}: {refusing[number]} of {len(record.committee)} witnesses could not read from it"
             state.emit("not-serving", node=number, detail=detail)

@@ -93,8 +93,13 @@ def take_for_miss(state: State, number: int, *, reason: str) -> None:
     The free pool pays first, then the operator's bond, so that each assignment's collateral is unchanged. There is no
     reporter's reward, since that would pay those who could have caused the miss.
     """
+    due = mul_div_ceil(state.node(number).pool_locked, state.params.missed_slash_ppm, MILLION)
+    take_unlocked(state, number, due, reason=reason)
+
+
+def take_unlocked(state: State, number: int, due: int, *, reason: str) -> None:
+    """Slash an amount from a node's free pool, and the rest from its operator's bond."""
     node = state.node(number)
-    due = mul_div_ceil(node.pool_locked, state.params.missed_slash_ppm, MILLION)
     free = min(due, node.pool_free)
     if free:
         state.put_node(replace(node, pool_free=node.pool_free - free))

@@ -65,6 +65,11 @@ def is_offline(standing: Standing, params: Params) -> bool:
     return standing.silent >= params.offline_epochs
 
 
+def is_unavailable(standing: Standing, params: Params) -> bool:
+    """Whether it is offline, or has said that it takes no new shares (rules 9)."""
+    return is_offline(standing, params) or standing.is_paused or standing.absence is not None
+
+
 def is_gone(standing: Standing, params: Params) -> bool:
     """Rules 7: whether it has been offline so long that its operator's bond no longer votes."""
     return standing.silent >= max(1, params.gone_epochs)
@@ -104,7 +109,8 @@ def record_miss(state: State, number: int, epoch: int) -> None:
     params = state.params
     before = standing_of(state, number)
     missed = before.missed_in_row + 1
-    state.put(STANDINGS, number_key(number), _judged(before, params, epoch, before.runs, missed_in_row=missed))
+    after = _judged(before, params, epoch, before.runs, missed_in_row=missed)
+    state.put(STANDINGS, number_key(number), after if before.absence is None else replace(before, missed_in_row=missed))
     reason = f"audit of epoch {epoch} missed, {missed} in a row"
     state.emit("withheld", node=number, detail=reason)
     if state.rules >= Rules.V2:  # downtime costs only the lost pay and the replacement (reservations.py)
@@ -144,6 +150,10 @@ def _judged(standing: Standing, params: Params, epoch: int, runs: tuple[Run, ...
         windows_judged | 1,
         standing.silent,
         standing.refusing_ppm,
+        standing.steady,
+        standing.is_paused,
+        standing.absence,
+        standing.past_absences,
     )
 
 

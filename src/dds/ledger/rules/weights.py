@@ -92,9 +92,9 @@ def refusal(
         else Reason.HOLDS
         if node.number in exclude
         else Reason.OFFLINE
-        if is_offline(standing, params)
+        if is_offline(standing, params) or standing.absence is not None
         else Reason.NO_ROOM
-        if node.capacity_bytes - node.promised_bytes < max(1, wanted.fragment_bytes)
+        if node.capacity_bytes - node.promised_bytes < max(1, wanted.fragment_bytes) or standing.is_paused
         else Reason.ASK
         if node.ask_price > wanted.price
         else Reason.TERM

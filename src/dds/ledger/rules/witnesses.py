@@ -35,6 +35,7 @@ from dds.ledger.records import (
     NumberOf,
     number_key,
 )
+from dds.ledger.rules._absence import review_returns
 from dds.ledger.rules.holding import end_due, release
 from dds.ledger.rules.presence import count_silence
 from dds.ledger.rules.rates import tick
@@ -333,6 +334,8 @@ def _judge(state: State, epoch: int, record: EpochRecord, needed: int) -> None:
         reporters = reporters_of(record)
         heard = {*passes, *disputed, *(each for each in reporters if not was_audited(record, each))}
         count_silence(state, heard, record.node_count)
+        if state.rules >= Rules.V9:
+            review_returns(state, epoch, set(missed) - disputed)
         pay(state, epoch, reporters, len(record.committee))
 
 
@@ -392,6 +395,8 @@ def _fit_witnesses(state: State, epoch: int, *, with_unseated: bool) -> dict[byt
         if (node.operator in fit and not is_stalled) or node.status != NodeStatus.ACTIVE or WITNESS_ROLE not in node.roles:
             continue
         if not with_unseated and is_unseated(state.find(SEATS, number_key(node.number)), params):
+            continue
+        if not with_unseated and standing.absence is not None:
             continue
         if operator is None or operator.jailed_until > epoch or is_suspended(standing, params, epoch):
             continue

@@ -23,14 +23,15 @@ from dds.client.maintenance.repair.places import Assigned, Place, assigned
 from dds.client.maintenance.repair.segment import AtHand, repair_segment
 from dds.ledger.awaited import awaited
 from dds.ledger.records import CHAIN, SEGMENTS, Holding, Segment
+from dds.ledger.rules._rebalancing import BALANCED
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import DDSError, LedgerRefused
-from dds.primitives.ids import NodeID, SegmentID, id_text
+from dds.primitives.ids import NodeID, SegmentID, id_text, short_id
 from dds.primitives.keys import SigningKey
 from dds.runtime.tasks import gather_all
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.wire.api import SEGMENT_REPLY_BYTES_MAX, SegmentReply
-from dds.wire.ledger import AddReceipts, HandOver
+from dds.wire.ledger import AddReceipts, HandOver, Rebalance
 
 SHARES_AT_ONCE: Final = 4  # each holds one fragment of up to a few MiB in memory
 ASK_TIMEOUT_S: Final = 5.0
@@ -38,6 +39,7 @@ GONE: Final = frozenset({"not-held", "no-such-segment", "segment-ended"})  # ref
 AWAITED: Final = "successor-awaited"
 NO_NODES: Final = "not-enough-nodes"
 TOO_FEW: Final = "too few other nodes can accept them now"
+PROBLEMS: Final = {NO_NODES: TOO_FEW, BALANCED: BALANCED}
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +68,7 @@ class ShareHandover:
     ledger: LedgerClient
     network: Network
     at_hand: AtHand
+    is_rebalancing: bool = False  # only to emptier nodes; the problem is BALANCED if there are none
 
     async def hand_over(self, segments: Sequence[SegmentID]) -> list[HandoverResult]:
         """Hand over as many of the shares as other nodes can take now.
@@ -100,12 +103,15 @@ class ShareHandover:
 
     async def _draw(self, shares: Sequence[_Share]) -> Mapping[SegmentID, HandoverResult]:
         """Have the ledger select successors. Returns the segments that got none."""
-        bodies = [HandOver(share.segment_id, [share.index]) for share in shares]
+        bodies: list[HandOver | Rebalance] = [
+            Rebalance(each.segment_id, each.index) if self.is_rebalancing else HandOver(each.segment_id, [each.index])
+            for each in shares
+        ]
         outcomes = await self.ledger.submit_many(self.key, bodies) if bodies else []
         refused = {}
         for share, outcome in zip(shares, outcomes, strict=True):
             if isinstance(outcome, LedgerRefused) and outcome.refusal != AWAITED:
-                problem = "" if outcome.refusal in GONE else TOO_FEW if outcome.refusal == NO_NODES else outcome.message
+                problem = "" if outcome.refusal in GONE else PROBLEMS.get(outcome.refusal, outcome.message)
                 refused[share.segment_id] = HandoverResult(share.segment_id, problem=problem)
         return refused
 
@@ -125,7 +131,7 @@ class ShareHandover:
         _, ticket = await self.ledger.proven([(SEGMENTS, share.segment_id)])
         if not new.problem and await new.commit(None, ticket):
             return share, new
-        return HandoverResult(share.segment_id, problem=f"node {id_text(taker)[:8]} did not accept it: {new.problem}")
+        return HandoverResult(share.segment_id, problem=f"node {short_id(taker)} did not accept it: {new.problem}")
 
     async def _new_share(self, share: _Share, known: Assigned, taker: NodeID) -> NewShare | None:
         """Returns None if this node has no part of the segment."""

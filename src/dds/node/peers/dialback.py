@@ -90,6 +90,7 @@ class DialbackHost(Part):
         self._names = _Names()
         self._offers: dict[bytes, _Offer] = {}
         self._testing = False
+        self.on_self_test: Callable[[Sequence[Observation]], None] = lambda observations: None
 
     def routes(self) -> list[Route]:
         return [
@@ -184,14 +185,16 @@ class DialbackHost(Part):
             raise LimitError("a self-test is already running", hint="try again when it has ended")
         self._testing = True
         try:
-            parts = self._parts
-            raw = parts.own_record()
-            candidates = parts.table.candidates(parts.clock_ms())
-            chosen = choose_observers(candidates, open_record(raw, NODE, parts.network), message.observers)
-            said = await asyncio.gather(*(self._ask(peer, raw, message.transfer_bytes) for peer in chosen))
-            return SelfTestReply(len(parts.table), tuple(said))
+            self.on_self_test(said := await self.observe(message.observers, message.transfer_bytes))
+            return SelfTestReply(len(self._parts.table), tuple(said))
         finally:
             self._testing = False
+
+    async def observe(self, observers: int, transfer_bytes: int = 0) -> list[Observation]:
+        """Have up to so many peers dial this node."""
+        parts, raw = self._parts, self._parts.own_record()
+        chosen = choose_observers(parts.table.candidates(parts.clock_ms()), open_record(raw, NODE, parts.network), observers)
+        return await asyncio.gather(*(self._ask(peer, raw, transfer_bytes) for peer in chosen))
 
     async def _ask(self, peer: Peer, record: bytes, byte_count: int) -> Observation:
         parts, nonce = self._parts, secrets.token_bytes(NONCE_BYTES)

@@ -123,6 +123,8 @@ class OwnLosses(Part):
         is_listed_now = self._unlisted_in is not None and chain.epoch > self._unlisted_in
         if is_all or is_listed_now:
             self.missing |= await self._all_missing(node)
+            if not self._has_checked and read_loss_decision(self._root) is not None:
+                self._damaged.update(await asyncio.to_thread(self._node.store.shares_on_lost_disks))
             if is_listed_now:
                 self._unlisted_in = None
             elif not self._has_checked and self._listed < node.assignments:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import cached_property
 from typing import Final
@@ -30,7 +30,7 @@ from dds.node.repair.holders import HolderIndex
 from dds.node.repair.manifests import hand_on
 from dds.node.repair.own_client import OwnClient, RepairContext
 from dds.node.repair.workers import drain
-from dds.primitives.errors import DDSError
+from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.money import MILLION
 from dds.protocol.neighbours import row_of
@@ -69,6 +69,7 @@ class NodeRepair(Part):
         self._alarmed: set[SegmentID] = set()  # unavailable segments that were logged
         self._more = asyncio.Event()  # set when the queue grows
         self._looked = asyncio.Event()  # set when this epoch's absent nodes are known
+        self.may_work: Callable[[], bool] = lambda: True  # False at the traffic cap; the next turn is another holder's
         self._add_metrics()
 
     def _add_metrics(self) -> None:
@@ -222,6 +223,8 @@ class NodeRepair(Part):
         self.holders.heard_of(segment_id, entry)
         if not self.checker.is_due(row_of(segment_id, entry)):
             return None
+        if not self.may_work():
+            raise UnavailableError("the monthly traffic cap is reached")
         network = await self.network()
         held = await asyncio.to_thread(self.node.store.segment, segment_id)
         encoding, at_hand, stripes = held[0][0] if held else b"", self.client.at_hand, self.client.stripes

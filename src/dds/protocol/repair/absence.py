@@ -38,6 +38,7 @@ class Absences:
     members: dict[int, Member] = field(default_factory=dict)
     gone: dict[int, int] = field(default_factory=dict)  # replaceable nodes, with epochs missed in a row
     silent: dict[int, int] = field(default_factory=dict, kw_only=True)  # replaceable in an endangered segment; includes `gone`
+    excused: set[int] = field(default_factory=set, kw_only=True)  # on an announced absence
     silent_ppm: int = 0  # the brake's input: the share of live nodes recently offline; 0 if they are few
     _wants_all: bool = True
     _deaf_epochs: int = 0  # consecutive epochs whose votes were missed
@@ -81,6 +82,8 @@ class Absences:
         self.silent = {number: missed[number] for number in nodes if self.members[number].is_silent}
         self.gone = {number: missed[number] for number in nodes if self.members[number].is_gone}
 
+        active = (number for number in self.silent if nodes[number].status != NodeStatus.FAULTED)
+        self.excused = {number for number in active if (standings[number] or Standing()).absence is not None}
         silent = {number for number in nodes if missed[number]}
         if self._wants_all:  # without votes, the holders are the sample of the network
             self._wants_all, self._failed, self._live = False, set(silent), len(nodes) - len(silent)
@@ -90,7 +93,7 @@ class Absences:
 
         window = self.policy.brake_epochs(params)
         self._long_gone |= {each for each, node in nodes.items() if missed[each] > window or node.status == NodeStatus.FAULTED}
-        self._failed -= self._long_gone
+        self._failed -= self._long_gone | self.excused
         self.silent_ppm = self._silent_ppm(len(self._failed & silent))
 
     def _silent_ppm(self, recent: int) -> int:

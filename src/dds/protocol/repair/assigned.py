@@ -17,7 +17,7 @@ from msgspec import structs
 
 from dds.ledger import rent
 from dds.ledger.awaited import awaited
-from dds.ledger.danger import is_endangered, needed_shape, replaceable_at_once
+from dds.ledger.danger import can_await_absent, is_endangered, needed_shape, replaceable_at_once
 from dds.ledger.location_records import Survey
 from dds.ledger.locations import crowding
 from dds.ledger.params import Params
@@ -93,6 +93,9 @@ def assigned_of(segment_id: SegmentID, entry: Segment, epoch: int, params: Param
     if rules >= Rules.V2:
         away = {index: node for index, node in there.items() if missed[held[index].node] >= params.down_epochs}
         left |= {index: params.down_epochs - missed[each.node] for index, each in held.items() if index not in waits}
+    if can_await_absent(*needed_shape(entry), sum(not missed[held[index].node] for index in there)):
+        excused = {number for number, (_, standing) in nodes.items() if standing and standing.absence}
+        away = {index: node for index, node in away.items() if held[index].node not in excused}
     active = {index: node for index, node in there.items() if index not in away}
     waits_ms = {index: epochs * params.epoch_ms for index, epochs in left.items()}
     known = Assigned(segment_id, entry, active, _live(waits, nodes), frozenset(), away, waits_ms)

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import Final, NamedTuple
 
-from dds.ledger.danger import is_endangered
+from dds.ledger.danger import can_await_absent, is_endangered
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.neighbours import NOBODY, Row
 from dds.protocol.repair.absence import Absences
@@ -108,7 +108,9 @@ class Checker:
         silent = [number for number in row.holders if number == NOBODY or number in self.absences.silent]
         if not row.is_room and is_endangered(row.k, len(row.holders), len(row.holders) - len(silent)):
             return silent
-        return [number for number in silent if number == NOBODY or number in self.absences.gone]
+        lost = [number for number in silent if number == NOBODY or number in self.absences.gone]
+        can_wait = can_await_absent(row.k, len(row.holders), len(row.holders) - len(silent))
+        return [] if can_wait and self.absences.excused.issuperset(lost) else lost
 
     def _verdict(self, k: int, width: int, missing: int) -> tuple[Urgency, bool]:
         health = urgency(k, width - k, width - missing)

@@ -17,7 +17,7 @@ from typing import Annotated, Any, Final, Literal, TypeVar, cast, get_args, get_
 
 import msgspec
 
-from dds.primitives.amounts import DIGITS_MAX, parse_duration_ms, parse_size
+from dds.primitives.amounts import DIGITS_MAX, parse_duration_ms, parse_limit, parse_monthly, parse_size
 from dds.primitives.edited import decode_text, parse_toml, plain_spaces
 from dds.primitives.errors import ConfigError, InputError
 from dds.primitives.money import SYMBOL, parse_tokens
@@ -45,7 +45,13 @@ def _base_units(text: str) -> int:
     return parse_tokens(text)
 
 
-_READERS: Final[dict[str, Callable[[str], int]]] = {"size": parse_size, "seconds": _seconds, "money": _base_units}
+_READERS: Final[dict[str, Callable[[str], int]]] = {
+    "size": parse_size,
+    "rate": parse_limit,
+    "monthly": parse_monthly,
+    "seconds": _seconds,
+    "money": _base_units,
+}
 SIZE_WORDS: Final = 'a size: bytes, or with its unit in quotes, "10 GiB"'
 Size = Annotated[int, msgspec.Meta(ge=0, le=1 << 62, description=SIZE_WORDS, extra={"text": "size"})]
 BaseUnits = Annotated[
@@ -139,7 +145,7 @@ def _toml_value(value: object, *, wide: bool = False) -> str:
         case tuple():
             return "[" + "".join(f"\n  {_toml_value(item)}," for item in value) + ("\n]" if value else "]")
         case _:
-            return json.dumps(value)  # the fields' patterns allow no character that TOML and JSON escape differently
+            return json.dumps(value, ensure_ascii=False)  # no field allows a character that TOML and JSON escape differently
 
 
 # -- what a value may be ----------------------------------------------------------------------------------------------------

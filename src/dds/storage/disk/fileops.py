@@ -174,7 +174,8 @@ def write_atomic(path: Path, content: bytes) -> None:
         platforms.replace(temporary, target)
         FileOps().sync_directory(target.parent)
     except OSError as error:
-        temporary.unlink(missing_ok=True)
+        with suppress(OSError):  # the disk may be read-only
+            temporary.unlink()
         raise ConfigError(f"cannot write {path}: {error.strerror}") from None
 
 

@@ -15,11 +15,14 @@ from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 
+from dds.primitives.units import MIB
 from dds.storage.disk.direct import write_each_aligned, write_uncached
 from dds.storage.disk.fileops import FileOps
+from dds.storage.fragments._disks import DISKS
 from dds.storage.fragments.image import Image
 
 FILES_PER_DIRECTORY = 1024
+LOW_BYTES = 1024 * MIB  # with less free space, a directory is left unfinished for one on an emptier disk
 _DIRECTORY = re.compile(r"\d{7,}")
 _FILE = re.compile(r"(\d{10,})\.frag")
 
@@ -30,8 +33,9 @@ def _subdirectory(directory: Path, slot: int) -> Path:
 
 
 class FragmentFiles:
-    def __init__(self, ops: FileOps, directory: Path) -> None:
-        self._ops, self.directory = ops, directory
+    def __init__(self, ops: FileOps, directory: Path, disks: Sequence[Path] = ()) -> None:
+        """`disks` may grow later."""
+        self._ops, self.directory, self._disks = ops, directory, disks
         self._lock = threading.Lock()
         self._next = 0
         self._made: int | None = None  # the directory created last
@@ -85,15 +89,30 @@ class FragmentFiles:
 
     def _take_number(self) -> int:
         with self._lock:
+            if self._disks and self._is_crowded(self.directory_of(self._next)):
+                self._next += FILES_PER_DIRECTORY - self._next % FILES_PER_DIRECTORY
             number = self._next
             slot = number // FILES_PER_DIRECTORY
             if self._made != slot:
                 if not self.directory_of(number).is_dir():
-                    self._ops.make_directory(self.directory_of(number))
+                    self._make_directory(self.directory_of(number))
                 self._ops.sync_directory(self.directory)
                 self._made = slot
             self._next += 1
         return number
+
+    def _is_crowded(self, directory: Path) -> bool:
+        free = self._ops.free_bytes
+        return directory.is_dir() and (left := free(directory)) < LOW_BYTES and 2 * left < free(self._emptiest())
+
+    def _emptiest(self) -> Path:
+        return max((*self._disks, self.directory), key=self._ops.free_bytes) if self._disks else self.directory
+
+    def _make_directory(self, path: Path) -> None:
+        self._ops.make_directory((disk := self._emptiest()) / path.name)
+        if disk != self.directory:
+            self._ops.sync_directory(disk)
+            path.symlink_to(Path("..", DISKS, disk.name, path.name))
 
     def unlink(self, numbers: list[int]) -> None:
         """Remove files and sync their directories, so that a power loss cannot bring them back."""

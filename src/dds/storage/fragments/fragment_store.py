@@ -22,12 +22,13 @@ from dds.primitives.hashing import Buffer
 from dds.primitives.ids import UPLOAD_ID_BYTES, FragmentRoot, PublisherID, SegmentID, SegmentRoot
 from dds.primitives.units import KIB, MIB
 from dds.storage.disk.clock import wall_clock_ms
-from dds.storage.disk.fileops import FileOps, disk_errors
+from dds.storage.disk.fileops import FileOps, disk_errors, write_file_durably
+from dds.storage.fragments._disks import DISKS, MARKER
 from dds.storage.fragments.commit import CommitPlan, Committed, ManifestNote, Prepared, Wanted, check_inline, draft_manifest
 from dds.storage.fragments.fragment_files import FragmentFiles
 from dds.storage.fragments.guarded_ops import GuardedOps
 from dds.storage.fragments.image import Image, ImageBuffer, build_image, build_sealed, layout_of
-from dds.storage.fragments.index import FragmentPlace, Index
+from dds.storage.fragments.index import OWN_FILE, FragmentPlace, Index, split_roots
 from dds.storage.fragments.journal import Close, DropManifest, Hold, Op, Put, PutFile, Release, Reserve, Stage, Unstage
 from dds.storage.fragments.manifest_index import Rank
 from dds.storage.fragments.packs import PACK_BYTES, PackLog
@@ -113,6 +114,7 @@ class FragmentStore(FragmentReader):
         self.recovery = Recovery()
         self._reserve_lock = threading.Lock()
         self._reserved = 0
+        self._has_failed = False  # a write has, and `check_writable` has not succeeded since
         with disk_errors(f"opening the store {path}"):
             self.home = StoreHome(path, self.ops)
             self.ops = GuardedOps(self.ops, self.home.is_in_place)
@@ -124,7 +126,7 @@ class FragmentStore(FragmentReader):
 
     def _open(self, clock: Callable[[], int]) -> None:
         log = PackLog(self.ops, self.home.packs, self.home.salt, self.config.pack_bytes)
-        files = FragmentFiles(self.ops, self.home.frags)
+        files = FragmentFiles(self.ops, self.home.frags, self.home.disks)
         index = open_index(self.home, log, self.recovery)
         try:
             torn = replay(index, log, self.recovery)
@@ -457,6 +459,43 @@ class FragmentStore(FragmentReader):
             room_bytes,
         )
 
+    def device_free_bytes(self) -> int:
+        """The usable space on the store's disks. Every write needs some on the first. Raises OSError."""
+        reserve, home = self.config.device_reserve_bytes, self.home
+        first = self.ops.free_bytes(home.path) - reserve
+        if not home.disks or first <= 0:
+            return first
+        devices = {path.stat().st_dev: path for path in (home.path, *home.disks)}
+        return sum(max(0, self.ops.free_bytes(path) - reserve) for path in devices.values())
+
+    def check_writable(self) -> None:
+        """Raise StorageError if writes fail. It writes only after a failure, so that idle disks can sleep."""
+        with disk_errors("writing"):
+            if self.writer.broken is not None:
+                raise self.writer.broken
+            for path in (self.home.path / "FORMAT", *(disk / MARKER for disk in self.home.disks)):
+                self.ops.close(self.ops.open(path, write=True))
+            for directory in (self.home.path, *self.home.disks) if self._has_failed else ():
+                write_file_durably(self.ops, directory / "PROBE", b"\n")
+                self.ops.unlink(directory / "PROBE")
+        self._has_failed = False
+
+    def shares_on_lost_disks(self) -> list[tuple[SegmentID, int]]:
+        """The held shares that have a fragment on a disk that was given up."""
+        if not any((self.home.path / DISKS).glob("*.lost")):
+            return []
+        found, after = [], 0
+        query = "SELECT hid, segment, idx, roots FROM holds WHERE hid >= ? AND released_ms IS NULL ORDER BY hid LIMIT 256"
+        while rows := self.query(query, (after,)):
+            after = rows[-1][0] + 1
+            found += [(SegmentID(row[1]), row[2]) for row in rows if any(map(self._lacks_file, split_roots(row[3])))]
+        return found
+
+    def _lacks_file(self, root: bytes) -> bool:
+        with self._read_lock:
+            place = self._reader.place_of(root)
+        return place is not None and place.home == OWN_FILE and not self.files.path(place.place).exists()
+
     def _used_estimate(self) -> int:
         """Estimate `used` plus the rooms, without pausing writers."""
         t = self.index.totals
@@ -467,7 +506,7 @@ class FragmentStore(FragmentReader):
     def _reserving(self, incoming: list[Image], extra: int = 0) -> Iterator[None]:
         """Reserve space under the quota before anything is written."""
         wanted = sum(image.length for image in incoming) + extra + _HEADROOM_BYTES
-        room = self.ops.free_bytes(self.home.path) - self.config.device_reserve_bytes
+        room = self.device_free_bytes()
         with self._reserve_lock:
             used = self._used_estimate() + self._reserved
             if used + wanted > self.config.capacity_bytes:
@@ -482,6 +521,9 @@ class FragmentStore(FragmentReader):
             self._reserved += wanted
         try:
             yield
+        except OSError:
+            self._has_failed = True
+            raise
         finally:
             with self._reserve_lock:
                 self._reserved -= wanted

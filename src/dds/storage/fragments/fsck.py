@@ -8,6 +8,7 @@ journal) are notes, not problems, because the next start removes them. Nothing i
 
 from __future__ import annotations
 
+import shutil
 import sqlite3
 import tempfile
 from collections.abc import Iterator
@@ -23,6 +24,7 @@ from dds.storage.disk.checksum import crc32
 from dds.storage.disk.fileops import FileOps, disk_errors
 from dds.storage.disk.sqlite_file import connect_scratch
 from dds.storage.fragments import image as images
+from dds.storage.fragments._disks import DISKS
 from dds.storage.fragments.fragment_files import FragmentFiles
 from dds.storage.fragments.fragment_store import FragmentStore, StoreConfig
 from dds.storage.fragments.index import CONTENTS, OWN_FILE, Blob, FragmentPlace, Index, State, connect, split_roots
@@ -340,7 +342,9 @@ def _doomed(index: Index) -> set[int]:
 
 def _walk(path: Path) -> Iterator[Path]:
     for entry in sorted(path.iterdir()):
-        if entry.is_dir() and not entry.is_symlink():
+        if entry.is_symlink() and path.name == DISKS:  # their files are reached through frags/
+            continue
+        if entry.is_dir() and (path.name == "frags" or not entry.is_symlink()):
             yield from _walk(entry)
         else:
             yield entry
@@ -375,7 +379,8 @@ def _repair(path: Path, ops: FileOps, checked: _Checked) -> list[Finding]:
             where = {"pack": damage.pack, "offset": damage.offset}
             done.append(Finding("journal", "damaged bytes were moved to the quarantine", where))
         for number in checked.orphans:
-            ops.rename(files.path(number), home.quarantine / files.path(number).name)
+            move = shutil.move if files.directory_of(number).is_symlink() else ops.rename
+            move(files.path(number), home.quarantine / files.path(number).name)
             done.append(Finding("orphan", "moved to the quarantine", {"file": number}))
         if checked.orphans:
             ops.sync_directory(home.quarantine)

@@ -4,6 +4,7 @@
     LOCK        held by flock(2) while a process uses the store; names that process
     packs/      the journal and small fragments    (packs)
     frags/      large fragments, one file each     (fragment_files)
+    disks/      links to further disks, if any     (_disks)
     quarantine/ damaged bytes, kept for inspection
     index.db    an index that can be rebuilt       (index)
 
@@ -20,6 +21,7 @@ from pathlib import Path
 
 from dds.primitives.errors import ConfigError, UnsupportedVersion
 from dds.storage.disk.fileops import DIRECTORY_MODE, FILE_MODE, FileOps, write_file_durably
+from dds.storage.fragments._disks import MARKER, added_disks, require_disks
 from dds.storage.fragments.packs import SALT_BYTES
 from dds.wire.codec import UPGRADE_HINT, newer
 
@@ -51,6 +53,9 @@ class StoreHome:
         try:
             self._lock_path, self._locked = str(path / "LOCK"), os.fstat(self._lock)
             self.version, self.salt = self._read_format(create)
+            self.disks: list[Path] = []
+            self._markers = [(self._lock_path, self._locked)]
+            self.find_disks()
         except BaseException:
             self.close()
             raise
@@ -70,6 +75,13 @@ class StoreHome:
     @property
     def index(self) -> Path:
         return self.path / INDEX_FILES[0]
+
+    def find_disks(self) -> None:
+        """Begin to use the disks that were added. Raises ConfigError if one is missing."""
+        if new := [each for each in added_disks(self.path) if each not in self.disks]:
+            require_disks(self.path, self.salt)
+            self._markers += [(str(each / MARKER), os.stat(each / MARKER)) for each in new]
+            self.disks += new
 
     def index_bytes(self) -> int:
         return sum(map(_size, self._index_files))
@@ -92,9 +104,9 @@ class StoreHome:
             self.version = version
 
     def is_in_place(self) -> bool:
-        """Return whether the path still leads to the locked directory; False once its disk is unmounted or swapped."""
+        """Return whether the path still leads to the locked directory; False once a disk is unmounted or swapped."""
         try:
-            return os.path.samestat(os.stat(self._lock_path), self._locked)
+            return all(os.path.samestat(os.stat(path), known) for path, known in self._markers)
         except OSError:
             return False
 
@@ -172,6 +184,8 @@ def _check_owner(path: Path) -> None:
         )
     if status.st_mode & 0o022:
         raise ConfigError(f"the store {path} is writable by other users", hint=f"chmod {DIRECTORY_MODE:o} {path}")
+    if os.statvfs(path).f_flag & os.ST_RDONLY:
+        raise ConfigError(f"the store {path} is on a read-only disk", hint="check the disk, and mount it for writing")
     if not os.access(path, os.R_OK | os.W_OK | os.X_OK):
         raise ConfigError(f"the store {path} is not writable", hint=f"chmod {DIRECTORY_MODE:o} {path}")
 
@@ -186,6 +200,7 @@ def _lock(path: Path) -> int:
         raise ConfigError(
             f"the store {path} is in use by process {holder}",
             hint="stop that process first; only one process can use a store at a time",
+            in_use=True,
         ) from None
     text = f"{os.getpid():<16}\n".encode()
     os.pwrite(fd, text, 0)

@@ -11,6 +11,7 @@ from typing import Final
 
 from dds.primitives.errors import ConfigError
 from dds.storage.disk.fileops import disk_errors, write_atomic
+from dds.storage.fragments._disks import abandon_missing, require_disks
 from dds.storage.fragments.store_home import read_salt
 from dds.storage.homes.home import NodeHome
 
@@ -42,6 +43,8 @@ def check_store(files: NodeHome) -> None:
             f"{files.store_dir} holds store {salt.hex()}, but this node's store is {noted}: is the wrong disk mounted?",
             hint=HINT,
         )
+    if salt is not None:
+        require_disks(files.store_dir, salt)
 
 
 def note_store(files: NodeHome, salt: bytes) -> None:
@@ -58,7 +61,17 @@ def accept_next_store(files: NodeHome) -> None:
     Raises:
         ConfigError: the change cannot be recorded.
     """
+    with disk_errors(f"giving up the store {files.store_dir}"):
+        if (salt := read_salt(files.store_dir)) is not None:
+            abandon_missing(files.store_dir, salt)
     write_atomic(files.root / FILE_NAME, f"{ANY_STORE}\n".encode())
+
+
+def own_salt(files: NodeHome) -> bytes | None:
+    """The name of the store that the node is bound to, if any."""
+    with suppress(ValueError):
+        return bytes.fromhex(_noted(files) or ANY_STORE)
+    return None
 
 
 def _noted(files: NodeHome) -> str | None:

@@ -57,8 +57,7 @@ class Problem:
 
 def is_short(store: FragmentStore) -> bool:
     """Return whether space is so low that paid uploads may soon be refused."""
-    device = store.ops.free_bytes(store.home.path) - store.config.device_reserve_bytes
-    return min(store.stats().free_bytes, device) < store.config.capacity_bytes // SHORT_PART
+    return min(store.stats().free_bytes, store.device_free_bytes()) < store.config.capacity_bytes // SHORT_PART
 
 
 def restart_trash_window(store: FragmentStore, holds: Sequence[HoldKey]) -> None:

@@ -73,7 +73,7 @@ class GroupWriter:
         self._turn = threading.Lock()  # held by the caller who writes for all
         self._queue: list[_Request] = []
         self._queue_lock = threading.Lock()
-        self._broken: StorageError | None = None
+        self.broken: StorageError | None = None
         self._behind = False
         self.closed = False
 
@@ -154,8 +154,8 @@ class GroupWriter:
     def _check_usable(self) -> None:
         if self.closed:
             raise StorageError("the store is closed")
-        if self._broken is not None:
-            raise StorageError(f"the store no longer accepts writes: {self._broken.message}", hint="restart the node")
+        if self.broken is not None:
+            raise StorageError(f"the store no longer accepts writes: {self.broken.message}", hint="restart the node")
         if self._behind:
             self._catch_up()
 
@@ -177,7 +177,7 @@ class GroupWriter:
         try:
             self._log.append(records, directories)
         except StorageError as error:
-            self._broken = error
+            self.broken = error
             raise
         self._behind = True
 

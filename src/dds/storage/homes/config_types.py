@@ -82,3 +82,14 @@ DnsResolver = Annotated[
     ),
 ]
 Hosts = Annotated[tuple[HostPort, ...], msgspec.Meta(max_length=BOOTSTRAP_COUNT_MAX)]
+Rate = Annotated[
+    int,
+    msgspec.Meta(
+        ge=0, le=1 << 62, description='a rate: bytes per second, or in quotes "10 Mbit" or "2 MB/s"', extra={"text": "rate"}
+    ),
+]
+MonthlySize = Annotated[int, msgspec.Meta(ge=0, le=1 << 62, description=SIZE_WORDS, extra={"text": "monthly"})]
+Url = Annotated[
+    str, msgspec.Meta(pattern=r"^(?i:https?://[!-~]{1,2000})?\Z", description='an http:// or https:// URL ("" stands for none)')
+]
+CommandLine = Annotated[str, msgspec.Meta(pattern=r"^[^\x00-\x1f\x7f]{0,2000}\Z", description="a command on one line")]

@@ -62,6 +62,7 @@ from dds.storage.homes.config_types import (
     DOMAINS_COUNT_MAX,
     TIME_S_MAX,
     ArchiveDays,
+    CommandLine,
     DnsResolver,
     Domain,
     GenesisHash,
@@ -73,11 +74,14 @@ from dds.storage.homes.config_types import (
     LedgerAddress,
     LedgerHosts,
     Memory,
+    MonthlySize,
     Peers,
     Port,
+    Rate,
     Relays,
     Role,
     RoundTrip,
+    Url,
 )
 from dds.wire.invitation import Gateways
 
@@ -148,8 +152,8 @@ class NodeConfig:
     operator: Label = "local"
     subnet: Label = "local"
     capacity_bytes: Size = 20 * GIB
-    upload_bytes_per_s: Size = 0
-    download_bytes_per_s: Size = 0
+    upload_bytes_per_s: Rate = 0
+    download_bytes_per_s: Rate = 0
     memory_bytes_max: Memory = 64 * MIB  # total size of the bodies in flight
     trash_window_s: Annotated[int, seconds(0, TIME_S_MAX)] = 7 * DAY_S
     origin_keep_s: Annotated[int, seconds(0, TIME_S_MAX)] = 3600  # how long a copy stays after the last receipt
@@ -190,6 +194,12 @@ class NodeConfig:
     ask_price_max: BaseUnits = 0  # the price when it is full; 0: the price does not follow the free space
     probe_period_s: Annotated[int, seconds(1, TIME_S_MAX)] = DAY_S  # how often a witness test-reads each node
     directory: str = dataclasses.field(default="", compare=False, metadata=NOT_A_KEY)  # of the file
+    monthly_traffic_bytes: MonthlySize = 0  # sent and received together; 0: no cap
+    traffic_reset_day: Annotated[int, msgspec.Meta(ge=1, le=31)] = 1  # of the month, in UTC
+    rebalance: bool = True  # hand a few shares a day to much emptier nodes
+    alert_url: Url = dataclasses.field(default="", repr=False)  # a webhook; such URLs contain secrets
+    alert_command: CommandLine = dataclasses.field(default="", repr=False)
+    heartbeat_url: Url = dataclasses.field(default="", repr=False)
 
     @property
     def ledger_access(self) -> LedgerAccess:
@@ -237,7 +247,17 @@ class NodeHome:
 
     @property
     def store_dir(self) -> Path:
-        return self.root / "store"
+        return self.root / (os.readlink(self.store_link) if self.store_link.is_symlink() else "store")
+
+    @property
+    def store_link(self) -> Path:
+        """Leads to the store once it has been moved."""
+        return self.root / "store.moved"
+
+    @property
+    def shrinking_file(self) -> Path:
+        """Exists until the node has handed over what exceeds a lowered capacity."""
+        return self.root / "shrinking"
 
     @property
     def log_file(self) -> Path:

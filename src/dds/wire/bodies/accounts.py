@@ -88,6 +88,20 @@ class SetAsk(Body, frozen=True, tag=21):
     term_epochs_max: Epoch
 
 
+class AnnounceAbsence(Body, frozen=True, tag=25):
+    """Rules 9: a node may be offline from now on. Sent by its operator or the node; sending it again changes the end."""
+
+    node: NodeNumber
+    epochs: Epoch  # after the present one; 0: the absence ends now
+
+
+class PauseIntake(Body, frozen=True, tag=26):
+    """Rules 9: stop or resume a node's selection for new shares. Its offer stays. Sent by its operator or the node."""
+
+    node: NodeNumber
+    is_paused: bool
+
+
 class RetireNode(Body, frozen=True, tag=22):
     """Stop new assignments; the pool can be drained when the last one has ended."""
 

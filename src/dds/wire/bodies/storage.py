@@ -227,6 +227,17 @@ class Reencode(Body, frozen=True, tag=50):
     segment: SegmentEntry
 
 
+class Rebalance(Body, frozen=True, tag=57):
+    """Rules 9: like `HandOver` by the holder, but only to a node that is much emptier than the network."""
+
+    segment_id: ID
+    index: Index
+
+    @property
+    def indices(self) -> list[int]:
+        return [self.index]
+
+
 class HandOver(Body, frozen=True, tag=51):
     """Select successors for indices of the sender's nodes, which hold them until the successors do.
 

@@ -10,9 +10,9 @@ from typing import Final
 
 from dds.apps.cli.common.checks import Check
 from dds.apps.cli.common.peer import HEALTH_TIMEOUT_S
-from dds.apps.cli.common.witness_health import read_witness_health
-from dds.apps.cli.ledgers._poll import read_poll
 from dds.client.discovery.network import Network, open_network
+from dds.ledger_client._poll import read_poll
+from dds.ledger_client._witness_health import read_witness_health
 from dds.ledger_client.registered_nodes import SAMPLE_MAX, departed_nodes, registered_nodes
 from dds.placement.sizing import NODES_MIN
 from dds.primitives.errors import DDSError

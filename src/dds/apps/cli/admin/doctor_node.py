@@ -14,18 +14,21 @@ from statistics import median
 from typing import TYPE_CHECKING, Any, Final
 
 from dds import platforms
-from dds.apps.cli.common.checks import OUTSIDE, PEERS, SERVES, Check, Grade
+from dds.apps.cli.common.checks import OUTSIDE, PEERS, SERVES, VERDICT, Check, Grade
 from dds.apps.cli.common.node_home import start_hint
 from dds.apps.cli.common.session import Session, fields, run_async
 from dds.apps.cli.ledgers.ledger_hosts import check_ledger_hosts
 from dds.apps.cli.nodes.node_lost import check_store_of
 from dds.apps.cli.nodes.node_rollback import check_rollback
 from dds.apps.cli.nodes.node_standing import NodeStanding, read_standing
+from dds.apps.cli.nodes.node_status import SHOWN_APART
 from dds.apps.cli.nodes.requirements import Requirements, requirements_of
 from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.errors import ConfigError, DDSError
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.units import human_bytes
+from dds.protocol._ledger_words import roles_text
+from dds.protocol._verdict import CLOCK_FAIL_MS, STATES
 
 if TYPE_CHECKING:
     from dds.ledger.params import Params
@@ -34,7 +37,8 @@ if TYPE_CHECKING:
     from dds.wire.dialback import Observation, SelfTestReply
 
 CLOCK_WARN_MS: Final = 2_000
-CLOCK_FAIL_MS: Final = 60_000  # records from the future are refused, and receipts expire
+OF_PEERS: Final = ("no-peers", "few-peers", "dht-isolated")
+GRADES: Final[tuple[Grade, ...]] = ("ok", "warn", "fail")
 TRANSFER_BYTES: Final = 1 << 20  # fetched by one observer to measure speed
 SHORT_CHARS: Final = 12
 
@@ -75,9 +79,7 @@ def examine_node(session: Session, files: NodeHome, *, must_run: bool) -> Iterat
 
     try:
         config = load_node_config(files.config_file)
-        yield Check(
-            "node", "ok", f"{config.name}, {'+'.join(config.roles)}, region {config.region}, operator {config.operator}"
-        )
+        yield Check("node", "ok", f"{config.name} in region {config.region}; roles: {roles_text(config.roles)}")
         yield check_key_file(files.key_file)
         patient = ExaminedNode(files, config, load_key(files.key_file), _devnet_names(session, files))
     except DDSError as error:
@@ -97,8 +99,20 @@ def examine_node(session: Session, files: NodeHome, *, must_run: bool) -> Iterat
     yield from check_peers(health or {})
     if runs:
         yield from check_outside(patient, least)
+        yield from _verdict_checks(_health(patient), ledger)  # which the self-test has just updated
     else:
         yield Check(SERVES, "fail" if must_run else "warn", "the node is not running", start_hint(session, files))
+
+
+def _verdict_checks(health: dict[str, object] | None, ledger: list[Check]) -> Iterator[Check]:
+    """The findings that no other check shows, and the verdict."""
+    from dds.client._own_node import verdict_of
+
+    verdict, shown = verdict_of(health), {each.found for each in ledger}
+    for each in verdict.findings:
+        if each.code not in (*OF_PEERS, *SHOWN_APART, "unreachable", "no-ledger") and each.found not in shown:
+            yield Check(each.aspect, "fail" if each.is_problem else "warn", each.found, each.todo, {"code": each.code})
+    yield Check(VERDICT, GRADES[STATES.index(verdict.state())], verdict.text(), detail=verdict.to_dict())
 
 
 def check_key_file(path: Path) -> Check:
@@ -124,13 +138,18 @@ def check_capacity(config: NodeConfig, least: Requirements) -> Iterator[Check]:
 
 def check_disk_of(files: NodeHome, config: NodeConfig, health: dict[str, object] | None) -> Iterator[Check]:
     """Check that the disk has space for the node's unused capacity, which a running node reports."""
-    said = health.get("free_bytes") if health else None
-    promised = said if isinstance(said, int) else config.capacity_bytes
-    free = shutil.disk_usage(files.store_dir if files.store_dir.exists() else files.root).free
+    from dds.storage.fragments._disks import added_disks
+
+    used, unused = (health or {}).get("used_bytes"), (health or {}).get("free_bytes")  # older releases report only the second
+    if not isinstance(used, int):
+        used = max(0, config.capacity_bytes - unused) if isinstance(unused, int) else 0
+    disks = {each.stat().st_dev: each for each in (files.store_dir, *added_disks(files.store_dir)) if each.exists()}
+    promised, free = config.capacity_bytes - used, sum(shutil.disk_usage(each).free for each in disks.values() or [files.root])
     text = (
-        f"{human_bytes(free)} free on the disk; {human_bytes(promised)} of the node's "
-        f"{human_bytes(config.capacity_bytes)} is still unused"
+        f"{human_bytes(free)} free on the disk; the node uses {human_bytes(used)} of its {human_bytes(config.capacity_bytes)}"
     )
+    if health is None:
+        text = f"{human_bytes(free)} free on the disk; the node offers {human_bytes(config.capacity_bytes)}"
     if free >= promised:
         yield Check("disk", "ok", text)
     elif health is None and files.store_dir.exists():
@@ -141,7 +160,7 @@ def check_disk_of(files: NodeHome, config: NodeConfig, health: dict[str, object]
             "start the node for an exact figure",
         )
     else:
-        yield Check("disk", "fail", text, f"lower capacity_bytes in {files.config_file}, or free disk space")
+        yield Check("disk", "fail", text, "free disk space, or offer less: dds node set --capacity SIZE")
 
 
 def check_ports(config: NodeConfig, *, runs: bool) -> Iterator[Check]:
@@ -199,22 +218,20 @@ async def _read_ledger(patient: ExaminedNode) -> NodeStanding:
 
 def _health(patient: ExaminedNode) -> dict[str, object] | None:
     """Return the running node's health report, or None if it does not answer."""
-    from dds.apps.cli.common.peer import health_of
-    from dds.storage.homes.home import parse_host_port
+    from dds.client._own_node import fresh_health
 
-    state = patient.files.read_state()
-    if state is None:
+    try:
+        return run_async(fresh_health(patient.files, patient.config.network))
+    except DDSError:
         return None
-    target = (NodeID(patient.key.public), *parse_host_port(state.address))
-    said = run_async(health_of(patient.config.network, [target]))[0]
-    return None if isinstance(said, DDSError) else said
 
 
 def check_peers(health: dict[str, Any]) -> Iterator[Check]:
     """What a running node reports of its connection to the network. An older release reports nothing."""
-    for problem in health.get("problems", ()):
+    problems = [each for each in health.get("problems", ()) if each["code"] in OF_PEERS]
+    for problem in problems:
         yield Check(PEERS, "fail", problem["found"], problem["todo"], {"code": problem["code"]})
-    if health.get("problems") == []:
+    if "problems" in health and not problems:
         found = f"{health['peers_answering']} of {health['peers']} known nodes have responded"
         yield Check(PEERS, "ok", found if health["peers"] else "this is the only node so far")
 

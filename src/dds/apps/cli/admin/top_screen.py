@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 HEAD: Final = (
     "node",
     "state",
+    "verdict",
     "used",
     "capacity",
     "in /s",
@@ -41,6 +42,7 @@ DISPENSABLE: Final = (
     "out /s",
     "used",
     "to repair",
+    "verdict",
 )  # in the order in which they are dropped
 ENDANGERED_MAX: Final = 5
 WIDTH_MIN, HEIGHT_MIN = 20, 8
@@ -117,6 +119,7 @@ def _cells(row: NodeRow) -> dict[str, str | Tokens]:
     return {
         "node": row.name,
         "state": row.state,
+        "verdict": row.verdict + f": {', '.join(row.findings)}" * bool(row.findings),
         "used": _size(row.used_bytes),
         "capacity": _size(row.capacity_bytes),
         "in /s": _size(row.received_per_s),

@@ -19,7 +19,7 @@ import typer
 from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.session import Session, command_hint, fields, plain, run_async
 from dds.primitives.errors import ConfigError, DDSError, InputError, LedgerRefused, NotFoundError
-from dds.primitives.ids import ID_TEXT_CHARS, id_text, parse_id
+from dds.primitives.ids import ID_TEXT_CHARS, SHORT_ID_CHARS, id_text, parse_id
 
 if TYPE_CHECKING:
     from dds.ledger.events import Event
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from dds.storage.homes.home import Home, NodeConfig
     from dds.wire.ledger import AnyBody
 
+_SHORT_ID = re.compile(rf"[a-z2-7]{{{SHORT_ID_CHARS},{ID_TEXT_CHARS - 1}}}")
 T = TypeVar("T")
 WALLET_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", re.ASCII)
 JOURNAL_DIR: Final = "sent"  # in the home: transactions that were sent, but whose outcome is unknown
@@ -153,7 +154,7 @@ class LedgerSession:
         return account
 
     async def node(self, text: str) -> Node:
-        """Resolve a node by its NodeID, its number on the ledger, or its name in this home's devnet.
+        """Resolve a node by its NodeID or the start of it, its number on the ledger, or its name in this home's devnet.
 
         Raises:
             InputError: none of these.
@@ -162,7 +163,13 @@ class LedgerSession:
         from dds.ledger.records import NODES, NUMBERS, number_key
 
         number: int | None = int(text) if text.isascii() and text.isdigit() and len(text) < 8 else None
-        if number is None:
+        if number is None and _SHORT_ID.fullmatch(start := text.lower()):
+            nodes = await self.find_many(NODES, [number_key(each) for each in range((await self.chain()).nodes)])
+            named = [each.number for each in nodes if each is not None and id_text(each.node_id).startswith(start)]
+            if len(named) > 1:
+                raise InputError(f"several NodeIDs begin with {text}", hint="give the node's number, or its whole NodeID")
+            number = named[0] if named else None
+        elif number is None:
             entry = await self.client.find(NUMBERS, node_id_of(self.home, text))
             number = None if entry is None else entry.number
         found = None if number is None else await self.client.find(NODES, number_key(number))

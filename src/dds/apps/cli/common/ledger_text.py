@@ -18,11 +18,16 @@ from dds.primitives.money import AMOUNT_MAX, SYMBOL, format_tokens, largest, par
 from dds.primitives.money import about_tokens as about_tokens
 from dds.primitives.text import printable
 from dds.primitives.units import GIB, MIB
+from dds.protocol._ledger_words import ask_text
+from dds.protocol._ledger_words import ppm_text as ppm_text
+from dds.protocol._ledger_words import price_text as price_text
+from dds.protocol._ledger_words import span_text as span_text
 
 if TYPE_CHECKING:
     from dds.ledger.params import Params
 
 TIB: Final = GIB << 10
+FAR_FACTOR: Final = 4
 YEARS_TOLD_MAX: Final = 1_000  # longer estimates are meaningless
 YEARS_FROM: Final = 10  # from here on, years are shown as whole numbers
 
@@ -69,11 +74,6 @@ def signed_tokens(amount: int, *, exact: bool = True) -> str:
     return "+" * (amount > 0) + (format_tokens(amount) if exact else short_tokens(amount))
 
 
-def span_text(epochs: int, params: Params) -> str:
-    """`720` epochs of one hour -> `720 epochs (30 d)`."""
-    return f"{epochs:,} epoch{'' if epochs == 1 else 's'} ({duration_text(epochs * params.epoch_ms)})"
-
-
 def about_span(epochs: int, params: Params) -> str:
     """Format an estimated duration, without false precision."""
     span_ms = epochs * params.epoch_ms
@@ -103,12 +103,6 @@ def parse_span(text: str, params: Params) -> int:
     return parse_term(text, params.epoch_ms)
 
 
-def price_text(price: int, params: Params) -> str:
-    """Format a price in the ledger's unit, and in the unit that people compare."""
-    month = about_tokens(month_price(price, TIB, params))
-    return f"{price:,} base units per MiB-epoch ({month} per TiB of fragments for 30 days)"
-
-
 def parse_price(text: str, params: Params) -> int:
     """`1325` base units per MiB-epoch, or `1.5 ECHO`: tokens per TiB of fragments and 30 days, floored to the ledger's unit.
 
@@ -132,8 +126,12 @@ def parse_price(text: str, params: Params) -> int:
     return price
 
 
-def ppm_text(ppm: int) -> str:
-    """`998500` -> `99.85 %`."""
-    whole, part = divmod(ppm, 10_000)
-    fraction = f".{part:04d}".rstrip("0") if part else ""
-    return f"{whole}{fraction} %"
+def price_warning(text: str, price: int, market: int, params: Params) -> str:
+    """A warning for an asking price, typed as `text`, that is far from the market's; otherwise empty."""
+    if market <= FAR_FACTOR * price and price <= FAR_FACTOR * market:
+        return ""
+    side = "below" if price < market else "above"
+    found = f"warning: {ask_text(price, params)} is far {side} the market's {ask_text(market, params)}"
+    if text.strip().upper().endswith(SYMBOL):
+        return found
+    return f"{found}. A bare number is in base units per MiB-epoch; for tokens, write '{text.strip()} {SYMBOL}'"

@@ -8,8 +8,9 @@ import typer
 
 from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, YesOption, confirm, told, with_ledger
 from dds.apps.cli.common.session import Session, command, group
-from dds.apps.cli.ledgers._poll import SHORT_CHARS, Poll, read_poll, tell_outcome
+from dds.apps.cli.ledgers._poll import tell_outcome
 from dds.apps.cli.money.wallet import positive_tokens
+from dds.ledger_client._poll import SHORT_CHARS, Poll, read_poll
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.ids import id_text
 from dds.primitives.money import format_tokens

@@ -20,12 +20,11 @@ from dds.apps.cli.common.ledger_session import (
     account_named,
     event_data,
     has_wallet,
-    node_id_of,
     with_ledger,
 )
 from dds.apps.cli.common.ledger_text import Tokens, facts, signed_tokens, table
 from dds.apps.cli.common.session import Session, command, fields, plain
-from dds.apps.cli.common.standing_text import serving_text, vetting_text
+from dds.ledger_client._standing_text import serving_text, vetting_text
 from dds.primitives.errors import InputError, IntegrityError, NotFoundError
 from dds.primitives.ids import ID_TEXT_CHARS, id_text, parse_id
 from dds.primitives.money import format_tokens
@@ -167,15 +166,13 @@ async def resolve(desk: LedgerSession, text: str) -> Subject:
     is_id = len(text) == ID_TEXT_CHARS
     if not is_id and (text == IDENTITY or has_wallet(desk.home, text)):
         return Subject("account", account_named(desk.home, text), text)
-    identifier = parse_id(text, "id") if is_id else node_id_of(desk.home, text)
+    identifier = parse_id(text, "id") if is_id else (await desk.node(text)).node_id
     entry = await desk.client.find(NUMBERS, identifier)
     node = None if entry is None else await desk.client.find(NODES, number_key(entry.number))
     if node is not None:
         standing = await desk.client.find(STANDINGS, number_key(node.number))
         vetting = vetting_text(node, standing, await desk.params(), (await desk.client.head()).epoch)
         return Subject("node", identifier, "" if is_id else text, node.number, node.payout, vetting, serving_text(standing))
-    if not is_id:
-        raise NotFoundError(f"node {text} is not registered on the ledger", hint="register it with: dds stake register")
     for kind, known in (
         ("contract", await desk.client.find(CONTRACTS, identifier)),
         ("segment", await desk.client.find(SEGMENTS, identifier)),

@@ -12,10 +12,10 @@ import typer
 
 from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, ledger_home, with_ledger
 from dds.apps.cli.common.session import Session, command_hint
-from dds.apps.cli.ledgers._poll import bond_share
 from dds.apps.cli.ledgers.ledger_blocks import block_progress
+from dds.ledger_client._poll import bond_share
 from dds.primitives.errors import ConfigError, InputError, IntegrityError, RemoteError, UnavailableError
-from dds.primitives.ids import id_text
+from dds.primitives.ids import id_text, short_id
 from dds.runtime.services import ledger_service
 
 if TYPE_CHECKING:
@@ -289,7 +289,7 @@ async def _checked(
         raise IntegrityError("the volunteer's clock is ahead of this machine's", hint=f"set both clocks, and {AGAIN_HINT}")
     newest = next(iter([] if force else await find_copies(follower, peers)), None)
     if newest is not None and (newest.head.time_ms, newest.head.height) > base.age:
-        problem = f"it has block {base.head.height:,}, but node {id_text(newest.node)[:8]} has block {newest.head.height:,}"
+        problem = f"it has block {base.head.height:,}, but node {short_id(newest.node)} has block {newest.head.height:,}"
         raise IntegrityError(f"the volunteer's ledger is out of date: {problem}", hint=AGAIN_HINT)
     return base
 

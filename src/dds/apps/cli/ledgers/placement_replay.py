@@ -20,6 +20,7 @@ from dds.ledger.faults import Refused
 from dds.ledger.genesis import GENESIS_BYTES_MAX, Genesis
 from dds.ledger.machine import MISTAKES, TxResult
 from dds.ledger.records import CONTRACTS, SEGMENTS, Assignment, Holding, Segment, reservation_id
+from dds.ledger.rules._rebalancing import rebalanced
 from dds.ledger.rules._room_moves import widening_begun
 from dds.ledger.rules.recovery import CLAIMED
 from dds.ledger.rules.reservations import redrawn, reservations_drawn
@@ -30,7 +31,19 @@ from dds.placement.explain import Drawing, redo
 from dds.primitives.errors import FormatError, InputError, NotFoundError
 from dds.primitives.ids import ID_BYTES, NodeID, id_text
 from dds.wire.codec import decode, in_words
-from dds.wire.ledger import BeginMove, FinishMove, HandOver, Redraw, Reencode, RegisterSegments, Reserve, Tx, WidenRoom, open_tx
+from dds.wire.ledger import (
+    BeginMove,
+    FinishMove,
+    HandOver,
+    Rebalance,
+    Redraw,
+    Reencode,
+    RegisterSegments,
+    Reserve,
+    Tx,
+    WidenRoom,
+    open_tx,
+)
 from dds.wire.ledger_api import BlockReply
 from dds.wire.receipts import open_receipt
 from dds.wire.seal import plain_name
@@ -87,7 +100,7 @@ class DrawWatch:
             match tx.body:
                 case Reserve():
                     self._maybe = list(self._reserved(state, tx, tx.body, height))
-                case Redraw(segment_id=segment_id) | HandOver(segment_id=segment_id) if segment_id in self.wanted:
+                case Redraw(segment_id) | HandOver(segment_id) | Rebalance(segment_id) if segment_id in self.wanted:
                     self._maybe = list(self._redrawn(state, tx, tx.body, height))
                 case BeginMove(segment_id=segment_id) | WidenRoom(segment_id=segment_id) if segment_id in self.wanted:
                     if isinstance(tx.body, WidenRoom):
@@ -119,11 +132,13 @@ class DrawWatch:
             if reservation in drawings:
                 yield segment_id, Drawn(0, height, state.epoch, tuple(range(body.width)), drawings[reservation])
 
-    def _redrawn(self, state: State, tx: Tx, body: Redraw | HandOver, height: int) -> Iterator[tuple[bytes, Drawn]]:
+    def _redrawn(self, state: State, tx: Tx, body: Redraw | HandOver | Rebalance, height: int) -> Iterator[tuple[bytes, Drawn]]:
         segment = state.find(SEGMENTS, body.segment_id)
         if segment is not None and segment.reservation == self.wanted[body.segment_id]:
             if isinstance(body, Redraw):
                 drawing = redrawn(state, tx, body, explained=True)
+            elif isinstance(body, Rebalance):
+                drawing = rebalanced(state, tx, body, explained=True)
             else:
                 drawing = handed_over(state, tx, body, explained=True)
             yield body.segment_id, Drawn(segment.redraws + 1, height, state.epoch, tuple(body.indices), drawing)

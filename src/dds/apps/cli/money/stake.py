@@ -12,19 +12,21 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, YesOption, confirm, credited, told, with_ledger
-from dds.apps.cli.common.ledger_text import Tokens, facts, parse_price, parse_span, price_text, span_text, table
+from dds.apps.cli.common.ledger_text import Tokens, facts, parse_price, parse_span, price_warning, span_text, table
 from dds.apps.cli.common.session import Session, command, fields, group
-from dds.apps.cli.common.standing_text import HAND_OVER, vetting_text
 from dds.apps.cli.money.wallet import positive_tokens
+from dds.ledger_client._node_standing import price_now as price_now
+from dds.ledger_client._standing_text import HAND_OVER, vetting_text
 from dds.primitives.errors import InputError, NotFoundError
 from dds.primitives.ids import id_text
 from dds.primitives.money import format_tokens, parse_tokens, short_tokens
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
+from dds.protocol._ledger_words import ask_text, node_text
 
 if TYPE_CHECKING:
     from dds.ledger.params import Params
-    from dds.ledger.records import Chain, Node, Operator
+    from dds.ledger.records import Node, Operator
 
 AmountArgument = Annotated[str, typer.Argument(metavar="AMOUNT", help="Amount in ECHO, for example 100 or 0.25.")]
 NodeArgument = Annotated[
@@ -196,10 +198,10 @@ def register(
 
     async def work(desk: LedgerSession) -> None:
         params, chain = await desk.params(), await desk.chain()
-        price = parse_price(ask, params) if ask is not None else price_now(chain, roles)
+        price = await asked_price(desk, ask, roles) if ask is not None else price_now(chain, roles)
         epochs = parse_span(term or TERM_DEFAULT, params)
         pays = await desk.payout(payout)
-        terms = f"{human_bytes(size)} at {price_text(price, params)}, for terms up to {span_text(epochs, params)}"
+        terms = f"{human_bytes(size)} at {ask_text(price, params)}, for terms up to {span_text(epochs, params)}"
         question = f"Register {config.name} ({', '.join(roles)}) with {format_tokens(units)} of collateral: {terms}?"
         confirm(session, question, yes=yes or units == 0)
         consent = node_key.sign_tagged(CONSENT_TAG, (await desk.client.signed_networks())[0], desk.key.public)
@@ -208,7 +210,7 @@ def register(
         )
         done = await desk.send(body)
         made = await desk.node(id_text(node_key.public))
-        told(session, done, f"node {made.number}: {terms}", node=made.number, id=id_text(node_key.public), ask_price=price)
+        told(session, done, f"{node_text(made)}: {terms}", node=made.number, id=id_text(node_key.public), ask_price=price)
 
     with_ledger(session, work, wallet=wallet)
 
@@ -241,14 +243,14 @@ def ask(
 
     async def work(desk: LedgerSession) -> None:
         found, params = await desk.node(node), await desk.params()
-        asked = parse_price(price, params) if price is not None else found.ask_price
+        asked = await asked_price(desk, price, found.roles) if price is not None else found.ask_price
         epochs = parse_span(term, params) if term is not None else found.term_epochs_max
         offered = found.capacity_bytes if size is None else size
         done = await desk.send(SetAsk(found.number, asked, offered, epochs))
         if price is not None:
             _fix_price(session, found.node_id)
         text = (
-            f"node {found.number}: {human_bytes(offered)} at {price_text(asked, params)}, for terms up to "
+            f"{node_text(found)}: {human_bytes(offered)} at {ask_text(asked, params)}, for terms up to "
             f"{span_text(epochs, params)}"
         )
         told(session, done, text, node=found.number, ask_price=asked)
@@ -373,13 +375,6 @@ def _fix_price(session: Session, node_id: bytes) -> None:
             session.say("the price no longer follows the free space")
 
 
-def price_now(chain: Chain, roles: Sequence[str]) -> int:
-    """Return the current price for a node with these roles: that of its cheaper lane, so that it is selected in both."""
-    from dds.ledger.records import LANES
-
-    return min(chain.lane(role).price for role in ([each for each in LANES if each in roles] or LANES[:1]))
-
-
 def score_text(standing: Any, params: Params) -> str:
     """A node's reputation in per cent."""
     from dds.apps.cli.common.ledger_text import ppm_text
@@ -387,3 +382,12 @@ def score_text(standing: Any, params: Params) -> str:
     from dds.ledger.rules.weights import reputation_ppm
 
     return ppm_text(reputation_ppm(standing or Standing(), params))
+
+
+async def asked_price(desk: LedgerSession, text: str, roles: Sequence[str]) -> int:
+    """Parse an asking price, and warn if it is far from the market's."""
+    params = await desk.params()
+    price = parse_price(text, params)
+    if warning := price_warning(text, price, price_now(await desk.chain(), roles), params):
+        desk.session.say(warning)
+    return price

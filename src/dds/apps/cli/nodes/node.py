@@ -6,6 +6,10 @@ import typer
 
 from dds.apps.cli.common.session import command, group
 from dds.apps.cli.nodes import (
+    _alerts,
+    _away,
+    _disks,
+    _page,
     node_earnings,
     node_fsck,
     node_init,
@@ -36,6 +40,11 @@ def app() -> typer.Typer:
     command(made, "workers")(node_workers.workers)
     command(made, "earnings")(node_earnings.earnings)
     command(made, "set")(node_set.set_node)
+    command(made, "page")(_page.page)
+    command(made, "alerts")(_alerts.alerts)
+    command(made, "away")(_away.away)
+    command(made, "move")(_disks.move)
+    command(made, "add-disk")(_disks.add_disk)
     command(made, "fsck")(node_fsck.fsck)
     command(made, "usage")(node_usage.usage)
     return made

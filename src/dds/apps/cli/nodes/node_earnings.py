@@ -5,24 +5,26 @@ from __future__ import annotations
 from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
 from dds.apps.cli.common.ledger_session import LedgerSession, with_ledger
-from dds.apps.cli.common.ledger_text import facts
+from dds.apps.cli.common.ledger_text import Tokens, facts, table
 from dds.apps.cli.common.node_home import load
-from dds.apps.cli.common.session import Session, command_hint, fields
+from dds.apps.cli.common.session import Session, command_hint, fields, run_async
 from dds.apps.cli.nodes.node_standing import JOIN_CHECKED
 from dds.primitives.errors import DDSError, InputError, LedgerRefused
 from dds.primitives.ids import id_text
 from dds.primitives.money import short_tokens
-from dds.primitives.units import human_bytes
+from dds.primitives.units import MIB, human_bytes
 
 if TYPE_CHECKING:
     from dds.ledger.records import Segment
     from dds.primitives.keys import SigningKey
     from dds.storage.homes.home import NodeConfig, NodeHome
+
+KINDS: Final = {"storage": "storing", "reads": "serving reads", "other": "witnessing, repairs", "penalties": "less penalties"}
 
 
 def earnings(
@@ -33,10 +35,11 @@ def earnings(
     collect: Annotated[
         bool, typer.Option("--collect", help="Collect the storage pay that is due now. The node also does this automatically.")
     ] = False,
+    days: Annotated[bool, typer.Option("--days", help="List the last 31 days instead of the months.")] = False,
 ) -> None:
     """Show what the node has earned.
 
-    Covers pay for storage and witnessing, slashed stake, and what readers owe, have promised in vouchers and have paid.
+    Shows this month with an estimate, the total, and each month with its traffic and audits. Days and months are in UTC.
     """
     from dds.devnet.devnet import Devnet
     from dds.node.reads.meter import BOOK_FILE
@@ -61,25 +64,56 @@ def earnings(
         finally:
             book.close()
     is_paid = bool(config.ledger and config.read_price)
-    price = f"{config.read_price:,} base units per KiB, after {human_bytes(config.free_read_bytes_per_day)} free per day"
     data = {**fields(found), "price": config.read_price if is_paid else 0, "name": config.name}
-    rows = [
-        ("price", price if is_paid else "none: reads are free"),
-        ("readers", found.readers),
-        ("read", human_bytes(found.read_bytes)),
-        ("owed", short_tokens(found.owed)),
-        ("promised", short_tokens(found.promised)),
-        ("redeemed", short_tokens(found.redeemed)),
-        ("to redeem", short_tokens(found.covered)),
-    ]
+    storing = None
     if config.ledger:
-        storing = _storing(session, files, config, collect=collect)
-        data["storing"] = storing
-        if storing is not None:
-            lost = [("slashed", storing.loss_text(session))] if storing.slashed else []
-            witnessing = [("witnessing", short_tokens(storing.witnessing))] if storing.witnessing else []
-            rows = [("storing", storing.text()), *witnessing, *lost, *rows]
-    session.result(data, facts(rows))
+        storing = data["storing"] = _storing(session, files, config, collect=collect)
+    totals = run_async(_totals(files, config))
+    rows = _total_rows(totals) if config.ledger else []
+    if storing is not None and storing.withheld:
+        rows.append(("withheld", f"{short_tokens(storing.withheld)} for missed audits"))
+    if storing is not None and storing.slashed:
+        rows.append(("slashed", storing.loss_text(session)))
+    price = f"{short_tokens(config.read_price * MIB)} per GiB, after {human_bytes(config.free_read_bytes_per_day)} free per day"
+    rows.append(("read price", price if is_paid else "none: reads are free"))
+    if found.readers:
+        waiting = f"; {short_tokens(found.covered)} of their payments is not collected yet" * bool(found.covered)
+        rows.append(("readers", f"{found.readers:,} have read {human_bytes(found.read_bytes)}{waiting}"))
+    session.result(data | totals, f"{facts(rows)}\n\n{_periods(totals, 'day' if days else 'month')}")
+
+
+async def _totals(files: NodeHome, config: NodeConfig) -> dict[str, Any]:
+    from dds.client._own_node import earnings_of, fresh_health
+    from dds.storage.disk.clock import wall_clock_ms
+
+    with suppress(DDSError):
+        await fresh_health(files, config.network)  # a running node saves its traffic
+    return await earnings_of(files, config, wall_clock_ms())
+
+
+def _total_rows(totals: dict[str, Any]) -> list[tuple[str, str]]:
+    total, due = totals["total"], f", and {short_tokens(totals['uncollected'])} earned but not collected yet"
+    return [
+        ("this month", f"{short_tokens(totals['this_month']['earned'])} received" + due * bool(totals["uncollected"])),
+        ("estimate", totals["problem"] or f"{short_tokens(totals['estimate'])} by the end of the month, with the present data"),
+        ("total", f"{short_tokens(total['earned'])} since {totals['since']}"),
+        *((f"  {words}", short_tokens(total[name])) for name, words in KINDS.items() if total[name]),
+    ]
+
+
+def _periods(totals: dict[str, Any], period: str) -> str:
+    rows = [
+        [
+            row[period],
+            Tokens(row["earned"]),
+            human_bytes(row["sent_bytes"]),
+            human_bytes(row["received_bytes"]),
+            f"{row['audits_passed']:,} of {row['audits_passed'] + row['audits_missed']:,}",
+        ]
+        for row in totals[f"{period}s"]
+        if row[period] >= totals["since"][: len(row[period])]
+    ]
+    return table([period, "earned", "sent", "received", "audits passed"], rows, right=[1, 2, 3, 4])
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal, cast
 import typer
 
 from dds.apps.cli.common.session import Session, command_hint
+from dds.primitives.amounts import parse_limit
 from dds.primitives.errors import InputError
 from dds.primitives.ids import id_text
 
@@ -48,8 +49,8 @@ def init(
         typer.Option(help="Failure domain shared with nearby nodes. [default: the /24 or /48 of the public address, or local]"),
     ] = None,
     capacity: Annotated[str, typer.Option(metavar="SIZE", help="Disk space that the node may use.")] = "20GiB",
-    upload: Annotated[str, typer.Option(metavar="SIZE", help="Upload limit in bytes per second; 0 means no limit.")] = "0",
-    download: Annotated[str, typer.Option(metavar="SIZE", help="Download limit in bytes per second; 0 means no limit.")] = "0",
+    upload: Annotated[str, typer.Option(metavar="RATE", help="Upload limit, such as 10Mbit or 2MB/s; 0 means no limit.")] = "0",
+    download: Annotated[str, typer.Option(metavar="RATE", help="Download limit; 0 means no limit.")] = "0",
     memory: Annotated[str, typer.Option(metavar="SIZE", help="Memory limit for transfers in progress.")] = "64MiB",
     lan: Annotated[
         bool, typer.Option("--lan/--no-lan", help="Discover other nodes on the local network, and be discoverable.")
@@ -111,8 +112,8 @@ def init(
         operator=operator,
         subnet=subnet or _subnet(host, advertise or ()),
         capacity_bytes=session.size(capacity),
-        upload_bytes_per_s=session.size(upload),
-        download_bytes_per_s=session.size(download),
+        upload_bytes_per_s=parse_limit(upload),
+        download_bytes_per_s=parse_limit(download),
         memory_bytes_max=session.size(memory),
         lan=lan,
         bootstrap=tuple(bootstrap or known.bootstrap),

@@ -13,21 +13,22 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, YesOption, confirm, with_ledger
-from dds.apps.cli.common.ledger_text import parse_price, parse_span, price_text
+from dds.apps.cli.common.ledger_text import parse_span
 from dds.apps.cli.common.node_home import load
 from dds.apps.cli.common.session import Session
-from dds.apps.cli.money.stake import TERM_DEFAULT, AskOption, TermOption, price_now
+from dds.apps.cli.money.stake import TERM_DEFAULT, AskOption, TermOption, asked_price, price_now
 from dds.apps.cli.nodes.node_init import connect_home
 from dds.apps.cli.nodes.node_standing import NodeStanding, offered_bytes, read_standing, tell_missing
 from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.errors import ConfigError, LedgerRefused
-from dds.primitives.ids import id_text
+from dds.primitives.ids import id_text, short_id
 from dds.primitives.money import TOKEN, format_tokens, mul_div_ceil, parse_tokens
 from dds.primitives.units import GIB, human_bytes
+from dds.protocol._ledger_words import ask_text, node_text, roles_text
 
 if TYPE_CHECKING:
     from dds.ledger.params import Params
-    from dds.ledger.records import Operator
+    from dds.ledger.records import Node, Operator
     from dds.primitives.keys import SigningKey
     from dds.storage.homes.home import NodeConfig
 
@@ -76,7 +77,7 @@ def join(
     """
     found = join_ledger(session, Terms(bond, pool, ask, term, payout, wallet, yes))
     assert found.node is not None, "it is registered now"
-    session.result(found.to_dict(), f"node {found.node.number}, {'+'.join(found.node.roles)}\nearns  {found.text()}")
+    session.result(found.to_dict(), f"{node_text(found.node)}: {roles_text(found.node.roles)}\nearns  {found.text()}")
     tell_missing(session, found)
 
 
@@ -141,7 +142,9 @@ async def _register(desk: LedgerSession, config: NodeConfig, key: SigningKey, te
         return  # the stake was paid before that was sent, so do not pay it again
     params, chain = await desk.params(), await desk.chain()
     roles = sorted(set(config.roles))
-    price = parse_price(terms.ask, params) if terms.ask is not None else config.ask_price_min or price_now(chain, roles)
+    price = (
+        await asked_price(desk, terms.ask, roles) if terms.ask is not None else config.ask_price_min or price_now(chain, roles)
+    )
     epochs = parse_span(terms.term or TERM_DEFAULT, params)
     payout = await desk.payout(terms.payout)
     operator: Operator | None = await desk.client.find(OPERATORS, desk.key.public)
@@ -152,10 +155,10 @@ async def _register(desk: LedgerSession, config: NodeConfig, key: SigningKey, te
     bond = parse_tokens(terms.bond) if terms.bond is not None else max(0, bond_needed(params, offered) - bonded)
     pool = parse_tokens(terms.pool) if terms.pool is not None else pool_needed(params, config.capacity_bytes * stores, price)
     await _require_money(desk, bond, pool)
-    offer = f"{human_bytes(config.capacity_bytes)} at {price_text(price, params)}" if stores else "no space"
-    offer += f", rising to {price_text(config.ask_price_max, params)} as it fills" if stores and config.ask_price_max else ""
+    offer = f"{human_bytes(config.capacity_bytes)} at {ask_text(price, params)}" if stores else "no space"
+    offer += f", rising to {ask_text(config.ask_price_max, params)} as it fills" if stores and config.ask_price_max else ""
     stake = f"{format_tokens(bond)} as the operator's bond and {format_tokens(pool)} as collateral"
-    desk.session.say(f"{config.name} ({', '.join(roles)}) offers {offer}")
+    desk.session.say(f"node {short_id(key.public)} offers {offer}")
     confirm(desk.session, f"stake {stake}? Both can be slashed", yes=terms.yes or bond + pool == 0)
     regions = sorted({*(operator.regions if operator else ()), config.region})
     if operator and len(regions) > REGIONS_MAX:
@@ -171,6 +174,31 @@ async def _register(desk: LedgerSession, config: NodeConfig, key: SigningKey, te
     desk.session.say(f"staked: {stake}")
 
 
+async def stake_for(desk: LedgerSession, node: Node, capacity_bytes: int, *, yes: bool) -> None:
+    """Add what the operator's bond and the node's collateral lack for a larger capacity."""
+    from dds.ledger.records import NODES, OPERATORS, number_key
+    from dds.wire.ledger import Bond, FundPool
+
+    params, operator = await desk.params(), await desk.client.find(OPERATORS, node.operator)
+    assert operator is not None, "it has a node"
+    others = await desk.find_many(NODES, [number_key(number) for number in operator.nodes if number != node.number])
+    bond = max(0, bond_needed(params, offered_bytes(others) + capacity_bytes) - operator.bond)
+    pool = max(0, pool_needed(params, capacity_bytes, node.ask_price) - node.pool_free - node.pool_locked)
+    if not bond + pool:
+        return
+    stake = f"{format_tokens(bond)} more bond and {format_tokens(pool)} more collateral"
+    if desk.key.public != node.operator:
+        desk.session.say(f"to fill the space, operator {short_id(node.operator)} needs {stake}: dds stake bond, dds stake fund")
+        return
+    await _require_money(desk, bond, pool, "the larger capacity")
+    confirm(desk.session, f"stake {stake}? Both can be slashed", yes=yes)
+    if bond:
+        await desk.send(Bond(bond, list(operator.regions)))
+    if pool:
+        await desk.send(FundPool(node.number, pool))
+    desk.session.say(f"staked: {stake}")
+
+
 def bond_needed(params: Params, offered: int) -> int:
     """Return the bond for this many bytes of one operator. With less, its nodes' selection weight shrinks."""
     return max(params.bond_min, mul_div_ceil(offered, params.bond_need_per_tib, TIB))
@@ -183,7 +211,7 @@ def pool_needed(params: Params, capacity_bytes: int, price: int) -> int:
     return -(-rent.collateral(params, capacity_bytes, price * params.price_ceiling_multiple) // POOL_STEP) * POOL_STEP
 
 
-async def _require_money(desk: LedgerSession, bond: int, pool: int) -> None:
+async def _require_money(desk: LedgerSession, bond: int, pool: int, what: str = "joining") -> None:
     from dds.ledger.records import ACCOUNTS
 
     account = await desk.client.find(ACCOUNTS, desk.key.public)
@@ -192,7 +220,7 @@ async def _require_money(desk: LedgerSession, bond: int, pool: int) -> None:
         who = id_text(desk.key.public)
         raise LedgerRefused(
             "insufficient-balance",
-            f"joining requires {format_tokens(needed)}: {format_tokens(bond)} of bond, {format_tokens(pool)} "
+            f"{what} requires {format_tokens(needed)}: {format_tokens(bond)} of bond, {format_tokens(pool)} "
             f"of collateral; the account {who} has {format_tokens(has)}",
             hint=f"ask a member to send the rest, then try again: dds wallet send {who} AMOUNT",
         )

@@ -7,20 +7,22 @@ operator's wallet may be on another machine.
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING, Annotated, Final, cast
+from typing import TYPE_CHECKING, Annotated, Any, Final, cast
 
 import typer
 
 from dds.apps.cli.common.ledger_session import LedgerSession, with_ledger
-from dds.apps.cli.common.ledger_text import parse_price, parse_span, price_text, span_text
+from dds.apps.cli.common.ledger_text import parse_price, parse_span
 from dds.apps.cli.common.node_home import load
-from dds.apps.cli.common.session import Session, command_hint, parse_size
-from dds.apps.cli.common.witness_health import roles_words
-from dds.apps.cli.money.stake import CapacityOption, TermOption
+from dds.apps.cli.common.session import Session, command_hint
+from dds.apps.cli.money.stake import CapacityOption, TermOption, asked_price
 from dds.apps.cli.nodes.node_standing import JOIN_CHECKED
+from dds.ledger_client._witness_health import roles_words
 from dds.placement.roles import STORAGE_ROLES
-from dds.primitives.errors import ConfigError, InputError
-from dds.primitives.units import human_bytes
+from dds.primitives.amounts import duration_text, parse_limit, parse_monthly
+from dds.primitives.errors import ConfigError, InputError, LedgerRefused
+from dds.primitives.units import GIB, human_bytes
+from dds.protocol._ledger_words import ask_text, roles_text
 
 if TYPE_CHECKING:
     from dds.ledger.records import Node
@@ -29,6 +31,8 @@ if TYPE_CHECKING:
 
 WITNESS: Final = "witness"
 WITNESS_ENDS_EPOCHS: Final = 3  # a witness completes its report on an epoch by revealing a secret two epochs later
+TRAFFIC_BYTES_USEFUL: Final = 2 * GIB
+READ_AT_START: Final = ("roles", "upload_bytes_per_s", "download_bytes_per_s")
 
 
 def set_node(
@@ -55,28 +59,53 @@ def set_node(
             help="Address that other machines connect to; 'auto' uses this machine's addresses. Repeatable.",
         ),
     ] = None,
+    traffic: Annotated[
+        str | None, typer.Option(metavar="SIZE", help="Monthly cap on the bytes sent and received, such as 500GB, or 'none'.")
+    ] = None,
+    traffic_reset_day: Annotated[
+        int | None, typer.Option(metavar="DAY", min=1, max=31, help="Day of the month on which that count starts again.")
+    ] = None,
+    upload: Annotated[
+        str | None, typer.Option(metavar="RATE", help="Upload limit, such as 10Mbit or 2MB/s, or 'none'.")
+    ] = None,
+    download: Annotated[str | None, typer.Option(metavar="RATE", help="Download limit, or 'none'.")] = None,
+    rebalance: Annotated[
+        bool | None, typer.Option("--rebalance/--no-rebalance", help="Hand a few shares a day to much emptier nodes.")
+    ] = None,
 ) -> None:
-    """Change the node's roles, capacity, price or address.
+    """Change the node's roles, capacity, price, address or traffic limits.
 
-    Data that the node already holds keeps its agreed price.
+    Data that the node already holds keeps its agreed price. What exceeds a lower capacity is handed over to other nodes.
     """
     from dds.runtime import processes
+    from dds.storage.disk.fileops import write_atomic
     from dds.storage.homes.home import write_node_config
     from dds.storage.homes.keyfile import load_or_create_key
 
     if (price_min is None) != (price_max is None) or (price is not None and price_min is not None):
         raise InputError("give either --price, or both --price-min and --price-max")
     changes_offer = any(each is not None for each in (role, capacity, price, price_min, term))
-    if not changes_offer and not advertise:
-        raise InputError("nothing to change", hint="give --role, --capacity, --price, --term or --advertise")
+    line: dict[str, Any] = {
+        "monthly_traffic_bytes": None if traffic is None else parse_monthly(traffic),
+        "traffic_reset_day": traffic_reset_day,
+        "upload_bytes_per_s": None if upload is None else parse_limit(upload),
+        "download_bytes_per_s": None if download is None else parse_limit(download),
+        "rebalance": rebalance,
+    }
+    line = {name: value for name, value in line.items() if value is not None}
+    if not (changes_offer or advertise or line):
+        raise InputError("nothing to change", hint="give --role, --capacity, --price, --term, --advertise or --traffic")
     files, config = load(session)
     changed = replace(
         config,
         roles=cast("tuple[Role, ...]", tuple(dict.fromkeys(role))) if role else config.roles,
-        capacity_bytes=config.capacity_bytes if capacity is None else parse_size(capacity),
+        capacity_bytes=config.capacity_bytes if capacity is None else session.size(capacity),
         advertised=_advertised(advertise) if advertise else config.advertised,
+        **line,
     )
     key = load_or_create_key(files.key_file, files.store_dir)
+    if changed.capacity_bytes > config.capacity_bytes:  # first, or the running node could lower its offer again
+        files.shrinking_file.unlink(missing_ok=True)
     node = None
     if config.ledger and changes_offer:
         if price_min is not None and price_max is not None:
@@ -92,7 +121,20 @@ def set_node(
     if changed != config:
         write_node_config(files.config_file, changed)
     data = {"roles": changed.roles, "capacity_bytes": changed.capacity_bytes, "node": node, "advertised": changed.advertised}
-    session.result(data, f"{'+'.join(changed.roles)}, {human_bytes(changed.capacity_bytes)}")
+    excess_bytes = 0 if node is None or capacity is None else max(0, node.promised_bytes - changed.capacity_bytes)
+    if excess_bytes:
+        write_atomic(files.shrinking_file, b"%d" % changed.capacity_bytes)
+    text = [f"the node offers {human_bytes(changed.capacity_bytes)}; roles: {roles_text(changed.roles)}"]
+    session.result({**data, **line, "excess_bytes": excess_bytes}, text + _line_text(changed) * bool(line))
+    if excess_bytes:
+        session.say(f"while it runs, it hands over {human_bytes(excess_bytes)} to other nodes, without a penalty")
+        session.say(f"the disk space is free about two weeks later; for the progress: {command_hint('node status', session)}")
+    elif not config.ledger and changed.capacity_bytes < config.capacity_bytes:
+        session.say("without a ledger, the node keeps any data beyond that, and only accepts no more")
+    if 0 < changed.monthly_traffic_bytes < TRAFFIC_BYTES_USEFUL and traffic is not None:
+        session.say(
+            f"warning: an idle node may use up a cap below {human_bytes(TRAFFIC_BYTES_USEFUL)}; a bare number is in bytes"
+        )
     if price_min is not None:
         session.say("a running node now adjusts its price to its free space, at most once an hour")
     elif config.ask_price_max and not changed.ask_price_max:
@@ -103,10 +145,20 @@ def set_node(
     if advertise:
         where = ", ".join(changed.advertised) or "this machine's addresses"
         session.say(f"the node now advertises {where}; a running node tells its peers within seconds")
-    if (changed.roles, changed.capacity_bytes) != (config.roles, config.capacity_bytes) and processes.find([files.root]):
+    if any(getattr(changed, name) != getattr(config, name) for name in READ_AT_START) and processes.find([files.root]):
         late = WITNESS in config.roles and WITNESS not in changed.roles and node is not None
         when = f"in {WITNESS_ENDS_EPOCHS} epochs; an earlier restart is fined for missed witness reports" if late else "now"
         session.say(f"the change takes effect after a restart; restart the node {when}")
+
+
+def _line_text(config: NodeConfig) -> list[str]:
+    cap, day = config.monthly_traffic_bytes, config.traffic_reset_day
+    up, down = (
+        f"{8 * rate / 1e6:g} Mbit/s ({human_bytes(rate)}/s)" if rate else "unlimited"
+        for rate in (config.upload_bytes_per_s, config.download_bytes_per_s)
+    )
+    traffic = f"{human_bytes(cap)} a month, from day {day}" if cap else "no monthly cap"
+    return [f"traffic: {traffic}; upload {up}; download {down}; rebalancing is {'on' if config.rebalance else 'off'}"]
 
 
 def _advertised(given: list[str]) -> tuple[str, ...]:
@@ -119,8 +171,7 @@ def _advertised(given: list[str]) -> tuple[str, ...]:
 
 
 async def _with_range(desk: LedgerSession, config: NodeConfig, price_min: str, price_max: str) -> NodeConfig:
-    params = await desk.params()
-    lowest, highest = parse_price(price_min, params), parse_price(price_max, params)
+    lowest, highest = await asked_price(desk, price_min, config.roles), parse_price(price_max, await desk.params())
     if lowest >= highest:
         raise InputError("--price-max must be above --price-min", hint="for a fixed price, use --price")
     return replace(config, ask_price_min=lowest, ask_price_max=highest)
@@ -131,6 +182,7 @@ async def _on_ledger(
 ) -> Node | None:
     """Update the ledger from `config` and the requested ask. Returns None if the ledger does not know the node."""
     from dds.ledger.records import NODES, NUMBERS, number_key
+    from dds.ledger.requirements import capacity_least
     from dds.protocol.ask_price import next_price
     from dds.wire.ledger import SetAsk, SetRoles
 
@@ -139,13 +191,16 @@ async def _on_ledger(
     if node is None:
         return None
     params, roles = await desk.params(), sorted(set(config.roles))
-    asked = node.ask_price if price is None else parse_price(price, params)
+    asked = node.ask_price if price is None else await asked_price(desk, price, roles)
     if config.ask_price_max:
         asked = next_price(asked, config.ask_price_min, config.ask_price_max, node.promised_bytes, config.capacity_bytes)
+    if config.capacity_bytes < min(node.promised_bytes, least := capacity_least(params, roles)):
+        message = f"a storage node must offer at least {human_bytes(least)}"
+        raise LedgerRefused("capacity-promised", message, hint="to hand over everything: dds node leave")
     ask = SetAsk(
         node.number,
         asked,
-        config.capacity_bytes,
+        max(config.capacity_bytes, node.promised_bytes),  # the node lowers it as it hands over
         node.term_epochs_max if term is None else parse_span(term, params),
     )
     stops_storing = STORAGE_ROLES.isdisjoint(roles)  # only then may it offer less than a storage node's minimum
@@ -153,9 +208,9 @@ async def _on_ledger(
         await desk.send(SetRoles(node.number, list(roles)), key)
     if (ask.ask_price, ask.capacity_bytes, ask.term_epochs_max) != (node.ask_price, node.capacity_bytes, node.term_epochs_max):
         await desk.send(ask, key)
-        desk.session.say(
-            f"the node now asks {price_text(ask.ask_price, params)}, for terms up to {span_text(ask.term_epochs_max, params)}"
-        )
+        if (ask.ask_price, ask.term_epochs_max) != (node.ask_price, node.term_epochs_max):
+            longest = duration_text(ask.term_epochs_max * params.epoch_ms)
+            desk.session.say(f"the node now asks {ask_text(ask.ask_price, params)}, for terms up to {longest}")
     if not stops_storing and roles != list(node.roles):
         await desk.send(SetRoles(node.number, list(roles)), key)
     return await desk.client.find(NODES, number_key(node.number))

@@ -16,14 +16,17 @@ from dds.apps.cli.nodes.node_standing import NodeStanding, read_standing, tell_m
 from dds.primitives.amounts import duration_text
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, UnavailableError
-from dds.primitives.ids import NodeID, id_text
+from dds.primitives.ids import id_text, short_id
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
+from dds.protocol._ledger_words import node_text, roles_text
+from dds.protocol._verdict import STATES, Verdict
 
 if TYPE_CHECKING:
-    from dds.storage.homes.home import NodeConfig
+    from dds.storage.homes.home import NodeConfig, NodeHome
 
 LEDGER_TIMEOUT_S: Final = 8.0  # for a first answer: the status is wanted most during an outage
+SHOWN_APART: Final = ("stopped", "rollback", "shares-missing")  # findings that have a more detailed line
 
 
 def status(session: Session) -> None:
@@ -31,6 +34,7 @@ def status(session: Session) -> None:
 
     Exits with status 4 if the node is not serving.
     """
+    from dds.client._own_node import disks_of, verdict_of
     from dds.runtime import processes
     from dds.storage.homes.keyfile import load_or_create_key
 
@@ -48,14 +52,21 @@ def status(session: Session) -> None:
         "address": state.address if state and process else "",
     }
     if process and state and state.pid == process.pid:
-        data |= _ask(config.network, NodeID(key.public), state.address)
+        data |= _ask(node, config.network)
     elif process:
         data["state"] = "starting"
     jobs = _jobs(session, config.network) if "origin" in config.roles and data["state"] == "running" else []
-    lines = [f"{name:<10} {_text(value)}" for name, value in data.items() if name != "health" and value not in (None, "")]
+    shown = {**data, "roles": roles_text(config.roles), "health": None}
+    lines = [f"{name:<10} {value}" for name, value in shown.items() if value not in (None, "")]
+    verdict, disks = verdict_of(data.get("health")), disks_of(node) if node.store_dir.exists() else []
+    data |= {**verdict.to_dict(), "disks": disks}
     lines += [f"{name:<10} {text}" for name, text in health_facts(data.get("health", {}))]
     lines += [f"{'kept':<10} {why}" for why in _kept(data.get("health", {}))]
-    lines += _attention_lines(data.get("health", {}), session)
+    for disk in disks:
+        free = "missing" if disk["free_bytes"] is None else f"{human_bytes(disk['free_bytes'])} free"
+        lines.append(f"{'disk':<10} {disk['path']}: {free}")
+    if leaving := data.get("health", {}).get("leaving"):
+        lines.append(f"{'leaving':<10} {leaving['left']:,} shares left; see {command_hint('node leave --status', session)}")
     if store := list(check_store_of(node, config, data.get("health"))):
         data["store"] = store
         lines += [f"{'store':<10} {each.found}; {each.todo}" for each in store]
@@ -66,7 +77,14 @@ def status(session: Session) -> None:
     paid = _standing(config, key.public) if config.ledger else None
     if paid is not None:
         data["paid"] = paid.to_dict()
-        lines.append(f"{'earns':<10} {'' if process else 'nothing while stopped; otherwise '}{paid.text()}")
+        if paid.node is not None:
+            lines.append(f"{'ledger':<10} {node_text(paid.node)} of operator {short_id(paid.node.operator)}")
+        earns = _earning_text(paid, verdict) if process else f"nothing while stopped; otherwise {paid.text()}"
+        lines.append(f"{'earns':<10} {earns}")
+    lines.append(f"{'verdict':<10} {verdict.text()}")
+    for each in verdict.findings:
+        if each.code not in SHOWN_APART:
+            lines.append(f"{'problem' if each.is_problem else 'warning':<10} {each.found}; {each.todo}")
     if "origin" in config.roles:
         data["jobs"] = jobs
     session.result(data, "\n".join(lines))
@@ -81,14 +99,21 @@ def status(session: Session) -> None:
         raise typer.Exit(exits.UNAVAILABLE)
 
 
-def _ask(network: str, node: NodeID, address: str) -> dict[str, object]:
-    from dds.apps.cli.common.peer import health_of
-    from dds.storage.homes.home import parse_host_port
+def _ask(files: NodeHome, network: str) -> dict[str, object]:
+    from dds.client._own_node import fresh_health
 
-    said = run_async(health_of(network, [(node, *parse_host_port(address))]))[0]
-    if isinstance(said, DDSError):
-        return {"state": "silent", "problem": said.message}
-    return {"state": "running" if said.get("ready") else "starting", "health": said}
+    try:
+        said = run_async(fresh_health(files, network))
+    except DDSError as error:
+        return {"state": "silent", "problem": error.message}
+    return {} if said is None else {"state": "running" if said.get("ready") else "starting", "health": said}
+
+
+def _earning_text(paid: NodeStanding, verdict: Verdict) -> str:
+    """The ledger learns of a problem on this machine only epochs later."""
+    if (text := paid.text()).startswith("no:") or verdict.state() != STATES[-1]:
+        return text
+    return f"at risk, because of the problem below; so far {text}" if paid.earns else "no, because of the problem below"
 
 
 def _standing(config: NodeConfig, node_id: bytes) -> NodeStanding:
@@ -145,6 +170,8 @@ def health_facts(health: dict[str, Any]) -> list[tuple[str, str]]:
     if "peers" in health:
         answering = f", {health['peers_answering']:,} responding" if "peers_answering" in health else ""
         found.append(("peers", f"{health['peers']:,} known{answering}"))
+    if "used_bytes" in health:
+        found.append(("used", f"{human_bytes(health['used_bytes'])} of {human_bytes(health['capacity_bytes'])}"))
     if "free_bytes" in health:
         found.append(("free", human_bytes(health["free_bytes"])))
     if repairs := health.get("repairs"):
@@ -167,15 +194,6 @@ def _kept(health: dict[str, Any]) -> list[str]:
         lines.append(f"{human_bytes(size)} unpaid: no replacement node has proven that it holds the data yet")
     if size := kept.get("ended_bytes"):
         lines.append(f"{human_bytes(size)} unpaid: the term has ended; deletion starts after {kept['ended_until']}")
-    return lines
-
-
-def _attention_lines(health: dict[str, Any], session: Session) -> list[str]:
-    """List the problems that need the operator's attention, and any graceful exit."""
-    lines = [f"{'problem':<10} {each['found']}; {each['todo']}" for each in health.get("problems", ())]
-    if leaving := health.get("leaving"):
-        how = command_hint("node leave --status", session)
-        lines.append(f"{'leaving':<10} {leaving['left']:,} shares left; see {how}")
     return lines
 
 

@@ -160,7 +160,8 @@ const drawContent = (place, content) => keepDrawn(place, CONTENTS_MS, async () =
 
 const nodeRow = (node) => [
   el("a", { href: `#/node/${node.id}` }, el("code", null, node.name)),
-  node.state === "running" ? marked("good", "online") : marked("bad", node.state),
+  [node.state === "running" ? marked("good", "online") : marked("bad", node.state),
+    node.findings.length > 0 && el("div", { class: VERDICTS[node.verdict][0] }, `${node.verdict}: ${node.findings.join(", ")}`)],
   node.capacity_bytes ? `${bytesText(node.used_bytes ?? 0)} of ${bytesText(node.capacity_bytes)}` : "",
   node.repairs ? marked("warn", `${node.repairs} in progress`) : node.repaired ? `${node.repaired} done` : "",
   [node.pay?.month, node.pay?.missed > 0 && el("div", { class: "warn" }, `missed ${count(node.pay.missed, "audit")}`)],
@@ -188,11 +189,16 @@ async function drawNode(place, node) {
 }
 
 const about = ask("about").catch(() => ({}));
-about.then(({ uploads: limits }) => (document.querySelector('header a[href="#/uploads"]').hidden = !limits));
+about.then(({ uploads: limits, has_node, only_node }) => {
+  const offered = { "#/uploads": !!limits, "#/my-node": !!(has_node || only_node) };
+  for (const link of document.querySelectorAll("header a")) link.hidden = !(offered[link.hash] ?? !only_node);
+});
 
-const VIEWS = new Map(Object.entries({ mine: signedIn("My content", drawMine), uploads: signedIn("Uploads", drawUploads), network: drawNetwork, content: drawContent, node: drawNode }));
+const VIEWS = new Map(Object.entries({ mine: signedIn("My content", drawMine), uploads: signedIn("Uploads", drawUploads),
+  "my-node": signedIn("My node", drawMyNode), network: drawNetwork, content: drawContent, node: drawNode }));
 
-showByAddress((place) => {
+showByAddress(async (place) => {
+  if ((await about).only_node) return drawMyNode(place);
   const [, view = "", what = ""] = location.hash.split("/");
   for (const link of document.querySelectorAll("header a")) link.ariaCurrent = link.hash === `#/${view}` ? "page" : null;
   return (VIEWS.get(view) ?? drawOpen)(place, encodeURIComponent(what));

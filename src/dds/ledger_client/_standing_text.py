@@ -7,11 +7,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dds.apps.cli.common.checks import Check
-from dds.apps.cli.common.ledger_text import ppm_text, price_text, span_text
+from dds.primitives.amounts import duration_text
+from dds.primitives.ids import short_id
 from dds.primitives.money import MILLION, mul_div_ceil, short_tokens
 from dds.primitives.text import counted
 from dds.primitives.units import GIB, human_bytes
+from dds.protocol._ledger_words import ask_text, node_text, percent_text, ppm_text, span_text
+from dds.protocol._verdict import Check
+from dds.runtime.dates import date_text
 
 if TYPE_CHECKING:
     from dds.ledger.params import Params
@@ -52,7 +55,14 @@ def is_leaving(node: Node) -> bool:
 
 
 def standing_checks(
-    node: Node, standing: Standing | None, operator: Operator | None, offered_bytes: int, params: Params, epoch: int, price: int
+    node: Node,
+    standing: Standing | None,
+    operator: Operator | None,
+    offered_bytes: int,
+    params: Params,
+    epoch: int,
+    price: int,
+    rules: int = 0,
 ) -> list[Check]:
     """Check a node's standing on the ledger. `offered_bytes` is the total of its operator's storage nodes."""
     if is_leaving(node):  # it takes no new data, so it needs no bond, pool or price
@@ -63,7 +73,7 @@ def standing_checks(
         _vetting(node, standing, params, epoch),
         _score(standing, params),
         *_serving(standing),
-        _uptime(standing, params, epoch),
+        _uptime(standing, params, epoch, rules),
         _bond(operator, offered_bytes, params, epoch),
         _pool(node),
         _ask(node, params, price),
@@ -73,7 +83,7 @@ def standing_checks(
 def _status(node: Node) -> Check:
     from dds.ledger.records import NodeStatus
 
-    text = f"node {node.number}, {'+'.join(node.roles)}, {counted(node.assignments, 'share')}"
+    text = f"{node_text(node)} of operator {short_id(node.operator)}, {counted(node.assignments, 'share')}"
     match NodeStatus(node.status):
         case NodeStatus.ACTIVE if is_leaving(node):
             todo = "check the progress with: dds node leave --status"
@@ -93,6 +103,10 @@ def _status(node: Node) -> Check:
 def _offline(standing: Standing | None, params: Params) -> list[Check]:
     from dds.ledger.rules.standing import is_offline
 
+    if standing is not None and standing.absence is not None:
+        until_ms = params.genesis_ms + standing.absence.end_epoch * params.epoch_ms
+        text = f"an absence is announced until {date_text(until_ms)}; the node gets no new data until it is back"
+        return [Check("absence", "warn", text, "if you are back early, run: dds node away --end", {"until_ms": until_ms})]
     if standing is None or not is_offline(standing, params):
         return []
     text = f"the ledger marked the node offline after {span_text(standing.silent, params)} without a heartbeat or passed audit"
@@ -125,10 +139,10 @@ def _score(standing: Standing | None, params: Params) -> Check:
     from dds.ledger.rules.standing import score_ppm
 
     found = standing or Standing()
-    text = f"{ppm_text(score_ppm(found, params))}; passed {found.passed:,} of {found.judged:,} audits"
+    text = f"{percent_text(score_ppm(found, params))}; passed {found.passed:,} of {found.judged:,} audits"
     if found.missed_in_row:
         todo = "check that the node is reachable and its disk is fast enough; see node.log"
-        return Check("score", "warn", f"{text}; {found.missed_in_row} missed in a row", todo)
+        return Check("score", "warn", f"audits: {found.missed_in_row} missed in a row; score {text}", todo)
     return Check("score", "ok", text)
 
 
@@ -139,8 +153,8 @@ def serving_text(standing: Standing | None) -> str:
     if standing is None or not standing.refusing_ppm:
         return "100 %; no majority of the witnesses has reported refused reads"
     score = serving_ppm(standing)
-    weight = ppm_text(score * score // MILLION)
-    return f"{ppm_text(score)}; witnesses could not read from the node, so it has {weight} of its weight for new data"
+    less = 100 - 100 * score * score // MILLION**2
+    return f"witnesses could not read from the node lately, so it gets about {less} % less new data"
 
 
 def _serving(standing: Standing | None) -> list[Check]:
@@ -150,13 +164,17 @@ def _serving(standing: Standing | None) -> list[Check]:
     return [Check("serving", "warn", serving_text(standing), todo)]
 
 
-def _uptime(standing: Standing | None, params: Params, epoch: int) -> Check:
+def _uptime(standing: Standing | None, params: Params, epoch: int, rules: int) -> Check:
+    from dds.ledger.rules._absence import suspended_until
+
     share, judged = uptime_ppm(standing, params, epoch)
-    least, window = ppm_text(params.downtime_suspend_ppm), span_text(params.downtime_window_epochs, params)
-    text = f"passed an audit in {ppm_text(share)} of {judged} windows of {window}; minimum {least}"
-    if share < params.downtime_suspend_ppm:
-        return Check("uptime", "fail", f"suspended: {text}", "keep it running; old windows expire over time")
-    return Check("uptime", "ok", text)
+    least, window = ppm_text(params.downtime_suspend_ppm), duration_text(params.downtime_window_epochs * params.epoch_ms)
+    text = f"online in {percent_text(share)} of its last {counted(judged, 'period')} of {window}; minimum {least}"
+    if standing is None or share >= params.downtime_suspend_ppm:
+        return Check("uptime", "ok", text if judged else "no downtime so far")
+    until_ms = params.genesis_ms + suspended_until(standing, params, epoch, rules) * params.epoch_ms
+    found = f"suspended: no new data until {date_text(until_ms)}, because it was {text}"
+    return Check("uptime", "fail", found, "keep it running: the suspension ends by itself", {"until_ms": until_ms})
 
 
 def _bond(operator: Operator | None, offered_bytes: int, params: Params, epoch: int) -> Check:
@@ -187,12 +205,12 @@ def _pool(node: Node) -> Check:
 
 
 def _ask(node: Node, params: Params, price: int) -> Check:
-    text = f"{price_text(node.ask_price, params)}; the market price is {price:,}"
+    text = f"the node asks {ask_text(node.ask_price, params)}; the market pays {ask_text(price, params)}"
     if node.ask_price > price:
         return Check(
             "ask",
             "warn",
             text,
-            "the node is not selected at the market price; lower its price: dds stake ask NODE --price PRICE",
+            "it gets no new data at the market price; to lower its price: dds node set --price 'AMOUNT ECHO'",
         )
     return Check("ask", "ok", text)

@@ -8,8 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from dds.apps.cli.common.checks import Check
-from dds.apps.cli.common.ledger_text import span_text
+from dds.protocol._ledger_words import span_text
+from dds.protocol._verdict import Check
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable

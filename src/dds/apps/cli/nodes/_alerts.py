@@ -1,0 +1,94 @@
+"""`dds node alerts`: choose how the node tells its operator, and try it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING, Annotated, Any
+from urllib.parse import urlsplit
+
+import typer
+
+from dds.apps.cli.common import exits
+from dds.apps.cli.common.ledger_text import facts
+from dds.apps.cli.common.node_home import load
+from dds.apps.cli.common.session import Session, command_hint
+from dds.primitives.errors import InputError, UnavailableError
+from dds.primitives.ids import id_text
+
+if TYPE_CHECKING:
+    from dds.storage.homes.home import NodeConfig, NodeHome
+
+
+def alerts(
+    session: Session,
+    url: Annotated[
+        str | None, typer.Option("--url", "--webhook", metavar="URL", help="Webhook that gets each alert as JSON; '' for none.")
+    ] = None,
+    command: Annotated[
+        str | None,
+        typer.Option("--command", metavar="COMMAND", help="Shell command that gets each alert on standard input; '' for none."),
+    ] = None,
+    heartbeat: Annotated[
+        str | None,
+        typer.Option(metavar="URL", help="URL to fetch every four minutes, for a service that notices silence; '' for none."),
+    ] = None,
+    test: Annotated[bool, typer.Option("--test", help="Send a test alert and a heartbeat now.")] = False,
+    off: Annotated[bool, typer.Option("--off", help="Remove the webhook, the command and the heartbeat.")] = False,
+) -> None:
+    """Have the node tell you when something is wrong, and when it is over.
+
+    It also tells you when your content or its money runs out, and when a vote is open. Without an option, shows the settings.
+    A running node applies changes within a minute.
+    """
+    from dds.storage.homes.home import write_node_config
+
+    files, config = load(session)
+    given = {"alert_url": _checked(url), "alert_command": command, "heartbeat_url": _checked(heartbeat)}
+    changes: dict[str, Any] = {name: value or "" for name, value in given.items() if value is not None or off}
+    write_node_config(files.config_file, config := replace(config, **changes))
+    shown = {  # the rest of each may be a secret
+        "webhook": urlsplit(config.alert_url).hostname or "",
+        "command": "set in node.toml" * bool(config.alert_command),
+        "heartbeat": urlsplit(config.heartbeat_url).hostname or "",
+    }
+    if test and not any(shown.values()):
+        raise InputError("there is nothing to test", hint="give --url, --command or --heartbeat")
+    failures = _try(files, config) if test else {}
+    rows = [(name, text + f": {failures.get(name, 'delivered')}" * test if text else "none") for name, text in shown.items()]
+    session.result({**shown, "failures": failures}, facts(rows))
+    if failures:
+        raise typer.Exit(exits.UNAVAILABLE)
+    if any(given.values()) and not test:
+        session.say(f"try it with: {command_hint('node alerts --test', session)}")
+
+
+def _checked(url: str | None) -> str | None:
+    """The error does not quote the URL, which may hold a secret."""
+    from dds.storage.disk.config_file import checked
+    from dds.storage.homes.config_types import Url
+
+    try:
+        if not url or ((parts := urlsplit(url := checked(url, Url))).hostname and parts.port != 0):
+            return url
+    except (InputError, ValueError):
+        pass
+    raise InputError("that is not a valid URL", hint="it begins with https:// or http://, and has no spaces; '' removes it")
+
+
+def _try(files: NodeHome, config: NodeConfig) -> dict[str, str]:
+    from dds.node._monitor.channels import Alert, channels_of, ping
+    from dds.storage.disk.clock import wall_clock_ms
+    from dds.storage.homes.keyfile import load_key
+
+    node = id_text(load_key(files.key_file).public)
+    alert = Alert("test", "test", "alerts from this node arrive here", "", None, node, config.network, wall_clock_ms())
+    sends, failures = {name: partial(send, alert) for name, send in channels_of(config).items()}, {}
+    if config.heartbeat_url:
+        sends["heartbeat"] = partial(ping, config.heartbeat_url)
+    for name, each in sends.items():
+        try:
+            each()
+        except UnavailableError as error:
+            failures[name] = error.message
+    return failures

@@ -1,0 +1,159 @@
+"""`dds node move` and `dds node add-disk`. Both can be repeated after an interruption."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, YesOption, with_ledger
+from dds.apps.cli.common.node_home import load, start_hint
+from dds.apps.cli.common.session import Session, command_hint, progress_on
+from dds.apps.cli.nodes.node_join import stake_for
+from dds.apps.cli.nodes.node_set import set_node
+from dds.placement.roles import STORAGE_ROLES
+from dds.primitives.errors import ConfigError, InputError
+from dds.primitives.units import GIB, human_bytes
+
+if TYPE_CHECKING:
+    from dds.storage.fragments._moving import Move
+    from dds.storage.homes.home import NodeHome
+
+OFFERED_PERCENT: Final = 90  # of a new disk's free space, by default
+
+PlaceArgument = Annotated[Path, typer.Argument(metavar="DIR", help="An existing directory on the new disk.")]
+
+
+def move(
+    session: Session,
+    place: PlaceArgument,
+    disk: Annotated[
+        Path | None, typer.Option(metavar="DIR", help="Move the added disk that is now in this directory, and not the first.")
+    ] = None,
+) -> None:
+    """Move the node's store to another disk.
+
+    The node runs during the copy, and is stopped briefly at the end. The old files are deleted last. Safe to repeat.
+    """
+    from dds.storage.fragments._moving import Move, changing_disks, clean_up
+
+    files, _ = load(session)
+    with changing_disks(files):
+        plan = Move.plan(files, _existing(place), disk and disk.expanduser().resolve())
+        if plan.is_remounted:
+            plan.switch(lambda size: None)
+            session.say(f"the data was there already; start the node with: {start_hint(session, files)}")
+        elif not plan.is_switched:
+            clean_up(files)
+            _copy_and_switch(session, plan)
+        clean_up(files)
+    session.result({"path": str(plan.target)}, [f"the data is now in {plan.target}"])
+
+
+def _copy_and_switch(session: Session, plan: Move) -> None:
+    from dds.client.results import Progress
+
+    total, done = plan.bytes_left(), 0
+    session.say(f"copying {human_bytes(total)} to {plan.target}")
+    with progress_on(session) as show:
+
+        def copied(size: int) -> None:
+            nonlocal done
+            done += size
+            show(Progress("copying", done, max(done, total)))
+
+        plan.copy(copied)
+        plan.copy(copied)  # what arrived meanwhile, so that the stop is short
+        with _stopped(session, plan.files):
+            plan.switch(copied)
+
+
+@contextmanager
+def _stopped(session: Session, files: NodeHome) -> Iterator[None]:
+    """Stop and restart a node that `dds service start` has started. Any other belongs to systemd or to a terminal."""
+    from dds.runtime.services import node_service
+
+    service = node_service(session.open_home())
+    process = service.process() if service.root == files.root else None
+    if is_ours := process is not None and "--ready-fd" in process.cmdline():
+        session.say("restarting the node; if this is interrupted, run: " + start_hint(session, files))
+        service.stop()
+    try:
+        yield
+    except ConfigError as error:
+        if not error.fields.get("in_use"):
+            raise
+        stop = f"stop it (systemctl [--user] stop {unit})" if (unit := service.unit()) else "stop it"
+        hint = f"{stop}, repeat this command, which then copies only the changes, and start it again"
+        raise ConfigError("the copy is ready, but the node is still running", hint=hint) from None
+    finally:
+        if is_ours:
+            service.start()
+
+
+def add_disk(
+    session: Session,
+    place: PlaceArgument,
+    capacity: Annotated[
+        str | None,
+        typer.Option(metavar="SIZE", help="The node's new capacity on all disks. [default: more by 90 % of the free space]"),
+    ] = None,
+    wallet: WalletOption = None,
+    yes: YesOption = False,
+) -> None:
+    """Give the node another disk, and offer its space.
+
+    The node keeps its key, bond and standing, and needs no restart. You are asked before more is staked.
+    """
+    from dds.ledger.records import NUMBERS
+    from dds.storage.disk.fileops import disk_errors
+    from dds.storage.fragments import _disks
+    from dds.storage.fragments._moving import changing_disks
+    from dds.storage.fragments.store_identity import check_store, own_salt
+    from dds.storage.homes.keyfile import load_key
+
+    (files, config), place = load(session), _existing(place)
+    check_store(files)
+    if STORAGE_ROLES.isdisjoint(config.roles) or (salt := own_salt(files)) is None:
+        raise ConfigError("the node has no store of shares yet", hint="give it a storage role, and start it once")
+    with changing_disks(files), disk_errors(f"adding {place}"):
+        used = [each.resolve() for each in (files.store_dir, *_disks.added_disks(files.store_dir))]
+        if any(map(place.is_relative_to, used)):
+            raise InputError(f"{place} is inside the store", hint="choose a directory on the new disk")
+        total = config.capacity_bytes + _offered(place, used) if capacity is None else session.size(capacity)
+        if total < config.capacity_bytes:
+            hint = f"--capacity counts all disks together; to offer less: {command_hint('node set --capacity SIZE', session)}"
+            raise InputError(f"the node already offers {human_bytes(config.capacity_bytes)}", hint=hint)
+
+        async def stake(desk: LedgerSession) -> None:
+            if (entry := await desk.client.find(NUMBERS, load_key(files.key_file).public)) is not None:
+                await stake_for(desk, await desk.node(str(entry.number)), total, yes=yes)
+
+        if config.ledger:
+            with_ledger(session, stake, wallet=wallet, node=config)
+        _disks.add_disk(files.store_dir, salt, place)
+    session.say(f"the node also stores in {place}; it runs only while all its disks are mounted")
+    set_node(session, capacity=str(total))
+
+
+def _offered(place: Path, used: list[Path]) -> int:
+    from dds.storage.disk.fileops import FileOps
+
+    if any(each.stat().st_dev == place.stat().st_dev for each in used):
+        hint = "check that the new disk is mounted; to go on anyway, give the new total with --capacity SIZE"
+        raise InputError(f"the node already uses the disk of {place}", hint=hint)
+    return FileOps().free_bytes(place) * OFFERED_PERCENT // 100 // GIB * GIB
+
+
+def _existing(place: Path) -> Path:
+    """It is not created: a missing directory usually means that the disk is not mounted."""
+    place = Path(os.path.realpath(os.path.expanduser(place)))
+    if not os.path.isdir(place):
+        raise InputError(f"{place} is not a directory", hint="mount the disk, and create the directory")
+    if not os.access(place, os.W_OK | os.X_OK):
+        raise InputError(f"cannot write to {place}", hint="make it writable for the user that runs the node")
+    return place

@@ -1,0 +1,1 @@
+"""A node watches itself, keeps its totals, and tells its operator. Start at monitor.py."""

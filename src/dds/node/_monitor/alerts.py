@@ -1,0 +1,100 @@
+"""Tells the operator of each finding once, and once more when it is over, also across restarts.
+
+A delivery that fails is repeated at the next check. Source: docs/manual/monitoring.md, "Alerts".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Final, Literal
+
+import msgspec
+
+from dds.node._monitor.channels import Alert, channels_of
+from dds.primitives.errors import ConfigError, DDSError, UnavailableError
+from dds.primitives.ids import id_text
+from dds.protocol._verdict import Finding
+from dds.runtime.logs import event
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.disk.fileops import write_atomic
+from dds.storage.homes.home import NodeConfig, NodeHome
+from dds.storage.homes.keyfile import load_key
+
+FILE_NAME: Final = "alerts.json"
+# As warnings, these come and go, or the operator chose them.
+QUIET: Final = frozenset({"price", "missed-audits", "away", "capacity"})
+PROCESS: Final = "process"  # the source of a fatal error
+
+Told = dict[str, Finding]  # by "source/code"
+_log: Final = logging.getLogger("dds.alerts")
+
+
+class Alerts:
+    def __init__(self, files: NodeHome, node_id: bytes) -> None:
+        self._path, self._node = files.root / FILE_NAME, id_text(node_id)
+        self._told: dict[str, Told] = {}  # by channel
+        self._before: Told | None = None
+        self._is_saved = True
+        self.failures: dict[str, str] = {}  # by channel
+        with suppress(OSError, msgspec.DecodeError):
+            self._told = msgspec.json.decode(self._path.read_bytes(), type=dict[str, Told])
+
+    async def update(self, config: NodeConfig, sources: Mapping[str, Sequence[Finding]]) -> None:
+        """A change counts once two checks in a row have seen it. Nothing is concluded about a source that is missing."""
+        now = {f"{name}/{each.code}": each for name, found in sources.items() for each in found}
+        now = {key: each for key, each in now.items() if each.is_problem or each.code not in QUIET}
+        before, self._before, failures = self._before, now, {}
+        if before is None:
+            return
+        for name, send in channels_of(config).items():
+            told = self._told.setdefault(name, {})
+            try:
+                for key in sorted(now.keys() & before.keys()):
+                    if key not in told or _is_worse(now[key], told[key]):
+                        await self._send(send, config, now[key], "problem" if now[key].is_problem else "warning")
+                        told[key], self._is_saved = now[key], False
+                for key in sorted(told.keys() - now.keys() - before.keys()):
+                    if key.partition("/")[0] in sources:
+                        await self._send(send, config, told[key], "resolved")
+                        del told[key]
+                        self._is_saved = False
+            except UnavailableError as error:
+                failures[name] = error.message
+                if name not in self.failures:
+                    event(_log, logging.WARNING, "an alert was not delivered", channel=name, error=error)
+        self.failures = failures
+        if not self._is_saved:
+            with suppress(ConfigError):  # the disk may be what is wrong
+                await asyncio.to_thread(self.save)
+
+    def save(self) -> None:
+        write_atomic(self._path, msgspec.json.encode(self._told))
+        self._is_saved = True
+
+    async def _send(
+        self, send: Callable[[Alert], None], config: NodeConfig, each: Finding, state: Literal["problem", "warning", "resolved"]
+    ) -> None:
+        alert = Alert(state, each.code, each.found, each.todo, each.until_ms, self._node, config.network, wall_clock_ms())
+        await asyncio.to_thread(send, alert)
+
+
+def _is_worse(now: Finding, told: Finding) -> bool:
+    """A notice of content begins with the objects that it is about, and other objects are news."""
+    is_other = now.code.startswith("content-") and now.found.partition(": ")[0] != told.found.partition(": ")[0]
+    return is_other or now.is_problem > told.is_problem
+
+
+async def tell_failure(config: NodeConfig, files: NodeHome, error: DDSError) -> None:
+    """Report why the node exits. A service manager starts it again and again, so only if that can be remembered."""
+    if not channels_of(config) or error.fields.get("in_use"):
+        return
+    with suppress(DDSError):
+        alerts = Alerts(files, load_key(files.key_file).public)
+        alerts.save()
+        for _ in range(2):
+            await alerts.update(
+                config, {PROCESS: [Finding("stopped", f"the node has stopped: {error.message}", error.hint or "")]}
+            )

@@ -1,0 +1,119 @@
+"""Delivers an alert to a webhook or a command, and pings a heartbeat URL. Every function blocks.
+
+URLs hold secrets, so no error quotes one. Source: docs/manual/monitoring.md, "Alerts".
+"""
+
+from __future__ import annotations
+
+import base64
+import html
+import json
+import os
+import signal
+import subprocess
+from collections.abc import Callable
+from contextlib import closing, suppress
+from dataclasses import asdict, dataclass
+from functools import partial
+from typing import Final, Literal
+from urllib.parse import unquote, urlsplit
+
+from dds import __version__
+from dds.primitives.errors import UnavailableError
+from dds.primitives.ids import SHORT_ID_CHARS
+from dds.primitives.text import printable
+from dds.storage.homes.home import NodeConfig
+
+TIMEOUT_S: Final = 20.0
+NOT_FOUND: Final = 127  # the shell's exit status
+TEXT_CHARS_MAX: Final = 1900  # Discord takes 2,000
+
+
+@dataclass(frozen=True, slots=True)
+class Alert:
+    state: Literal["problem", "warning", "resolved", "test"]
+    code: str
+    found: str
+    todo: str
+    until_ms: int | None
+    node: str
+    network: str
+    time_ms: int
+
+    @property
+    def title(self) -> str:
+        return f"DDS node {self.node[:SHORT_ID_CHARS]} on {self.network}: {self.state}"
+
+    @property
+    def message(self) -> str:
+        text = f"Over: {self.found}" if self.state == "resolved" else self.found + (f"; {self.todo}" if self.todo else "")
+        return printable(text)[: TEXT_CHARS_MAX - len(self.title)]
+
+
+def call_webhook(url: str, alert: Alert) -> None:
+    """Raises UnavailableError. Chat services get a code span, in which names and proposals cannot link or mention."""
+    quoted = f"{alert.title}\n`{alert.message.replace('`', chr(39))}`"
+    chat = {"text": html.escape(quoted, quote=False), "content": quoted, "allowed_mentions": {"parse": []}}
+    _request("POST", url, json.dumps({**asdict(alert), "title": alert.title, "message": alert.message, **chat}).encode())
+
+
+def ping(url: str) -> None:
+    """Raises UnavailableError."""
+    _request("GET", url, None)
+
+
+def _request(method: str, url: str, body: bytes | None) -> None:
+    from http.client import HTTPConnection, HTTPException, HTTPSConnection
+
+    headers = {"User-Agent": f"dds/{__version__}"} | ({} if body is None else {"Content-Type": "application/json"})
+    try:
+        parts = urlsplit(url)
+        if parts.username is not None:
+            login = unquote(f"{parts.username}:{parts.password or ''}")
+            headers["Authorization"] = f"Basic {base64.b64encode(login.encode()).decode()}"
+        kind = HTTPSConnection if parts.scheme == "https" else HTTPConnection
+        with closing(kind(parts.hostname or "", parts.port or kind.default_port, timeout=TIMEOUT_S)) as connection:
+            connection.request(method, (parts.path or "/") + (f"?{parts.query}" if parts.query else ""), body, headers)
+            status = connection.getresponse().status
+    except OSError as error:
+        raise UnavailableError(f"cannot connect: {error.strerror or error}") from None
+    except (HTTPException, ValueError):
+        raise UnavailableError("the URL is malformed, or its server does not speak HTTP") from None
+    if status >= 300:
+        raise UnavailableError(f"the server answered with status {status}")
+
+
+def run_command(command: str, directory: str, alert: Alert) -> None:
+    """Raises UnavailableError. The alert is passed on standard input and in variables, never as part of the command."""
+    fields = {"STATE": alert.state, "CODE": alert.code, "TITLE": alert.title, "MESSAGE": alert.message}
+    variables, quiet = os.environ | {f"DDS_ALERT_{name}": value for name, value in fields.items()}, subprocess.DEVNULL
+    try:
+        with subprocess.Popen(
+            ["/bin/sh", "-c", command],
+            stdin=subprocess.PIPE,
+            stdout=quiet,
+            stderr=quiet,
+            env=variables,
+            start_new_session=True,
+            cwd=directory,
+        ) as process:
+            try:
+                process.communicate(f"{alert.title}\n{alert.message}\n".encode(), TIMEOUT_S)
+            except subprocess.TimeoutExpired:
+                with suppress(ProcessLookupError):
+                    os.killpg(process.pid, signal.SIGKILL)
+                raise UnavailableError(f"the command took more than {TIMEOUT_S:g} s") from None
+    except OSError as error:
+        raise UnavailableError(f"cannot run the command: {error.strerror}") from None
+    if process.returncode:
+        why = ": a program was not found" if process.returncode == NOT_FOUND else ""
+        raise UnavailableError(f"the command exited with status {process.returncode}{why}")
+
+
+def channels_of(config: NodeConfig) -> dict[str, Callable[[Alert], None]]:
+    found: dict[str, Callable[[Alert], None]] = {}
+    if config.alert_url:
+        found["webhook"] = partial(call_webhook, config.alert_url)
+    if config.alert_command:
+        found["command"] = partial(run_command, config.alert_command, config.directory or "/")
+    return found

@@ -1,0 +1,80 @@
+"""Finds out through other machines whether this node can be reached, and whether its clock is right."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import islice
+from typing import Final
+
+import msgspec
+
+from dds.client._own_node import HEALTH_BYTES_MAX
+from dds.node.context import NodeContext
+from dds.node.peers.dialback import DialbackHost
+from dds.primitives.errors import DDSError
+from dds.primitives.ids import NodeID
+from dds.protocol._verdict import Finding, clock_findings
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.homes.home import parse_node_address
+from dds.wire.dialback import Count, Observation
+from dds.wire.discovery import READY_PATH
+
+OBSERVERS: Final = 3  # once the first has found something wrong
+TIME_TIMEOUT_S: Final = 5.0
+
+
+class Outside:
+    """`findings` has the last conclusive result for "reach" and for "clock"."""
+
+    def __init__(self, node: NodeContext, dialback: DialbackHost) -> None:
+        self._node, self._dialback = node, dialback
+        self.findings: dict[str, list[Finding]] = {}
+        dialback.on_self_test = lambda seen: self.findings.update(self._judged(seen))
+
+    async def check(self) -> None:
+        found = self._judged(await self._dialback.observe(1))
+        if found != {"reach": [], "clock": []}:
+            found = self._judged(await self._dialback.observe(OBSERVERS))
+        if "clock" not in found and (skews_ms := await self._skews_ms()):  # peers refuse the record of a very wrong clock
+            found["clock"] = clock_findings(skews_ms)
+        self.findings |= found
+
+    def _judged(self, observations: Sequence[Observation]) -> dict[str, list[Finding]]:
+        if not (replies := [(each.clock_skew_ms, each.reply) for each in observations if each.reply is not None]):
+            return {}
+        found, config = {"clock": clock_findings([skew_ms for skew_ms, _ in replies])}, self._node.config
+        problems = [address.problem for _, reply in replies for address in reply.seen]
+        where, advertise = ", ".join(self._node.addresses()), "correct its address: dds node set --advertise HOST:PORT"
+        if config.iroh or not all(problems) or not (self._node.stores or {"witness", "ecn"} & set(config.roles)):
+            return found | {"reach": []}
+        if not all(each.startswith("not tried") for each in problems):
+            todo = f"open TCP port {self._node.port()} in the firewall and forward it in the router, or {advertise}"
+            return found | {"reach": [Finding("unreachable", f"other nodes cannot connect to this one at {where}", todo)]}
+        text = f"the node advertises {where}, but its connections come from another address and no peer has dialled it lately"
+        return found | {"reach": [] if self._node.peers.health()["reachable"] else [Finding("unreachable", text, advertise)]}
+
+    async def _skews_ms(self) -> list[int]:
+        node, config = self._node, self._node.config
+        asked = {peer.node_id for peer in islice(node.peers.table, OBSERVERS) if peer.addresses}
+        for each in sorted(asked):
+            node.questions.learn(each)
+        for each, host, port in map(
+            parse_node_address, (*config.ledger_access.hosts[:OBSERVERS], *config.bootstrap[:OBSERVERS])
+        ):
+            asked.add(each)
+            if not node.client.known(each):
+                node.client.learn(each, [(host, port)])
+        found = await asyncio.gather(*map(self._skew_ms, sorted(asked - {node.key.public})))
+        return [each for each in found if each is not None]
+
+    async def _skew_ms(self, other: NodeID) -> int | None:
+        with suppress(DDSError, msgspec.DecodeError):
+            raw = await self._node.client.get(other, READY_PATH, max_bytes=HEALTH_BYTES_MAX, timeout_s=TIME_TIMEOUT_S)
+            return msgspec.json.decode(raw, type=_Time).time_ms - wall_clock_ms()
+        return None
+
+
+class _Time(msgspec.Struct):
+    time_ms: Count
