@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 from lab.namespace import LabError
@@ -49,3 +50,10 @@ def problems(host: Host) -> set[str]:
 def doctor_failures(host: Host) -> dict[str, str]:
     checks = json.loads(host.run("dds", "doctor", "--json", check=False).stdout)["checks"]
     return {check["name"]: check["found"] for check in checks if check["grade"] == "fail"}
+
+
+def faketime() -> dict[str, str]:
+    """The variables that let libfaketime shift a host's clock."""
+    if (library := next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)) is None:
+        raise LabError("this story needs libfaketime; on Debian: apt-get install libfaketime")
+    return {"LD_PRELOAD": str(library), "FAKETIME_DONT_FAKE_MONOTONIC": "1"}

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import os
-from pathlib import Path
 from typing import Final
 
-from lab.checks import Stored, expect, health, read_back, store
+from lab.checks import Stored, expect, faketime, health, read_back, store
 from lab.community import found
-from lab.namespace import LabError
 from lab.network import Host, Lab, in_parallel, wait_for
 
 FILM_BYTES: Final = 3 << 20
@@ -17,8 +15,7 @@ DAYS: Final = (5, 10)  # a ledger that was stopped for more than a week asks for
 
 
 def run(lab: Lab) -> None:
-    if (library := next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)) is None:
-        raise LabError("this story needs libfaketime; on Debian: apt-get install libfaketime")
+    faking = faketime()
     community = found(lab, 4)
     ann, bob = community.creator("ann"), community.creator("bob")
     film, notes = store(ann, size_bytes=FILM_BYTES), ann.directory / "notes"
@@ -34,7 +31,7 @@ def run(lab: Lab) -> None:
     for days in DAYS:
         in_parallel(Host.power_on, community.nodes)  # kills them; the DHT forgets everything
         for host in (*community.nodes, bob):
-            host.env |= {"LD_PRELOAD": str(library), "FAKETIME": f"+{days}d", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+            host.env |= faking | {"FAKETIME": f"+{days}d"}
         for host in community.nodes:
             host.dds("service", "start")
         wait_for("the nodes to meet", lambda: all(health(host).get("peers_answering") == 3 for host in community.nodes))

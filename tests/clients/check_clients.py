@@ -9,16 +9,23 @@ import shutil
 import subprocess
 import time
 from collections.abc import AsyncIterator, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from hashlib import sha256
 from pathlib import Path
+from random import Random
 
+import msgspec
 import pytest
 from playwright.async_api import Browser, Page, Route, async_playwright, expect
 
+from dds.client._own_node import HISTORY_FILE, load_history
 from dds.devnet.guard import guard
+from dds.primitives.money import short_tokens
+from dds.protocol._node_history import DAY_MS
+from dds.runtime.ports import free_ports
+from dds.storage.homes.home import NodeHome
 from tests.e2e import typist
-from tests.e2e.devnet_cli import Program
+from tests.e2e.devnet_cli import Program, write_random
 from tests.support.network.blossom_kit import Person
 from tests.support.pages import GUIDES, REPOSITORY
 from tests.support.patience import HANG_S
@@ -226,6 +233,64 @@ async def test_an_operator_finds_an_upload_by_its_link_and_takes_it_down(develop
             assert (await page.request.get(link)).status == status
             await page.set_viewport_size(PHONE["viewport"])
         assert [(await page.request.get(link)).status for link in links] == [404, 410, 404, 200]
+
+
+async def test_my_node_shows_what_the_commands_do(developer: typist.Machine, browser: Browser, tmp_path: Path) -> None:
+    own, disk = Program(tmp_path / "volunteer"), tmp_path / "<b>disk"
+    invitation = developer.dds.text("network", "invite", "--gift", 200, "--yes")
+    with ExitStack() as stack:
+        stack.callback(own.attempt, "service", "stop")
+        own.run(
+            "network", "join", invitation, "--node", "--advertise", f"127.0.0.1:{free_ports(1)[0]}", "--capacity", "1GiB", "-y"
+        )
+        everywhere = "--class", "custom", "-k", 2, "-m", len(developer.dds.names()) - 1
+        developer.dds.run("put", write_random(tmp_path / "film", 8 << 20, seed=1), *everywhere, "--yes")
+        own.json_when(lambda told: told["total"]["storage"], "node", "earnings", "--collect")
+        own.run("service", "stop")
+        add_sample_history(NodeHome(own.home / "node"))
+        server = stack.enter_context(own.start("node", "page", "--port", 0))
+        stack.callback(server.kill)
+        phone = await visitor(browser, url := server.stdout.readline().decode().strip())
+        await expect(phone.get_by_label("Verdict")).to_contain_text("not running")
+        await expect(phone.locator("main")).to_contain_text(short_tokens(own.json("node", "earnings")["total"]["earned"]))
+        assert (await phone.request.get(f"{url}page/home/node", headers={"Host": "example.org"})).status == 403
+
+        own.run("service", "start")
+        own.json_when(lambda told: told["verdict"] == "ok", "node", "status")
+        page = await browser.new_page(viewport={"width": 1000, "height": 720})
+        await page.goto(url)
+        await expect(page.get_by_role("img")).to_have_count(6)
+        assert (await page.locator(".plot i").first.bounding_box())["height"] > 10
+        await page.screenshot(path=TOOLS / "my-node.png", full_page=True)
+
+        disk.mkdir()
+        own.run("node", "move", disk)
+        own.run("node", "set", "--traffic", "1MB")
+        await phone.reload()
+        (capped,) = (each for each in own.json("node", "status")["problems"] if each["code"] == "traffic-cap")
+        await expect(phone.get_by_label("Verdict")).to_contain_text(capped["found"])
+        await expect(phone.locator("main")).to_contain_text("<b>disk")
+        assert await phone.evaluate("document.documentElement.scrollWidth") == PHONE["viewport"]["width"]
+        await phone.screenshot(path=TOOLS / "my-node-phone.png", full_page=True)
+
+        with gateway(own) as (public, _):
+            assert (await page.request.get(f"{public}/page/home/node")).status == 401
+            await page.goto(public)
+            await page.get_by_role("link", name="My node").click()
+            await page.get_by_label("Token").fill(own.text("gateway", "token"))
+            await page.get_by_role("button", name="Sign in").click()
+            await expect(page.get_by_label("Verdict")).to_contain_text(capped["found"])
+
+
+def add_sample_history(files: NodeHome) -> None:
+    """Made-up earlier days, so that the plots have a past."""
+    history, draw = load_history(files), Random(1).randint
+    for back in range(1, 240):
+        day_ms, passed = int(time.time() * 1000) - back * DAY_MS, {9: 5, 10: 11}.get(back, 24)
+        history.add(day_ms, storage=(260 - back) * passed * 3_000_000, reads=draw(0, 5 * 10**9), other=draw(0, 10**9))
+        history.add(day_ms, sent_bytes=draw(10**8, 2 * 10**9), received_bytes=draw(10**9, 4 * 10**9))
+        history.add(day_ms, audits_passed=passed, audits_missed=24 - passed)
+    (files.root / HISTORY_FILE).write_bytes(msgspec.json.encode(history))
 
 
 def only_settings(_directory: str, names: list[str]) -> list[str]:

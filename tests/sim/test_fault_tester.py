@@ -24,14 +24,14 @@ READ_ONLY = """
     market price, market quote, node earnings, node status, node usage, placement explain, plan, policy check, policy explain,
     policy show, s3 key list, s3 key show, s3 list, site history, site list, stake show, stat, tier log, tier status, top,
     verify-evidence, version, wallet list, wallet show, node workers, daemon workers,
-    gateway users, ledger hosts
+    gateway users, ledger hosts, node page
 """
 LEFT_OUT = {
     "it starts or stops processes, which the tester does itself on the same code": """
         daemon start, daemon stop, ledger run, node run, service install, service start, service stop, devnet down, devnet kill,
         devnet outage, devnet pause, devnet resume, devnet start, devnet up""",
     "it writes settings and keys on its own machine only": """
-        cache clear, gateway reader, gateway token, ledger init, ledger invite, node init,
+        cache clear, gateway reader, gateway token, ledger init, ledger invite, node alerts, node init,
         network gateways, policy init, wallet grant, wallet new""",
     "it needs real sockets; the tester founds its network from a genesis, and nodes stake with `node join`": """
         network create, network invite, network join""",
@@ -39,7 +39,7 @@ LEFT_OUT = {
         ledger archive, ledger join, ledger restore""",
     "it gives up a promise on purpose": "catalog off, node refuse, node rollback",
     "it is one transaction, which the ledger's property tests draw at random": """
-        stake bond, stake drain, stake fund, stake register, stake release, stake retire, stake unbond, node set""",
+        stake bond, stake drain, stake fund, stake register, stake release, stake retire, stake unbond""",
     "it adds each file with the same call as an upload": "gateway import",
     "it changes a setting of the store through the same commit as an object": "s3 key add, s3 key revoke",
 }

@@ -16,6 +16,7 @@ import pytest
 from dds.ledger.awaited import awaited
 from dds.ledger.inventory import total_leaves
 from dds.ledger.records import SEGMENTS, Holding
+from dds.ledger.rules import _rebalancing
 from dds.ledger.rules.weights import Wanted, screen
 from dds.ledger.rules.witnesses import beacon_commitment, beacon_of
 from dds.placement.roles import SSN
@@ -28,6 +29,7 @@ from dds.wire.codec import encode
 from dds.wire.evidence import InvalidAnswer, encode_evidence
 from dds.wire.ledger import (
     AcceptRules,
+    AnnounceAbsence,
     CancelContract,
     CollectPay,
     Deposit,
@@ -37,6 +39,8 @@ from dds.wire.ledger import (
     Loss,
     LossFound,
     OpenContract,
+    PauseIntake,
+    Rebalance,
     RedeemVouchers,
     Redraw,
     ReportLoss,
@@ -151,7 +155,7 @@ def test_opening_and_cancelling_over_and_over_farms_nothing(term: int, pause: in
 
 ACTIONS = (
     "store", "sponsor", "unsponsor", "extend", "cancel", "settle", "lose", "mend", "hand over", "take up",
-    "down", "turn", "turn", "withdraw",
+    "down", "turn", "turn", "withdraw", "away", "pause", "rebalance",
 )  # fmt: skip
 PLAN_LENGTH, ROUNDS = 14, 120
 
@@ -174,6 +178,10 @@ def carry_out(arena: Arena, plan: list[tuple[str, int]]) -> None:
                 arena.do(key, WithdrawEscrow(contract, TOKEN))
             case "down":
                 arena.down ^= {WITNESSES + choice % 6}
+            case "away":
+                arena.do(arena.node_key(WITNESSES + choice % 6), AnnounceAbsence(WITNESSES + choice % 6, choice // 6))
+            case "pause":
+                arena.do(arena.node_key(WITNESSES + choice % 6), PauseIntake(WITNESSES + choice % 6, choice < 40))
             case "turn":
                 arena.turn(1 + choice % 3)
             case _ if name:
@@ -203,14 +211,17 @@ def _with_segment(arena: Arena, action: str, key: SigningKey, name: bytes, choic
         case "hand over":
             index = choice % 3
             arena.do(arena.node_key(segment.assignments[index].node), HandOver(name, [index]))
+        case "rebalance":
+            arena.do(arena.node_key(segment.assignments[choice % 3].node), Rebalance(name, choice % 3))
         case "take up":
             for lost in segment.lost:
                 arena.do(arena.node_key(lost.node), TakeUp([Loss(name, lost.index)]))
 
 
 @pytest.mark.seeds(3)
-def test_no_mixture_of_storing_sponsoring_losing_and_leaving_gains(seed: int) -> None:
+def test_no_mixture_of_storing_sponsoring_losing_and_leaving_gains(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Best response by hill climbing: the best plan so far, changed in one or two places."""
+    monkeypatch.setattr(_rebalancing, "REST_EPOCHS", 0)  # plans are short
     rng, owners = Random(seed), BY_TWO if seed % 3 else ALL_HERS
 
     def gene() -> tuple[str, int]:

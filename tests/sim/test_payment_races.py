@@ -41,3 +41,19 @@ async def small_part_of_a_stranger_s_segment(world):
 
 def test_blocks_found_on_the_network_are_copied_where_sharing_would_exceed_the_quote(tmp_path):
     play(small_part_of_a_stranger_s_segment, tmp_path)
+
+
+async def payments_that_a_restore_forgets(world):
+    it = await village(world, 4, with_content=False)
+    theirs = (await it.dds(world.founder, "put", it.users.write({"": bytes(range(256))}, "theirs"), "--yes"))["content"]
+    own = await put(it, 1, size=300_000)
+    await it.faults.ledger_restored()
+    await it.dds(it.home, "renew", own, theirs, "--term", "3y", "--yes")
+    await it.faults.end()
+    ends = {row["content"]: row["paid_until_ms"] for row in (await it.dds(it.home, "list", "--no-health"))["contents"]}
+    assert min(ends[own], ends[theirs]) - world.now_ms() > 1090 * 86_400_000
+    assert not (await it.dds(it.home, "recover", "--yes"))["contents"]
+
+
+def test_recover_pays_again_for_a_lost_renewal_and_a_lost_sponsorship(tmp_path):
+    play(payments_that_a_restore_forgets, tmp_path)

@@ -18,6 +18,7 @@ from typing import Final
 
 from dds.apps.cli.common import exits
 from dds.harness.sim.tester._erasure import ERASURES
+from dds.harness.sim.tester._volunteers import CHORES
 from dds.harness.sim.tester.changes import NODES_MAX
 from dds.harness.sim.tester.outcomes import rarely_successful
 from dds.harness.sim.tester.pool import play_seeds
@@ -80,7 +81,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     )  # both are always on
     parser.add_argument("--nodes", type=int, default=0, help="begin every run with so many nodes")
     parser.add_argument("--steps", type=int, default=0, help="give every run so many steps")
-    stories = [story for each in (*STORIES.values(), *ERASURES.values()) for story in each]
+    stories = [story for each in (*STORIES.values(), *ERASURES.values(), *CHORES.values()) for story in each]
     parser.add_argument("--story", choices=stories, default="", help="use only this step, and only the faults that are named")
     parser.add_argument("--backup", action=argparse.BooleanOptionalAction, help="whether users back up keys and share catalogs")
     parser.add_argument("--no-python", action="store_true", help="users run only commands, which show their quotes")

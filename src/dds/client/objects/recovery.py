@@ -52,7 +52,7 @@ from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.money import share_ppm
 from dds.protocol.keeping import SLACK_EPOCHS
 from dds.protocol.quote import parse_term
-from dds.protocol.terms import PRICE_SLACK_PPM, LedgerSnapshot, Wish, own_end, paid_until_ms, plan_segment, wishes
+from dds.protocol.terms import PRICE_SLACK_PPM, LedgerSnapshot, Wish, content_end, own_end, paid_until_ms, plan_segment, wishes
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.term_records import Need
 from dds.wire.ledger import OpenContract, RegisterHeld, ReviveSegment, TopUp
@@ -362,11 +362,12 @@ def accepting_up_to(amount: int, confirm: Callable[[RenewalOffer], bool]) -> Cal
 
 
 async def find_unpaid(ledger: LedgerClient, catalog: Catalog, found: HomeTerms) -> dict[CID, int]:
-    """After a rollback, find the registered objects whose renewal or sponsorship the ledger has lost, with the promised dates.
-    Another publisher's payment does not count: it can end at any time.
+    """Find the registered objects whose renewal or sponsorship the ledger has lost, with the promised dates.
+    Once nodes have reported a rollback, another publisher's payment does not count: it can end at any time.
     """
-    if (books := found.books) is None or not is_open(await ledger.find(ROLLBACKS), books.epoch):
+    if (books := found.books) is None:
         return {}
+    paid_end = own_end if is_open(await ledger.find(ROLLBACKS), books.epoch) else content_end
     promised, unpaid = await asyncio.to_thread(catalog.keeping.promised), {}
     for cid, needs in found.needs.items():
         if found.terms[cid].end_epoch is None or found.terms[cid].is_over:
@@ -374,7 +375,7 @@ async def find_unpaid(ledger: LedgerClient, catalog: Catalog, found: HomeTerms) 
         stripes, until_ms = {at: need.stripes for at, need in needs.items()}, promised.get(cid, 0)
         payers = {each.contract for at in needs if (entry := books.segments[at]) for each in entry.sponsors}
         is_cancelled = any(books.contracts[each].cancelled_epoch >= 0 for each in payers & books.contracts.keys())
-        is_short = (own_end(books, stripes) or books.epoch) + SLACK_EPOCHS < books.params.epoch_of(until_ms)
+        is_short = (paid_end(books, stripes) or books.epoch) + SLACK_EPOCHS < books.params.epoch_of(until_ms)
         if is_short and not is_cancelled and not payers & books.endowed.keys():
             unpaid[cid] = until_ms
     return unpaid

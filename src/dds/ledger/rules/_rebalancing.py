@@ -1,4 +1,4 @@
-"""Rebalancing (rules 9): a node that is fuller than the network hands a share to one that is much emptier.
+"""Rebalancing (rules 9): a node that is about as full as the network, or fuller, hands a share to one that is much emptier.
 
 Only the holder can ask, and the ledger selects the successor. The move costs the sponsors nothing and never narrows the spread.
 A segment moves one share in three weeks at most, so new nodes cannot take over old data much faster than repairs give it to
@@ -32,7 +32,8 @@ from dds.wire.ledger import Rebalance, Tx
 
 REST_EPOCHS: Final = 21 * 24  # since a segment's last new holder
 RAMP_EPOCHS: Final = 30 * 24  # after vetting, until a node may be filled to LEVEL_PART
-LEVEL_PART: Final = Fraction(3, 4)  # of the network's level; the gap keeps shares from moving back and forth
+LEVEL_PART: Final = Fraction(3, 4)  # of the network's level
+GIVING_PART: Final = Fraction(7, 8)  # of it, from which a node gives; the gap keeps shares from moving back and forth
 BALANCED: Final = "balanced"  # the refusal that holds for all of the sender's shares in that lane
 REBALANCED: Final = "to an emptier node"
 
@@ -89,8 +90,8 @@ def _emptier(state: State, giver: Node, role: str, size: int) -> list[Node]:
     if with_unvetted * MILLION >= total * params.unvetted_share_ppm:
         nodes = [each for each in nodes if each.number not in unvetted]
     below = [each for each in nodes if fill(each) < level * _part_allowed(each, each.number in unvetted, params, epoch)]
-    if fill(giver) < level or not below:
-        raise Refused(BALANCED, f"node {giver.number} is not fuller than the others, or none is much emptier")
+    if fill(giver) < level * GIVING_PART or not below:
+        raise Refused(BALANCED, f"node {giver.number} is emptier than most, or no other is much emptier")
     return [each for each in below if fill(each, size) <= fill(giver, -size)]
 
 

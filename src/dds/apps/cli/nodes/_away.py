@@ -10,6 +10,7 @@ from dds.apps.cli.common.ledger_session import LedgerSession, with_ledger
 from dds.apps.cli.common.ledger_text import parse_span
 from dds.apps.cli.common.node_home import load
 from dds.apps.cli.common.session import Session
+from dds.apps.cli.nodes.node_set import WITNESS_ENDS_EPOCHS
 from dds.primitives.amounts import duration_text
 from dds.primitives.errors import InputError
 from dds.primitives.ids import id_text
@@ -60,5 +61,8 @@ def away(
         )
         if span is not None:
             session.say("you can stop it now. If some data cannot wait, other nodes take over those shares, without a penalty")
+            if "witness" in node.roles:
+                wait = duration_text(WITNESS_ENDS_EPOCHS * params.epoch_ms)
+                session.say(f"as a witness it has reports to finish: stopping within {wait} uses its weekly waiver for outages")
 
     with_ledger(session, work, node=config)

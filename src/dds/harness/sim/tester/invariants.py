@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from ipaddress import ip_address
 from typing import Final
 
@@ -16,7 +16,8 @@ from dds.harness.sim.tester.history import Violation
 from dds.harness.sim.tester.world import HOUR_S, Host, World
 from dds.ledger.audit_money import check_state
 from dds.ledger.events import Event
-from dds.ledger.records import NODES, RESERVATIONS, SEGMENTS, STANDINGS, Holding, Node, Segment, number_key
+from dds.ledger.records import NODES, RESERVATIONS, SEGMENTS, STANDINGS, Holding, Node, NodeStatus, Segment, number_key
+from dds.ledger.rules._rebalancing import REBALANCED
 from dds.ledger.rules.holding import AWAY
 from dds.ledger.rules.succession import CROWDED, ENDANGERED
 from dds.placement.subnet import UNOBSERVED, subnet_label
@@ -35,6 +36,7 @@ class Invariants:
         self._forfeits = Counter[tuple[bytes, int]]()  # unspent forfeits, by segment and index
         self._failed: dict[tuple[bytes, int], int] = {}  # the node that forfeited it
         self._leaving: set[int] = set()
+        self.on_handover: Callable[[list[Host]], None] = lambda hosts: None  # with the giver and the takers
         commit = EmbeddedEngine._commit
 
         def checked(engine: EmbeddedEngine, time_ms: int, raws: Sequence[bytes]) -> list[Outcome]:
@@ -51,6 +53,11 @@ class Invariants:
         """The paid segments. The ledger must be running."""
         found = (decode(value, Segment) for key, value in self._replica.store.entries() if key.startswith(SEGMENTS.prefix))
         return [each for each in found if each.sponsors]
+
+    def open_hosts(self) -> dict[Host, Node]:
+        """The registered nodes that are neither leaving nor faulted."""
+        nodes = filter(None, (self._replica.find(NODES, number_key(number)) for number in range(len(self._world.nodes))))
+        return {self.host(each.number): each for each in nodes if each.status == NodeStatus.ACTIVE and each.term_epochs_max}
 
     def check_sums(self) -> None:
         """Money is conserved, and every counter agrees with what it counts. The ledger must be running."""
@@ -90,6 +97,9 @@ class Invariants:
             self._hurried(event)
         elif event.name == "handing-over" and event.detail == CROWDED:
             self._world.history.counts["ledger: moved out of a subnet"] += 1
+        elif event.name == "handing-over" and (segment := self._replica.find(SEGMENTS, event.segment)) is not None:
+            self._world.history.counts["ledger: rebalanced"] += event.detail == REBALANCED
+            self.on_handover([self.host(number) for number in (event.node, *(each.taker.node for each in segment.successors))])
         elif event.name == "node-located":
             self._located(event.node)
         elif event.name in ("segment-reencoded", "segment-moved"):

@@ -20,6 +20,7 @@ from dds.apps.cli.common import exits
 from dds.erasure.geometry import STANDARD
 from dds.harness.sim.tester._disasters import Disasters
 from dds.harness.sim.tester._erasure import ERASURES, Erasures
+from dds.harness.sim.tester._volunteers import CHORES, Volunteers
 from dds.harness.sim.tester.buckets import Buckets
 from dds.harness.sim.tester.changes import Changes
 from dds.harness.sim.tester.crowds import Crowds
@@ -61,6 +62,8 @@ COSTLY_CHANCE: Final = 0.35  # relative to the other kinds
 NODES: Final = {3: 30, 4: 30, 5: 12, 6: 6, 7: 6, 8: 8, 10: 4, 18: 3, 34: 1, 26: 1, 38: 1}  # initial network size -> its weight
 OPERATORS: Final = (1, 2, 3, 0, 0)  # of the first nodes; 0: one each
 ERASURES_CHANCE: Final = 0.25  # that a run has their stories; the month that follows costs as much as a run
+CHORES_CHANCE: Final = 0.15  # that a run on a small network ends with one; each costs as much as a run
+CHORE_WEIGHTS: Final = (5, 5, 5, 5, 4, 1)
 LAST_LOSSES_CHANCE: Final = 0.3
 DISTANCES_S: Final = (0.001, 0.02, 0.1, 0.25)  # between regions, one way
 STEPS: Final = (8, 16)
@@ -155,9 +158,11 @@ class Run:
         self._kinds = self._options.faults or random.sample(kinds, random.choice((1, 2, 2, 3)))
         if story := self._options.story:
             self._features, self._kinds = (
-                [name for table in (STORIES, ERASURES) for name in table if story in table[name]],
+                [name for table in (STORIES, ERASURES, CHORES) for name in table if story in table[name]],
                 self._options.faults,
             )
+        is_drawn = not (story or self._options.steps or self._options.features or self._options.faults)
+        self._has_chores = story in CHORES["objects"] or (is_drawn and users.aside(CHORES_CHANCE))
         self._payments = Payments(users)
         await self._found()
         buckets = Buckets(users, users.all[0], random.choice(("30d", "2y")))
@@ -197,6 +202,8 @@ class Run:
             for user in users.all:  # the neighbours, before their terms end
                 await self._reading.check(user, must_succeed=True)
             await self._erasures.check()
+        if self._has_chores and self._rules >= Rules.V9 and len(world.nodes) <= AUDITED_DAY_NODES_MAX:
+            await self._chore(invariants, random.choice([each for each in operations if each not in self._alone]))
         if self._faults.damaged and len(world.nodes) <= AUDITED_DAY_NODES_MAX and random.random() < AUDITED_DAY_CHANCE:
             await self._changes.audited_day()
         if len(world.nodes) <= AUDITED_DAY_NODES_MAX and random.random() < LAST_ABSENCE_CHANCE:
@@ -234,6 +241,16 @@ class Run:
         world.history.note("all faults are over")
         await self._quiet_point(with_audit=True)
 
+    async def _chore(self, invariants: Invariants, meanwhile: Step) -> None:
+        volunteers = Volunteers(self._users, self._faults, invariants, meanwhile)
+        if volunteers.sound_nodes():
+            name = self._options.story or self._random.choices(CHORES["objects"], CHORE_WEIGHTS)[0]
+            self._world.history.note(f"a volunteer's chore: {name}")
+            self._world.history.counts[f"chores: {name}"] += 1
+            with self._world.stepping():
+                await getattr(volunteers, name)()
+            await self._quiet_point()
+
     async def _quiet_point(self, *, with_audit: bool = False) -> None:
         if self._rules >= Rules.V8:  # before, the ledger does not tell heads and logs from data
             await self._payments.check(self._faults, with_audit=with_audit)
@@ -250,7 +267,7 @@ class Run:
         world.operators = random.choice(OPERATORS) * ("hosts" not in self._kinds)  # there a minority tries first
         world.history.note(f"{nodes} nodes, {world.network.distance_s} s between regions, rules {rules}")
         world.history.note(f"operators: {world.operators or nodes}")
-        await world.found(nodes, rules)
+        await world.found(nodes, rules, **({"capacity_bytes_min": 1} if self._has_chores else {}))  # runs store megabytes
         for name in ("owner", "stranger")[: random.choice((1, 1, 2))]:
             world.connect(home := world.new_host(name))
             if (is_backed_up := self._options.is_backed_up) is None:
@@ -363,7 +380,7 @@ class Run:
         erasing = {story: getattr(self._erasures, story) for name in features for story in ERASURES.get(name, ())}
         self._alone = (*self._alone, *erasing.values())
         if story := self._options.story:
-            weights, self._traffic = [(erasing.get(story) or getattr(teller, story), 1)], None
+            weights, self._traffic = [(erasing.get(story) or getattr(teller, "put" if self._has_chores else story), 1)], None
         elif not 0 < self._options.steps <= STEPS[1] and self._users.aside(ERASURES_CHANCE):
             weights += [(step, 3) for step in erasing.values()]
         self._world.history.note(f"features: {', '.join(features)}; faults: {', '.join(kinds)}")

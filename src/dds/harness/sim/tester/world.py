@@ -174,12 +174,13 @@ class World:
 
     # -- founding -----------------------------------------------------------------------------------------------------------
 
-    async def found(self, nodes: int, rules: int) -> None:
-        """Start the ledger and its first nodes."""
+    async def found(self, nodes: int, rules: int, **params: int) -> None:
+        """Start the ledger and its first nodes. `params` differ from production."""
         founder, self.founding_nodes = self.founder, nodes
         private_directory(founder.home.root)
         members = [self.new_node() for _ in range(nodes)]
         genesis = make_genesis(founder.home, NETWORK, members, capacity_bytes=CAPACITY_BYTES, epoch_ms=HOUR_MS, production=True)
+        genesis = structs.replace(genesis, params=structs.replace(genesis.params, **params))
         config = LedgerConfig(host=self.ledger.machine.ip, port=PORT)
         files = create_ledger_home(self.ledger.machine.disk, structs.replace(genesis, rules=rules), config)
         address = f"{id_text(load_or_create_key(files.key_file).public)}@{self.ledger.machine.ip}:{PORT}"
@@ -314,7 +315,7 @@ class World:
     def snapshot(self, host: Host) -> Path:
         """Snapshot the host's disk."""
         copy = self.root / f"snapshot-{next(self.scheduler.serials)}"
-        shutil.copytree(host.machine.disk, copy)
+        shutil.copytree(host.machine.disk, copy, symlinks=True)
         return copy
 
     def power_off(self, host: Host) -> None:
@@ -325,7 +326,7 @@ class World:
         """Restore the host's disk. The host is off afterwards."""
         self.power_off(host)
         shutil.rmtree(host.machine.disk)
-        shutil.copytree(snapshot, host.machine.disk)
+        shutil.copytree(snapshot, host.machine.disk, symlinks=True)
         host.disk = object()
 
     # -- time ---------------------------------------------------------------------------------------------------------------

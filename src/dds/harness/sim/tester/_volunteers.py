@@ -1,0 +1,205 @@
+"""What a volunteer does to a node: shrink it, move its store, add a disk, go away, and let it give shares to newcomers.
+
+Nodes and commands are killed in the middle of each. None of this counts as a fault, so no share may be lost and no node fined.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any, Final
+
+from greenlet import getcurrent
+
+from dds.harness.sim.tester.changes import EXIT_S, Changes
+from dds.harness.sim.tester.faults import SETTLING_S, Faults
+from dds.harness.sim.tester.history import Violation
+from dds.harness.sim.tester.invariants import Invariants
+from dds.harness.sim.tester.objects import Objects
+from dds.harness.sim.tester.users import LARGE_BYTES, Users, require
+from dds.harness.sim.tester.world import CAPACITY_BYTES, DAY_S, HOUR_S, Host
+from dds.harness.sim.virtual.system import patch
+from dds.ledger.params import Params
+from dds.ledger.rules._rebalancing import REST_EPOCHS
+from dds.storage.disk.fileops import FileOps
+from dds.storage.fragments.fragment_files import LOW_BYTES
+
+CHORES: Final = {"objects": ("shrink_node", "move_store", "add_disk", "rebalance", "short_absence", "long_absence")}
+DISK_STEP_S: Final = 0.002  # that a command takes for each change of a file, so that it can be killed between any two
+STRIDE_MAX: Final = 12  # such changes from one kill to the next
+SHRINK_TRIES: Final = 6
+KILLS_MAX: Final = 3  # during one story's handovers
+
+
+class Volunteers(Objects):
+    """`meanwhile` is something that users do. The stories need rules 9."""
+
+    def __init__(self, users: Users, faults: Faults, ledger: Invariants, meanwhile: Callable[[], Awaitable[None]]) -> None:
+        super().__init__(users)
+        self._faults, self._ledger, self._meanwhile, self._changes = faults, ledger, meanwhile, Changes(users, faults)
+        self._kills_left, self._is_calm = 0, False
+        self._nearly_full: list[Path] = []  # homes
+        ledger.on_handover = self._kill_soon
+        patch(FileOps, free_bytes=lambda ops, path: self._free_bytes(path))
+        patch(
+            FileOps, **{name: self._slowed(getattr(FileOps, name)) for name in ("write", "rename", "unlink", "sync_directory")}
+        )
+
+    async def shrink_node(self) -> None:
+        async with self._story() as host:
+            world, held = self._world, self._ledger.open_hosts()[host].promised_bytes
+            await self._changes.grow()
+            require(await world.dds(host, "node set", "--capacity", wanted := max(1, 3 * held // 4)))
+            for _ in range(SHRINK_TRIES):
+                if host.home.node.shrinking_file.exists():
+                    await world.leap(HOUR_S / 4)
+                    await asyncio.sleep(EXIT_S)
+            if self._is_calm and (offered := self._ledger.open_hosts()[host].capacity_bytes) != wanted:
+                raise Violation(f"{host.name} has not shrunk: it offers {offered} bytes, and not {wanted}")
+            await self._meanwhile()
+            require(await world.dds(host, "node set", "--capacity", CAPACITY_BYTES))
+
+    async def move_store(self) -> None:
+        async with self._story() as host:
+            await self._move(host, host.home.node.store_dir)
+
+    async def add_disk(self) -> None:
+        """New data goes to the new disk, which is then replaced, or the first one is."""
+        async with self._story() as host:
+            world, place = self._world, self._new_disk(host)
+            self._nearly_full.append(host.home.root)
+            for kill_after_s in (self._random.uniform(0, STRIDE_MAX * (DISK_STEP_S + world.network.distance_s)), None):
+                answer = await world.dds(
+                    host, "node add-disk", place, "--capacity", CAPACITY_BYTES + 1, "--yes", kill_after_s=kill_after_s
+                )
+            require(answer)
+            await world.leap(SETTLING_S)
+            await self._put_large()
+            world.history.counts["fragments on added disks"] += len(list(place.rglob("*.frag")))
+            if self._random.random() < 1 / 2:
+                await self._move(host, place, "--disk", place)
+            else:
+                await self._move(host, host.home.node.store_dir)
+
+    async def rebalance(self) -> None:
+        async with self._story():
+            for _ in range(2):
+                await self._put_large()
+            await self._changes.grow()
+            await self._changes.absence((REST_EPOCHS // 24 + 1,))
+            for _ in range(2):
+                await asyncio.sleep(EXIT_S)
+                await self._world.leap(DAY_S + HOUR_S)
+            await asyncio.sleep(EXIT_S)
+            if self._is_calm and not self._world.history.counts["ledger: rebalanced"]:
+                raise Violation("no share is given to the new nodes")
+
+    async def short_absence(self) -> None:
+        await self._absence(3)
+
+    async def long_absence(self) -> None:
+        """Without the announcement, the node would be replaced and fined."""
+        await self._absence(Params().down_epochs + 2 * Params().repair_turn_epochs)
+
+    async def _absence(self, epochs: int) -> None:
+        async with self._story() as host:
+            world = self._world
+            await world.pass_epochs(1)
+            if not (answer := await world.dds(host, "node away", "3d")).ok and not self._is_calm:
+                return
+            require(answer)
+            world.power_off(host)
+            await world.pass_epochs(epochs)
+            await self._restart(host)
+            require(await world.dds(host, "node away", "--end"))
+
+    # -- parts --------------------------------------------------------------------------------------------------------------
+
+    @asynccontextmanager
+    async def _story(self) -> AsyncIterator[Host]:
+        """Yield a sound node. Afterwards its store must be intact, and a new object must have as many fragments as before."""
+        world, faults = self._world, self._faults
+        await faults.end()
+        self._is_calm, faults.has_changed = faults.is_healthy and not faults.ever_struck, True
+        content = await self._put_large()
+        before, self._kills_left = await self._fragments(content), KILLS_MAX
+        yield (host := self._random.choice(self.sound_nodes()))
+        self._kills_left = 0
+        await world.leap(SETTLING_S)
+        await world.all_started()
+        world.power_off(host)
+        if not (checked := await world.dds(host, "node fsck")).ok:
+            raise Violation(f"the store of {host.name} is damaged: {checked.error or checked.results}")
+        await self._restart(host)
+        if self._is_calm and 0 < (after := await self._fragments(content)) < before:
+            raise Violation(f"an object has lost {before - after} of its {before} fragments")
+
+    def sound_nodes(self) -> list[Host]:
+        return [each for each in self._ledger.open_hosts() if each.is_up and each not in self._faults.damaged]
+
+    async def _put_large(self) -> str:
+        user = self._users.all[0]
+        return (await self._put(user, user.homes[0], {"": self._random.randbytes(LARGE_BYTES[-1])}, "--term", "2y")).content
+
+    async def _fragments(self, content: str) -> int:
+        """0 unless its owner still has the object as it was put."""
+        if not content or any(content in words and "stat" not in words for words in self._world.words.values()):
+            return 0
+        found = (await self._world.dds(self._users.all[0].homes[0], "stat", content)).results
+        return sum(segment["live"] for each in found for segment in each["segments"])
+
+    async def _move(self, host: Host, old: Path, *options: object) -> None:
+        """Copy while the node works. Then kill the command ever later; the node must start after each time."""
+        world, place, kill_after_s = self._world, self._new_disk(host), 0.0
+        await asyncio.gather(world.dds(host, "node move", place, *options), self._meanwhile())
+        await self._put_large()
+        while True:
+            world.power_off(host)
+            kill_after_s += DISK_STEP_S * self._random.uniform(1, STRIDE_MAX)
+            if (answer := await world.dds(host, "node move", place, *options, kill_after_s=kill_after_s)).status is not None:
+                break
+            await self._restart(host)
+        require(answer)
+        if any(each.is_file() for each in old.rglob("*")):
+            raise Violation(f"{host.name} has left files on its old disk")
+        shutil.rmtree(old, ignore_errors=True)
+        await self._restart(host)
+
+    async def _restart(self, host: Host) -> None:
+        self._world.start(host)
+        await self._world.all_started()
+
+    def _kill_soon(self, hosts: list[Host]) -> None:
+        """Kill the giver or the taker of a share, at any point of the handover."""
+        world = self._world
+
+        def kill(host: Host) -> None:
+            if host.is_up and host.daemon is not None and self._kills_left:
+                self._kills_left -= 1
+                world.history.note(f"{host.name} is killed during a handover")
+                host.daemon.process.end()
+                world.start(host)
+
+        if self._kills_left:
+            delay_s = self._random.uniform(0, STRIDE_MAX * (DISK_STEP_S + world.network.distance_s))
+            world.kernel.call_later(delay_s, kill, self._random.choice(hosts))
+
+    def _new_disk(self, host: Host) -> Path:
+        (place := host.machine.disk / f"mount-{next(self._world.scheduler.serials)}").mkdir()
+        return place
+
+    def _free_bytes(self, path: Path) -> int:
+        is_low = any(map(path.is_relative_to, self._nearly_full)) and "-disk-" not in str(path.resolve())
+        return LOW_BYTES // 2 if is_low else 2 * CAPACITY_BYTES
+
+    def _slowed(self, change: Callable[..., Any]) -> Callable[..., Any]:
+        def slowly(*arguments: Any, **named: Any) -> Any:
+            if self._world.scheduler.current.name.endswith(("node move", "node add-disk")) and getcurrent().parent:
+                time.sleep(DISK_STEP_S)
+            return change(*arguments, **named)
+
+        return slowly

@@ -1,0 +1,85 @@
+"""A volunteer's node with production parameters, on the real programs in virtual time."""
+
+import asyncio
+
+import pytest
+
+from dds.harness.sim.tester._volunteers import CHORES
+from dds.harness.sim.tester.world import DAY_S, HOUR_S
+from dds.node._monitor import channels, monitor
+from dds.primitives.ids import id_text
+from tests.sim.test_erasure import put
+from tests.sim.test_fault_tester import sim
+from tests.sim.test_small_networks import PHOTO, village
+from tests.support.virtual_time import play
+
+SEEN = {"add_disk": "fragments on added disks", "rebalance": "rebalanced", "shrink_node": "killed during a handover"}
+
+
+@pytest.mark.parametrize("story", [each for each in CHORES["objects"] if each != "short_absence"])
+def test_a_chore_with_kills_loses_nothing(story):
+    done = sim("--seed", "1", "--nodes", "4", "--steps", "1", "--story", story, "--log", "error")
+    assert done.returncode == 0 and SEEN.get(story, f"chore: {story}") in done.stdout, done.stdout + done.stderr
+
+
+async def listen(it, host):
+    """Virtual machines have no sockets, so the delivery itself is tested elsewhere."""
+    told = []
+    channels.call_webhook = lambda url, alert: told.append((alert.state, alert.code))
+    await it.dds(host, "node alerts", "--url", "http://127.0.0.1/hook")
+    return told
+
+
+async def traffic_runs_out(world):
+    it, host = await village(world, 4, with_content=False), world.nodes[3]
+    told, content = await listen(it, host), await put(it, 1, size=9_000_000)
+    on_all_four = it.users.write({"": PHOTO}, "photo"), "--class", "custom", "-k", 2, "-m", 2, "--yes"
+    used = (await it.dds(host, "node earnings"))["traffic"]["used_bytes"]
+    assert 4_000_000 < used < 10_000_000
+    for part, alert in (0.81, ("warning", "traffic-low")), (1.1, ("problem", "traffic-cap")):
+        await it.dds(host, "node set", "--traffic", int(used / part))
+        await asyncio.sleep(150)
+        assert alert in told
+        assert not (await world.dds(it.home, "put", *on_all_four)).ok
+        await it.dds(it.home, "get", content, "-o", it.users.write({}, "out"))
+    await world.pass_epochs(5)
+    before = await it.dds(host, "node earnings", "--collect")
+    assert before["total"]["audits_passed"] >= 2 and not before["total"]["audits_missed"]
+    assert before["estimate"] > before["total"]["storage"] == before["storing"]["pay"] + before["storing"]["subsidy"] > 0
+    world.power_off(host)
+    await world.start(host).started()
+    after = await it.dds(host, "node earnings")
+    assert after["total"]["earned"] == before["total"]["earned"] and after["traffic"]["used_bytes"] > used
+    await it.dds(host, "node set", "--traffic", 3 * used // 2)
+    await world.leap(32 * DAY_S)
+    await asyncio.sleep(200)
+    assert [state for state, code in told if code == "traffic-cap"] == ["problem", "resolved"]
+    await it.dds(it.home, "put", *on_all_four)
+
+
+def test_a_traffic_cap_stops_new_data_but_no_audits_and_totals_survive_a_kill(tmp_path):
+    play(traffic_runs_out, tmp_path)
+
+
+async def other_news(world):
+    it, host, beats = await village(world, 4, with_content=False), world.nodes[3], []
+    told, monitor.ping = await listen(it, host), beats.append
+    await it.dds(host, "node set", "--role", "ssn", "--role", "witness", "--role", "origin")
+    await world.pay(id_text(host.home.identity().public))
+    await it.dds(host, "put", it.users.write({"": b"diary"}, "diary"), "--term", "30d", "--yes")
+    await host.daemon.stop()
+    await world.start(host).started()
+    await world.leap(28 * DAY_S)
+    await it.dds(world.founder, "fund give", 2, "--yes")
+    await it.dds(world.founder, "fund propose", "identity", 1, "--wallet", "operator-0", "--yes")
+    await world.leap(HOUR_S)
+    monitor._installed, host.machine.clock_error_s = lambda: "99.0", 600
+    await it.dds(host, "node alerts", "--heartbeat", "http://127.0.0.1/beat")
+    await asyncio.sleep(330)
+    kinds = sorted(code.partition("-")[0] for _, code in told if code != "witnesses")  # who slept through the leap
+    assert kinds == ["clock", "content", "old", "vote"], (told, await it.dds(host, "list"))
+    assert len(beats) == 2
+
+
+def test_terms_votes_a_wrong_clock_and_an_old_release_are_told_and_nothing_else(tmp_path):
+    play(other_news, tmp_path)
