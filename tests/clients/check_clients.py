@@ -261,7 +261,7 @@ async def test_my_node_shows_what_the_commands_do(developer: typist.Machine, bro
         await page.goto(url)
         await expect(page.get_by_role("img")).to_have_count(6)
         assert (await page.locator(".plot i").first.bounding_box())["height"] > 10
-        await page.screenshot(path=TOOLS / "my-node.png", full_page=True)
+        await page.screenshot(path=TOOLS / "my-node.png", full_page=True, clip={"x": 0, "y": 0, "width": 1000, "height": 1510})
 
         disk.mkdir()
         own.run("node", "move", disk)

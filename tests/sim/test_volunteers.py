@@ -7,7 +7,7 @@ import pytest
 from dds.harness.sim.tester._volunteers import CHORES
 from dds.harness.sim.tester.world import DAY_S, HOUR_S
 from dds.node._monitor import channels, monitor
-from dds.primitives.ids import id_text
+from dds.primitives.ids import id_text, short_id
 from tests.sim.test_erasure import put
 from tests.sim.test_fault_tester import sim
 from tests.sim.test_small_networks import PHOTO, village
@@ -69,7 +69,7 @@ async def other_news(world):
     await it.dds(host, "put", it.users.write({"": b"diary"}, "diary"), "--term", "30d", "--yes")
     await host.daemon.stop()
     await world.start(host).started()
-    await world.leap(28 * DAY_S)
+    await world.leap(59 * DAY_S)  # its escrow renews it once
     await it.dds(world.founder, "fund give", 2, "--yes")
     await it.dds(world.founder, "fund propose", "identity", 1, "--wallet", "operator-0", "--yes")
     await world.leap(HOUR_S)
@@ -83,3 +83,21 @@ async def other_news(world):
 
 def test_terms_votes_a_wrong_clock_and_an_old_release_are_told_and_nothing_else(tmp_path):
     play(other_news, tmp_path)
+
+
+async def typed_by_a_volunteer(world):
+    it, host = await village(world, 4, with_content=False), world.nodes[3]
+    node, file = it.ledger.open_hosts()[host], host.home.node.config_file
+    for name in short_id(node.node_id), node.number:
+        assert id_text(node.node_id) in str(await it.dds(host, "explain", name))
+    assert (await it.dds(host, "stake show", short_id(node.operator)))["account"] == id_text(node.operator)
+    await it.dds(host, "node set", "--traffic", "500 GB/month", "--upload", "20 Mbit")
+    text = file.read_text()
+    assert text.count("monthly_traffic_bytes") == 1 and "upload_bytes_per_s = 2500000" in text
+    for words in ("node set", "--upload", 20), ("node move", ""), ("node away", 3), ("node alerts", "--url", "chat/s3cret"):
+        answer = await world.dds(host, *words)
+        assert answer.status == 2 and "s3cret" not in answer.stderr and file.read_text() == text, answer
+
+
+def test_printed_names_are_accepted_and_slips_change_nothing(tmp_path):
+    play(typed_by_a_volunteer, tmp_path)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from dds.ledger_client._witness_health import dispute_alarm, read_witness_health, roles_words
 from dds.placement.roles import STORAGE_ROLES
+from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 from dds.protocol._verdict import AUDITS, EARN, REACH, STORE, Check, Finding
 
@@ -97,7 +98,7 @@ class NodeStanding:
             return f"no: the node holds {shares} but missed the last {self._missed} audits; run 'dds doctor'"
         if not self._passed:
             return f"soon: the node holds {shares}; its first audit is due within three epochs"
-        return f"yes: the node holds {shares} and has passed {self._passed:,} audits"
+        return f"yes: the node holds {shares} and has passed {counted(self._passed, 'audit')}"
 
     def findings(self) -> list[Finding]:
         """The ledger's part of the verdict."""

@@ -69,7 +69,7 @@ def standing_checks(
         return [_status(node), _score(standing, params)]
     return [
         _status(node),
-        *_offline(standing, params),
+        *_offline(standing, params, epoch),
         _vetting(node, standing, params, epoch),
         _score(standing, params),
         *_serving(standing),
@@ -100,10 +100,12 @@ def _status(node: Node) -> Check:
             return Check("ledger", "fail", f"{text}; faulted: {node.fault_reason}", todo)
 
 
-def _offline(standing: Standing | None, params: Params) -> list[Check]:
+def _offline(standing: Standing | None, params: Params, epoch: int) -> list[Check]:
     from dds.ledger.rules.standing import is_offline
 
     if standing is not None and standing.absence is not None:
+        if standing.absence.end_epoch <= epoch:
+            return [Check("absence", "warn", "its absence is over; it gets new data after its next audits", "keep it running")]
         until_ms = params.genesis_ms + standing.absence.end_epoch * params.epoch_ms
         text = f"an absence is announced until {date_text(until_ms)}; the node gets no new data until it is back"
         return [Check("absence", "warn", text, "if you are back early, run: dds node away --end", {"until_ms": until_ms})]

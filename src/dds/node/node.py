@@ -356,7 +356,7 @@ class Node:
             "peers": len(self.peers.table),
             "uptime_s": round(time.monotonic() - self._started_s, 1),
             "time_ms": wall_clock_ms(),
-            "free_bytes": min(self.stats.free_bytes, self._monitor.disk_bytes),
+            "free_bytes": self._monitor.free_bytes,
             "used_bytes": self.stats.used_bytes,
             "trash_bytes": self.stats.trash_bytes,
             "capacity_bytes": self._monitor.config.capacity_bytes,

@@ -100,7 +100,7 @@ def test_a_disk_that_is_missing_stops_the_node_until_it_is_found_or_given_up(tmp
     (tmp_path / "second").rename(elsewhere := tmp_path / "elsewhere")
     with pytest.raises(ConfigError, match="is its disk mounted"):
         open_store(files.store_dir)
-    plan = Move.plan(files, elsewhere, tmp_path / "second")
+    plan = Move.plan(files, elsewhere)
     assert plan.is_remounted
     plan.switch(int)
     assert_holds(files, ON_SECOND)

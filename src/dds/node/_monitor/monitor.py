@@ -189,7 +189,7 @@ class Monitor(Part):
                 store.home.find_disks()
                 self.disk_bytes = max(0, store.device_free_bytes())
                 capacity_bytes = self.config.capacity_bytes
-                if self._node.files.shrinking_file.exists():  # meanwhile it must still seal and rebuild its shares
+                if self._is_shrinking:  # meanwhile it must still seal and rebuild its shares
                     capacity_bytes = max(capacity_bytes, store.stats().used_bytes + FULL_BYTES)
                 store.config = replace(store.config, capacity_bytes=capacity_bytes)
                 self.stats = store.stats()
@@ -222,7 +222,9 @@ class Monitor(Part):
         try:
             async with asyncio.timeout(LEDGER_TIMEOUT_S), self._reading:
                 found = self._standing = await read_standing(self._ledger, self.config, self._node.key.public)
-                self._found |= {"ledger": [], "standing": found.findings()}
+                is_filling = found.node is not None and 0 < self.config.ask_price_min < found.node.ask_price
+                intended = {"price": self.is_paused or is_filling, "capacity": self._is_shrinking}
+                self._found |= {"ledger": [], "standing": [each for each in found.findings() if not intended.get(each.code)]}
             if found.node is not None and self._must_tell_pause():
                 with suppress(LedgerRefused):  # congested: the next check tries again
                     await self._ledger.submit(self._node.key, PauseIntake(found.node.number, self.is_paused))
@@ -233,10 +235,18 @@ class Monitor(Part):
             self._found["ledger"] = [Finding("no-ledger", "the node cannot reach the ledger, so it is not paid", todo, EARN)]
 
     @property
+    def _is_shrinking(self) -> bool:
+        return self._node.files.shrinking_file.exists()
+
+    @property
+    def free_bytes(self) -> int:
+        return max(0, min(self.stats.free_bytes, self.disk_bytes, self.config.capacity_bytes - self.stats.used_bytes))
+
+    @property
     def is_paused(self) -> bool:
         """Whether it could not or should not take a share, so that being selected would only delay a put or a repair."""
         is_full = self._has_problem("disk") or not self.stats.free_bytes
-        return self._node.stores and (is_full or bool(self.traffic.reached()) or self._node.files.shrinking_file.exists())
+        return self._node.stores and (is_full or bool(self.traffic.reached()) or self._is_shrinking)
 
     def _must_tell_pause(self) -> bool:
         if (found := self._standing) is None or found.node is None or found.rules < Rules.V9:

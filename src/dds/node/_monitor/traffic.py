@@ -11,7 +11,7 @@ from dds.node.reads.port import OwedRead
 from dds.primitives.errors import UnavailableError
 from dds.primitives.units import human_bytes
 from dds.protocol._node_history import Cap, NodeHistory, cap_reached, day_of, month_around, start_ms
-from dds.protocol._verdict import REACH, STORE, Finding
+from dds.protocol._verdict import STORE, Finding
 from dds.storage.homes.home import NodeConfig
 from dds.transport.routes import Request, Response, Route
 
@@ -60,7 +60,7 @@ class Traffic:
         )
         if reached == Cap.NEW_DATA:
             return [Finding("traffic-low", found, todo, STORE, is_problem=False, until_ms=self._until_ms)]
-        return [Finding("traffic-cap", found, todo, REACH, until_ms=self._until_ms)]
+        return [Finding("traffic-cap", found, todo, STORE, until_ms=self._until_ms)]
 
     def routes(self, routes: Sequence[Route]) -> list[Route]:
         """Wrap these before the routes that recognize witnesses and repairers do."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import dataclasses
 import json
+import re
 from collections.abc import Callable, Collection
 from functools import cache
 from pathlib import Path
@@ -128,7 +129,10 @@ def write_config(path: Path, config: Any, *, before: Any = None, chosen: Collect
 def _with_values(text: str, changed: dict[str, object]) -> str:
     import tomlkit  # imported late: most commands change no file
 
-    document = tomlkit.parse(plain_spaces(text))
+    document = tomlkit.parse(text := plain_spaces(text))
+    for name in changed.keys() - document.keys():  # in the place of its comment, which the user could otherwise enable too
+        text = re.sub(rf"(?m)^# {name} = [^#\n]*?(?= *#|$)", f"{name} = 0", text, count=1)
+    document = tomlkit.parse(text)
     for name, value in changed.items():
         document[name] = tomlkit.value(_toml_value(value))
     return tomlkit.dumps(document)

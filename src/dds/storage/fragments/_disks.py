@@ -47,7 +47,7 @@ def require_disks(store: Path, salt: bytes) -> None:
     for link in missing_disks(store, salt):
         raise ConfigError(
             f"a part of this node's store is not at {os.readlink(link)}: is its disk mounted?",
-            hint="mount the disk and restart the node. If that disk is permanently lost, run: dds node lost --rebuild",
+            hint="mount it and restart the node. If it is elsewhere: dds node move DIR. If it is lost: dds node lost --rebuild",
         )
 
 

@@ -24,7 +24,7 @@ from dds.primitives.errors import ConfigError, DiskFullError, InputError, Storag
 from dds.primitives.units import MIB, human_bytes
 from dds.storage.disk.checksum import crc32
 from dds.storage.disk.fileops import FileOps, disk_errors
-from dds.storage.fragments._disks import DISKS, MARKER, added_disks, directory_name, set_link
+from dds.storage.fragments._disks import DISKS, MARKER, added_disks, directory_name, missing_disks, set_link
 from dds.storage.fragments.store_home import INDEX_FILES, StoreHome, read_salt
 from dds.storage.fragments.store_identity import check_store, own_salt
 from dds.storage.homes.home import NodeHome
@@ -55,6 +55,9 @@ class Move:
         links = added_disks(files.store_dir)
         if any(place.is_relative_to(each.resolve()) for each in (files.store_dir, *links)):
             raise InputError(f"{place} is inside the store", hint="choose a directory on the new disk")
+        for link in missing_disks(files.store_dir, salt):
+            if _is_marked(place / directory_name(salt, link)):  # it is only mounted elsewhere
+                disk = link.resolve()
         if disk is None:
             return cls(files, files.store_link, files.store_dir.resolve(), place / directory_name(salt))
         for wanted in (disk, place):  # the second, if the switch has been made

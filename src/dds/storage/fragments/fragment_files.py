@@ -15,14 +15,12 @@ from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 
-from dds.primitives.units import MIB
 from dds.storage.disk.direct import write_each_aligned, write_uncached
 from dds.storage.disk.fileops import FileOps
 from dds.storage.fragments._disks import DISKS
 from dds.storage.fragments.image import Image
 
 FILES_PER_DIRECTORY = 1024
-LOW_BYTES = 1024 * MIB  # with less free space, a directory is left unfinished for one on an emptier disk
 _DIRECTORY = re.compile(r"\d{7,}")
 _FILE = re.compile(r"(\d{10,})\.frag")
 
@@ -102,8 +100,9 @@ class FragmentFiles:
         return number
 
     def _is_crowded(self, directory: Path) -> bool:
+        """Whether to leave it unfinished for one on a much emptier disk."""
         free = self._ops.free_bytes
-        return directory.is_dir() and (left := free(directory)) < LOW_BYTES and 2 * left < free(self._emptiest())
+        return directory.is_dir() and 2 * free(directory) < free(self._emptiest())
 
     def _emptiest(self) -> Path:
         return max((*self._disks, self.directory), key=self._ops.free_bytes) if self._disks else self.directory

@@ -56,8 +56,8 @@ def doctor(
     """
     checks: list[Check] = []
     for check in examine(session) if node is None else examine_one(session, node):
-        if check.name == "witnesses" and any(check.found == each.found for each in checks):
-            continue  # the node's checks and the network's both raise this alarm
+        if check.name in ("witnesses", "key") and any(check.found == each.found for each in checks):
+            continue  # the node's checks repeat these
         checks.append(check)
         if not session.json:
             session.line(f"{check.grade:<5} {check.name:<10} {check.found}")

@@ -93,7 +93,7 @@ def examine_node(session: Session, files: NodeHome, *, must_run: bool) -> Iterat
     yield from check_store_of(files, config, health)
     yield from check_disk_of(files, config, health)
     yield from check_ports(config, runs=runs)
-    yield from ledger
+    yield from (each for each in ledger if each.name != "offer" or not files.shrinking_file.exists())
     if alarm := check_rollback(files.root, health or {}):
         yield alarm
     yield from check_peers(health or {})
@@ -133,7 +133,7 @@ def check_capacity(config: NodeConfig, least: Requirements) -> Iterator[Check]:
     for name, cap in (("upload", config.upload_bytes_per_s), ("download", config.download_bytes_per_s)):
         if 0 < cap < least.bandwidth_bytes_per_s_min:
             text = f"{name} is capped at {human_bytes(cap)}/s; minimum {human_bytes(least.bandwidth_bytes_per_s_min)}/s"
-            yield Check("bandwidth", "fail", text, f"raise {name}_bytes_per_s in node.toml")
+            yield Check("bandwidth", "fail", text, f"raise {name}_bytes_per_s in node.toml: dds node set --{name} 10Mbit")
 
 
 def check_disk_of(files: NodeHome, config: NodeConfig, health: dict[str, object] | None) -> Iterator[Check]:
@@ -160,7 +160,8 @@ def check_disk_of(files: NodeHome, config: NodeConfig, health: dict[str, object]
             "start the node for an exact figure",
         )
     else:
-        yield Check("disk", "fail", text, "free disk space, or offer less: dds node set --capacity SIZE")
+        grade: Grade = "warn" if health is not None and "verdict" in health else "fail"  # the verdict fails once it is full
+        yield Check("disk", grade, text, "free disk space, or offer less: dds node set --capacity SIZE")
 
 
 def check_ports(config: NodeConfig, *, runs: bool) -> Iterator[Check]:

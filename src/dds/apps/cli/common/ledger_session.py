@@ -164,8 +164,7 @@ class LedgerSession:
 
         number: int | None = int(text) if text.isascii() and text.isdigit() and len(text) < 8 else None
         if number is None and _SHORT_ID.fullmatch(start := text.lower()):
-            nodes = await self.find_many(NODES, [number_key(each) for each in range((await self.chain()).nodes)])
-            named = [each.number for each in nodes if each is not None and id_text(each.node_id).startswith(start)]
+            named = [each.number for each in await self._nodes() if id_text(each.node_id).startswith(start)]
             if len(named) > 1:
                 raise InputError(f"several NodeIDs begin with {text}", hint="give the node's number, or its whole NodeID")
             number = named[0] if named else None
@@ -179,6 +178,18 @@ class LedgerSession:
                 hint="register it with 'dds stake register', or list nodes with 'dds market asks'",
             )
         return found
+
+    async def operator(self, text: str) -> bytes | None:
+        """The one operator whose account begins with `text`. Only for looking: a short name can be imitated."""
+        if not _SHORT_ID.fullmatch(start := text.lower()) or has_wallet(self.home, text):
+            return None
+        named = {each.operator for each in await self._nodes() if id_text(each.operator).startswith(start)}
+        return named.pop() if len(named) == 1 else None
+
+    async def _nodes(self) -> list[Node]:
+        from dds.ledger.records import NODES, number_key
+
+        return list(filter(None, await self.find_many(NODES, [number_key(each) for each in range((await self.chain()).nodes)])))
 
     async def contract(self, text: str) -> tuple[bytes, Contract]:
         """Resolve a contract by its id, or one of the wallet's by its class. A name such as "custom" works if it is

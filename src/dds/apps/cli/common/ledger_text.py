@@ -131,7 +131,7 @@ def price_warning(text: str, price: int, market: int, params: Params) -> str:
     if market <= FAR_FACTOR * price and price <= FAR_FACTOR * market:
         return ""
     side = "below" if price < market else "above"
-    found = f"warning: {ask_text(price, params)} is far {side} the market's {ask_text(market, params)}"
+    found = f"warning: {ask_text(price, params)} is far {side} the market price of {ask_text(market, params)}"
     if text.strip().upper().endswith(SYMBOL):
         return found
     return f"{found}. A bare number is in base units per MiB-epoch; for tokens, write '{text.strip()} {SYMBOL}'"

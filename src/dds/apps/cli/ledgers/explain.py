@@ -166,13 +166,16 @@ async def resolve(desk: LedgerSession, text: str) -> Subject:
     is_id = len(text) == ID_TEXT_CHARS
     if not is_id and (text == IDENTITY or has_wallet(desk.home, text)):
         return Subject("account", account_named(desk.home, text), text)
+    if (operator := await desk.operator(text)) is not None:
+        return Subject("account", operator)
     identifier = parse_id(text, "id") if is_id else (await desk.node(text)).node_id
     entry = await desk.client.find(NUMBERS, identifier)
     node = None if entry is None else await desk.client.find(NODES, number_key(entry.number))
     if node is not None:
         standing = await desk.client.find(STANDINGS, number_key(node.number))
         vetting = vetting_text(node, standing, await desk.params(), (await desk.client.head()).epoch)
-        return Subject("node", identifier, "" if is_id else text, node.number, node.payout, vetting, serving_text(standing))
+        name = "" if text.isdecimal() or id_text(identifier).startswith(text.lower()) or is_id else text
+        return Subject("node", identifier, name, node.number, node.payout, vetting, serving_text(standing))
     for kind, known in (
         ("contract", await desk.client.find(CONTRACTS, identifier)),
         ("segment", await desk.client.find(SEGMENTS, identifier)),

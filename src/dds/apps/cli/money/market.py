@@ -189,13 +189,13 @@ def is_offer(node: Node) -> bool:
 
 
 async def offers_among(desk: LedgerSession, nodes: list[Node]) -> list[Node]:
-    """List the nodes that can be selected and are not offline."""
+    """List the nodes that can be selected now."""
     from dds.ledger.records import STANDINGS, number_key
-    from dds.ledger.rules.standing import is_offline
+    from dds.ledger.rules.standing import is_unavailable
 
     params, offers = await desk.params(), [node for node in nodes if is_offer(node)]
     standings = await desk.find_many(STANDINGS, [number_key(node.number) for node in offers])
-    return [node for node, found in zip(offers, standings, strict=True) if found is None or not is_offline(found, params)]
+    return [node for node, found in zip(offers, standings, strict=True) if found is None or not is_unavailable(found, params)]
 
 
 def estimate(params: Params, chain: Chain, size: int, class_name: str, geometry: Geometry, epochs: int) -> Estimate:

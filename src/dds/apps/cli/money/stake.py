@@ -147,7 +147,7 @@ def show(
     from dds.ledger.records import NODES, OPERATORS, STANDINGS, number_key
 
     async def work(desk: LedgerSession) -> None:
-        account = desk.key.public if operator is None else desk.account(operator)
+        account = desk.key.public if operator is None else await desk.operator(operator) or desk.account(operator)
         found = await desk.client.find(OPERATORS, account)
         if found is None:
             raise NotFoundError(

@@ -63,6 +63,6 @@ def away(
             session.say("you can stop it now. If some data cannot wait, other nodes take over those shares, without a penalty")
             if "witness" in node.roles:
                 wait = duration_text(WITNESS_ENDS_EPOCHS * params.epoch_ms)
-                session.say(f"as a witness it has reports to finish: stopping within {wait} uses its weekly waiver for outages")
+                session.say(f"it is a witness: if you can, let it finish its reports for {wait}. One missed a week is free")
 
     with_ledger(session, work, node=config)

@@ -25,12 +25,12 @@ if TYPE_CHECKING:
 
 OFFERED_PERCENT: Final = 90  # of a new disk's free space, by default
 
-PlaceArgument = Annotated[Path, typer.Argument(metavar="DIR", help="An existing directory on the new disk.")]
+PlaceArgument = Annotated[str, typer.Argument(metavar="DIR", help="An existing directory on the new disk.")]
 
 
 def move(
     session: Session,
-    place: PlaceArgument,
+    directory: PlaceArgument,
     disk: Annotated[
         Path | None, typer.Option(metavar="DIR", help="Move the added disk that is now in this directory, and not the first.")
     ] = None,
@@ -43,7 +43,7 @@ def move(
 
     files, _ = load(session)
     with changing_disks(files):
-        plan = Move.plan(files, _existing(place), disk and disk.expanduser().resolve())
+        plan = Move.plan(files, _existing(directory), disk and disk.expanduser().resolve())
         if plan.is_remounted:
             plan.switch(lambda size: None)
             session.say(f"the data was there already; start the node with: {start_hint(session, files)}")
@@ -58,7 +58,7 @@ def _copy_and_switch(session: Session, plan: Move) -> None:
     from dds.client.results import Progress
 
     total, done = plan.bytes_left(), 0
-    session.say(f"copying {human_bytes(total)} to {plan.target}")
+    session.say(f"copying {human_bytes(total)} to {plan.target}; if this is interrupted, repeat it to finish")
     with progress_on(session) as show:
 
         def copied(size: int) -> None:
@@ -97,7 +97,7 @@ def _stopped(session: Session, files: NodeHome) -> Iterator[None]:
 
 def add_disk(
     session: Session,
-    place: PlaceArgument,
+    directory: PlaceArgument,
     capacity: Annotated[
         str | None,
         typer.Option(metavar="SIZE", help="The node's new capacity on all disks. [default: more by 90 % of the free space]"),
@@ -116,7 +116,7 @@ def add_disk(
     from dds.storage.fragments.store_identity import check_store, own_salt
     from dds.storage.homes.keyfile import load_key
 
-    (files, config), place = load(session), _existing(place)
+    (files, config), place = load(session), _existing(directory)
     check_store(files)
     if STORAGE_ROLES.isdisjoint(config.roles) or (salt := own_salt(files)) is None:
         raise ConfigError("the node has no store of shares yet", hint="give it a storage role, and start it once")
@@ -138,20 +138,26 @@ def add_disk(
         _disks.add_disk(files.store_dir, salt, place)
     session.say(f"the node also stores in {place}; it runs only while all its disks are mounted")
     set_node(session, capacity=str(total))
+    if total == config.capacity_bytes:
+        session.say(f"the capacity is unchanged; to offer more: {command_hint('node set --capacity SIZE', session)}")
 
 
 def _offered(place: Path, used: list[Path]) -> int:
     from dds.storage.disk.fileops import FileOps
 
+    if any(each.parent == place for each in used[1:]):
+        return 0  # it was added before
     if any(each.stat().st_dev == place.stat().st_dev for each in used):
         hint = "check that the new disk is mounted; to go on anyway, give the new total with --capacity SIZE"
         raise InputError(f"the node already uses the disk of {place}", hint=hint)
     return FileOps().free_bytes(place) * OFFERED_PERCENT // 100 // GIB * GIB
 
 
-def _existing(place: Path) -> Path:
+def _existing(text: str) -> Path:
     """It is not created: a missing directory usually means that the disk is not mounted."""
-    place = Path(os.path.realpath(os.path.expanduser(place)))
+    if not text.strip():
+        raise InputError("the directory's name is empty")
+    place = Path(os.path.realpath(os.path.expanduser(text)))
     if not os.path.isdir(place):
         raise InputError(f"{place} is not a directory", hint="mount the disk, and create the directory")
     if not os.access(place, os.W_OK | os.X_OK):

@@ -113,7 +113,7 @@ def _periods(totals: dict[str, Any], period: str) -> str:
         for row in totals[f"{period}s"]
         if row[period] >= totals["since"][: len(row[period])]
     ]
-    return table([period, "earned", "sent", "received", "audits passed"], rows, right=[1, 2, 3, 4])
+    return table([period, "paid to you", "data out", "data in", "audits passed"], rows, right=[1, 2, 3, 4])
 
 
 @dataclass(frozen=True, slots=True)

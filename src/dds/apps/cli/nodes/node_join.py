@@ -186,7 +186,7 @@ async def stake_for(desk: LedgerSession, node: Node, capacity_bytes: int, *, yes
     pool = max(0, pool_needed(params, capacity_bytes, node.ask_price) - node.pool_free - node.pool_locked)
     if not bond + pool:
         return
-    stake = f"{format_tokens(bond)} more bond and {format_tokens(pool)} more collateral"
+    stake = " and ".join(f"{format_tokens(each)} more {name}" for name, each in (("bond", bond), ("collateral", pool)) if each)
     if desk.key.public != node.operator:
         desk.session.say(f"to fill the space, operator {short_id(node.operator)} needs {stake}: dds stake bond, dds stake fund")
         return

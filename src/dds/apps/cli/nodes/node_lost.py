@@ -67,6 +67,8 @@ def lost(
         write_loss_decision(node.root, word)
     if absent:
         accept_next_store(node)
+        session.say(f"the node goes on with {node.store_dir}, without any disk that is missing now")
+        session.say("once it runs, 'dds node move DIR' or 'dds node add-disk DIR' gives it a new disk")
     word = word or read_loss_decision(node.root)
     text = {
         None: "no decision recorded: the node rebuilds a few lost shares automatically, and waits for you if many are missing",

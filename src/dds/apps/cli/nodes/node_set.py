@@ -17,9 +17,10 @@ from dds.apps.cli.common.node_home import load
 from dds.apps.cli.common.session import Session, command_hint
 from dds.apps.cli.money.stake import CapacityOption, TermOption, asked_price
 from dds.apps.cli.nodes.node_standing import JOIN_CHECKED
+from dds.apps.cli.nodes.requirements import Requirements
 from dds.ledger_client._witness_health import roles_words
 from dds.placement.roles import STORAGE_ROLES
-from dds.primitives.amounts import duration_text, parse_limit, parse_monthly
+from dds.primitives.amounts import duration_text, parse_limit, parse_monthly, parse_rate
 from dds.primitives.errors import ConfigError, InputError, LedgerRefused
 from dds.primitives.units import GIB, human_bytes
 from dds.protocol._ledger_words import ask_text, roles_text
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
 WITNESS: Final = "witness"
 WITNESS_ENDS_EPOCHS: Final = 3  # a witness completes its report on an epoch by revealing a secret two epochs later
 TRAFFIC_BYTES_USEFUL: Final = 2 * GIB
+RESTART: Final = "now: dds service stop && dds service start"
 READ_AT_START: Final = ("roles", "upload_bytes_per_s", "download_bytes_per_s")
 
 
@@ -88,8 +90,8 @@ def set_node(
     line: dict[str, Any] = {
         "monthly_traffic_bytes": None if traffic is None else parse_monthly(traffic),
         "traffic_reset_day": traffic_reset_day,
-        "upload_bytes_per_s": None if upload is None else parse_limit(upload),
-        "download_bytes_per_s": None if download is None else parse_limit(download),
+        "upload_bytes_per_s": None if upload is None else parse_rate(parse_limit(upload)),
+        "download_bytes_per_s": None if download is None else parse_rate(parse_limit(download)),
         "rebalance": rebalance,
     }
     line = {name: value for name, value in line.items() if value is not None}
@@ -132,9 +134,9 @@ def set_node(
     elif not config.ledger and changed.capacity_bytes < config.capacity_bytes:
         session.say("without a ledger, the node keeps any data beyond that, and only accepts no more")
     if 0 < changed.monthly_traffic_bytes < TRAFFIC_BYTES_USEFUL and traffic is not None:
-        session.say(
-            f"warning: an idle node may use up a cap below {human_bytes(TRAFFIC_BYTES_USEFUL)}; a bare number is in bytes"
-        )
+        session.say(f"warning: an idle node may use up a cap below {human_bytes(TRAFFIC_BYTES_USEFUL)}")
+    if any(0 < line.get(name, 0) < Requirements().bandwidth_bytes_per_s_min for name in READ_AT_START):
+        session.say("warning: below about 9 Mbit/s a node may miss its audits; a rate without 'bit' is in bytes")
     if price_min is not None:
         session.say("a running node now adjusts its price to its free space, at most once an hour")
     elif config.ask_price_max and not changed.ask_price_max:
@@ -147,7 +149,7 @@ def set_node(
         session.say(f"the node now advertises {where}; a running node tells its peers within seconds")
     if any(getattr(changed, name) != getattr(config, name) for name in READ_AT_START) and processes.find([files.root]):
         late = WITNESS in config.roles and WITNESS not in changed.roles and node is not None
-        when = f"in {WITNESS_ENDS_EPOCHS} epochs; an earlier restart is fined for missed witness reports" if late else "now"
+        when = f"in {WITNESS_ENDS_EPOCHS} epochs; an earlier restart is fined for missed witness reports" if late else RESTART
         session.say(f"the change takes effect after a restart; restart the node {when}")
 
 
@@ -157,7 +159,7 @@ def _line_text(config: NodeConfig) -> list[str]:
         f"{8 * rate / 1e6:g} Mbit/s ({human_bytes(rate)}/s)" if rate else "unlimited"
         for rate in (config.upload_bytes_per_s, config.download_bytes_per_s)
     )
-    traffic = f"{human_bytes(cap)} a month, from day {day}" if cap else "no monthly cap"
+    traffic = f"{cap / 1e9:g} GB ({human_bytes(cap)}) a month, from day {day}" if cap else "no monthly cap"
     return [f"traffic: {traffic}; upload {up}; download {down}; rebalancing is {'on' if config.rebalance else 'off'}"]
 
 

@@ -34,8 +34,9 @@ def status(session: Session) -> None:
 
     Exits with status 4 if the node is not serving.
     """
-    from dds.client._own_node import disks_of, verdict_of
+    from dds.client._own_node import disks_of, load_history, verdict_of
     from dds.runtime import processes
+    from dds.storage.disk.clock import wall_clock_ms
     from dds.storage.homes.keyfile import load_or_create_key
 
     node, config = load(session)
@@ -62,6 +63,9 @@ def status(session: Session) -> None:
     data |= {**verdict.to_dict(), "disks": disks}
     lines += [f"{name:<10} {text}" for name, text in health_facts(data.get("health", {}))]
     lines += [f"{'kept':<10} {why}" for why in _kept(data.get("health", {}))]
+    if process:
+        used, cap = load_history(node).traffic_bytes(wall_clock_ms(), config.traffic_reset_day), config.monthly_traffic_bytes
+        lines.append(f"{'traffic':<10} {human_bytes(used)} this month" + f", of a cap of {human_bytes(cap)}" * bool(cap))
     for disk in disks:
         free = "missing" if disk["free_bytes"] is None else f"{human_bytes(disk['free_bytes'])} free"
         lines.append(f"{'disk':<10} {disk['path']}: {free}")
@@ -113,7 +117,11 @@ def _earning_text(paid: NodeStanding, verdict: Verdict) -> str:
     """The ledger learns of a problem on this machine only epochs later."""
     if (text := paid.text()).startswith("no:") or verdict.state() != STATES[-1]:
         return text
-    return f"at risk, because of the problem below; so far {text}" if paid.earns else "no, because of the problem below"
+    return (
+        f"at risk, because of the problem below; {text.removeprefix('yes: ')}"
+        if paid.earns
+        else "no, because of the problem below"
+    )
 
 
 def _standing(config: NodeConfig, node_id: bytes) -> NodeStanding:

@@ -6,6 +6,8 @@ const VERDICTS = { ok: ["good", "✓", "All is well"], warning: ["warn", "!", "N
 const ASPECTS = { store: "Storing", reach: "Reachable", audits: "Audits", earn: "Earning" };
 
 const sentence = (text) => shown(text[0].toUpperCase() + text.slice(1));
+const spanText = (minutes) =>
+  minutes < 120 ? count(Math.ceil(minutes), "minute") : minutes < 2880 ? count(Math.floor(minutes / 60), "hour") : count(Math.floor(minutes / 1440), "day");
 const legend = (names) => el("div", { class: "legend q" }, names.map(([kind, words]) => el("span", null, el("i", { class: kind }), words)));
 
 // The policy forbids style attributes, but not the style object.
@@ -47,7 +49,8 @@ function spaceCard({ capacity_bytes, used_bytes, trash_bytes, free_bytes, disks 
       el("div", { class: "gauge" }, parts.map(([kind, , bytes]) => bytes > 0 && sized(kind, "width", bytes / Math.max(capacity_bytes, used_bytes)))),
       legend(parts.map(([kind, words, bytes]) => [kind, `${bytesText(bytes)} ${words}`])),
     ],
-    disks.map((disk) => quiet(el("code", null, shown(disk.path)), disk.free_bytes === null ? ": missing" : `: ${bytesText(disk.free_bytes)} free on the disk`)));
+    el("details", null, el("summary", null, count(disks.length, "disk")), disks.map((disk) =>
+      quiet(el("code", null, shown(disk.path)), disk.free_bytes === null ? ": missing" : `: ${bytesText(disk.free_bytes)} free on the disk`))));
 }
 
 const drawMyNode = (place) => keepDrawn(place, MY_NODE_MS, async () => {
@@ -57,7 +60,7 @@ const drawMyNode = (place) => keepDrawn(place, MY_NODE_MS, async () => {
   return [
     el("h1", null, "My node"),
     quiet(el("code", { title: node.id }, node.name), ` on ${shown(node.network)}`,
-      node.version && `, version ${node.version}, running for ${node.uptime_s < 172_800 ? count(Math.floor(node.uptime_s / 3600), "hour") : count(Math.floor(node.uptime_s / 86_400), "day")}`),
+      node.version && `, version ${node.version}, running for ${spanText(node.uptime_s / 60)}`),
     verdictCard(node),
     el("h2", null, "Space"), spaceCard(node),
     is_paid && [

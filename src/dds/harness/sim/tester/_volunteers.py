@@ -26,7 +26,6 @@ from dds.harness.sim.virtual.system import patch
 from dds.ledger.params import Params
 from dds.ledger.rules._rebalancing import REST_EPOCHS
 from dds.storage.disk.fileops import FileOps
-from dds.storage.fragments.fragment_files import LOW_BYTES
 
 CHORES: Final = {"objects": ("shrink_node", "move_store", "add_disk", "rebalance", "short_absence", "long_absence")}
 DISK_STEP_S: Final = 0.002  # that a command takes for each change of a file, so that it can be killed between any two
@@ -194,7 +193,7 @@ class Volunteers(Objects):
 
     def _free_bytes(self, path: Path) -> int:
         is_low = any(map(path.is_relative_to, self._nearly_full)) and "-disk-" not in str(path.resolve())
-        return LOW_BYTES // 2 if is_low else 2 * CAPACITY_BYTES
+        return CAPACITY_BYTES // 10 if is_low else 2 * CAPACITY_BYTES
 
     def _slowed(self, change: Callable[..., Any]) -> Callable[..., Any]:
         def slowly(*arguments: Any, **named: Any) -> Any:
