@@ -26,6 +26,7 @@ from dds.client.results import Entry as Entry
 from dds.client.results import GetResult as GetResult
 from dds.client.results import HomeStat, Progress, PutOptions, on_network
 from dds.client.results import PutResult as PutResult
+from dds.client.stores.catalog.schedule import BATCH_S
 from dds.client.writer import ContentWriter
 from dds.erasure.geometry import class_geometry
 from dds.ledger_client.spending import quoted
@@ -33,6 +34,7 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError
 from dds.primitives.ids import NodeID, SegmentID, parse_id
 from dds.primitives.text import counted
+from dds.runtime.tasks import within
 from dds.storage.client_state.selection import EVERYTHING, Selection, select
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
 from dds.storage.homes.home import Home
@@ -367,6 +369,11 @@ async def open_client(
             if home.client_config().cache == "all":
                 client.use_disk_cache()
             yield client
+        except DDSError:  # what it has stored before must still reach the other homes, as when a gateway is replaced
+            with suppress(TimeoutError):
+                await within(client.batching.finish(), BATCH_S)
+            raise
+        else:
             await client.batching.finish()
         finally:
             await client.close()
