@@ -57,7 +57,9 @@ def test_every_command_of_the_guides_does_what_they_say(village: Village) -> Non
     run_a_node(village, node, laptop)
     troubleshoot(village, node, laptop)
     laptop = recover_content_and_home(village, laptop)
-    leave(village, recover_the_node(village, node))
+    node = recover_the_node(village, node)
+    assert "may be off until" in village.pages["run-a-node"].follow(node, "Go away for a while")
+    leave(village, node)
     recover_the_ledger(village, founder, laptop, others)
     assert {name: page.left for name, page in village.pages.items() if page.left} == {}
 

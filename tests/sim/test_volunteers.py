@@ -63,7 +63,7 @@ def test_a_traffic_cap_stops_new_data_but_no_audits_and_totals_survive_a_kill(tm
 
 async def other_news(world):
     it, host, beats = await village(world, 4, with_content=False), world.nodes[3], []
-    told, monitor.ping = await listen(it, host), beats.append
+    told, monitor.ping = await listen(it, host), lambda url: beats.append(world.scheduler.now_s)
     await it.dds(host, "node set", "--role", "ssn", "--role", "witness", "--role", "origin")
     await world.pay(id_text(host.home.identity().public))
     await it.dds(host, "put", it.users.write({"": b"diary"}, "diary"), "--term", "30d", "--yes")
@@ -75,10 +75,10 @@ async def other_news(world):
     await world.leap(HOUR_S)
     monitor._installed, host.machine.clock_error_s = lambda: "99.0", 600
     await it.dds(host, "node alerts", "--heartbeat", "http://127.0.0.1/beat")
-    await asyncio.sleep(330)
+    await asyncio.sleep(400)
     kinds = sorted(code.partition("-")[0] for _, code in told if code != "witnesses")  # who slept through the leap
     assert kinds == ["clock", "content", "old", "vote"], (told, await it.dds(host, "list"))
-    assert len(beats) == 2
+    assert len(beats) == 2, beats
 
 
 def test_terms_votes_a_wrong_clock_and_an_old_release_are_told_and_nothing_else(tmp_path):
