@@ -121,3 +121,15 @@ def test_a_move_to_a_small_or_faulty_disk_or_into_the_store_keeps_the_old_one(tm
             move(files, tmp_path / "new")
     assert files.store_dir == files.root / "store"
     assert_holds(files, PACKED, ON_FIRST, ON_SECOND)
+
+
+def test_what_the_node_stores_between_the_copy_and_the_switch_is_moved_too(tmp_path):
+    plan = Move.plan(files := two_disks(tmp_path), tmp_path / "new")
+    with open_store(files.store_dir) as store:
+        plan.copy(int)
+        keep(store, LATER)
+        with pytest.raises(ConfigError):
+            plan.switch(int)
+    plan.switch(int)
+    clean_up(files)
+    assert_holds(files, PACKED, ON_FIRST, ON_SECOND, LATER)

@@ -107,6 +107,7 @@ class Volunteers(Objects):
     async def _absence(self, epochs: int) -> None:
         async with self._story() as host:
             world = self._world
+            await self._changes.grow(1)  # which could replace it
             await world.pass_epochs(1)
             if not (answer := await world.dds(host, "node away", "3d")).ok and not self._is_calm:
                 return

@@ -29,9 +29,9 @@ class Changes:
         self._users, self._faults = users, faults
         self._world, self._random, self._note = users.world, users.random, users.world.history.note
 
-    async def grow(self) -> None:
+    async def grow(self, count: int = 0) -> None:
         world = self._world
-        count = min(self._random.randint(3, JOINING_MAX), NODES_MAX - len(world.nodes))
+        count = min(count or self._random.randint(3, JOINING_MAX), NODES_MAX - len(world.nodes))
         await asyncio.gather(*(self._join() for _ in range(count)))
 
     async def grow_unattended(self) -> None:
