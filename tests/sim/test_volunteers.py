@@ -18,7 +18,8 @@ SEEN = {"add_disk": "fragments on added disks", "rebalance": "rebalanced", "shri
 
 @pytest.mark.parametrize("story", [each for each in CHORES["objects"] if each != "short_absence"])
 def test_a_chore_with_kills_loses_nothing(story):
-    done = sim("--seed", "1", "--nodes", "4", "--steps", "1", "--story", story, "--log", "warning")
+    seed = "2" if story == "long_absence" else "1"  # in which an unannounced absence is fined
+    done = sim("--seed", seed, "--nodes", "4", "--steps", "1", "--story", story, "--log", "warning")
     assert done.returncode == 0 and SEEN.get(story, f"chore: {story}") in done.stdout, done.stdout + done.stderr
 
 
