@@ -54,7 +54,7 @@ async def test_who_is_away_for_long_is_replaced_by_whom_the_ledger_draws(tmp_pat
         early = await repair_segment(paid.network, paid.ledger, segment)
         assert (early.there, early.made) == (2, {}) and "still lists 2" in early.problem
         told = await explain(paid.network, paid.ledger, segment)
-        assert all(f"{id_text(node.node_id)[:8]} does not answer" in told.why for node in gone)
+        assert all(f"{id_text(node.node_id)[:12]} does not answer" in told.why for node in gone)
         await paid.pass_epochs(AWAY + 2, without=gone)
         made, written = {}, 0
         while not (result := await repair_segment(paid.network, paid.ledger, segment)).is_whole or result.made:
