@@ -69,7 +69,7 @@ def suspension(lab: Lab, host: Host) -> None:
     host.dds("network", "join", invitation, "--node", "--advertise", "127.0.0.1", "--yes")
     store(host, "--class", "custom", "-k", 2, "-m", 2, *network)
     host.dds("service", "stop")
-    time.sleep(OFF_EPOCHS * EPOCH_S)
+    time.sleep(OFF_EPOCHS * EPOCH_S)  # the outage itself
     host.dds("service", "start")
     _watch(lab, host, "suspended", lambda: None)
 

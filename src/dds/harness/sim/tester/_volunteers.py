@@ -199,7 +199,7 @@ class Volunteers(Objects):
     def _slowed(self, change: Callable[..., Any]) -> Callable[..., Any]:
         def slowly(*arguments: Any, **named: Any) -> Any:
             if self._world.scheduler.current.name.endswith(("node move", "node add-disk")) and getcurrent().parent:
-                time.sleep(DISK_STEP_S)
+                time.sleep(DISK_STEP_S)  # in virtual time; a kill can land here
             return change(*arguments, **named)
 
         return slowly
