@@ -110,6 +110,12 @@ def _versions() -> Iterable[Row]:
     return versions.run()
 
 
+def _second_put() -> Iterable[Row]:
+    from benchmarks import second_put
+
+    return second_put.run()
+
+
 def _ledger_bytes() -> Iterable[Row]:
     from benchmarks import ledger_bytes
 
@@ -181,6 +187,7 @@ SUITES: dict[str, Callable[[], Iterable[Row]]] = {
     "posts": _posts,
     "startup": _startup,
     "versions": _versions,
+    "second-put": _second_put,
     "catalog": _catalog,
     "scale": _scale,
     "stored": _stored,

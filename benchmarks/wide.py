@@ -64,12 +64,12 @@ def _measure(bench: Bench, operation: str, class_name: str, source: Path) -> tup
     command = [sys.executable, "-m", "benchmarks.wide", operation, class_name, str(bench.home.root), str(source)]
     before = bench.cpu_s() + sum(os.times()[2:4])
     peak = int(subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout)
-    seconds, follow_up_s = bench.cpu_s() + sum(os.times()[2:4]) - before, _follow_up_s(bench)
-    print(f"{operation} {class_name}: {seconds:.1f} s, and {follow_up_s:.1f} s afterwards", file=sys.stderr)
-    return seconds + follow_up_s, peak
+    seconds, later_s = bench.cpu_s() + sum(os.times()[2:4]) - before, follow_up_s(bench)
+    print(f"{operation} {class_name}: {seconds:.1f} s, and {later_s:.1f} s afterwards", file=sys.stderr)
+    return seconds + later_s, peak
 
 
-def _follow_up_s(bench: Bench) -> float:
+def follow_up_s(bench: Bench) -> float:
     """CPU seconds that the nodes use from now on beyond their idle rate, which is that of the quietest step."""
     readings = [bench.cpu_s()]
     for _ in range(FOLLOW_UP_STEPS):

@@ -33,6 +33,7 @@ class Options(TypedDict, total=False):
     segment: bool
     private: bool
     key_of: str | None
+    reread: bool
 
 
 _OPTION_TYPES: Final[dict[str, tuple[type, str]]] = {

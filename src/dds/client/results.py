@@ -36,6 +36,7 @@ class PutOptions:
     by_default: bool = False  # set with the class: none was named, so the content may be widened later
     version_name: str = ""  # names the put's reference, if that is a site's version; only with ack "all"
     usual: tuple[str, int, int] | None = None  # class, k and m before an outage narrowed them: that contract pays
+    reread: bool = False  # read even the files whose size, times and inode are as at an earlier put
 
 
 def noted_class(options: PutOptions, stored_as: str) -> str:

@@ -29,6 +29,30 @@ class Block:
     data: bytes
     reread: Callable[[], bytes] | None = field(default=None, compare=False)
 
+    @property
+    def size_bytes(self) -> int:
+        return len(self.data)
+
+
+class UnreadBlock(Block):
+    """A block that is known from an earlier reading. Each use of `data` calls `load`, which may raise SourceChangedError."""
+
+    __slots__ = ("_load", "_size_bytes")
+    _load: Callable[[], bytes]
+    _size_bytes: int
+
+    def __init__(self, cid: CID, size_bytes: int, load: Callable[[], bytes], *, may_reread: bool = False) -> None:
+        for name, value in ("cid", cid), ("_size_bytes", size_bytes), ("_load", load), ("reread", load if may_reread else None):
+            object.__setattr__(self, name, value)  # it is frozen
+
+    @property
+    def data(self) -> bytes:
+        return self._load()
+
+    @property
+    def size_bytes(self) -> int:
+        return self._size_bytes
+
 
 class Built(NamedTuple):
     """A finished subtree: its root, the size of all its blocks including repeats, and its file size.

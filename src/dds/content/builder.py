@@ -46,7 +46,7 @@ class PostOrder:
     def take(self, block: Block) -> CID:
         """Like `emit`, for a block that already has its CID."""
         self._sink(block, self.position)
-        self.position += len(block.data)
+        self.position += block.size_bytes
         return block.cid
 
 

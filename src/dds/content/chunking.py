@@ -86,6 +86,11 @@ def is_fastcdc_compiled() -> bool:
     return not _fastcdc().__module__.endswith("_py")
 
 
+def first_chunk(window: bytes) -> bytes:
+    """The next chunk of `FastCDCChunker`. `window`: the next FASTCDC_BYTES_MAX bytes, or all that remain."""
+    return window[: next(_fastcdc()(window, FASTCDC_BYTES_MIN, FASTCDC_BYTES_AVERAGE, FASTCDC_BYTES_MAX)).length]
+
+
 class FastCDCChunker:
     """Content-defined chunks of 256 KiB to 1 MiB, about 512 KiB on average.
 

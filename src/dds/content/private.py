@@ -18,6 +18,7 @@ from array import array
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from itertools import accumulate
 from typing import Final
 
@@ -147,18 +148,27 @@ def encrypted_bytes(tsize: int, blocks: int, name: bytes) -> int:
 
 
 class Encrypting:
-    """Encrypts a DAG's blocks in post-order (`add` is a builder's sink), and passes the file's bytes to `write`."""
+    """Encrypts a DAG's blocks in post-order (`add` is a builder's sink), and passes the file's bytes to `write`.
 
-    def __init__(self, key: bytes, write: Callable[[bytes], object]) -> None:
+    With `defer`, each block's piece goes there instead, not yet encrypted: its block's CID, its size, and a function for it.
+    """
+
+    def __init__(
+        self,
+        key: bytes,
+        write: Callable[[bytes], object],
+        defer: Callable[[CID, int, Callable[[], bytes]], object] | None = None,
+    ) -> None:
         self._cipher, self._write = Cipher(key), write
+        self._piece = defer or (lambda cid, size_bytes, encrypt: write(encrypt()))
         self._lengths, self._tsize = bytearray(), 0
 
     def add(self, block: Block, position: int) -> None:
         assert position == self._tsize, "every block, in order"
-        if block.data:
-            self._lengths += TAIL.pack(len(block.data))
-            self._tsize += len(block.data)
-            self._write(self._cipher.encrypt(block))
+        if block.size_bytes:
+            self._lengths += TAIL.pack(block.size_bytes)
+            self._tsize += block.size_bytes
+            self._piece(block.cid, block.size_bytes + PIECE_EXTRA_BYTES, partial(self._cipher.encrypt, block))
 
     def finish(self, root: CID, name: bytes) -> None:
         """Write the padding, table and footer. Browsers derive a single file's type from the root's `name`."""

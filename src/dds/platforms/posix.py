@@ -28,11 +28,11 @@ if TYPE_CHECKING:
     from dds.primitives.hashing import Buffer
 
 __all__ = [
-    "CONNECTING", "O_DIRECTORY", "O_NOFOLLOW", "O_NOWAIT", "access", "allocate_pages", "at_fork", "entry_mode", "exposure",
-    "forget_cached", "free_space", "fsdecode", "fsencode", "interrupt", "link", "lock", "lstat", "make_private", "mkdir",
-    "new_event_loop", "on_terminate", "open", "pread", "pread_into", "pwritev", "raise_open_files", "readiness", "readlink",
-    "replace", "rmdir", "scandir", "set_blocking", "set_direct", "socket_error", "symlink", "sync_file", "unlink", "unlock",
-    "wait_readable",
+    "CONNECTING", "O_DIRECTORY", "O_NOFOLLOW", "O_NOWAIT", "access", "allocate_pages", "at_fork", "changed_ns", "entry_mode",
+    "exposure", "forget_cached", "free_space", "fsdecode", "fsencode", "interrupt", "link", "lock", "lstat", "make_private",
+    "mkdir", "new_event_loop", "on_terminate", "open", "pread", "pread_into", "pwritev", "raise_open_files", "readiness",
+    "readlink", "replace", "rmdir", "scandir", "set_blocking", "set_direct", "socket_error", "symlink", "sync_file", "unlink",
+    "unlock", "wait_readable",
 ]  # fmt: skip
 
 O_DIRECTORY: Final = os.O_DIRECTORY
@@ -131,6 +131,11 @@ def set_direct(fd: int, is_direct: bool) -> bool:
     except OSError:
         return False
     return bool(flag)
+
+
+def changed_ns(fd: int, status: os.stat_result) -> int:
+    """When an open file or its metadata last changed, in Unix time. Copying a file's dates does not restore this one."""
+    return status.st_ctime_ns
 
 
 def forget_cached(fd: int, at: int, length: int) -> None:

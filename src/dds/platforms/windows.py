@@ -35,11 +35,11 @@ if TYPE_CHECKING:
     from dds.primitives.hashing import Buffer
 
 __all__ = [
-    "CONNECTING", "O_DIRECTORY", "O_NOFOLLOW", "O_NOWAIT", "access", "allocate_pages", "at_fork", "entry_mode", "exposure",
-    "forget_cached", "free_space", "fsdecode", "fsencode", "interrupt", "link", "lock", "lstat", "make_private", "mkdir",
-    "new_event_loop", "on_terminate", "open", "pread", "pread_into", "pwritev", "raise_open_files", "readiness", "readlink",
-    "replace", "rmdir", "scandir", "set_blocking", "set_direct", "socket_error", "symlink", "sync_file", "unlink", "unlock",
-    "wait_readable",
+    "CONNECTING", "O_DIRECTORY", "O_NOFOLLOW", "O_NOWAIT", "access", "allocate_pages", "at_fork", "changed_ns", "entry_mode",
+    "exposure", "forget_cached", "free_space", "fsdecode", "fsencode", "interrupt", "link", "lock", "lstat", "make_private",
+    "mkdir", "new_event_loop", "on_terminate", "open", "pread", "pread_into", "pwritev", "raise_open_files", "readiness",
+    "readlink", "replace", "rmdir", "scandir", "set_blocking", "set_direct", "socket_error", "symlink", "sync_file", "unlink",
+    "unlock", "wait_readable",
 ]  # fmt: skip
 
 O_DIRECTORY: Final = 1 << 28  # bits that the C runtime does not use
@@ -59,6 +59,7 @@ _BACKUP_SEMANTICS, _OPEN_REPARSE_POINT = 0x2000000, 0x200000  # the first opens 
 _NAME_SURROGATE: Final = 1 << 29  # in a reparse tag: it stands for another path, unlike a cloud placeholder
 _VOLUME_NAME_NT, _FILE_NAME_OPENED = 2, 8  # RAM disks and user-mode file systems have no drive letter or normalized name
 _PATH_FORMS: Final = ((0, ""), (_FILE_NAME_OPENED, ""), (_FILE_NAME_OPENED | _VOLUME_NAME_NT, r"\\?\GLOBALROOT"))
+_FILE_BASIC_INFO, _UNIX_EPOCH_TICKS = 0, 116_444_736 * 10**9  # a tick is 100 ns
 _LOCK_AT: Final = 1 << 30  # times 4 GiB. Locks are mandatory, so they cover a byte that no file has
 _LOCK_FAIL_IMMEDIATELY, _LOCK_EXCLUSIVE = 1, 2
 _ERROR_LOCK_VIOLATION, _ERROR_PRIVILEGE_NOT_HELD = 33, 1314
@@ -329,6 +330,12 @@ def unlock(fd: int) -> None:
 
 def set_direct(fd: int, is_direct: bool) -> bool:
     return False
+
+
+def changed_ns(fd: int, status: os.stat_result) -> int:
+    times = (ctypes.c_int64 * 5)()  # FILE_BASIC_INFO: created, read, written, changed, and the attributes
+    is_known = _kernel.GetFileInformationByHandleEx(_handle(fd), _FILE_BASIC_INFO, times, ctypes.sizeof(times)) and times[3]
+    return int(times[3] - _UNIX_EPOCH_TICKS) * 100 if is_known else status.st_ctime_ns
 
 
 def forget_cached(fd: int, at: int, length: int) -> None:

@@ -40,10 +40,11 @@ from dds.client.sites.site_head import (
     require_unrevoked,
     write_head,
 )
+from dds.content.block import Block
 from dds.ledger_client.spending import counting, quoted
 from dds.primitives.amounts import parse_duration_ms
-from dds.primitives.cid import CID
-from dds.primitives.errors import DDSError, InputError, InsufficientBalance, NotFoundError
+from dds.primitives.cid import CID, RAW, codec_of
+from dds.primitives.errors import DDSError, InputError, InsufficientBalance, LimitError, NotFoundError
 from dds.primitives.ipns_names import ed25519_public
 from dds.protocol.references import ADDRESS_PREFIX, Role, reference_of
 from dds.protocol.replacement import paying
@@ -53,8 +54,9 @@ from dds.runtime.logs import TOLD
 from dds.storage.homes.build_home import build_site_of
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
 from dds.storage.trees.named_path import readable
-from dds.storage.trees.source import SourceOptions, build_dag
+from dds.storage.trees.source import BuiltTree, SourceOptions, build_dag
 from dds.wire.heads import anchor_of
+from dds.wire.log import POST_BYTES_MAX
 from dds.wire.site_history import KEEP_MAX, History, Version
 
 if TYPE_CHECKING:
@@ -304,15 +306,27 @@ async def _store(
     with readable(source) as opened:
         if not isinstance(opened, Path):
             raise InputError(f"{source} is a pipe, and cannot be published", hint="write it to a file first")
-        tree = await asyncio.to_thread(build_dag, opened, SourceOptions.of(options), lambda block, position: None)
-    if not (tree.content_bytes or may_be_empty):
+        tree = await asyncio.to_thread(_small_tree, opened, SourceOptions.of(options))
+    if tree is not None and not (tree.content_bytes or may_be_empty):
         raise InputError(
             f"there is nothing in {source} to publish, so {name} stays as it is",
             hint="check your build and its exclusions; to empty the site, pass --allow-empty (in Python: allow_empty=True)",
         )
     with suppress(NotFoundError):  # the log has expired
-        await client.pack([tree.root.cid])  # a post that was put by hand may not be in the catalog yet
+        await client.pack([] if tree is None else [tree.root.cid])  # a post that was put by hand may not be in the catalog yet
     return await client.put(source, replace(options, version_name=CATALOG_PREFIX + name), progress, confirm=confirm)
+
+
+def _small_tree(source: Path, options: SourceOptions) -> BuiltTree | None:
+    """Build a source, but stop as soon as it is neither empty nor small enough for a post."""
+
+    def check(block: Block, position: int) -> None:
+        if block.data and codec_of(block.cid) == RAW and position + len(block.data) > POST_BYTES_MAX:
+            raise LimitError("this is no post")
+
+    with suppress(LimitError):
+        return build_dag(source, options, check)
+    return None
 
 
 async def pay_for(

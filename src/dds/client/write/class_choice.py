@@ -20,6 +20,7 @@ from dds.client.payment.offers import Confirm, Offer, accept
 from dds.client.payment.put_payment import NO_NODES
 from dds.client.results import PutOptions
 from dds.client.write.private import encrypted_dag_max, name_of
+from dds.content.chunking import FIXED
 from dds.erasure.geometry import SMALL_CLASS, WIDE_CLASS, Geometry, class_geometry, loss_probability
 from dds.placement.policy import AUTO, FALLBACK_CLASS, Decision, Facts, PassedOver, Policy, decide, where_archive_fits
 from dds.placement.roles import SSN, fitting_class, more_nodes, storage_role
@@ -222,7 +223,8 @@ def _narrowed(choice: Choice, geometry: Geometry, usual: Geometry, nodes: int) -
 async def _width(source: Path | BinaryIO | Facts, choice: Choice, geometry: Geometry) -> int | None:
     """Return the most nodes that a segment of this put needs, or None if that is not known in advance."""
     if isinstance(source, Path):
-        width = (await explain_put(source, choice)).nodes_per_segment
+        unread = replace(choice, options=replace(choice.options, chunker=FIXED))  # the others must read the files
+        width = (await explain_put(source, unread)).nodes_per_segment
         return None if width < geometry.n and choice.options.ack == "local" else width  # the daemon packs it with others
     return None
 

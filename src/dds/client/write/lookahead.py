@@ -53,7 +53,7 @@ class LookAhead:
             packer.block(block, position)
             return
         self._filling.append((block, position))
-        self._filled_bytes += len(block.data)
+        self._filled_bytes += block.size_bytes
         if self._filled_bytes >= BATCH_BYTES_MAX or len(self._filling) >= BATCH_BLOCKS_MAX:
             self._begin(is_last=False)
             while len(self._waiting) > (AHEAD_BATCHES if self.reuse.mode == NETWORK else 0):
@@ -83,7 +83,7 @@ class LookAhead:
 
     def _begin(self, *, is_last: bool) -> None:
         blocks, self._filling, self._filled_bytes = self._filling, deque(), 0
-        sizes = {block.cid: len(block.data) for block, _ in blocks}
+        sizes = {block.cid: block.size_bytes for block, _ in blocks}
         batch = Batch(sizes, self._locations(list(sizes)), self._lookups.of(sizes, is_last=is_last))
         if self.reuse.mode == NETWORK:
             self.loop.call_soon_threadsafe(self.reuse.begin, batch)

@@ -95,10 +95,10 @@ class Packer:
         if block.cid in self._seen:
             return
         self._seen.add(block.cid)
-        self.unique_bytes += len(block.data)
+        self.unique_bytes += block.size_bytes
         place = self.outlet.known(block.cid)
         if place is not None:
-            self.reused_bytes += len(block.data)
+            self.reused_bytes += block.size_bytes
             self.reused_stored_bytes += place.stored_bytes
             self._note(place.segment, place.entry, position)
         else:
@@ -121,7 +121,7 @@ class Packer:
             if isinstance(segment, int) or entry not in copies.get(segment, ()):
                 self._note(segment, entry, position)
                 return None
-            self.reused_bytes -= len(block.data)
+            self.reused_bytes -= block.size_bytes
             self.reused_stored_bytes -= copies[segment][entry]
             self._store(block, position)
             return segment

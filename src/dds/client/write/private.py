@@ -1,6 +1,6 @@
 """Encrypts a source for an ordinary put. No code behind this module sees plaintext or the names inside it.
 
-A path is read twice. The first pass derives the key from the content, so that repeating the put gives the same link, resumes,
+A path is walked twice. The first pass derives the key from the content, so that repeating the put gives the same link, resumes,
 and costs nothing more. The second pass encrypts during the upload. Streams, and puts that the home's daemon uploads, are
 encrypted into the spool first. Format: content/private.py.
 """
@@ -14,23 +14,27 @@ import shutil
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
 
 from dds.client.results import Progress, PutOptions
+from dds.client.write._ciphertext import Ciphertext
 from dds.client.write.put import KeptSource
+from dds.client.write.put_source import file_cache
 from dds.client.write.resume_key import private_key
 from dds.client.write.slow_paths import warn_if_chunking_is_slow
 from dds.client.write.stoppable_input import StoppableInput
 from dds.content.block import Block
-from dds.content.builder import FileBuilder, PostOrder, Sink, build_directory
-from dds.content.chunking import FASTCDC, FASTCDC_BYTES_MIN, make_chunker
+from dds.content.builder import PostOrder, Sink, build_directory
+from dds.content.chunking import FASTCDC, FASTCDC_BYTES_MIN
 from dds.content.private import ROOT_BYTES_MAX, Encrypting, Keys, encrypted_bytes, entry_name
 from dds.erasure.geometry import class_geometry
 from dds.primitives.errors import SourceChangedError, UnavailableError
 from dds.protocol.quote import packed_bytes_max
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.disk.scratch import make_scratch
+from dds.storage.trees._file_cache import FileCache
 from dds.storage.trees.source import BuiltTree, SourceOptions, build_dag, build_stream
 
 LINK_BYTES_MAX: Final = 64  # what one chunk adds to the DAG nodes above it
@@ -53,6 +57,7 @@ class PrivateSource:
     """
 
     plain: BuiltTree
+    _cache: Callable[[], FileCache]
 
     def __init__(
         self, source: Path | BinaryIO, options: PutOptions, keys: Keys, salt: bytes, progress: Callable[[Progress], None]
@@ -69,7 +74,7 @@ class PrivateSource:
         Raises:
             InputError, SourceChangedError, LimitError: from the source. DiskFullError, StorageError: from the spool.
         """
-        scratch = None
+        scratch, self._cache = None, partial(file_cache, spool, self._source, self.options)
         try:
             what = secrets.token_bytes(32)
             if isinstance(self._source, Path):
@@ -99,18 +104,12 @@ class PrivateSource:
 
     def replay(self, sink: Sink) -> BuiltTree:
         """Produce the blocks of the directory that `_write` would create."""
-        out = PostOrder(sink)
+        out, key = PostOrder(sink), self._keys.key_of(self.salt)
         warn_if_chunking_is_slow()
-        chunker, file = make_chunker(FASTCDC), FileBuilder(out)
-
-        def write(data: bytes) -> None:
-            for chunk in chunker.feed(data):
-                file.add(chunk)
-
-        self._encrypt(write, "")
-        for chunk in chunker.finish():
-            file.add(chunk)
-        built = file.finish()
+        with self._cache() as cache:
+            file = Ciphertext(key, cache, out)
+            self._encrypt(Encrypting(key, file.write, file.defer), "")
+            built = file.finish()
         return BuiltTree(build_directory(out, {entry_name(self.salt): built}), 1, 1, 0, built.filesize)
 
     def _write(self, directory: Path) -> Path:
@@ -121,11 +120,10 @@ class PrivateSource:
                 with disk_errors(f"writing to {directory}"):  # or the source would be blamed
                     file.write(data)
 
-            self._encrypt(write, "encrypting")
+            self._encrypt(Encrypting(self._keys.key_of(self.salt), write), "encrypting")
         return directory
 
-    def _encrypt(self, write: Callable[[bytes], None], phase: str) -> None:
-        encrypting = Encrypting(self._keys.key_of(self.salt), write)
+    def _encrypt(self, encrypting: Encrypting, phase: str) -> None:
         plain = self._build(encrypting.add, phase)
         if isinstance(self._source, Path) and plain.root != self.plain.root:
             raise SourceChangedError(f"{self._source} changed while it was read", path=str(self._source))
@@ -133,7 +131,7 @@ class PrivateSource:
         encrypting.finish(plain.root.cid, os.fsencode(self._name))
 
     def _count(self, block: Block, _position: int) -> None:
-        self._blocks += bool(block.data)
+        self._blocks += bool(block.size_bytes)
 
     def _build(self, sink: Sink, phase: str) -> BuiltTree:
         """Build the plaintext DAG. `phase` is empty if the put reports the progress itself."""
@@ -143,8 +141,9 @@ class PrivateSource:
                 raise UnavailableError("the put was stopped")
             sink(block, position)
             if phase:
-                self._progress(Progress(phase, position + len(block.data)))
+                self._progress(Progress(phase, position + block.size_bytes))
 
         if isinstance(self._source, Path):
-            return build_dag(self._source, self._how, take)
+            with self._cache() as cache:
+                return build_dag(self._source, self._how, take, cache)
         return build_stream(StoppableInput(self._source, lambda: self._is_stopped), self._how, take)

@@ -43,7 +43,7 @@ from dds.client.write.put_source import KeptPack as KeptPack
 from dds.client.write.put_source import KeptSource as KeptSource
 from dds.client.write.put_source import Packed as Packed
 from dds.client.write.put_source import Source as Source
-from dds.client.write.put_source import SourceReader, resume_key
+from dds.client.write.put_source import SourceReader, file_cache, resume_key
 from dds.client.write.put_source import listed_name as listed_name
 from dds.client.write.renaming import renaming_notes
 from dds.client.write.reuse_cost import Copies
@@ -321,21 +321,22 @@ class Put:
     def _read(self, source: Source | KeptPack, packer: Packer, ahead: LookAhead, total_bytes: int | None) -> BuiltTree:
         def sink(block: Block, position: int) -> None:
             ahead.block(packer, block, position)
-            self._read_bytes += len(block.data)
+            self._read_bytes += block.size_bytes
             self._report("sending" if self._segments.sent_bytes else "reading", self._read_bytes, total_bytes)
 
         if isinstance(source, KeptSource) and source.room is not None:
             packer.room(source.room)
             return anchor_tree(source.room)
-        reader = SourceReader(source, SourceOptions.of(self.options), lambda: self._stop)
-        built = reader.read(sink)
-        ahead.finish(packer)
-        may_copy = reader.is_repeatable and not self.packed.segments  # a pack has already chosen for all its objects
-        is_replacing = self.options.previous is not None
-        if may_copy and self._rows:
-            self._await(ahead.reuse.remember())  # segments are priced from the catalog
-        if may_copy and (copies := cheaper_to_copy(self._segments.stored, self.catalog, packer, is_replacing=is_replacing)):
-            self._copy(reader, built, copies, ahead)
+        with file_cache(self.spool_dir, source, self.options) as cache:
+            reader = SourceReader(source, SourceOptions.of(self.options), lambda: self._stop, cache=cache)
+            built = reader.read(sink)
+            ahead.finish(packer)
+            may_copy = reader.is_repeatable and not self.packed.segments  # a pack has already chosen for all its objects
+            stored, is_replacing = self._segments.stored, self.options.previous is not None
+            if may_copy and self._rows:
+                self._await(ahead.reuse.remember())  # segments are priced from the catalog
+            if may_copy and (copies := cheaper_to_copy(stored, self.catalog, packer, is_replacing=is_replacing)):
+                self._copy(reader, built, copies, ahead)
         packer.finish()
         return built
 
@@ -347,7 +348,7 @@ class Put:
             if self._stop:
                 raise UnavailableError("the put was stopped")
             if take(block, position) in ahead.reuse.from_others:
-                ahead.from_others_bytes -= len(block.data)
+                ahead.from_others_bytes -= block.size_bytes
 
         if reader.read(sink).root != built.root:
             raise SourceChangedError("the source changed while it was read", hint="run the same put again")

@@ -11,6 +11,8 @@ from pathlib import Path
 from typing import BinaryIO, Final, Protocol
 
 from dds.client.results import Payment, PutOptions
+from dds.client.write.dedup import OFF
+from dds.client.write.preview import is_small_file
 from dds.client.write.resume_key import path_key
 from dds.client.write.stoppable_input import StoppableInput
 from dds.client.write.stored_segments import Stored
@@ -21,6 +23,7 @@ from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import SegmentID
 from dds.primitives.text import valid_name
 from dds.primitives.units import MIB
+from dds.storage.trees._file_cache import CACHE_NAME, FileCache
 from dds.storage.trees.source import BuiltTree, SourceOptions, build_dag, build_stream
 from dds.wire.rooms import Room
 
@@ -81,6 +84,7 @@ class SourceReader:
     options: SourceOptions
     is_stopped: Callable[[], bool]
     is_repeatable: bool = True  # known after the first reading
+    cache: FileCache | None = None
 
     def read(self, sink: Sink) -> BuiltTree:
         """Read the source and return its tree. For a pack, that is the tree of its last object."""
@@ -94,7 +98,7 @@ class SourceReader:
                     start += built.root.tsize
                 return built
             case Path():
-                return build_dag(self.source, self.options, sink)
+                return build_dag(self.source, self.options, sink, self.cache)
         stream = StoppableInput(self.source, self.is_stopped, STREAM_COPY_BYTES_MAX)
         built = build_stream(stream, self.options, sink)
         self.source, self.is_repeatable = io.BytesIO(stream.copy or b""), stream.copy is not None
@@ -103,6 +107,12 @@ class SourceReader:
 
 def _shifted(sink: Sink, start: int, block: Block, position: int) -> None:
     sink(block, start + position)
+
+
+def file_cache(spool_dir: Path, source: object, options: PutOptions) -> FileCache:
+    """The cache for one reading. One small file is read faster than it is looked up."""
+    path = spool_dir.with_name(CACHE_NAME) if isinstance(source, Path) and not is_small_file(source) else None
+    return FileCache(path, reread=options.reread or options.dedup == OFF)
 
 
 def listed_name(source: Source) -> str:

@@ -30,6 +30,7 @@ from dds.client.write.partial_import import stored_already
 from dds.client.write.preview import is_small_file
 from dds.client.write.private import LINK_BYTES_MAX, PrivateSource, name_of
 from dds.client.write.put import Blocks, KeptSource, Put, Source, listed_name
+from dds.client.write.put_source import file_cache
 from dds.client.write.renaming import renaming_notes
 from dds.client.write.stoppable_input import read_ahead
 from dds.client.write.stored_segments import RepairSegment
@@ -60,7 +61,7 @@ from dds.storage.client_state.standing_terms import StandingTerms
 from dds.storage.homes.home import Home
 from dds.storage.homes.policy_file import load_policy
 from dds.storage.trees.car_file import CarDag
-from dds.storage.trees.source import BuiltTree, SourceOptions, build_stream, measure_dag
+from dds.storage.trees.source import BuiltTree, MeasuredTree, SourceOptions, build_stream, measure_dag
 from dds.wire.rooms import Room
 
 OUTAGE_HINT: Final = (
@@ -259,7 +260,7 @@ class Storing:
         confirm: Confirm,
     ) -> PutResult:
         payment = self.payment(options, confirm)
-        packed_bytes = None if payment is None else await dag_bytes(source, options)
+        packed_bytes = None if payment is None else await dag_bytes(source, options, self._home.spool_dir)
         if options.ack == "all" or isinstance(source, KeptSource):
             put = Put(self.network, self._catalog, self._home.spool_dir, options, progress, desk=payment, mend=self._repair)
             with self._watching_size(options, payment), limited(confirm, has_total=packed_bytes is not None) as limiting:
@@ -441,9 +442,14 @@ def limited(confirm: Confirm, *, has_total: bool = True) -> AbstractContextManag
     return quoted(confirm) if has_total and confirm is not accept else nullcontext(confirm)
 
 
-async def dag_bytes(source: Source, options: PutOptions) -> int | None:
+async def dag_bytes(source: Source, options: PutOptions, spool_dir: Path | None = None) -> int | None:
     """Return the maximum size of a source's blocks and index rows, from its metadata; None for a stream."""
     if not isinstance(source, Path):
         return source.packed_bytes if isinstance(source, KeptSource) else None
-    tree = await asyncio.to_thread(measure_dag, source, SourceOptions.of(options))
+
+    def measure() -> MeasuredTree:
+        with nullcontext() if spool_dir is None else file_cache(spool_dir, source, options) as cache:
+            return measure_dag(source, SourceOptions.of(options), cache=cache)
+
+    tree = await asyncio.to_thread(measure)
     return packed_bytes_max(class_geometry(options.class_name, options.k, options.m), tree.root.tsize, tree.blocks)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import weakref
 from collections.abc import Callable
+from contextlib import ExitStack
 from functools import partial
 from itertools import islice
 from typing import Final
@@ -65,17 +66,27 @@ class _OpenFile:
         _open_files.add(self)
 
     def reread(self, offset: int, size_bytes: int, cid: CID) -> bytes:
-        chunk = b""
-        try:
-            while len(chunk) < size_bytes and (more := platforms.pread(self._fd, size_bytes - len(chunk), offset + len(chunk))):
-                chunk += more
-        except OSError as error:
-            raise self._changed(f"cannot be read again: {error.strerror}") from error
-        if cid_of(chunk) != cid:
-            raise self._changed("changed while it was being stored")
-        return chunk
+        return reread_chunk(self._fd, self._where, offset, size_bytes, cid)
 
-    def _changed(self, what: str) -> SourceChangedError:
-        return SourceChangedError(
-            f"{self._where} {what}", hint="run the put again, and leave the file unchanged until it ends", path=self._where
-        )
+
+def reread_chunk(file: int | bytes, where: str, offset: int, size_bytes: int, cid: CID) -> bytes:
+    """Read a chunk from a descriptor or a path. Raises SourceChangedError unless it matches its CID."""
+    chunk = b""
+    try:
+        with ExitStack() as closing:
+            if not isinstance(file, int):
+                file = platforms.open(file, os.O_RDONLY | platforms.O_NOWAIT)
+                closing.callback(os.close, file)
+            while len(chunk) < size_bytes and (more := platforms.pread(file, size_bytes - len(chunk), offset + len(chunk))):
+                chunk += more
+    except OSError as error:
+        raise _changed(where, f"cannot be read again: {error.strerror}") from error
+    if cid_of(chunk) != cid:
+        raise _changed(where, "changed while it was being stored")
+    return chunk
+
+
+def _changed(where: str, what: str) -> SourceChangedError:
+    return SourceChangedError(
+        f"{where} {what}", hint="run the put again, and leave the file unchanged until it ends", path=where
+    )

@@ -17,7 +17,7 @@ import stat
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from dds import platforms
 from dds.content.block import Built, Output
@@ -45,6 +45,9 @@ from dds.storage.trees.ignoring import IGNORE_FILE, IGNORE_FILE_BYTES_MAX, Ignor
 from dds.storage.trees.large_file import LARGE_FILE_BYTES_MIN, build_large_file
 from dds.storage.trees.named_path import kind_text, status_of
 from dds.storage.trees.typed_patterns import PatternUse, as_meant
+
+if TYPE_CHECKING:
+    from dds.storage.trees._file_cache import FileCache
 
 FOLLOWED_DEPTH_MAX: Final = 40  # symbolic links to directories on the way to one entry, as in the kernel's own limit
 _ANY_MAY_RUN: Final = stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH
@@ -108,17 +111,18 @@ class BuiltTree:
         return "file" if self.files else "symlink"
 
 
-def build_dag(path: Path, options: SourceOptions, sink: Sink) -> BuiltTree:
+def build_dag(path: Path, options: SourceOptions, sink: Sink, cache: FileCache | None = None) -> BuiltTree:
     """Build the DAG of a file or directory and hand every block with its position to `sink`, in post-order.
 
     Blocks until done; run it in a thread of its own and let `sink` block on a bounded queue to hold it back, or raise to stop
-    it. Memory: a few chunks, a file's open nodes, and the names of the directories on the current path.
+    it. Memory: a few chunks, a file's open nodes, and the names of the directories on the current path. Unchanged files in
+    `cache` are read only when the `data` of their blocks is used.
 
     Raises:
         InputError: missing, unreadable, or a kind of file that content cannot hold; the message names the path.
         SourceChangedError: something changed while it was read.
     """
-    return _Walk(path, options, PostOrder(sink)).run()
+    return _Walk(path, options, PostOrder(sink), cache=cache).run()
 
 
 class Readable(Protocol):
@@ -166,11 +170,12 @@ def measure_dag(
     options: SourceOptions | None = None,
     on_file: Callable[[bytes, int], None] | None = None,
     use: PatternUse | None = None,
+    cache: FileCache | None = None,
 ) -> MeasuredTree:
     """Sizes and counts ahead of `build_dag`, from metadata alone (with a content-defined chunker, files are read but not
     hashed). `on_file` is told each file's name and size, and `use` each entry. Raises what `build_dag` raises."""
     wanted, out = options or SourceOptions(), _Counting()
-    tree = _Walk(path, wanted, out, on_file, use).run()
+    tree = _Walk(path, wanted, out, on_file, use, cache).run()
     # A file of the fixed chunker is counted as one block. Each chunk after its first adds at most one inner node.
     more = 2 * (tree.content_bytes // CHUNK_BYTES) if wanted.chunker == FIXED else 0
     return MeasuredTree(
@@ -203,7 +208,9 @@ class _Walk:
         out: Output,
         on_file: Callable[[bytes, int], None] | None = None,
         use: PatternUse | None = None,
+        cache: FileCache | None = None,
     ) -> None:
+        self._cache, self._real_path = cache, b"" if cache is None else os.fsencode(os.path.realpath(path))
         self._path = path
         self._options = options
         self._out = out
@@ -320,11 +327,17 @@ class _Walk:
             raise self._refused(name, error) from error
 
     def _read(self, fd: int, name: bytes, size_bytes: int) -> Built:
-        chunker = make_chunker(self._options.chunker)
+        def read(out: Output) -> Built:
+            chunker = make_chunker(self._options.chunker)
+            if size_bytes >= LARGE_FILE_BYTES_MIN and isinstance(out, PostOrder):
+                return build_large_file(fd, self._where(name), chunker, out)
+            return _build_file(lambda size: os.read(fd, size), chunker, out)
+
         try:
-            if size_bytes >= LARGE_FILE_BYTES_MIN and isinstance(self._out, PostOrder):
-                return build_large_file(fd, self._where(name), chunker, self._out)
-            return _build_file(lambda size: os.read(fd, size), chunker, self._out)
+            if self._cache is None:
+                return read(self._out)
+            path = os.path.join(self._real_path, self._inside(name)) if self._frames else self._real_path
+            return self._cache.build_file(fd, path, self._options.chunker, self._out, read)
         except OSError as error:
             raise self._refused(name, error) from error
 

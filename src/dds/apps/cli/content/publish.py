@@ -12,7 +12,7 @@ import typer
 from dds.apps.cli.common.session import Session, command, fields, progress_on, with_client
 from dds.apps.cli.content.auto_renew import is_first_put, offer_auto_renewal
 from dds.apps.cli.content.cid import ExcludeOption, FollowOption, HiddenOption, QuietOption
-from dds.apps.cli.content.put import ClassName, IndexOption, parse_price_max, put_options, quote_prompt, summary
+from dds.apps.cli.content.put import ClassName, IndexOption, RereadOption, parse_price_max, put_options, quote_prompt, summary
 from dds.primitives.amounts import parse_duration_ms
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.text import counted
@@ -59,6 +59,7 @@ def publish(
     quiet: QuietOption = False,
     index: IndexOption = False,
     allow_empty: Annotated[bool, typer.Option("--allow-empty", help="Replace the site even if DIR is empty.")] = False,
+    reread: RereadOption = False,
 ) -> None:
     """Publish a site at an address that never changes.
 
@@ -67,7 +68,7 @@ def publish(
     """
     options = put_options(class_name, k, m, "fixed", "all", hidden=hidden, dedup="network")
     options = replace(options, follow_symlinks=follow_symlinks, exclude=tuple(exclude or ()), private=False if public else None)
-    options = replace(options, term=term, price_max=parse_price_max(max_price))
+    options = replace(options, term=term, price_max=parse_price_max(max_price), reread=reread)
     ttl_s = parse_duration_ms(ttl) // 1000 if ttl else None
     session = with_build_key(replace(session, quiet=quiet))
     confirm = quote_prompt(session, accept=yes, question="Publish it?")

@@ -46,6 +46,9 @@ MaxPriceOption = Annotated[
     str,
     typer.Option("--max-price", metavar="AMOUNT", help="Highest price to accept, in ECHO per TiB of fragments for 720 epochs."),
 ]
+RereadOption = Annotated[
+    bool, typer.Option("--reread", help="Read all files, even those whose size, times and inode are as at an earlier put.")
+]
 IndexOption = Annotated[
     bool, typer.Option("--index", help="Let anyone fetch its files and chunks by their own CIDs, as 'dds index' does.")
 ]
@@ -130,6 +133,7 @@ def put(
             "transaction. [default: the log, if small puts are frequent]",
         ),
     ] = None,
+    reread: RereadOption = False,
 ) -> None:
     """Store files or directories and print their ContentIDs.
 
@@ -138,7 +142,7 @@ def put(
     """
     options = put_options(class_name, k, m, chunker, ack or "all", hidden=hidden, dedup=dedup)
     options = replace(options, follow_symlinks=follow_symlinks, exclude=tuple(exclude or ()))
-    options = replace(options, term=term, price_max=parse_price_max(max_price), sealed=sealed)
+    options = replace(options, term=term, price_max=parse_price_max(max_price), sealed=sealed, reread=reread)
     session = replace(session, quiet=quiet)
     paths = check_paths(paths)
     if key_of is not None:

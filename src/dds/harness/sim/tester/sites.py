@@ -37,7 +37,8 @@ class Sites:
         site.renewed_ms = 0  # an endowment or a patron pays for one version
         site.tried.append(files)
         write, began_ms = site.shows.begin(files), self._world.now_ms()
-        answer = await self._users.dds(home, "publish", self._users.write(files, "site"), *options, "--yes")
+        with self._users.rebuilt(files) as directory:
+            answer = await self._users.dds(home, "publish", directory, *options, "--yes")
         if answer.ok:
             result = answer.results[0]
             site.versions[result["content"]] = files

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from copy import copy
 from dataclasses import dataclass
 from itertools import count
@@ -69,6 +71,7 @@ class Users:
         self._numbers = count(1)
         self._passphrase = world.root / "passphrase"
         self._passphrase.write_text("a simulated passphrase")
+        self._builds: list[Path] = []  # directories that no command is reading
         self._earlier: list[bytes] = []
         world.on_kill.append(self.interrupted)
         world.on_leap.append(self._lapse)
@@ -182,6 +185,24 @@ class Users:
             (root / path).parent.mkdir(parents=True, exist_ok=True)
             (root / path).write_bytes(data)
         return root
+
+    @contextmanager
+    def rebuilt(self, files: Files) -> Iterator[Path]:
+        """Write a tree over an earlier one, as a build does: unchanged files stay, and the others keep their inode and date."""
+        root = self.write({}, "site")
+        root = self._builds.pop() if self._builds else root
+        for old in sorted(root.rglob("*"), reverse=True):
+            if old.is_file() and old.relative_to(root).as_posix() not in files:
+                old.unlink()
+            elif old.is_dir() and not any(old.iterdir()):
+                old.rmdir()
+        for name, data in files.items():
+            if not (path := root / name).exists() or path.read_bytes() != data:
+                path.parent.mkdir(parents=True, exist_ok=True)
+                path.write_bytes(data)
+                os.utime(path, (0, 0))
+        yield root
+        self._builds += [root] if root.is_dir() else []
 
 
 def require(answer: Answer) -> Answer:

@@ -34,6 +34,7 @@ from dds.primitives import keys
 from dds.runtime import http_server, loading, logs, ports, processes
 from dds.runtime.tasks import cancel_all
 from dds.storage.homes import age
+from dds.storage.trees import _file_cache
 from dds.transport import connection_pool, connections, flow, incoming, interfaces, listener, open_files, tls, tls_socket
 from dds.transport.dht import DHTNode
 
@@ -187,6 +188,7 @@ def _files(scheduler: Scheduler) -> None:
         scheduler.current.ended[db] = db.close
         return db
 
+    patch(_file_cache, is_settled=lambda times_ns, now_ns: True)  # files have real times, and a command outlasts their tick
     patch(fcntl, flock=lock)
     patch(sqlite3, connect=open_database)
     patch(os, getpid=lambda: PID, chdir=lambda path: None, fsync=lambda file: None, fdatasync=lambda file: None)

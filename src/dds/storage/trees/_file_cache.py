@@ -1,0 +1,169 @@
+"""The file cache: the chunks of files that puts have read, so that an unchanged file is not read again.
+
+A file counts as unchanged while its path, size, inode, modification time and change time are. The cache says nothing about what
+is stored: if a put needs a chunk's bytes after all, they are read then, and checked against their CID. No put fails for want
+of the cache. Source: docs/spec/deduplication.md, "Unchanged files".
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import struct
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+from typing import Final, Self, TypeVar
+
+from dds import platforms
+from dds.content.block import Block, Built, Output, UnreadBlock
+from dds.content.builder import FileBuilder, PostOrder
+from dds.primitives.cid import CID, RAW, codec_of
+from dds.primitives.errors import DDSError, SourceChangedError
+from dds.primitives.hashing import tagged_hash
+from dds.primitives.units import MIB
+from dds.storage.disk.database import Database, Layout
+from dds.storage.disk.sqlite_file import Durability
+from dds.storage.trees.large_file import LARGE_FILE_BYTES_MIN, reread_chunk
+
+T = TypeVar("T")
+log = logging.getLogger(__name__)
+
+CACHE_NAME: Final = "file-cache.db"
+CHUNK: Final = struct.Struct(">36sI")  # its CID and size
+SECOND_NS: Final = 10**9
+RACY_NS: Final = SECOND_NS // 4  # a file this young could change again and keep its times
+RACY_COARSE_NS: Final = 3 * SECOND_NS  # the same where times are whole seconds; FAT's are even ones
+REAL_TIME_NS_MIN: Final = 10**9 * SECOND_NS  # 2001. Reproducible images give all versions of a file one earlier time
+PATH_BYTES_MAX: Final = 259 if platforms.IS_WINDOWS else 1023  # a longer path may not open in one call
+UNUSED_DAYS_MAX: Final = 400
+TOUCH_DAYS: Final = 30  # a row's use is recorded this seldom
+PENDING_BYTES_MAX: Final = MIB // 4  # of chunk lists, for one transaction
+
+_LAYOUT: Final = Layout(
+    "the file cache",
+    "Nothing is lost: files are read again",
+    Durability.LOSABLE,
+    1,
+    "CREATE TABLE files(key BLOB PRIMARY KEY, digest BLOB, chunks BLOB, day INT); CREATE INDEX files_day ON files(day)",
+    is_shared=True,
+    is_derived=True,
+    is_salvaged=False,
+)
+
+
+def is_settled(times_ns: tuple[int, int], now_ns: int) -> bool:
+    """Whether any later change will give a file other times than these."""
+    racy_ns = RACY_NS if all(each % SECOND_NS for each in times_ns) else RACY_COARSE_NS
+    return REAL_TIME_NS_MIN < max(times_ns) < now_ns - racy_ns
+
+
+class FileCache:
+    """For one reading of a source. Without a `path` it is empty and stays so; with `reread` it only learns."""
+
+    def __init__(self, path: Path | None, *, reread: bool = False) -> None:
+        self._path, self._reread = path, reread
+        self._db: Database | None = None
+        self._day = time.time_ns() // (86_400 * SECOND_NS)
+        self._pending: dict[bytes, tuple[bytes, bytes, bytes, int]] = {}
+        self._pending_bytes = 0
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._flush()
+        if self._db is not None:
+            self._db.close()
+
+    def build_file(self, fd: int, path: bytes, chunker: str, out: Output, read: Callable[[Output], Built]) -> Built:
+        """Build the open file at this absolute path from the cache, or else with `read`. Raises OSError."""
+        if self._path is None or len(path) > PATH_BYTES_MAX:
+            return read(out)
+        now_ns, status = time.time_ns(), os.fstat(fd)
+        times_ns = status.st_mtime_ns, platforms.changed_ns(fd, status)
+        key = tagged_hash(b"dds/file-cache/v1", chunker.encode(), b"\0", path)
+        state = b"%d %d %d %d;" % (status.st_size, status.st_ino, *times_ns)
+        if chunks := self.find(key, state):
+            return _replay(self._blocks(key, path, chunks, status.st_size), out)
+        is_generated = getattr(status, "st_blocks", None) == 0  # as in /sys
+        if is_generated or not (isinstance(out, PostOrder) and status.st_size and is_settled(times_ns, now_ns)):
+            return read(out)
+        seen = bytearray()
+
+        def record(block: Block, _position: int) -> None:
+            if codec_of(out.take(block)) == RAW:
+                seen.extend(CHUNK.pack(block.cid, block.size_bytes))
+
+        built = read(PostOrder(record))
+        if built.filesize == status.st_size:  # if it has changed meanwhile, `state` never matches again
+            self.note(key, state, bytes(seen))
+        return built
+
+    def find(self, key: bytes, state: bytes) -> bytes:
+        """The chunks that were noted with this state, or nothing. The digest also reveals a damaged row."""
+        query = "SELECT CAST(digest AS BLOB), CAST(chunks AS BLOB), day > ? FROM files WHERE key = ?"
+        if self._reread:
+            return b""
+        row = self._use(lambda db: db.run("reading", lambda: db.execute(query, (self._day - TOUCH_DAYS, key)).fetchone()))
+        if not row or not row[1] or row[0] != _digest(key, state, row[1]):
+            return b""
+        if not row[2]:
+            self.note(key, state, row[1])
+        return bytes(row[1])
+
+    def note(self, key: bytes, state: bytes, chunks: bytes) -> None:
+        self._pending[key] = key, _digest(key, state, chunks), chunks, self._day
+        self._pending_bytes += len(chunks)
+        if self._pending_bytes >= PENDING_BYTES_MAX:
+            self._flush()
+
+    def _blocks(self, key: bytes, path: bytes, chunks: bytes, file_bytes: int) -> Iterator[Block]:
+        offset = 0
+        for cid, size_bytes in CHUNK.iter_unpack(chunks):
+            load = partial(self._load, key, path, offset, size_bytes, cid)
+            yield UnreadBlock(cid, size_bytes, load, may_reread=file_bytes >= LARGE_FILE_BYTES_MIN)
+            offset += size_bytes
+
+    def _load(self, key: bytes, path: bytes, offset: int, size_bytes: int, cid: CID) -> bytes:
+        """May be called in any thread, also after the reading has ended."""
+        try:
+            return reread_chunk(path, path.decode("utf-8", "backslashreplace"), offset, size_bytes, cid)
+        except SourceChangedError:
+            self._pending.pop(key, None)
+            with FileCache(self._path) as again:  # or a change that kept the times would fail every put
+                again.note(key, b"", b"")
+            raise
+
+    def _flush(self) -> None:
+        rows, self._pending, self._pending_bytes = list(self._pending.values()), {}, 0
+
+        def write(db: Database) -> None:
+            db.executemany("INSERT OR REPLACE INTO files VALUES (?, ?, ?, ?)", rows)
+            db.execute("DELETE FROM files WHERE day < ?", (self._day - UNUSED_DAYS_MAX,))
+
+        if rows:
+            self._use(lambda db: db.write("writing", partial(write, db)))
+
+    def _use(self, action: Callable[[Database], T]) -> T | None:
+        if self._path is None:
+            return None
+        try:
+            self._db = self._db or Database(self._path, _LAYOUT)
+            return action(self._db)
+        except DDSError as error:
+            log.info("the file cache is not used: %s", error)
+            self._path = None
+            return None
+
+
+def _digest(key: bytes, state: bytes, chunks: bytes) -> bytes:
+    return tagged_hash(b"dds/file-cache-row/v1", key, state, chunks)
+
+
+def _replay(blocks: Iterator[Block], out: Output) -> Built:
+    builder = FileBuilder(out)
+    for block in blocks:
+        builder.add_emitted(out.take(block) if isinstance(out, PostOrder) else out.emit(b"", RAW), block.size_bytes)
+    return builder.finish()
