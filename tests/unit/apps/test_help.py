@@ -7,7 +7,7 @@ import pytest
 
 from dds.apps.cli.common.help_pages import CommandGroup, summary_of
 from dds.apps.cli.main import COMMANDS, GROUPS, SECTIONS, run
-from dds.apps.cli.reference import commands, page, program
+from dds.apps.cli.reference import COMMON_OPTIONS, commands, page, program
 
 COLUMNS = 80
 ROOT = Path(__file__).parents[3]
@@ -56,3 +56,18 @@ def test_every_command_and_option_is_described_in_sentences() -> None:
 
 def test_the_command_reference_is_current() -> None:
     assert (ROOT / "docs/manual/commands.md").read_text() == page(), "run: make reference"
+
+
+def test_the_reference_leads_from_each_command_to_the_help_of_each_of_its_options() -> None:
+    def plain(text: str) -> str:
+        return " ".join(re.sub(r"[`'\\]", "", text).split())
+
+    sections = dict(section.split("\n", 1) for section in re.split(r"(?m)^#+ ", page())[1:])
+    assert sum("Limit the transfer rate in each direction" in section for section in sections.values()) == 1
+    for command, context in commands(*program()):
+        own, _, listed = sections[context.command_path].partition("(#shared-options)")
+        for parameter in command.params:
+            if parameter.param_type_name == "option" and not parameter.hidden and parameter.name not in COMMON_OPTIONS:
+                name, text = parameter.get_help_record(context)
+                table = sections["Shared options"] if f"`{name}`" in listed else own
+                assert plain(f"| {name} | {text} |") in plain(table), context.command_path

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import inspect
 import re
-from collections.abc import Iterable, Iterator
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from dds.apps.cli.common.help_pages import CommandGroup, summary_of
 from dds.apps.cli.main import prepared
 
 COMMON_OPTIONS: Final = frozenset({"home", "json", "verbose", "help"})
+SHARING_COMMANDS_MIN: Final = 3  # an option with the same help in so many commands is described once
 ARGUMENT_TYPE: Final = re.compile(r" <(list\[)?(str|path)]?>$")  # which typer appends
 INTRODUCTION: Final = """\
 # Command reference
@@ -42,34 +44,62 @@ def page() -> str:
     root, context = program()
     blocks = [INTRODUCTION]
     for title, names in root.by_section().items():
-        blocks.append(_index(title, root, "dds", names))
+        blocks.append(_index(title, root, names))
     blocks += ["## Global options", "`--home`, `--json` and `--verbose` may come before or after the command's name."]
-    blocks += [_parameters(context, root.get_params(context))]
-    for command, inner in commands(root, context):
-        blocks += _section(command, inner)
+    blocks += [_parameters(_records(context, root.get_params(context)))]
+    everything = list(commands(root, context))
+    shared = _shared_options(record for command, inner in everything for record in _own_records(command, inner))
+    blocks += ["## Shared options", "Each command lists those that it takes.", _parameters(sorted(shared.items()))]
+    for command, inner in everything:
+        blocks += _section(command, inner, shared)
     return "\n\n".join(blocks) + "\n"
 
 
-def _section(command: Any, context: Any) -> Iterator[str]:
+def _shared_options(records: Iterable[tuple[str, str]]) -> dict[str, str]:
+    """The most common help of each frequent option. A command whose help differs describes the option itself."""
+    shared: dict[str, str] = {}
+    for (name, text), count in Counter(records).most_common():
+        if name.startswith("-") and count >= SHARING_COMMANDS_MIN:
+            shared.setdefault(name, text)
+    return shared
+
+
+def _section(command: Any, context: Any, shared: Mapping[str, str]) -> Iterator[str]:
     path = context.command_path
     yield f"{'#' * len(path.split())} {path}"
     yield from (_markdown(paragraph) for paragraph in inspect.cleandoc(command.help).split("\n\n"))
     if isinstance(command, CommandGroup):
-        yield from (_index(title, command, path, names) for title, names in command.by_section().items())
+        for title, names in command.by_section().items():
+            yield f"{title}: {', '.join(_link(path, name) for name in names)}."
         return
-    yield f"```text\n{' '.join([path, *command.collect_usage_pieces(context)])}\n```"
-    if own := [each for each in command.get_params(context) if each.name not in COMMON_OPTIONS]:
-        yield _parameters(context, own)
+    records = _own_records(command, context)
+    if any(not name.startswith("-") for name, _ in records):  # without arguments, the usage only repeats the heading
+        yield f"```text\n{' '.join([path, *command.collect_usage_pieces(context)])}\n```"
+    if own := [(name, text) for name, text in records if shared.get(name) != text]:
+        yield _parameters(own)
+    if listed := [f"`{name}`" for name, text in records if shared.get(name) == text]:
+        yield f"[Shared options](#shared-options): {', '.join(listed)}."
 
 
-def _index(title: str, group: CommandGroup, path: str, names: list[str]) -> str:
-    anchor = path.replace(" ", "-")
-    rows = ((f"[`{name}`](#{anchor}-{name})", _markdown(summary_of(group.commands[name].help))) for name in names)
+def _index(title: str, root: CommandGroup, names: list[str]) -> str:
+    rows = ((_link("dds", name), _markdown(summary_of(root.commands[name].help))) for name in names)
     return _table((title, "Description"), rows)
 
 
-def _parameters(context: Any, parameters: Iterable[Any]) -> str:
-    records = filter(None, (each.get_help_record(context) for each in parameters))
+def _link(path: str, name: str) -> str:
+    return f"[`{name}`](#{path.replace(' ', '-')}-{name})"
+
+
+def _own_records(command: Any, context: Any) -> list[tuple[str, str]]:
+    return _records(context, (each for each in command.get_params(context) if each.name not in COMMON_OPTIONS))
+
+
+def _records(context: Any, parameters: Iterable[Any]) -> list[tuple[str, str]]:
+    """The name and help of each visible parameter."""
+    return [record for each in parameters if (record := each.get_help_record(context))]
+
+
+def _parameters(records: Iterable[tuple[str, str]]) -> str:
     rows = ((f"`{name if name.startswith('-') else ARGUMENT_TYPE.sub('', name)}`", _markdown(text)) for name, text in records)
     return _table(("Argument or option", "Description"), rows)
 
