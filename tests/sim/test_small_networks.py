@@ -339,3 +339,15 @@ async def built_site_at_the_owner_s_gateway(world):
 
 def test_a_build_key_s_version_counts_as_the_gateway_s_own(tmp_path):
     play(built_site_at_the_owner_s_gateway, tmp_path)
+
+
+async def estimates_agree(world):
+    it = await village(world, 4, with_content=False)
+    put = await it.dds(it.home, "put", it.users.write({"": bytes(10**7)}, "film"), "--explain")
+    estimate = await it.dds(it.home, "market quote", "10MB")
+    assert estimate["class_name"] == put["class_name"] == "small"
+    assert estimate["stored"] == pytest.approx(put["stored_bytes"], rel=0.02)
+
+
+def test_an_estimate_is_for_the_geometry_that_a_put_would_take(tmp_path):
+    play(estimates_agree, tmp_path)

@@ -10,6 +10,7 @@ import socket
 import subprocess
 import sys
 import tempfile
+import time
 import unittest
 from contextlib import ExitStack, chdir
 from importlib import import_module
@@ -18,14 +19,15 @@ from pathlib import Path
 import dds
 from dds import platforms
 from dds.apps.cli.common import exits
-from dds.content.block import Ref
+from dds.content.block import Ref, UnreadBlock
 from dds.content.events import CLOSE, Data, OpenDirectory, OpenFile, Symlink
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, FormatError, InputError
 from dds.storage.disk.removal import remove
 from dds.storage.homes.keyfile import create_key, load_key
+from dds.storage.trees._file_cache import FileCache
 from dds.storage.trees.sink import TreeWriter
-from dds.storage.trees.source import compute_cid
+from dds.storage.trees.source import SourceOptions, build_dag, compute_cid
 from dds.transport import tls_socket
 
 REF = Ref(CID(b""))
@@ -75,6 +77,21 @@ class Files(unittest.TestCase):
                 self.refused(InputError, "Windows cannot use", write, {name: {b"f": b"x"}}, "there", overwrite=True)
                 self.refused(InputError, "Windows cannot use", write, b"x", "there", name=platforms.fsdecode(name))
                 assert (os.listdir(), os.listdir("there")) == (["there"], [])
+
+    def test_the_file_cache_skips_a_file_until_it_changes(self):
+        def first_block():
+            blocks = []
+            with FileCache(Path("cache")) as cache:
+                build_dag(Path("site"), SourceOptions(), lambda block, position: blocks.append(block), cache)
+            return blocks[0]
+
+        write({b"a": {b"page": b"one"}}, "site")
+        page, deadline = Path("site/a/page"), time.monotonic() + HANG_S
+        while not isinstance(block := first_block(), UnreadBlock):  # until its times are no longer racy
+            assert time.monotonic() < deadline
+        assert block.data == b"one"
+        page.write_bytes(b"two")
+        assert first_block().data == b"two"
 
     def test_names_that_differ_only_by_case_write_nothing(self):
         for first in (b"1", {}):

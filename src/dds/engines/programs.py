@@ -22,7 +22,7 @@ def require_program(engine: str) -> Path | None:
         from dds.engines import comet_net
 
         binary, what = comet_net.find_binary(), "CometBFT"
-        hint = f"make cometbft, or set {comet_net.BINARY_VARIABLE} to the program's path"
+        hint = f"install CometBFT 0.38 (in a checkout: make cometbft), or set {comet_net.BINARY_VARIABLE} to its path"
     else:
         return None
     if binary is None:

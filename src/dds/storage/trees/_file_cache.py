@@ -28,10 +28,12 @@ from dds.storage.disk.sqlite_file import Durability
 from dds.storage.trees.large_file import LARGE_FILE_BYTES_MIN, reread_chunk
 
 T = TypeVar("T")
+Row = tuple[bytes, bytes, bool]  # the digest, the chunks, and whether its use was recorded lately
 log = logging.getLogger(__name__)
 
 CACHE_NAME: Final = "file-cache.db"
 CHUNK: Final = struct.Struct(">36sI")  # its CID and size
+HALF_KEY_BYTES: Final = 16  # a file's key is the hash of its directory, then that of its name
 SECOND_NS: Final = 10**9
 RACY_NS: Final = SECOND_NS // 4  # a file this young could change again and keep its times
 RACY_COARSE_NS: Final = 3 * SECOND_NS  # the same where times are whole seconds; FAT's are even ones
@@ -68,6 +70,7 @@ class FileCache:
         self._day = time.time_ns() // (86_400 * SECOND_NS)
         self._pending: dict[bytes, tuple[bytes, bytes, bytes, int]] = {}
         self._pending_bytes = 0
+        self._directories: dict[bytes, tuple[bytes, dict[bytes, Row]]] = {}  # the current one and its parents
 
     def __enter__(self) -> Self:
         return self
@@ -83,9 +86,11 @@ class FileCache:
             return read(out)
         now_ns, status = time.time_ns(), os.fstat(fd)
         times_ns = status.st_mtime_ns, platforms.changed_ns(fd, status)
-        key = tagged_hash(b"dds/file-cache/v1", chunker.encode(), b"\0", path)
+        directory, _, name = path.replace(os.sep.encode(), b"/").rpartition(b"/")
+        prefix, rows = self._directory(directory + b"/")
+        key = prefix + tagged_hash(b"dds/file-cache-name/v1", chunker.encode(), b"/", name)[:HALF_KEY_BYTES]
         state = b"%d %d %d %d;" % (status.st_size, status.st_ino, *times_ns)
-        if chunks := self.find(key, state):
+        if chunks := self._checked(key, state, rows.get(key)):
             return _replay(self._blocks(key, path, chunks, status.st_size), out)
         is_generated = getattr(status, "st_blocks", None) == 0  # as in /sys
         if is_generated or not (isinstance(out, PostOrder) and status.st_size and is_settled(times_ns, now_ns)):
@@ -102,22 +107,37 @@ class FileCache:
         return built
 
     def find(self, key: bytes, state: bytes) -> bytes:
-        """The chunks that were noted with this state, or nothing. The digest also reveals a damaged row."""
-        query = "SELECT CAST(digest AS BLOB), CAST(chunks AS BLOB), day > ? FROM files WHERE key = ?"
-        if self._reread:
-            return b""
-        row = self._use(lambda db: db.run("reading", lambda: db.execute(query, (self._day - TOUCH_DAYS, key)).fetchone()))
-        if not row or not row[1] or row[0] != _digest(key, state, row[1]):
-            return b""
-        if not row[2]:
-            self.note(key, state, row[1])
-        return bytes(row[1])
+        """The chunks that were noted with this state, or nothing."""
+        return self._checked(key, state, self._rows(key).get(key))
 
     def note(self, key: bytes, state: bytes, chunks: bytes) -> None:
         self._pending[key] = key, _digest(key, state, chunks), chunks, self._day
         self._pending_bytes += len(chunks)
         if self._pending_bytes >= PENDING_BYTES_MAX:
             self._flush()
+
+    def _directory(self, path: bytes) -> tuple[bytes, dict[bytes, Row]]:
+        """The common start of its files' keys, and their rows."""
+        if path not in self._directories:
+            prefix = tagged_hash(b"dds/file-cache-directory/v1", path)[:HALF_KEY_BYTES]
+            self._directories = {each: known for each, known in self._directories.items() if path.startswith(each)}
+            self._directories[path] = prefix, self._rows(prefix)
+        return self._directories[path]
+
+    def _rows(self, prefix: bytes) -> dict[bytes, Row]:
+        query = "SELECT key, CAST(digest AS BLOB), CAST(chunks AS BLOB), day > ? FROM files WHERE key BETWEEN ? AND ?"
+        values = self._day - TOUCH_DAYS, prefix, prefix + b"\xff" * HALF_KEY_BYTES
+        found = None if self._reread else self._use(lambda db: db.run("reading", lambda: db.execute(query, values).fetchall()))
+        return {row[0]: row[1:] for row in found or ()}
+
+    def _checked(self, key: bytes, state: bytes, row: Row | None) -> bytes:
+        """The digest reveals both another state and a damaged row."""
+        digest, chunks, is_recent = row or (b"", b"", False)
+        if not chunks or digest != _digest(key, state, chunks):
+            return b""
+        if not is_recent:
+            self.note(key, state, chunks)
+        return chunks
 
     def _blocks(self, key: bytes, path: bytes, chunks: bytes, file_bytes: int) -> Iterator[Block]:
         offset = 0

@@ -336,7 +336,7 @@ class _Walk:
         try:
             if self._cache is None:
                 return read(self._out)
-            path = os.path.join(self._real_path, self._inside(name)) if self._frames else self._real_path
+            path = self._real_path + b"/" + self._inside(name) if self._frames else self._real_path
             return self._cache.build_file(fd, path, self._options.chunker, self._out, read)
         except OSError as error:
             raise self._refused(name, error) from error

@@ -145,8 +145,8 @@ def quote(
 ) -> None:
     """Estimate the cost of storing a given amount of data."""
     from dds.client.payment.registry import count_supply
-    from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, CUSTOM_CLASS, WIDE_SHORT, class_geometry
-    from dds.placement.sizing import class_within, nodes_for_wide, widest_geometry
+    from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, CUSTOM_CLASS, SMALL_CLASS, class_geometry
+    from dds.placement.sizing import STANDARD_NODES_MIN, class_within, default_geometry, widest_geometry
 
     name = class_name or (CUSTOM_CLASS if k is not None or m is not None else "standard")
     if name == ARCHIVE_CLASS and k is None and m is None:
@@ -158,9 +158,11 @@ def quote(
     async def work(desk: LedgerSession) -> tuple[Estimate, Params]:
         chain, params = await desk.chain(), await desk.params()
         chosen = name, geometry
-        if class_name is None and name != CUSTOM_CLASS and chain.nodes >= nodes_for_wide(WIDE_SHORT):
+        if class_name is None and name != CUSTOM_CLASS:
             desk.client.numbers.count = chain.nodes
-            chosen = class_within(*await count_supply(desk.client, widest_geometry(wanted)), wanted)
+            nodes, available = await count_supply(desk.client, widest_geometry(wanted))
+            small = default_geometry(nodes) if nodes < STANDARD_NODES_MIN else None
+            chosen = class_within(nodes, available, wanted) if small is None else (SMALL_CLASS, small)
         return estimate(params, chain, wanted, *chosen, parse_span(epochs or "30d", params)), params
 
     found, params = with_ledger(session, work)
