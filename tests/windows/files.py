@@ -3,6 +3,7 @@
 # ruff: noqa: PT027 - pytest is not installed there
 
 import asyncio
+import ctypes
 import os
 import pkgutil
 import random
@@ -14,12 +15,14 @@ import unittest
 from contextlib import ExitStack, chdir
 from importlib import import_module
 from pathlib import Path
+from unittest.mock import patch
 
 import dds
 from dds import platforms
 from dds.apps.cli.common import exits
 from dds.content.block import Ref
 from dds.content.events import CLOSE, Data, OpenDirectory, OpenFile, Symlink
+from dds.platforms import windows
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, FormatError, InputError
 from dds.storage.disk.removal import remove
@@ -65,6 +68,32 @@ class Files(unittest.TestCase):
         for found in pkgutil.walk_packages(dds.__path__, "dds."):
             if found.name.startswith(CLIENT_PACKAGES) and found.name != "dds.apps.cli.warm":
                 import_module(found.name)
+
+    def test_a_tree_is_written_on_a_volume_that_refuses_some_forms_of_its_path(self):
+        """Only the driver's refusals are simulated. The remaining form comes from Windows, and is used."""
+        final_path = windows._kernel.GetFinalPathNameByHandleW
+        opened, by_device, invalid_function = 0x8, 0x2, 1  # FILE_NAME_OPENED, VOLUME_NAME_NT, ERROR_INVALID_FUNCTION
+
+        def only_with(needed):
+            def call(handle, path, size, flags):
+                ctypes.set_last_error(invalid_function)
+                return final_path(handle, path, size, flags) if flags & needed else 0
+
+            return patch.object(windows._kernel, "GetFinalPathNameByHandleW", call)
+
+        for needed in (opened, by_device):
+            with self.subTest(needed), only_with(needed):
+                if needed == by_device:
+                    with open("probe", "wb") as probe:
+                        path = windows._path_of(probe.fileno())
+                    assert path.startswith("\\\\?\\GLOBALROOT\\Device\\") and path.endswith("\\probe"), path
+                    if hasattr(ctypes.windll.ntdll, "wine_get_version"):
+                        self.skipTest("such a path does not open under Wine")
+                write({b"inner": {b"file": b"data"}}, f"out{needed}")
+                assert Path(f"out{needed}/inner/file").read_bytes() == b"data"
+        with only_with(0), self.assertRaises(DDSError):
+            write({b"inner": {b"file": b"data"}}, "refused")
+        assert not os.path.exists("refused")
 
     def test_names_that_windows_would_misread_write_nothing(self):
         os.mkdir("there")
