@@ -191,6 +191,7 @@ class Audited:
     losses_survived: int | None  # spare fragments of the weakest audited segment; negative: it is unreadable
     cost: int  # for fragments that were downloaded
     problems: list[AuditProblem]
+    partial: bool = False  # only a part of the object is stored, and so audited
 
     @property
     def ok(self) -> bool:
@@ -313,7 +314,9 @@ def audited_of(result: AuditResult) -> Audited:
         for each in result.problems
     ]
     content = cid_text(result.content)
-    return Audited(content, result.shares, result.proven, result.proven_bytes, result.to_spare, result.paid, problems)
+    return Audited(
+        content, result.shares, result.proven, result.proven_bytes, result.to_spare, result.paid, problems, result.partial
+    )
 
 
 def moved_of(result: MoveResult) -> Moved:

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from dds.apps.cli.content import audit
 from dds.apps.cli.content.stat import describe
 from dds.client.maintenance.audit.content import audit_content
 from dds.client.objects.adoption import find_foreign
@@ -107,6 +108,8 @@ async def test_a_part_is_called_partial_and_only_grows(world: World) -> None:
     async with world.home("home") as client:
         content = (await world.import_only(client, "b")).content
         assert await health(client) == ["partial"]
+        audited = await client.audit(content)
+        assert audited.partial and audit.lines(audited)[0].startswith("the stored part is proven")
         with closing(Catalog(Home(world.directory / "home").catalog_file)) as catalog:
             catalog.care.note_partial(content, None)  # as an older release left it
         assert any(line.startswith("PARTIAL") for line in describe(await client.stat(content), verbose=False))

@@ -227,7 +227,7 @@ async def test_a_repair_of_the_owners_removes_no_upload_whose_record_is_lost(tmp
         home_of(tmp_path / "repair", paid.nodes, CREATOR, paid.desk.home.client_config().ledger)
         assert "damaged\nmissing: 3 records of the log" in await repair("--dry-run")
         await repair(code=2)
-        assert "repaired" in await repair("--yes") and "healthy" in await repair()
+        assert "repaired" in await repair("--yes") and "healthy\nchecked 1 index layer and 0 commits" in await repair()
 
         async with gateway(paid, "third", ANYONE) as third:
             assert await third.uploads.sweep() == 0

@@ -50,6 +50,9 @@ class RepairReport:
     objects: int  # remaining
     size_bytes: int
     is_repaired: bool = False
+    checked_layers: int = 0  # of the index
+    checked_commits: int = 0  # in the log
+    checked_packs: int = 0  # their holders were asked; their data was not read
 
     @property
     def is_damaged(self) -> bool:
@@ -115,6 +118,9 @@ class _Repair:
             copied_bytes=copied_bytes,
             objects=totals.objects,
             size_bytes=totals.size_bytes,
+            checked_layers=len(self._found.stretch.root.layers) + found_layers,
+            checked_commits=len(self._found.commits),
+            checked_packs=len(self._health),
         )
 
     async def _find_log(self) -> list[ContentNote]:

@@ -70,6 +70,7 @@ class CheckResult:
     cost: int = 0  # base units
     problems: list[str] = field(default_factory=list)
     unlisted: list[CID] = field(default_factory=list)  # objects in paid segments that this catalog has never used
+    logged: int = 0  # small objects still in the log; only the log itself was compared
 
     @property
     def is_consistent(self) -> bool:
@@ -94,7 +95,7 @@ class Check:
         needed, used = {at for each in found.needs.values() for at in each}, await asyncio.to_thread(self._used)
         books, unlocated = await self._sponsored(needed | used | held)
         spare = {at for at in books.segments if running(books, at)} - needed - held
-        logged = await asyncio.to_thread(catalog.posts.unpacked, 1)
+        logged = await asyncio.to_thread(catalog.posts.unpacked)
         rooms = {at for at in spare if (entry := books.segments[at]) and entry.room and (logged or at not in used)}
         spare -= rooms  # a head or log is found from the key alone, and works without being listed
         unknown = set() if self.only_home else (spare - used) | await self._release().relied_on_elsewhere(books, spare & used)
@@ -114,6 +115,7 @@ class Check:
             sorted(unknown),
             unlocated,
             unlisted=await self._objects_in(books, spare - used),
+            logged=len(logged),
         )
 
     async def repair(self, confirm: Callable[[RenewalOffer], bool], confirm_release: Callable[[int], bool]) -> CheckResult:

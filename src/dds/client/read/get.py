@@ -182,12 +182,16 @@ class Reading:
 
     async def segments(self) -> tuple[Found, list[SegmentRow]]:
         """Return the best manifest whose root block is readable, and every segment that it names."""
+        return (await self.coverage())[0]
+
+    async def coverage(self) -> tuple[tuple[Found, list[SegmentRow]], bool]:
+        """Return the result of `segments`, and whether they hold only a part of the object."""
 
         async def named(blocks: ContentBlocks) -> tuple[Found, list[SegmentRow]]:
             await blocks.root_block()
             return blocks.found, await blocks.rows()
 
-        return (await self._best_manifest(named))[0]
+        return await self._best_manifest(named)
 
     async def _best_manifest(self, use: Callable[[ContentBlocks], Awaitable[T]]) -> tuple[T, bool]:
         """Apply `use` to the best manifest that works. Returns its result, and whether the manifest is partial.

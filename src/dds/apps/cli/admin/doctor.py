@@ -6,7 +6,7 @@ import platform
 import shutil
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
@@ -167,7 +167,8 @@ def check_contents(home: Home) -> Iterator[Check]:
             books = run_async(note_lost_contents(home, catalog, own))
             now_ms, is_paid = wall_clock_ms(), bool(home.client_config().ledger)
             found = troubles(catalog, now_ms, is_paid=is_paid, of=own)
-            paid = [row for row in noted_list(catalog, now_ms, is_paid=is_paid, of=own).contents if row.term == "paid"]
+            rows = noted_list(catalog, now_ms, is_paid=is_paid, of=own).contents
+            paid = [row for row in rows if row.term == "paid"]
     except DDSError as error:
         yield Check("contents", "fail", error.message, error.hint or "")
         return
@@ -181,13 +182,24 @@ def check_contents(home: Home) -> Iterator[Check]:
         yield Check("renewal", "warn" if problem else "ok", found_text, todo, until_fields(soonest))
     urgent = [each for each in found if each.todo]  # the rest are shown by 'dds daemon status'
     if not urgent:
-        yield Check("contents", "ok", "no stored object needed attention at the last check")
+        yield _health_coverage(rows)
         return
     first = next((each for each in urgent if each.code == "unregistered"), urgent[0])
     more = sum(map(own.count, {each.content for each in urgent})) - 1
     others = f"; {more:,} more in 'dds list'" if more else ""
     grade: Grade = "fail" if first.code == "unregistered" else "warn"
     yield Check("contents", grade, f"{printable(first.name)}: {first.says}{others}", first.todo)
+
+
+def _health_coverage(rows: Sequence[ContentRow]) -> Check:
+    """Say how many objects the absence of warnings speaks for."""
+    objects, checked = sum(row.count for row in rows), sum(row.count for row in rows if row.looked_ms is not None)
+    found = f"{checked:,} of {counted(objects, 'object')} had a health check" if objects else "there are no objects to check"
+    if checked:
+        found += ", and none needed attention at the last one"
+    if checked < objects:
+        found += "; to check all, run: dds list"
+    return Check("contents", "ok", found, detail={"objects": objects, "checked": checked})
 
 
 def _renewal_problem(paid: list[ContentRow], books: LedgerSnapshot | None) -> tuple[str, str] | None:

@@ -60,7 +60,7 @@ async def check_nodes(network: Network, config: ClientConfig) -> Check:
     """Compare the nodes that this home discovers with those on the ledger."""
     known = set(network.known_nodes())
     if not config.ledger or len(known) >= PEERS_MAX:  # one peer exchange lists no more than this
-        return Check("nodes", "ok", f"{len(known)} known")
+        return Check("nodes", "ok", f"{len(known)} known" + (", too many to compare with the ledger" if config.ledger else ""))
     try:
         registered = await _expected_nodes(network, config)
     except DDSError as error:

@@ -220,6 +220,9 @@ def repair(
     report = with_client(session, lambda client: repair_owners(client, confirm))
     state = "repaired" if report.is_repaired else "damaged" if report.is_damaged else "healthy"
     data = {"missing": report.missing, "damaged": report.is_damaged, "repaired": report.is_repaired, "dry_run": dry_run}
-    session.result(data, [f"the records of uploads are {state}", *(f"missing: {each}" for each in report.missing if dry_run)])
+    data |= {"checked_layers": report.checked_layers, "checked_commits": report.checked_commits}
+    covered = f"{counted(report.checked_layers, 'index layer')} and {counted(report.checked_commits, 'commit')} in the log"
+    lines = [f"the records of uploads are {state}", *(f"missing: {each}" for each in report.missing if dry_run)]
+    session.result(data, [*lines, f"checked {covered}, but not the uploads themselves"])
     if report.is_repaired:
         session.say("check which keys are admitted and blocked: dds gateway users")

@@ -355,7 +355,10 @@ def repair(
     elif report.is_damaged:
         lines = [*_damage_lines(report), f"a repair would keep {left}"]
     else:
-        lines = [f"the buckets are healthy: {left}"]
+        lines = [
+            f"the buckets are healthy: {left}",
+            f"checked the log, the index and the holders of {counted(report.checked_packs, 'pack')}; object data was not read",
+        ]
     data = {**fields(report), "lost_objects": [each._asdict() for each in report.lost_objects], "dry_run": dry_run}
     data |= {"damaged": report.is_damaged, "repaired": data.pop("is_repaired")}
     session.result(data, lines)

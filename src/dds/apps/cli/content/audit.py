@@ -52,7 +52,8 @@ def audit(
 
 
 def lines(result: AuditResult) -> list[str]:
-    verdict = "audit FAILED" if result.problems else "a sample is proven" if result.is_room else "every byte is proven"
+    covered = "a sample" if result.is_room else "the stored part" if result.partial else "every byte"
+    verdict = "audit FAILED" if result.problems else f"{covered} is proven"
     said = [
         *map(_problem, result.problems),
         f"{verdict}: {result.proven:,} of {result.shares:,} shares, {human_bytes(result.proven_bytes)}",
@@ -60,6 +61,8 @@ def lines(result: AuditResult) -> list[str]:
         f"transferred {human_bytes(result.moved_bytes)} in {result.seconds:.1f} s; shares downloaded in full: {result.read:,}",
         f"paid {short_tokens(result.paid) if result.paid else 'nothing'} for downloads; proofs are free",
     ]
+    if result.partial:
+        said.append("PARTIAL: only a part of this object is stored; the rest was not audited")
     if result.proven < result.shares and result.to_spare is not None:
         left = f"{result.to_spare} more" if result.to_spare >= 0 else f"{-result.to_spare} FEWER"
         said.append(f"the weakest segment has {left} shares than are needed to read it")

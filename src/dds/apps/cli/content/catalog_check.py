@@ -79,6 +79,8 @@ def _check_lines(result: CheckResult, mend: str) -> Iterator[str]:
     from dds.runtime.dates import date_text
 
     yield f"compared {counted(result.objects, 'object')} in {counted(result.segments, 'segment')} with the ledger"
+    if result.logged:
+        yield f"not compared: {counted(result.logged, 'small object')} still in the log; only the log itself was"
     if result.extended:
         yield f"extended {counted(result.extended, 'object')} for {format_tokens(result.cost)}"
     if result.released:

@@ -50,5 +50,7 @@ def describe(report: Report) -> list[str]:
     lines.append(f"used       {report.used_bytes} bytes accounted for, {exact}")
     for name, findings in (("note", report.notes), ("repaired", report.repaired), ("PROBLEM", report.problems)):
         lines += [f"{name:<10} {finding.kind}: {finding.detail}" for finding in findings]
+    depth = "checksums and Merkle roots" if report.deep else "checksums; --deep also recomputes Merkle roots"
+    lines.append(f"checked    {depth if any(report.fragments.values()) else 'no data: the index lists no fragments'}")
     lines.append("clean" if report.clean else f"{report.problem_count} problems")
     return lines

@@ -54,6 +54,7 @@ class AuditResult:
     problems: list[Problem] = field(default_factory=list)
     paid: int = 0  # base units paid to holders for reads beyond their free allowance
     is_room: bool = False  # a head or log, whose holders showed a sample instead of every byte
+    partial: bool = False  # only a part of the object is stored, and so audited
 
     def add(self, segment_id: SegmentID, audited: AuditedSegment) -> None:
         self.is_room = audited.is_room
@@ -92,10 +93,10 @@ async def audit_content(
     """
     before_paid = await _paid(network)
     started_s, before_bytes = time.monotonic(), _moved_bytes(network)
-    found, rows = await Reading(network, content, hints).segments()
+    (found, rows), is_partial = await Reading(network, content, hints).coverage()
     check_packed(found.manifest)
     named = {row.segment_id: row.holders for row in rows}
-    result, room = AuditResult(content, found.manifest.publisher), asyncio.Semaphore(SEGMENTS_AT_ONCE)
+    result, room = AuditResult(content, found.manifest.publisher, partial=is_partial), asyncio.Semaphore(SEGMENTS_AT_ONCE)
 
     async def one(segment_id: SegmentID) -> None:
         async with room:
