@@ -10,7 +10,6 @@ from importlib import import_module
 from importlib.abc import Loader
 from importlib.machinery import ModuleSpec
 from importlib.util import find_spec
-from operator import attrgetter
 from types import CodeType, ModuleType
 from typing import Final
 
@@ -112,6 +111,7 @@ MODULES: Final[dict[str, str]] = {  # old name: new name
     "dds.gateway.proxies": "dds.runtime.proxies",
     "dds.gateway.refusal": "dds.gateway.errors",
     "dds.ledger.rules.draws": "dds.ledger.rules.node_selection",
+    "dds.ledger.rules.inventory": "dds.ledger.inventory",
     "dds.ledger.rules.passing_over": "dds.ledger.rules.skipped_nodes",
     "dds.ledger_host.succession.rebuilding": "dds.ledger_client._rebuilding",
     "dds.node.heal": "dds.node.repair",
@@ -139,11 +139,40 @@ MODULES: Final[dict[str, str]] = {  # old name: new name
     "dds.protocol.outlook": "dds.protocol.renewal_forecast",
     "dds.protocol.reading_purse": "dds.protocol.payment_channel",
     "dds.protocol.repair_queue": "dds.protocol.repair.queue",
+    "dds.runtime.admission": "dds.node.keep.admission",
+    "dds.runtime.announce": "dds.node.peers.announce",
+    "dds.runtime.audit_ledger": "dds.ledger_client.watch",
+    "dds.runtime.auditor": "dds.node.audit.auditor",
+    "dds.runtime.class_choice": "dds.client.write.class_choice",
     "dds.runtime.client": "dds.client.session",
+    "dds.runtime.content_blocks": "dds.client.read.content_blocks",
+    "dds.runtime.content_stat": "dds.client.read.content_stat",
+    "dds.runtime.contract_desk": "dds.client.payment.put_payment",
+    "dds.runtime.dag_host": "dds.client.read.dag_host",
+    "dds.runtime.dedup": "dds.client.write.dedup",
+    "dds.runtime.devnet": "dds.devnet.devnet",
+    "dds.runtime.devnet_engines": "dds.devnet.engines",
+    "dds.runtime.devnet_guard": "dds.devnet.guard",
+    "dds.runtime.devnet_ledger": "dds.devnet.ledger",
+    "dds.runtime.devnet_shape": "dds.devnet.shape",
+    "dds.runtime.dialback": "dds.node.peers.dialback",
+    "dds.runtime.edge": "dds.node.edge.cache",
+    "dds.runtime.edge_blocks": "dds.client.read.edge_blocks",
+    "dds.runtime.escrow_claims": "dds.client.payment.escrow_claims",
+    "dds.runtime.fetcher": "dds.client.read.fetcher",
+    "dds.runtime.get": "dds.client.read.get",
+    "dds.runtime.holders": "dds.client.discovery.holders",
+    "dds.runtime.holding_proof": "dds.client.maintenance.tiering.holding_proof",
+    "dds.runtime.home_stat": "dds.client.objects.home_stat",
+    "dds.runtime.hooks": "dds.client.discovery.fingerprints",
+    "dds.runtime.hostile": "dds.devnet.hostile",
+    "dds.runtime.lan": "dds.client.discovery.lan",
     "dds.runtime.ledger_checkpoints": "dds.ledger_client.checkpoints",
     "dds.runtime.ledger_client": "dds.ledger_client.client",
+    "dds.runtime.ledger_engines": "dds.ledger_host.engines",
     "dds.runtime.ledger_failover": "dds.ledger_client.failover",
     "dds.runtime.ledger_heads": "dds.ledger_client.heads",
+    "dds.runtime.ledger_host": "dds.ledger_host.host",
     "dds.runtime.ledger_journal": "dds.ledger_client.journal",
     "dds.runtime.ledger_outage": "dds.ledger_client.outage",
     "dds.runtime.ledger_prefetch": "dds.ledger_client.prefetch",
@@ -152,9 +181,53 @@ MODULES: Final[dict[str, str]] = {  # old name: new name
     "dds.runtime.ledger_sender": "dds.ledger_client.sender",
     "dds.runtime.ledger_survey": "dds.ledger_client.survey",
     "dds.runtime.ledger_watch": "dds.ledger_client.watch",
+    "dds.runtime.let_go": "dds.node.keep.garbage_collector",
+    "dds.runtime.locate": "dds.client.discovery.locate",
+    "dds.runtime.lookahead": "dds.client.write.lookahead",
+    "dds.runtime.manifest_bodies": "dds.client.write.manifest_bodies",
+    "dds.runtime.network": "dds.client.discovery.network",
+    "dds.runtime.node": "dds.node.node",
+    "dds.runtime.node_announce": "dds.node.peers.announcements",
+    "dds.runtime.node_audits": "dds.node.audit.audits",
     "dds.runtime.node_entries": "dds.ledger_client.node_entries",
+    "dds.runtime.node_metrics": "dds.node.metrics_page",
+    "dds.runtime.node_peers": "dds.node.peers.questions",
+    "dds.runtime.node_reach": "dds.node.peers.reach",
+    "dds.runtime.node_roles": "dds.node.roles",
+    "dds.runtime.node_routes": "dds.node.keep.routes",
+    "dds.runtime.node_service": "dds.node.keep.service",
+    "dds.runtime.offers": "dds.client.payment.offers",
+    "dds.runtime.origin": "dds.node.origin.puts",
+    "dds.runtime.origin_blocks": "dds.client.read.origin_blocks",
+    "dds.runtime.origin_client": "dds.client.write.origin_client",
+    "dds.runtime.packer": "dds.client.write.packer",
+    "dds.runtime.peers": "dds.node.peers.host",
+    "dds.runtime.popularity": "dds.node.reads.popularity",
+    "dds.runtime.port_keeper": "dds.node.peers.port_keeper",
+    "dds.runtime.purse": "dds.client.payment.channels",
+    "dds.runtime.put": "dds.client.write.put",
+    "dds.runtime.put_origin": "dds.client.write.put_origin",
+    "dds.runtime.put_segments": "dds.client.write.put_segments",
+    "dds.runtime.reading_backing": "dds.node.reads.backing",
+    "dds.runtime.reading_meter": "dds.node.reads.meter",
+    "dds.runtime.reading_port": "dds.node.reads.port",
+    "dds.runtime.recheck": "dds.node.audit.recheck",
+    "dds.runtime.redeemer": "dds.node.reads.redeemer",
     "dds.runtime.registered_nodes": "dds.ledger_client.registered_nodes",
+    "dds.runtime.resolver": "dds.client.discovery.resolver",
     "dds.runtime.results": "dds.client.results",
+    "dds.runtime.segment_sender": "dds.client.write.segment_sender",
+    "dds.runtime.segments": "dds.client.discovery.segments",
+    "dds.runtime.settler": "dds.node.audit.settler",
+    "dds.runtime.spool": "dds.client.write.spool",
+    "dds.runtime.staging": "dds.node.keep.staging",
+    "dds.runtime.stoppable_input": "dds.client.write.stoppable_input",
+    "dds.runtime.tier_status": "dds.client.maintenance.tiering.status",
+    "dds.runtime.tiering": "dds.client.maintenance.tiering.move",
+    "dds.runtime.upkeep": "dds.node.keep.upkeep",
+    "dds.runtime.warming": "dds.node.edge.warming",
+    "dds.runtime.witness": "dds.node.audit.witness",
+    "dds.runtime.write_behind": "dds.client.read.write_behind",
     "dds.storage.care_notes": "dds.storage.client_state.daemon_records",
     "dds.storage.client_state.care_notes": "dds.storage.client_state.daemon_records",
     "dds.storage.client_state.compaction_notes": "dds.storage.client_state.compaction_journal",
@@ -176,9 +249,16 @@ MODULES: Final[dict[str, str]] = {  # old name: new name
     "dds.storage.term_notes": "dds.storage.client_state.term_records",
     "dds.transport.lines": "dds.transport.connection_pool",
 }
-NAMES: Final[dict[str, dict[str, str]]] = {  # by old module, what was renamed in it
-    "dds.client.catalog.packs": {"Packs": "CatalogPacks"},
+NAMES: Final[dict[str, dict[str, str]]] = {  # by old module, what was renamed in it or is at "module:name"
+    "dds.apps.cli.contract": {
+        "Paying": "dds.apps.cli.money.contract_standing:Paying",
+        "paying": "dds.apps.cli.money.contract_standing:paying",
+        "rent_share": "dds.apps.cli.money.contract_standing:rent_share",
+    },
+    "dds.apps.demo": {"entries": "dds.harness.demo.files:entries", "same_bytes": "dds.harness.demo.files:same_bytes"},
+    "dds.client.catalog.packs": {"Packs": "CatalogPacks", "CatalogPacks.put": "dds._released.client:put_pack"},
     "dds.client.client": {"Client": "ClientSession"},
+    "dds.client.find.network": {"all_loopback": "dds.protocol.addresses:all_loopback"},
     "dds.client.find.patience": {
         "may_pass": "is_transient",
         "SILENCE_BORNE_S": "RETRY_DEADLINE_S",
@@ -187,6 +267,15 @@ NAMES: Final[dict[str, dict[str, str]]] = {  # by old module, what was renamed i
         "Retry.bear": "Retry.run",
     },
     "dds.client.find.saying": {"say": "publish_record"},
+    "dds.client.heads.anchors": {"Payer.put": "dds._released.client:FilePayer.put"},
+    "dds.client.log.posting": {
+        "Posting.anchor_ends_ms": "dds._released.posts:anchor_ends_ms",
+        "Posting.forget_term": "dds._released.posts:forget_term",
+    },
+    "dds.client.log.routing": {
+        "PostRouting.putting": "dds._released.posts:putting",
+        "PostRouting.explaining": "dds._released.posts:explaining",
+    },
     "dds.client.mend.segment_mend": {
         "Mended": "SegmentReport",
         "look": "check_segment",
@@ -194,6 +283,7 @@ NAMES: Final[dict[str, dict[str, str]]] = {  # by old module, what was renamed i
         "mend_for_put": "repair_for_put",
     },
     "dds.client.move.tier_status": {"TierDesk": "TierReporter"},
+    "dds.client.move.upgrade": {"small_contents": "dds._released.client:small_contents"},
     "dds.client.own_terms": {"OwnTerms": "Lifecycle"},
     "dds.client.pay.content_term": {"tell_end": "explain_expiry", "tell_unpaid": "explain_unpaid"},
     "dds.client.pay.contract_desk": {"ContractDesk": "PutPayment", "open_desk": "open_payment"},
@@ -219,6 +309,13 @@ NAMES: Final[dict[str, dict[str, str]]] = {  # by old module, what was renamed i
     "dds.node.keep.share_fates": {"ShareFates": "AssignmentTracker"},
     "dds.protocol.outlook": {"looking_ahead": "after_renewals"},
     "dds.protocol.reading_purse": {"Tab": "NodeBalance"},
+    "dds.runtime.client": {"dag_bytes": "dds.client.write.storing:dag_bytes"},
+    "dds.runtime.devnet": {"free_ports": "dds.runtime.ports:free_ports"},
+    "dds.runtime.devnet_shape": {"Place": "Site"},
+    "dds.runtime.manifest_bodies": {"kind_of": "dds._released.functions:kind_of"},
+    "dds.runtime.network": {"put_origin_record": "dds.client.discovery.announcing:put_origin_record"},
+    "dds.runtime.packer": {"Place": "BlockPlace"},
+    "dds.runtime.tiering": {"Standing": "SegmentStanding", "without": "dds.client.write.placing:without"},
     "dds.storage.care_notes": {"CareNotes": "DaemonRecords", "Look": "HealthRecord", "Keep": "RenewalSetting"},
     "dds.storage.client_state.care_notes": {"CareNotes": "DaemonRecords", "Look": "HealthRecord", "Keep": "RenewalSetting"},
     "dds.storage.client_state.compaction_notes": {"CompactionNotes": "CompactionJournal"},
@@ -226,6 +323,7 @@ NAMES: Final[dict[str, dict[str, str]]] = {  # by old module, what was renamed i
     "dds.storage.client_state.purse_book": {"PurseBook": "ChannelStore"},
     "dds.storage.client_state.sync_notes": {"SyncNotes": "SyncState"},
     "dds.storage.client_state.term_notes": {"TermNotes": "TermRecords", "Soon": "ExpirySummary", "Ahead": "RenewalState"},
+    "dds.storage.index": {"Place": "FragmentPlace"},
     "dds.storage.leaving_notes": {"LeavingNotes": "ExitProgress", "LeavingFiles": "ExitFiles"},
     "dds.storage.lost_word": {
         "LostWord": "LossDecision",
@@ -248,6 +346,27 @@ NAMES: Final[dict[str, dict[str, str]]] = {  # by old module, what was renamed i
     "dds.storage.term_notes": {"TermNotes": "TermRecords", "Soon": "ExpirySummary", "Ahead": "RenewalState"},
     "dds.transport.lines": {"Line": "PooledConnection", "Lines": "ConnectionPool"},
 }
+CALLS: Final[dict[str, dict[str, tuple[str, ...]]]] = {  # by old module, what took other arguments: see `or_released`
+    "dds.apps.cli.get": {"default_name": ("functions:default_name",)},
+    "dds.apps.cli.session": {"printable": ("functions:printable",)},
+    "dds.client.move.tiering": {"names_segment": ("functions:names_segment", "Found")},
+    "dds.runtime.tiering": {"names_segment": ("functions:names_segment", "Found")},
+    "dds.storage.fragment_files": {"FragmentFiles.write": ("functions:write_image", "Image")},
+    "dds.api.ending": {"at_end": ("functions:at_end",)},
+    "dds.client.catalog.packs": {"CatalogPacks.keep_paid": ("client:keep_paid",)},
+    "dds.client.find.providers": {"ProviderSearch.__init__": ("client:provider_search",)},
+    "dds.client.heads.anchors": {"Anchors.__init__": ("client:anchors",)},
+    "dds.client.log.holders": {"Holders.fetch": ("client:fetch",)},
+    "dds.client.log.posting": {
+        "Posting.__init__": ("posts:new_posting", "PostLog"),
+        "Posting.explain": ("posts:explain_post",),
+        "Posting.put": ("posts:put_post",),
+    },
+    "dds.client.log.posts": {"Posts.__init__": ("posts:new_posts",)},
+    "dds.client.storing": {"Storing.explain": ("posts:explain",), "Storing.put": ("posts:put",)},
+    "dds.gateway.port": {"refused_by": ("functions:refused_by",)},
+    "dds.storage.image": {"build_image": ("functions:build_image",)},
+}
 CONSTANTS: Final[dict[str, dict[str, object]]] = {  # by old module, values that DDS no longer uses
     "dds.client.move.upgrade": {"COST_HEADROOM": 2},
     "dds.client.repair.places": {"HELD": "index-held"},
@@ -259,10 +378,17 @@ class _Alias(Loader):
         self._new = new
 
     def exec_module(self, module: ModuleType) -> None:
+        from pkgutil import resolve_name  # late: a search for an optional extension loads this module too
+
+        from dds.primitives._forwarding import or_released
+
         target = import_module(self._new)
-        for old, new in NAMES.get(module.__name__, {}).items():
-            owner, _, name = old.rpartition(".")
-            setattr(getattr(target, owner) if owner else target, name, attrgetter(new)(target))
+        for former, renamed in NAMES.items():
+            if self._new in _candidates(former):  # a module may have had several names
+                for old, new in renamed.items():
+                    _set(target, old, resolve_name(new if ":" in new else f"{self._new}:{new}"))
+        for name, how in CALLS.get(module.__name__, {}).items():
+            _set(target, name, or_released(*how)(resolve_name(f"{self._new}:{name}")))
         vars(target).update(CONSTANTS.get(module.__name__, {}))
         if hasattr(target, "__path__"):  # a copy, or the package's modules would be loaded again under their old names
             vars(module).update({name: value for name, value in vars(target).items() if not name.startswith("__")})
@@ -272,6 +398,11 @@ class _Alias(Loader):
     def get_code(self, name: str) -> CodeType:
         """What `python -m` runs under the old name."""
         return compile(f"import runpy; runpy.run_module({self._new!r}, run_name='__main__', alter_sys=True)", name, "exec")
+
+
+def _set(module: ModuleType, path: str, value: object) -> None:
+    owner, _, name = path.rpartition(".")
+    setattr(getattr(module, owner) if owner else module, name, value)
 
 
 def _candidates(name: str) -> list[str]:

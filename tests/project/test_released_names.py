@@ -2,6 +2,7 @@
 
 import importlib
 import inspect
+import re
 import subprocess
 import sys
 from operator import attrgetter
@@ -13,6 +14,7 @@ import dds.moved
 from dds.client import results, session
 from dds.storage.client_state.catalog import Catalog
 from tests.support.patience import HANG_S
+from tests.support.released_api import ROOT, public_modules, recorded
 
 
 def test_the_client_and_its_results_are_imported_from_where_they_were() -> None:
@@ -54,7 +56,7 @@ def test_modules_that_have_moved_are_imported_by_their_old_names() -> None:
     for old, new in dds.moved.MODULES.items():
         before, now = importlib.import_module(old), importlib.import_module(new)
         renamed = dds.moved.NAMES.get(old, {})
-        assert all(attrgetter(was)(before) is attrgetter(name)(now) for was, name in renamed.items())
+        assert all(attrgetter(was)(before) is attrgetter(name)(now) for was, name in renamed.items() if ":" not in name)
     from dds.client.mend.results import RepairResult
     from dds.client.mend.segment_mend import mend
 
@@ -76,8 +78,31 @@ def test_the_released_calls_of_the_python_api_still_bind() -> None:
     """A line names a module, a function and its arguments: `=` marks a keyword, and `?` an optional one."""
     for line in Path(__file__).with_name("released_signatures.txt").read_text().splitlines():
         module, name, *arguments = line.split()
-        signature = inspect.signature(attrgetter(name)(importlib.import_module(module)))
+        function = attrgetter(name)(importlib.import_module(module))
+        signature = inspect.signature(function.forms()[0] if hasattr(function, "forms") else function)
         for given in (arguments, [each for each in arguments if "?" not in each]):
             positional = [each.rstrip("?") for each in given if "=" not in each]
             bound = signature.bind(*positional, **{each.rstrip("=?"): None for each in given if "=" in each})
             assert all(bound.arguments[each] == each for each in positional), line
+
+
+def listed(name: str) -> set[str]:
+    return {line for line in Path(__file__).with_name(name).read_text().splitlines() if not line.startswith("#")}
+
+
+def test_every_released_call_binds_except_for_the_listed_gaps() -> None:
+    """In a new process, where no earlier import by an old name can hide a gap."""
+    found = subprocess.check_output([sys.executable, "-m", "tests.support.released_api"], cwd=ROOT, text=True, timeout=HANG_S)
+    assert set(found.splitlines()) == listed("released_gaps.txt")
+
+
+def test_a_new_module_is_private_unless_the_python_manual_names_it() -> None:
+    named = set(re.findall(r"\bdds(?:\.\w+)+", (ROOT / "docs/manual/python.md").read_text()))
+    released = {line.split()[0] for line in recorded()}
+    assert public_modules() - released - named - listed("public_modules.txt") == set()
+
+
+def test_modules_with_hooks_load_no_forwarder() -> None:
+    modules = "dds.apps.cli.main, dds.client.buckets.store, dds.node.anchored, dds.ledger_host.cluster.comet_sidecar"
+    code = f"import sys, {modules}; assert 'dds._released' not in sys.modules"
+    subprocess.run([sys.executable, "-c", code], timeout=HANG_S, check=True)

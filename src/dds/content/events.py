@@ -64,3 +64,6 @@ class Close:
 
 Event = OpenDirectory | OpenFile | Data | Symlink | TreeEntry | Unreadable | Close
 CLOSE = Close()
+
+
+Entry = TreeEntry  # released name

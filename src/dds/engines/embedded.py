@@ -25,6 +25,7 @@ from dds.engines.outcome import Outcome
 from dds.engines.replica import Replica, outcomes
 from dds.primitives.errors import DDSError, FormatError, LimitError, UnavailableError
 from dds.primitives.units import MIB
+from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.ledger_api import BLOCK_BYTES_MAX, BLOCK_TXS_MAX, Head
 
 GATHER_S: Final = 0.001  # how long a block waits for more after its first transaction
@@ -242,3 +243,6 @@ class EmbeddedEngine:
 
 def _malformed(fault: FormatError) -> Outcome:
     return Outcome(0, fault.code, fault.message)
+
+
+system_time_ms = wall_clock_ms  # released name

@@ -14,6 +14,7 @@ from dds.gateway.errors import Refusal
 from dds.gateway.formats import TYPES, Form, Wanted, read_form
 from dds.gateway.ranges import read_range
 from dds.gateway.walk import Found
+from dds.primitives._forwarding import forwarded
 from dds.primitives.cid import CID
 from dds.runtime.file_streams import Pieces as Pieces
 from dds.runtime.file_streams import Span as Span
@@ -73,6 +74,8 @@ class GatewayRequest:
         if (required := self.header("if-match")) and not headers.matches_etag(required, etag, is_strong=True):
             raise Refusal(412, "If-Match does not match the current ETag")
         return bool(cached := self.header("if-none-match")) and headers.matches_etag(cached, etag)
+
+    has = forwarded("functions:has_etag")
 
 
 def about(asked: GatewayRequest, found: Found, etag: str, keep: str = headers.IMMUTABLE) -> dict[str, str]:

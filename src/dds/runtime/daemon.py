@@ -2,7 +2,10 @@
 
 import sys
 
-from dds.node.daemon import main
+from dds.node.daemon import main, serve
+from dds.runtime.ready import announce
+
+__all__ = ["announce", "main", "serve"]
 
 if __name__ == "__main__":
     sys.exit(main())

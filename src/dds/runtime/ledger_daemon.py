@@ -2,7 +2,9 @@
 
 import sys
 
-from dds.ledger_host.daemon import main
+from dds.ledger_host.daemon import main, run_ledger, serve
+
+__all__ = ["main", "run_ledger", "serve"]
 
 if __name__ == "__main__":
     sys.exit(main())

@@ -16,6 +16,7 @@ from dds.client.buckets.journal import Journal, NoRoom
 from dds.client.buckets.layers import Layers
 from dds.client.buckets.packs import BucketPacks
 from dds.client.buckets.terms import Terms
+from dds.primitives._forwarding import or_released
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.view import View
 from dds.runtime.tasks import cancel_all
@@ -26,6 +27,7 @@ T = TypeVar("T")
 
 
 class Checkpoints:
+    @or_released("buckets:checkpoints")
     def __init__(
         self, index: BucketIndex, journal: Journal, packs: BucketPacks, bodies: Bodies, layers: Layers, terms: Terms
     ) -> None:

@@ -20,6 +20,7 @@ from dds.client.buckets.finding import read_commits, read_what_is_left
 from dds.client.replicated.log.keys import LogKey
 from dds.client.replicated.log.writer import Log
 from dds.client.session import ClientSession
+from dds.primitives._forwarding import forwarded, or_released
 from dds.primitives.errors import DDSError, LimitError, LogFenced, StorageError, UnavailableError
 from dds.primitives.units import KIB
 from dds.protocol.buckets.changes import Overlay, Transaction
@@ -86,6 +87,7 @@ class Journal:
         """Whether the root is safe from an unacknowledged truncation that would replace it with other layers."""
         return self.start >= self._contested_until and not self.lacks_changes
 
+    @or_released("buckets:follow")
     def follow(self, stretch: Stretch, commits: Iterable[Commit]) -> None:
         """Apply commits from the log. The index must already have the layers of the stretch's root."""
         for commit in commits:
@@ -119,6 +121,7 @@ class Journal:
         await self._settle()
         return Cut(self.root, self.end, self._index.stamp, self._losses)
 
+    @or_released("buckets:truncate")
     async def truncate(self, cut: Cut, root: Root) -> None:
         """Replace the records and bodies before `cut` by `root`. Raises as `commit`."""
         self._index.drop_bodies(cut.stamp)  # they are packed, even if the truncation fails
@@ -303,6 +306,8 @@ class Journal:
             request = self._queue.popleft()
             request.error = error
             _answer(request)
+
+    root_of = forwarded("buckets:root_of")
 
 
 def _closed() -> DDSError:

@@ -16,14 +16,14 @@ BATCH_S: Final = 30.0
 class SyncScheduler:
     """Runs `sync` after changes. `sync` must not raise a DDSError."""
 
-    def __init__(self, sync: Callable[[], Awaitable[None]], home: Home) -> None:
+    def __init__(self, sync: Callable[[], Awaitable[None]], home: Home | None = None) -> None:
         self._home = home
         self._sync, self._is_due, self._closing = sync, False, asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
     def changed(self) -> None:
         """Schedule a synchronization, if the catalog is on the network."""
-        if not catalog_mode(self._home).is_on:
+        if self._home is not None and not catalog_mode(self._home).is_on:
             return
         self._is_due = True
         if self._task is None or self._task.done():

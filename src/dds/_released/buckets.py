@@ -1,0 +1,58 @@
+"""Released calls of `dds.client.buckets`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Collection, Iterable, Sequence
+from contextlib import suppress
+
+from dds.client.buckets.bodies import Bodies
+from dds.client.buckets.checkpoints import Checkpoints
+from dds.client.buckets.journal import Cut, Journal
+from dds.client.buckets.layers import Layers
+from dds.client.buckets.packs import BucketPacks
+from dds.client.buckets.terms import Terms
+from dds.client.replicated.log.replay import Logged
+from dds.primitives.cid import CID
+from dds.primitives.errors import InputError, InsufficientBalance
+from dds.protocol.buckets.continuity import Stretch
+from dds.runtime.dates import date_text
+from dds.storage.client_state.bucket_index import BucketIndex
+from dds.wire import buckets
+from dds.wire.buckets import Commit, Extent, Root, from_records, unseal
+
+
+def read(self: Bodies, extents: Sequence[Extent], start: int, stop: int) -> AsyncGenerator[bytes, None]:
+    return self.open(extents, start, stop)(start, stop)
+
+
+def root_of(self: Journal, note: bytes) -> Root:
+    return buckets.root_of(self._secret, note)
+
+
+def follow(self: Journal, root: Root, records: Iterable[Logged], end: int) -> None:
+    commits = (unseal(self._secret, Commit, sealed) for sealed in from_records(each.data for each in records))
+    self.follow(Stretch(root, self.start, end), commits)
+
+
+async def truncate(self: Journal, position: int, root: Root, stamp: int) -> None:
+    await self.truncate(Cut(self.root, position, stamp, self._losses), root)
+
+
+def checkpoints(
+    self: Checkpoints, index: BucketIndex, journal: Journal, packs: BucketPacks, bodies: Bodies, layers: Layers
+) -> None:
+    Checkpoints.__init__(self, index, journal, packs, bodies, layers, Terms(journal._client, journal.key, packs.options))
+
+
+async def shortfall(self: Terms, packs: Collection[bytes]) -> str | None:
+    """Return a warning if the account and escrow cannot pay for another term."""
+    ends = await asyncio.to_thread(self._client.catalog.terms.ends)
+    contents = [cid for cid in [*map(CID, packs), self._key.anchor.content] if cid in ends]
+    with suppress(InputError):  # the quote is declined
+        try:
+            await self._client.renew(contents, self._term, confirm=lambda offer: False)
+        except InsufficientBalance as error:
+            until = date_text(min(ends[cid].ends_ms for cid in contents))
+            return f"the buckets are paid for until {until}, and cannot be renewed: {error.message}; add tokens before then"
+    return None
