@@ -99,7 +99,7 @@ def test_every_released_call_binds_except_for_the_listed_gaps() -> None:
 def test_a_new_module_is_private_unless_the_python_manual_names_it() -> None:
     named = set(re.findall(r"\bdds(?:\.\w+)+", (ROOT / "docs/manual/python.md").read_text()))
     released = {line.split()[0] for line in recorded()}
-    assert public_modules() - released - named - listed("public_modules.txt") == set()
+    assert public_modules() - released - named == set()
 
 
 def test_modules_with_hooks_load_no_forwarder() -> None:

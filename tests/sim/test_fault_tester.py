@@ -13,9 +13,9 @@ import pytest
 from dds.apps.cli.common import exits
 from dds.harness import simulate
 from dds.harness.sim import tester
+from dds.harness.sim.tester._outcomes import check_refusal, rarely_successful
 from dds.harness.sim.tester.history import Violation
 from dds.harness.sim.tester.oracle import Object, Promises, Register, instant
-from dds.harness.sim.tester.outcomes import check_refusal, rarely_successful
 
 ROOT = Path(__file__).parents[2]
 READ_ONLY = """

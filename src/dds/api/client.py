@@ -61,7 +61,7 @@ from dds.primitives.amounts import parse_rate
 from dds.primitives.cid import CID
 from dds.primitives.errors import ConfigError, InputError, PrivateError, UnavailableError
 from dds.primitives.money import AMOUNT_MAX
-from dds.storage.client_state.selection import Selection
+from dds.storage.client_state._selection import Selection
 from dds.storage.homes.home import Home, home_path, setup_hint
 
 CONNECT_HINT: Final = "run 'dds network join INVITATION' or 'dds devnet up', or name another home: Client(home) or DDS_HOME"
@@ -230,8 +230,8 @@ class Client:
             InputError: this home did not store it; or it is kept for a site, a bucket or an upload, and `force` is not set.
             UnavailableError: the erasure is not finished. The home's daemon goes on with it; or repeat the call.
         """
-        from dds.client.removing import remove
-        from dds.protocol.references import Role
+        from dds.client._removing import remove
+        from dds.protocol._references import Role
 
         chosen = [content_id(text) for text in contents]
         client, home = self._opened()

@@ -1,7 +1,7 @@
 """Turns the source of a put into a path: bytes and streams are first written to a temporary file in the home.
 
 That makes the price known before anything is paid, and keeps memory use constant. The file is deleted after the put
-(storage/disk/scratch.py). A stream that was not stored can be given again (unstored.py).
+(storage/disk/scratch.py). A stream that was not stored can be given again (_unstored.py).
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, BinaryIO, Final, Protocol, cast
 
-from dds.api import unstored
+from dds.api import _unstored as unstored
 from dds.primitives.errors import DiskFullError, InputError, StorageError
 from dds.primitives.units import MIB
 from dds.storage.disk.fileops import disk_errors

@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from dds.client.discovery.upkeep import upkeep
+from dds.client.maintenance.compaction._other_homes import for_each
 from dds.client.maintenance.compaction.compaction import DAEMON_BYTES_MAX, Compaction
-from dds.client.maintenance.compaction.other_homes import for_each
 from dds.client.objects._withdrawing import Withdrawal
 from dds.client.reader import silent
 from dds.client.results import Progress

@@ -9,6 +9,7 @@ from dataclasses import replace
 
 from dds.client.discovery.network import Network
 from dds.client.maintenance.compaction.compaction import AFTER_REMOVAL_BYTES_MAX, Compaction
+from dds.client.objects._settling import relying
 from dds.client.objects.adoption import Adoption, find_adopted
 from dds.client.objects.dependencies import Dependencies
 from dds.client.objects.home_terms import all_contents, count_sharing, load_terms
@@ -16,7 +17,6 @@ from dds.client.objects.recovery import Recovering, RecoveryResult, find_unpaid
 from dds.client.objects.removal import Removal, RemovalPlan, Which, every
 from dds.client.objects.renewal import Renewal, RenewalOffer, RenewalResult
 from dds.client.objects.segment_lock import using_segments
-from dds.client.objects.settling import relying
 from dds.client.objects.term import explain_expiry, explain_unpaid
 from dds.client.results import Progress
 from dds.client.write.local_puts import give_up, held_here, hint_of, removal_of_held
@@ -25,8 +25,8 @@ from dds.ledger_client.spending import quoted
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, NotEnoughFragments, NotFoundError
 from dds.primitives.ids import SegmentID
+from dds.protocol._references import reference_of
 from dds.protocol.compaction import CompactionResult
-from dds.protocol.references import reference_of
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.homes.catalog_mode import catalog_mode
 from dds.storage.homes.home import Home

@@ -35,7 +35,7 @@ from dds.primitives.errors import DDSError, InputError
 from dds.primitives.ids import NodeID, SegmentID, parse_id
 from dds.primitives.text import counted
 from dds.runtime.tasks import within
-from dds.storage.client_state.selection import EVERYTHING, Selection, select
+from dds.storage.client_state._selection import EVERYTHING, Selection, select
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
 from dds.storage.homes.home import Home
 

@@ -22,7 +22,7 @@ from dds.gateway.interfaces import Contents, Refused, nothing_refused
 from dds.primitives.cid import CID, RAW, cid_text, codec_of
 from dds.primitives.errors import ContentRefused, DDSError, NotFoundError, UnavailableError
 from dds.protocol._erasure import CACHE_LEASE_MS
-from dds.protocol.references import Role
+from dds.protocol._references import Role
 from dds.protocol.uploads import Blob
 from dds.runtime.tasks import cancel_all
 

@@ -40,7 +40,7 @@ from dds.primitives.errors import DDSError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ipns_names import ed25519_key
 from dds.primitives.keys import SigningKey
-from dds.protocol.references import Role
+from dds.protocol._references import Role
 from dds.protocol.uploads import STORE_NAME, Blob, Policy
 from dds.runtime.http_server import SharedPort, listening
 from dds.runtime.logs import TOLD, logging_to_file

@@ -18,12 +18,12 @@ from typing import Final
 
 from dds.apps.cli.common import exits
 from dds.harness.sim.tester._erasure import ERASURES
+from dds.harness.sim.tester._outcomes import rarely_successful
+from dds.harness.sim.tester._stories import STORIES
 from dds.harness.sim.tester._volunteers import CHORES
 from dds.harness.sim.tester.changes import NODES_MAX
-from dds.harness.sim.tester.outcomes import rarely_successful
 from dds.harness.sim.tester.pool import play_seeds
 from dds.harness.sim.tester.run import FAULTS, FEATURES, Options
-from dds.harness.sim.tester.stories import STORIES
 from dds.placement.sizing import NODES_MIN
 from dds.runtime.processes import python_command
 from dds.runtime.signals import end_like_ctrl_c

@@ -1,7 +1,7 @@
 """Term arithmetic on ledger entries: until when content is paid for, and what extending it requires.
 
 An object needs certain stripes of certain segments, and is paid for until the earliest of their ends. Decides which
-sponsorships to extend, which stripes to sponsor first, and the maximum cost; client/payment/executor.py sends them.
+sponsorships to extend, which stripes to sponsor first, and the maximum cost; client/payment/_executor.py sends them.
 Source: docs/spec/ledger.md, "Segments, assignments, sponsors".
 """
 

@@ -542,7 +542,7 @@ def test_a_quote_adds_up(idle_desk: LedgerDesk, capsys: Capture) -> None:
     assert said["total"] == due["rent"] + due["fee"] + due["reserve"] == rent.quote(HOUR, [15 * GIB], 1325, 1440).total
     assert said["gib_month"] == -(-said["total"] // 20)
     assert idle_desk.run("market", "quote", "10GiB") == exits.OK
-    assert "1.60 x the size" in capsys.readouterr().out
+    assert "3.00 x the size" in capsys.readouterr().out, "so few nodes keep three copies"
 
 
 def test_status_and_verify_tell_one_supply(desk: LedgerDesk, capsys: Capture) -> None:

@@ -80,7 +80,7 @@ def test_prices_come_from_the_ledger_that_the_home_knows(tmp_path: Path, capsys:
     with ledger_desk(tmp_path) as desk:
         found = planned(capsys, desk.home.root, "--nines", "3", "--nodes", "32")
         few = planned(capsys, desk.home.root, "--nines", "1", "--repair-within", "1h")
-        assert run(["market", "quote", "1TiB", "--epochs", "30d", "--home", str(desk.home.root), "--json"]) == exits.OK
+        assert run(["market", "quote", "1TiB", "--class", "standard", "--home", str(desk.home.root), "--json"]) == exits.OK
     quoted = json.loads(capsys.readouterr().out)["total"]
     assert few["archive_nodes_max"] == 0 and not few["options"][2]["is_enough"], "no archive node is there"
     assert found["no_price"] is None and found["options"][0]["price_month"] == quoted

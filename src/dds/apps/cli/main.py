@@ -86,7 +86,7 @@ GROUPS: Final = {
     "placement": "ledgers.placement",
     "ledger": "ledgers.ledger",
     "site": "content.site",
-    "catalog": "content.catalog_check",
+    "catalog": "content._catalog_check",
     "policy": "content.policy",
     "tier": "content.tier",
 }

@@ -19,8 +19,8 @@ from weakref import WeakSet
 
 from dds import platforms
 from dds.client.buckets.outage import Outage
+from dds.client.objects._paid import paid_ends
 from dds.client.objects.dependencies import INDEX_MARK
-from dds.client.objects.paid import paid_ends
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
 from dds.client.stores.packs import InternalPacks

@@ -11,8 +11,8 @@ from dds.client.discovery.holders import find_addresses
 from dds.client.discovery.manifest_search import ManifestSearch
 from dds.client.discovery.network import Network
 from dds.client.discovery.resolver import Resolver
+from dds.client.objects._settling import shares_catalog
 from dds.client.objects.removal import Release, holders_of
-from dds.client.objects.settling import shares_catalog
 from dds.client.objects.sponsoring import _parts, locate
 from dds.client.payment.books import read_books
 from dds.client.transfer.manifest import takes_manifest
@@ -20,8 +20,8 @@ from dds.ledger.rules.content_endowments import endowed_contract_id
 from dds.primitives.cid import CID
 from dds.primitives.errors import FormatError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
-from dds.protocol.keeping import running
-from dds.protocol.replacement import paying
+from dds.protocol._keeping import running
+from dds.protocol._replacement import paying
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.fragments.manifest_order import named_segments

@@ -50,7 +50,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.money import share_ppm
-from dds.protocol.keeping import SLACK_EPOCHS
+from dds.protocol._keeping import SLACK_EPOCHS
 from dds.protocol.quote import parse_term
 from dds.protocol.terms import PRICE_SLACK_PPM, LedgerSnapshot, Wish, content_end, own_end, paid_until_ms, plan_segment, wishes
 from dds.storage.client_state.catalog import Catalog, ContentNote

@@ -4,8 +4,8 @@ The current end is that of this home's own payments. If only others pay for part
 however long they have paid: each sponsor prepays as if it were alone, and would otherwise pay for all of their time too.
 
 A segment shared by several objects is paid once, until the latest end requested, and is skipped if already paid that long. The
-target ends are recorded before any payment, so an interrupted renewal can be run again and keeps them. protocol/keeping.py
-derives what each segment needs, and payment/executor.py pays.
+target ends are recorded before any payment, so an interrupted renewal can be run again and keeps them. protocol/_keeping.py
+derives what each segment needs, and payment/_executor.py pays.
 Source: docs/spec/ledger.md, "Segments, assignments, sponsors".
 """
 
@@ -19,8 +19,8 @@ from typing import Final
 from dds.client.discovery.network import Network
 from dds.client.objects.expiry import RECOVER, RESCUE, UNREGISTERED, over
 from dds.client.objects.home_terms import HomeTerms, contract_of, load_terms
-from dds.client.payment.executor import TOO_LATE, Executor, shortfalls
-from dds.client.payment.holds import Hold, holding
+from dds.client.payment._executor import TOO_LATE, Executor, shortfalls
+from dds.client.payment._holds import Hold, holding
 from dds.ledger.records import ACCOUNTS, CONTRACTS, Contract, contract_id
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
@@ -29,7 +29,7 @@ from dds.primitives.errors import DDSError, InputError, InsufficientBalance, Led
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import format_tokens
-from dds.protocol.keeping import Promise, Wanted, wanted
+from dds.protocol._keeping import Promise, Wanted, wanted
 from dds.protocol.quote import parse_term
 from dds.protocol.terms import (
     PUT_AGAIN,

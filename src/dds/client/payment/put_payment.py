@@ -21,10 +21,10 @@ from collections.abc import Collection, Coroutine, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeVar
 
+from dds.client.payment._executor import FEES as FEES
+from dds.client.payment._executor import Executor
+from dds.client.payment._holds import current_hold
 from dds.client.payment.escrow_claims import EscrowClaims
-from dds.client.payment.executor import FEES as FEES
-from dds.client.payment.executor import Executor
-from dds.client.payment.holds import current_hold
 from dds.client.payment.offers import Confirm, Offer, Reserved, Spent
 from dds.client.payment.put_escrow import NO_ESCROW, PutEscrow
 from dds.client.payment.put_terms import PRICE_SLACK_PPM, PutTerms, settle_terms
@@ -33,7 +33,7 @@ from dds.client.payment.stored_share import Reused, Share, merged, shares_owed, 
 from dds.client.payment.unused_reservations import Holders, UnusedReservations, left_reservations
 from dds.client.results import Payment, PutOptions
 from dds.erasure.geometry import ARCHIVE_CLASS, Geometry, class_geometry, contract_class
-from dds.ledger.pins import first_pin
+from dds.ledger._pins import first_pin
 from dds.ledger.records import (
     ACCOUNTS,
     CONTRACTS,
@@ -64,6 +64,7 @@ from dds.protocol.terms import paid_until_ms
 from dds.runtime.logs import TOLD
 from dds.storage.client_state.standing_terms import StandingTerms
 from dds.storage.disk.clock import wall_clock_ms
+from dds.wire._pins import UNRECORDED
 from dds.wire.ledger import (
     AnyBody,
     CancelReservations,
@@ -75,7 +76,6 @@ from dds.wire.ledger import (
     WithdrawEscrow,
     stripe_runs,
 )
-from dds.wire.pins import UNRECORDED
 from dds.wire.segment import EncodingRecord, StripeShape
 
 T = TypeVar("T")

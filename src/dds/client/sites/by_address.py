@@ -14,7 +14,7 @@ from dds.client.session import ClientSession
 from dds.primitives.cid import CID, cid_text, parse_cid
 from dds.primitives.errors import DDSError, FormatError, NotFoundError
 from dds.primitives.ipns_names import ed25519_public
-from dds.protocol.references import Role, reference_of
+from dds.protocol._references import Role, reference_of
 from dds.wire.heads import anchor_of
 
 if TYPE_CHECKING:

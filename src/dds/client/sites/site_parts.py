@@ -13,7 +13,7 @@ from dds.client.sites.site_head import SiteHead, anchors_of, find_site, label_of
 from dds.client.sites.sites import site_names
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError
-from dds.protocol.references import Role, reference_of
+from dds.protocol._references import Role, reference_of
 
 
 @dataclass(frozen=True, slots=True)

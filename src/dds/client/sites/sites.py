@@ -46,8 +46,8 @@ from dds.primitives.amounts import parse_duration_ms
 from dds.primitives.cid import CID, RAW, codec_of
 from dds.primitives.errors import DDSError, InputError, InsufficientBalance, LimitError, NotFoundError
 from dds.primitives.ipns_names import ed25519_public
-from dds.protocol.references import ADDRESS_PREFIX, Role, reference_of
-from dds.protocol.replacement import paying
+from dds.protocol._references import ADDRESS_PREFIX, Role, reference_of
+from dds.protocol._replacement import paying
 from dds.protocol.terms import paid_until_ms
 from dds.runtime.dates import date_text
 from dds.runtime.logs import TOLD

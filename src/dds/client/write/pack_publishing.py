@@ -14,9 +14,9 @@ from typing import Final, NamedTuple
 
 from dds.client.discovery.network import Network
 from dds.client.discovery.segments import Segment
+from dds.client.objects._settling import relying
 from dds.client.objects.home_terms import need_of, remembered_segment
 from dds.client.objects.segment_lock import using_segments
-from dds.client.objects.settling import relying
 from dds.client.results import Payment, PutOptions, PutResult, noted_class, noted_geometry
 from dds.client.transfer.manifest import takes_manifest
 from dds.client.write.anchor_source import has_rooms

@@ -24,14 +24,14 @@ from typing import Any, Final, TypeVar
 
 from dds.client.discovery.fingerprints import Hooks
 from dds.client.discovery.network import Network
+from dds.client.objects._settling import relying
 from dds.client.objects.segment_lock import using_segments
-from dds.client.objects.settling import relying
-from dds.client.payment.holds import holding
+from dds.client.payment._holds import holding
 from dds.client.payment.put_payment import PutPayment
 from dds.client.results import Payment, Progress, PutOptions, PutResult, noted_class, noted_geometry
+from dds.client.write._earlier_copy import EarlierCopyStays, Replacement
 from dds.client.write.anchor_source import anchor_tree
 from dds.client.write.dedup import NETWORK, Reuse
-from dds.client.write.earlier_copy import EarlierCopyStays, Replacement
 from dds.client.write.lookahead import LookAhead
 from dds.client.write.packer import BlockPlace, Packer, Twin
 from dds.client.write.preview import SMALL_PUT_BYTES_MAX, preview_segment
@@ -59,9 +59,9 @@ from dds.primitives.errors import SourceChangedError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import valid_name
 from dds.primitives.units import MIB, human_bytes
+from dds.protocol._references import reference_of
+from dds.protocol._reuse import weakness_notes
 from dds.protocol.nines import bent_subnets, stated_nines
-from dds.protocol.references import reference_of
-from dds.protocol.reuse import weakness_notes
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
 from dds.storage.fragments.manifest_order import parse_stored
 from dds.storage.trees.source import BuiltTree, SourceOptions

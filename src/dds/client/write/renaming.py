@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from dds.primitives.cid import CID
-from dds.protocol.references import Role, reference_of
+from dds.protocol._references import Role, reference_of
 from dds.storage.client_state.catalog import Catalog
 
 RENAMED: Final = "the same content is already stored as"  # the start of the note

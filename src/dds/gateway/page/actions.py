@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from dds.client import removing
+from dds.client import _removing as removing
 from dds.client.session import ClientSession
 from dds.client.sites import sites
 from dds.gateway.errors import Refusal
@@ -20,7 +20,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.money import about_tokens, short_tokens
 from dds.primitives.text import counted
-from dds.protocol.references import Role, reference_of
+from dds.protocol._references import Role, reference_of
 from dds.runtime.dates import date_text
 
 if TYPE_CHECKING:

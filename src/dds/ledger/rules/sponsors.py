@@ -10,8 +10,8 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from dds.ledger import rent
+from dds.ledger._pins import pins_of, with_pins
 from dds.ledger.faults import Refused, require, require_ascending
-from dds.ledger.pins import pins_of, with_pins
 from dds.ledger.records import CONTRACTS, ENDOWMENTS, SEGMENTS, Contract, Course, Segment, SponsorEntry
 from dds.ledger.rules.endowments import spend_due
 from dds.ledger.rules.funding import count_sponsored, find_contract, living_contract, own_contract, pay_rent, require_price

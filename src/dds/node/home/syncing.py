@@ -51,7 +51,7 @@ class CatalogSyncJob(Part):
 @asynccontextmanager
 async def releasing(session: HomeSession) -> AsyncIterator[None]:
     """See `CatalogSync.releasing`."""
-    from dds.client.objects.settling import settle_unshared
+    from dds.client.objects._settling import settle_unshared
 
     if not (await asyncio.to_thread(catalog_mode, session.home)).is_on:
         yield

@@ -11,7 +11,7 @@ from dds.ledger.records import SEGMENTS
 from dds.ledger_client.watch import LedgerPort
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import SegmentID
-from dds.protocol.replacement import paying
+from dds.protocol._replacement import paying
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.manifest_anchors import has_withdrawal
 

@@ -33,9 +33,9 @@ from dds.primitives.ids import PublisherID, SegmentID
 from dds.runtime.logs import event
 from dds.runtime.workers import NOW, Wait, Worker
 from dds.storage.fragments import strangers
+from dds.storage.fragments._manifest_fallbacks import is_fallback
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.manifest_anchors import unsettled_after
-from dds.storage.fragments.manifest_fallbacks import is_fallback
 from dds.storage.fragments.manifest_index import Rank
 from dds.wire.manifest import Manifest
 

@@ -20,17 +20,19 @@ from typing import NamedTuple
 
 from dds.primitives.cid import CID
 from dds.primitives.ids import ID_BYTES, FragmentRoot, NodeID, SegmentID, UploadID
-from dds.protocol.references import Reference, Role, decode_references, encode_references, name_pattern, reference_of, united
+from dds.protocol._references import Reference, Role, decode_references, encode_references, name_pattern, reference_of, united
 from dds.protocol.tiering import Tier
-from dds.storage.client_state import _removed, keeping_records, needs_index
+from dds.storage.client_state import _keeping_records as keeping_records
+from dds.storage.client_state import _needs_index as needs_index
+from dds.storage.client_state import _removed
+from dds.storage.client_state._sources import TABLE as SOURCES_TABLE
+from dds.storage.client_state._sources import Sources
 from dds.storage.client_state.compaction_journal import TABLES as COMPACTION_TABLES
 from dds.storage.client_state.compaction_journal import CompactionJournal
 from dds.storage.client_state.daemon_records import TABLES as CARE_TABLES
 from dds.storage.client_state.daemon_records import DaemonRecords
 from dds.storage.client_state.post_index import TABLES as POST_TABLES
 from dds.storage.client_state.post_index import PostIndex
-from dds.storage.client_state.sources import TABLE as SOURCES_TABLE
-from dds.storage.client_state.sources import Sources
 from dds.storage.client_state.term_records import OWN_PREFIX, Need, TermRecords
 from dds.storage.client_state.term_records import TABLES as TERM_TABLES
 from dds.storage.disk.database import Database, Layout

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from dds.primitives.cid import CID
-from dds.protocol.post_terms import post_end_ms
+from dds.protocol._post_terms import post_end_ms
 from dds.storage.disk.database import Database
 
 TABLES: Final = (

@@ -19,13 +19,14 @@ from msgspec.structs import replace
 from dds.primitives.cid import CID
 from dds.primitives.ids import ID_BYTES, SegmentID
 from dds.protocol._erasure import PURGE_AFTER_MS
+from dds.protocol._references import Role, reference_of
 from dds.protocol.catalog import descends, is_changed, is_stored_again, merge, merge_pins
-from dds.protocol.references import Role, reference_of
+from dds.storage.client_state._keeping_records import KeepingRecords
 from dds.storage.client_state._removed import RemovedRecords
-from dds.storage.client_state.keeping_records import KeepingRecords
 from dds.storage.client_state.term_records import OWN_PREFIX, unpack_needs
 from dds.storage.client_state.touched_keys import set_touched, touched_keys
 from dds.storage.disk.database import Database
+from dds.wire._pins import join_pins, split_pins
 from dds.wire.catalog import (
     CONTENT_KEY,
     PINS_KEY,
@@ -37,7 +38,6 @@ from dds.wire.catalog import (
     decode_root,
     encode,
 )
-from dds.wire.pins import join_pins, split_pins
 
 HOLDERS_SHARED_MAX: Final = 3
 WRITER_BYTES: Final = 8

@@ -18,9 +18,9 @@ from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import SegmentID
 from dds.primitives.units import KIB
 from dds.storage.disk.fileops import disk_errors
+from dds.storage.fragments._manifest_fallbacks import is_fallback
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.index import Blob, Index
-from dds.storage.fragments.manifest_fallbacks import is_fallback
 from dds.storage.fragments.manifest_index import Rank
 from dds.storage.fragments.manifest_order import named_segments, parse_stored
 from dds.storage.fragments.pack_members import file_members

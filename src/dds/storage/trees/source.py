@@ -40,11 +40,11 @@ from dds.primitives.cid import CID, RAW
 from dds.primitives.errors import DDSError, InputError, SourceChangedError
 from dds.primitives.units import CHUNK_BYTES
 from dds.storage.homes.keyfile import is_key
+from dds.storage.trees._typed_patterns import PatternUse, as_meant
 from dds.storage.trees.caveats import HEADERS_FILE, WELL_KNOWN, Caveats, leaves_content
 from dds.storage.trees.ignoring import IGNORE_FILE, IGNORE_FILE_BYTES_MAX, Ignoring, Judge, patterns_text, unusable_lines
 from dds.storage.trees.large_file import LARGE_FILE_BYTES_MIN, build_large_file
 from dds.storage.trees.named_path import kind_text, status_of
-from dds.storage.trees.typed_patterns import PatternUse, as_meant
 
 if TYPE_CHECKING:
     from dds.storage.trees._file_cache import FileCache

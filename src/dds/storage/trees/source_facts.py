@@ -15,10 +15,10 @@ from dds.content.chunking import FIXED
 from dds.placement.content_type import UNKNOWN, content_type, dominant_type
 from dds.placement.policy import Facts
 from dds.primitives.errors import InputError
+from dds.storage.trees._typed_patterns import PatternUse
 from dds.storage.trees.ignoring import IGNORE_FILE
 from dds.storage.trees.named_path import is_stream
 from dds.storage.trees.source import BuiltTree, SourceOptions, measure_dag
-from dds.storage.trees.typed_patterns import PatternUse
 
 STREAM = Facts("-", "stream", UNKNOWN, None)
 

@@ -83,7 +83,7 @@ def _own_link(session: Session, text: str) -> Link | None:
 
 
 def _is_site(session: Session, name: str) -> bool:
-    from dds.protocol.references import SITE_ENDING
+    from dds.protocol._references import SITE_ENDING
 
     return bool(objects_named(session, name + SITE_ENDING))
 

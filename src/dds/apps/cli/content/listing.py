@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from dds.client.objects.listing import ContentRow, HomeList
     from dds.client.session import ClientSession
     from dds.client.sites.site_parts import SitePart
-    from dds.storage.client_state.selection import Selection
+    from dds.storage.client_state._selection import Selection
 
 HEALTH: Final = {
     "healthy": "healthy",
@@ -59,8 +59,8 @@ def list_contents(
     "Stored until" includes the renewals that there is money for. The object that ends first is listed first; with a name,
     pattern or limit, the newest. Without those, a terminal shows many posts as one row. Pipes and --json get every post.
     """
+    from dds.storage.client_state._selection import EVERYTHING, Selection
     from dds.storage.client_state.catalog import LOSS_ADVICE
-    from dds.storage.client_state.selection import EVERYTHING, Selection
     from dds.storage.disk.database import damaged_copies
 
     is_pattern = name and pattern is None and any(mark in name for mark in "*?[") and not objects_named(session, name)
@@ -119,8 +119,8 @@ def _as_noted(session: Session, error: UnavailableError, selection: Selection, *
 
     from dds.client.objects.listing import narrowed, scope
     from dds.client.stores.posts.listing import noted_list
+    from dds.storage.client_state._selection import select
     from dds.storage.client_state.catalog import Catalog
-    from dds.storage.client_state.selection import select
     from dds.storage.disk.clock import wall_clock_ms
     from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
 
@@ -163,7 +163,7 @@ def _is_post(row: ContentRow) -> bool:
 
 def _grouped(rows: Sequence[ContentRow], *, summed: bool) -> list[list[ContentRow]]:
     """Merge what a server stores, and with `summed` the posts, into one row per state."""
-    from dds.storage.client_state.selection import POSTS_SHOWN_MAX
+    from dds.storage.client_state._selection import POSTS_SHOWN_MAX
 
     summed = summed and _count(filter(_is_post, rows)) > POSTS_SHOWN_MAX
     groups: dict[object, list[ContentRow]] = {}

@@ -111,7 +111,7 @@ def _adopted_versions(session: Session, notes: Sequence[ContentNote], name: str)
 def _site_at(notes: Sequence[ContentNote], text: str) -> str:
     """Return the name of this home's site with that address; empty if there is none."""
     from dds.primitives.ipns_names import ed25519_public
-    from dds.protocol.references import ADDRESS_PREFIX, Role
+    from dds.protocol._references import ADDRESS_PREFIX, Role
     from dds.wire.heads import anchor_of
 
     if (public := ed25519_public(find_address(text))) is None:
@@ -130,7 +130,7 @@ def _site_notes(notes: Sequence[ContentNote], text: str) -> list[ContentNote]:
 
 def _notes(session: Session, *, with_held: bool, among: Sequence[str] | None = None) -> list[ContentNote]:
     """`with_held` includes the objects that are still queued in the home's daemon. `among`: see `candidates`."""
-    from dds.apps.cli.content.candidates import candidates
+    from dds.apps.cli.content._candidates import candidates
     from dds.client.stores.posts.listing import notes_of_posts
     from dds.client.write.local_puts import held_here, notes_of
     from dds.storage.client_state.catalog import Catalog
@@ -162,7 +162,7 @@ def newest_private(session: Session, text: str, updated: Sequence[str] = ()) -> 
     Raises:
         InputError: objects of that name have different keys, and are not known to be versions of each other.
     """
-    from dds.storage.client_state.sources import Keyed, newest_version, source_of
+    from dds.storage.client_state._sources import Keyed, newest_version, source_of
 
     salts = dict(sorted(private_contents(session), key=lambda each: -each[0].put_ms))
     sources, paths = _sources(session, salts), [source_of(path) for path in updated if path != STDIN]
@@ -183,8 +183,8 @@ def newest_private(session: Session, text: str, updated: Sequence[str] = ()) -> 
 
 
 def has_private_version(session: Session, path: str) -> bool:
+    from dds.storage.client_state._sources import source_of
     from dds.storage.client_state.catalog import Catalog
-    from dds.storage.client_state.sources import source_of
 
     if path == STDIN or not (named := objects_named(session, valid_name(os.path.basename(os.path.abspath(path))))):
         return False
@@ -195,8 +195,8 @@ def has_private_version(session: Session, path: str) -> bool:
 def older_versions(session: Session, content: CID, path: str | None = None) -> list[str]:
     """Describe the other objects that this home has put from the same path, for the summary of a put."""
     from dds.runtime.dates import date_text
+    from dds.storage.client_state._sources import source_of
     from dds.storage.client_state.catalog import Catalog
-    from dds.storage.client_state.sources import source_of
     from dds.storage.client_state.term_records import DAY_MS
 
     with Catalog(session.open_home().catalog_file) as catalog:

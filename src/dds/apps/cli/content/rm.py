@@ -59,9 +59,9 @@ def rm(
         return yes or (not session.json and sys.stdin.isatty() and ask_yes("Erase it?" if erase else "Remove it?"))
 
     async def work(client: ClientSession) -> RemovalPlan:
+        from dds.client._removing import remove
         from dds.client.objects.sponsoring import sponsorship_notes
-        from dds.client.removing import remove
-        from dds.protocol.references import Role
+        from dds.protocol._references import Role
 
         for line in await sponsorship_notes(client.network, chosen):
             session.say(f"note: {line}")

@@ -21,8 +21,8 @@ from dds.client.maintenance.tiering.holding_proof import check_new_segment
 from dds.client.maintenance.tiering.move import batches
 from dds.client.objects.home_terms import need_of, remembered_segment
 from dds.client.objects.removal import sponsorships
+from dds.client.payment._executor import Executor
 from dds.client.payment.books import read_books
-from dds.client.payment.executor import Executor
 from dds.client.payment.offers import Confirm
 from dds.client.payment.put_payment import PutPayment
 from dds.client.read.content_stat import Usage

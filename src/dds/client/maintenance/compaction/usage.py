@@ -30,9 +30,9 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.money import share_ppm
+from dds.protocol._replacement import Form, form_of, obstacle, payers_of, paying
 from dds.protocol.compaction import Candidate, Repack, Terms, plan_repacks
 from dds.protocol.quote import put_quote
-from dds.protocol.replacement import Form, form_of, obstacle, payers_of, paying
 from dds.protocol.terms import LedgerSnapshot
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.fragments.manifest_order import parse_stored

@@ -6,7 +6,7 @@ would end with its term. The move pays for that term; what it left unpaid is pai
 
 from __future__ import annotations
 
-from dds.client.payment.executor import Executor
+from dds.client.payment._executor import Executor
 from dds.client.payment.stored_share import cost_until
 from dds.ledger import rent
 from dds.ledger.records import ACCOUNTS, CHAIN, CONTRACTS, PARAMS, SEGMENTS, Contract, Segment, contract_id

@@ -19,9 +19,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from dds.client.discovery.network import Network
+from dds.client.objects._settling import settle, settle_unshared
 from dds.client.objects.home_terms import LIST_PATIENCE_S, needs_of_home
 from dds.client.objects.segment_lock import only_sync
-from dds.client.objects.settling import settle, settle_unshared
 from dds.client.replicated.heads.heads import NOTE_BYTES_MAX, Heads
 from dds.client.replicated.heads.holders import ledger_group
 from dds.client.stores.catalog.packs import ANCHOR_NAME, CatalogPacks

@@ -47,9 +47,9 @@ from dds.primitives.errors import DDSError, InputError, LedgerRefused, LogFenced
 from dds.primitives.ids import NodeID
 from dds.primitives.money import format_tokens
 from dds.primitives.text import valid_name
+from dds.protocol._references import reference_of
 from dds.protocol.log_anchor import anchor_bytes
 from dds.protocol.quote import packed_bytes_max
-from dds.protocol.references import reference_of
 from dds.runtime.coalescing import Coalescer, in_one_thread
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog

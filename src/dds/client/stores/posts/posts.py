@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace as replace_fields
 
 from dds.client.discovery.network import Network
-from dds.client.objects.paid import paid_ends
+from dds.client.objects._paid import paid_ends
 from dds.client.objects.removal import RemovalPlan, Which, every
 from dds.client.objects.segment_lock import only_packing
 from dds.client.payment.offers import accept
@@ -32,8 +32,8 @@ from dds.client.stores.posts.choice import ABANDONED, noted_anchor
 from dds.client.stores.posts.listing import notes_of_posts
 from dds.client.stores.posts.post_format import PostBlocks
 from dds.client.stores.posts.post_log import AnchorTerm, LoggedPost, PostLog
+from dds.client.write._earlier_copy import refer_to
 from dds.client.write.dedup import HOME, OFF
-from dds.client.write.earlier_copy import refer_to
 from dds.client.write.pack_publishing import MANIFESTS_AT_ONCE as MANIFESTS_AT_ONCE
 from dds.client.write.pack_publishing import PackObject, PackPut
 from dds.client.write.put import KeptSource
@@ -54,9 +54,9 @@ from dds.primitives.errors import (
 )
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.money import AMOUNT_MAX, format_tokens
-from dds.protocol.post_terms import pack_epochs
+from dds.protocol._post_terms import pack_epochs
+from dds.protocol._references import reference_of
 from dds.protocol.quote import segments_of, segments_quote
-from dds.protocol.references import reference_of
 from dds.runtime.logs import TOLD
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote

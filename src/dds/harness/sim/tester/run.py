@@ -20,6 +20,9 @@ from dds.apps.cli.common import exits
 from dds.erasure.geometry import STANDARD
 from dds.harness.sim.tester._disasters import Disasters
 from dds.harness.sim.tester._erasure import ERASURES, Erasures
+from dds.harness.sim.tester._leaps import count_skipped_epochs
+from dds.harness.sim.tester._payments import Payments
+from dds.harness.sim.tester._stories import STORIES, Stories
 from dds.harness.sim.tester._volunteers import CHORES, Volunteers
 from dds.harness.sim.tester.buckets import Buckets
 from dds.harness.sim.tester.changes import Changes
@@ -29,14 +32,11 @@ from dds.harness.sim.tester.faults import Faults
 from dds.harness.sim.tester.history import History
 from dds.harness.sim.tester.hosts import HostChanges
 from dds.harness.sim.tester.invariants import Invariants
-from dds.harness.sim.tester.leaps import count_skipped_epochs
 from dds.harness.sim.tester.objects import Objects
-from dds.harness.sim.tester.payments import Payments
 from dds.harness.sim.tester.quotes import Quotes
 from dds.harness.sim.tester.reading import Reading
 from dds.harness.sim.tester.sampling import know_only_samples
 from dds.harness.sim.tester.sites import Sites
-from dds.harness.sim.tester.stories import STORIES, Stories
 from dds.harness.sim.tester.subnets import Subnets
 from dds.harness.sim.tester.unattended import Unattended
 from dds.harness.sim.tester.uploads import Uploads

@@ -14,10 +14,10 @@ from random import Random
 from typing import Final
 
 from dds.apps.cli.common import exits
+from dds.harness.sim.tester._library import Library
+from dds.harness.sim.tester._outcomes import check_refusal
 from dds.harness.sim.tester.history import Violation
-from dds.harness.sim.tester.library import Library
 from dds.harness.sim.tester.oracle import Files, Promises
-from dds.harness.sim.tester.outcomes import check_refusal
 from dds.harness.sim.tester.world import Answer, Host, World
 from dds.primitives.ids import id_text
 from dds.primitives.units import KIB

@@ -16,9 +16,9 @@ from typing import Final
 
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import SegmentID
+from dds.storage.client_state._keeping_records import RESUMABLE_MS
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.compaction_journal import try_lock
-from dds.storage.client_state.keeping_records import RESUMABLE_MS
 from dds.storage.disk.clock import wall_clock_ms
 
 POLL_S: Final = 0.05

@@ -24,8 +24,8 @@ from dds.primitives.cid import CID, RAW, cid_text, codec_of
 from dds.primitives.errors import InputError
 from dds.primitives.text import counted
 from dds.protocol._erasure import gone_by_ms
+from dds.protocol._references import SITE_PREFIX, Reference, Role, reference_of
 from dds.protocol.compaction import CompactionResult
-from dds.protocol.references import SITE_PREFIX, Reference, Role, reference_of
 from dds.storage.client_state.catalog import Catalog
 
 

@@ -1,4 +1,4 @@
-"""The format of pins (ledger/pins.py), apart from the ledger's messages so that a catalog loads without those."""
+"""The format of pins (ledger/_pins.py), apart from the ledger's messages so that a catalog loads without those."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
 """What a home has promised, what its running operations rely on, and what it may release.
 
-    refs       per object with several references: all of them (protocol/references.py)
+    refs       per object with several references: all of them (protocol/_references.py)
     promises   per object whose recorded end has become earlier: the latest end that it had
     holds      per running operation and segment that it relies on: the pins that it may have set, if it pays for the segment
-    pins       per segment: the pins whose objects this catalog has listed, newest first (ledger/pins.py)
+    pins       per segment: the pins whose objects this catalog has listed, newest first (ledger/_pins.py)
     unused     per segment that lost a reference: from when it is released, unless something needs it
 
 Part of the catalog (catalog.py); older releases ignore these tables. Source: docs/spec/catalog.md.
@@ -22,8 +22,8 @@ from dds.storage.client_state.compaction_journal import try_lock
 from dds.storage.client_state.term_records import DAY_MS, TermRecords
 from dds.storage.disk.database import Database
 from dds.storage.disk.fileops import disk_errors
+from dds.wire._pins import UNRECORDED, join_pins, split_pins
 from dds.wire.catalog import CONTENT_KEY, PINS_KEY, Several, decode_entry, decode_several, encode
-from dds.wire.pins import UNRECORDED, join_pins, split_pins
 
 RESUMABLE_MS: Final = 7 * DAY_MS  # what a failed put has stored stays paid this long, so that a repetition reuses it
 TABLES: Final = (

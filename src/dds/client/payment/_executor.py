@@ -1,6 +1,6 @@
 """Makes the ledger follow the catalog: extends, pins and releases a publisher's sponsorships, within the open spending limits.
 
-Decides how that is batched and repeated. protocol/keeping.py decides what is wanted, and objects/removal.py what is unused. A
+Decides how that is batched and repeated. protocol/_keeping.py decides what is wanted, and objects/removal.py what is unused. A
 put pays for its own first term (put_payment.py). Source: docs/spec/catalog.md, "Promises", "Releasing".
 """
 
@@ -15,19 +15,20 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace as replace_fields
 
+from dds.client.payment._holds import Hold
 from dds.client.payment.books import find_all, read_books
-from dds.client.payment.holds import Hold
 from dds.client.payment.put_escrow import NO_ESCROW
-from dds.ledger.pins import pins_of
+from dds.ledger._pins import pins_of
 from dds.ledger.records import SEGMENTS, Contract, SponsorEntry
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient, TxDone
 from dds.primitives.errors import DDSError, LedgerRefused, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
-from dds.protocol.keeping import live_pins, running
+from dds.protocol._keeping import live_pins, running
 from dds.protocol.terms import LedgerSnapshot, Step, Wish, plan_segment
 from dds.storage.disk.clock import wall_clock_ms
+from dds.wire._pins import PIN_BYTES
 from dds.wire.ledger import (
     BATCH_MAX,
     AnyBody,
@@ -41,7 +42,6 @@ from dds.wire.ledger import (
     TopUp,
     Unsponsor,
 )
-from dds.wire.pins import PIN_BYTES
 
 T = TypeVar("T")
 FEES: Final = ("fee", "fee-burned")

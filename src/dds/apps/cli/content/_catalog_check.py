@@ -17,7 +17,7 @@ from dds.primitives.money import format_tokens
 from dds.primitives.text import counted
 
 if TYPE_CHECKING:
-    from dds.client.objects.checking import CheckResult
+    from dds.client.objects._checking import CheckResult
 
 
 def app() -> typer.Typer:
@@ -44,7 +44,7 @@ def check(
 
     from dds.apps.cli.common.asking import ask_yes
     from dds.apps.cli.content.renew import quote_prompt
-    from dds.client.catalog_check import check_catalog
+    from dds.client._catalog_check import check_catalog
 
     def confirm_release(segments: int) -> bool:
         session.say(

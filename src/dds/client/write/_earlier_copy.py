@@ -12,10 +12,10 @@ from dataclasses import dataclass, replace
 
 from dds.client.discovery.network import Network
 from dds.client.discovery.resolver import Resolver, own_manifest
+from dds.client.objects._settling import relying
 from dds.client.objects.home_terms import load_terms, note_put
 from dds.client.objects.renewal import RenewalResult, keep_until
-from dds.client.objects.settling import relying
-from dds.client.payment.executor import Executor
+from dds.client.payment._executor import Executor
 from dds.client.payment.put_payment import PutPayment
 from dds.client.results import PutOptions
 from dds.client.write.dedup import OFF
@@ -28,7 +28,7 @@ from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID
 from dds.primitives.errors import InputError, NotFoundError, UnavailableError
 from dds.primitives.ids import SegmentID
-from dds.protocol.keeping import is_leaving, renewed_apart
+from dds.protocol._keeping import is_leaving, renewed_apart
 from dds.protocol.terms import own_end, paid_until_ms
 from dds.runtime.dates import date_text
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote

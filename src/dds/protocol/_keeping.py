@@ -1,6 +1,6 @@
 """Derives what must be paid from what was promised, and what may be released from what a catalog knows.
 
-No I/O: client/payment/executor.py sends the transactions. Source: docs/spec/catalog.md, "Promises", "Releasing".
+No I/O: client/payment/_executor.py sends the transactions. Source: docs/spec/catalog.md, "Promises", "Releasing".
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 from typing import Final
 
-from dds.ledger.pins import pins_of
+from dds.ledger._pins import pins_of
 from dds.ledger.records import Course, SponsorEntry
 from dds.ledger.rules.rates import is_rated
 from dds.ledger.versions import Rules

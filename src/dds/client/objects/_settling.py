@@ -15,18 +15,18 @@ from dds.client.discovery.network import Network
 from dds.client.objects.home_terms import needs_of_home, present_need
 from dds.client.objects.removal import Release
 from dds.client.objects.renewal import RenewalResult, keep_until
+from dds.client.payment._holds import Hold, holding
 from dds.client.payment.books import read_books
-from dds.client.payment.holds import Hold, holding
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.money import format_tokens
-from dds.protocol.keeping import SLACK_EPOCHS, is_broken, running
+from dds.protocol._keeping import SLACK_EPOCHS, is_broken, running
 from dds.protocol.terms import is_unpaid, paid_until_ms
 from dds.runtime.logs import TOLD
+from dds.storage.client_state._keeping_records import RESUMABLE_MS
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.client_state.keeping_records import RESUMABLE_MS
 from dds.storage.homes.catalog_mode import catalog_mode
 from dds.storage.homes.home import Home
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from dds.protocol.references import Role, reference_of
+from dds.protocol._references import Role, reference_of
 
 if TYPE_CHECKING:
     from dds.wire.posts import Entry

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable
 from msgspec.structs import replace
 
 from dds.ledger.segment_records import Pins, Segment
-from dds.wire.pins import OVERFLOW, PIN_BYTES, PINS_MAX, UNRECORDED
+from dds.wire._pins import OVERFLOW, PIN_BYTES, PINS_MAX, UNRECORDED
 
 
 def first_pin(reservation: bytes) -> bytes:

@@ -9,8 +9,8 @@ from dataclasses import replace
 
 from dds.client.buckets.store import DEFAULT_STORE, ROOM_BYTES, open_store
 from dds.client.discovery.upkeep import upkeep
+from dds.client.objects._checking import Check, CheckResult
 from dds.client.objects.adoption import Adopted, Adoption, find_foreign
-from dds.client.objects.checking import Check, CheckResult
 from dds.client.objects.home_terms import HomeTerms
 from dds.client.objects.renewal import RenewalOffer
 from dds.client.payment.books import read_books
@@ -25,9 +25,9 @@ from dds.client.uploads import store as uploads
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import FormatError, InputError, NotFoundError
 from dds.primitives.ipns_names import ed25519_key, key_text
-from dds.protocol.keeping import running
+from dds.protocol._keeping import running
+from dds.protocol._references import ADDRESS_PREFIX, HEAD_ENDING, SITE_PREFIX, STORE_ENDING, Role, reference_of
 from dds.protocol.log_anchor import anchor_of
-from dds.protocol.references import ADDRESS_PREFIX, HEAD_ENDING, SITE_PREFIX, STORE_ENDING, Role, reference_of
 from dds.protocol.uploads import STORE_NAME, Owners
 from dds.storage.client_state.catalog import Catalog
 from dds.wire.buckets import LABEL_ENDING

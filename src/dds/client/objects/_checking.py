@@ -32,8 +32,8 @@ from dds.ledger_client.spending import quoted
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError
 from dds.primitives.ids import NodeID, SegmentID
-from dds.protocol.keeping import SLACK_EPOCHS, is_broken, own_sponsors, running
-from dds.protocol.references import Role
+from dds.protocol._keeping import SLACK_EPOCHS, is_broken, own_sponsors, running
+from dds.protocol._references import Role
 from dds.protocol.terms import LedgerSnapshot, own_end, paid_until_ms
 from dds.runtime.logs import TOLD
 from dds.storage.client_state.catalog import Catalog

@@ -11,9 +11,9 @@ from dds.client.named_links import find_name
 from dds.client.objects.home_terms import all_contents
 from dds.primitives.errors import InputError
 from dds.primitives.text import valid_name
-from dds.protocol.references import SITE_ENDING, Role
+from dds.protocol._references import SITE_ENDING, Role
+from dds.storage.client_state._selection import PATTERN_CHARS_MAX
 from dds.storage.client_state.catalog import Catalog, ContentNote
-from dds.storage.client_state.selection import PATTERN_CHARS_MAX
 
 
 def candidates(catalog: Catalog, texts: Sequence[str] | None) -> list[ContentNote]:

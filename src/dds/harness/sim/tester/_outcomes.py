@@ -18,7 +18,7 @@ REFUSALS: Final = {
     "site rollback": "keeps no (earlier )?version",
     "gateway deletion": "has not uploaded this blob",
     "compact": "an endowment or another payer keeps it|it is sealed|it is boosted",  # a purge
-    "repair": "it is no longer paid for",  # payments.py checks that its promise has ended
+    "repair": "it is no longer paid for",  # _payments.py checks that its promise has ended
     "renew": "its term (has )?ended",  # likewise
     "contract open": "already exists",
     "site key": "has a build key already",  # that an interrupted command left
