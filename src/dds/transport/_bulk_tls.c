@@ -6,6 +6,9 @@
  * It also shortens the handshake (`omit_issuer`).
  * It calls the library that the ssl module has loaded, so it needs no OpenSSL to build. The declarations are those of
  * OpenSSL 3's stable ABI.
+ *
+ * A connection belongs to one thread at a time. Overlapping calls into this file are refused; calls of ssl's own methods
+ * cannot be seen from here.
  */
 #define Py_LIMITED_API 0x030B0000
 #include <Python.h>
@@ -76,8 +79,10 @@ typedef struct {
     size_t start, end;
 } Stage;
 
+enum { IDLE = -1 };
+
 typedef struct {
-    int descriptor;
+    int descriptor; /* IDLE outside `move`: the socket may then be closed, and its number reused. Changes only with the GIL. */
     size_t wanted_bytes; /* by the current reader: more would have to be kept for the next */
     int reads_left; /* to it */
     Stage in, out;
@@ -155,10 +160,11 @@ static int wire_read(BIO *bio, char *bytes, int count)
     return given;
 }
 
-/* OpenSSL flushes after alerts and key updates. What the socket does not take then goes out with the next `write`. */
+/* OpenSSL flushes after alerts and key updates. What cannot be sent then goes out with the next `write_from`. */
 static long wire_control(BIO *bio, int command, long Py_UNUSED(number), void *Py_UNUSED(pointer))
 {
-    return command == BIO_CTRL_FLUSH && flush(BIO_get_data(bio)) != FAILED;
+    Wire *wire = BIO_get_data(bio);
+    return command == BIO_CTRL_FLUSH && (wire->descriptor == IDLE || flush(wire) != FAILED);
 }
 
 static int wire_destroy(BIO *bio)
@@ -198,21 +204,39 @@ static int write_records(SSL *ssl, Wire *wire, const Py_buffer *buffer, size_t *
     return flush(wire);
 }
 
-/* (_SSLSocket, buffer) -> (bytes moved, outcome) */
+static int is_as_declared(const PythonTls *tls, const PyObject *context)
+{
+    return tls->context == context && !tls->socket && tls->ssl && SSL_get_ex_data(tls->ssl, 0) == tls;
+}
+
+/* NULL unless the connection is attached. */
+static Wire *wire_of(const SSL *ssl)
+{
+    BIO *bio = SSL_get_rbio(ssl);
+    return bio && BIO_method_type(bio) == method_type ? BIO_get_data(bio) : NULL;
+}
+
+/* (_SSLSocket, its SSLContext, socket's descriptor or -1 if it is closed, buffer) -> (bytes moved, outcome) */
 static PyObject *move(PyObject *arguments, const char *format, int (*records)(SSL *, Wire *, const Py_buffer *, size_t *))
 {
     PythonTls *tls;
+    PyObject *context;
+    int descriptor;
     Py_buffer buffer;
     if (!method)
         return PyErr_Format(PyExc_ValueError, "OpenSSL is not loaded");
-    if (!PyArg_ParseTuple(arguments, format, python_tls_type, &tls, &buffer))
+    if (!PyArg_ParseTuple(arguments, format, python_tls_type, &tls, &context, &descriptor, &buffer))
         return NULL;
-    BIO *bio = SSL_get_rbio(tls->ssl);
-    if (!bio || BIO_method_type(bio) != method_type) {
+    Wire *wire = is_as_declared(tls, context) ? wire_of(tls->ssl) : NULL;
+    if (!wire || wire->descriptor != IDLE) {
         PyBuffer_Release(&buffer);
-        return PyErr_Format(PyExc_ValueError, "the connection is not attached");
+        return PyErr_Format(PyExc_ValueError, "the connection is %s", wire ? "in use by another thread" : "not attached");
     }
-    Wire *wire = BIO_get_data(bio);
+    if (descriptor < 0) {
+        PyBuffer_Release(&buffer);
+        return Py_BuildValue("ii", 0, FAILED);
+    }
+    wire->descriptor = descriptor;
     size_t done = 0;
     PyThreadState *thread = PyEval_SaveThread();
     ERR_clear_error();
@@ -221,23 +245,19 @@ static PyObject *move(PyObject *arguments, const char *format, int (*records)(SS
     release_if_empty(&wire->in);
     release_if_empty(&wire->out);
     PyEval_RestoreThread(thread);
+    wire->descriptor = IDLE;
     PyBuffer_Release(&buffer);
     return Py_BuildValue("ni", (Py_ssize_t)done, outcome);
 }
 
 static PyObject *read_into(PyObject *Py_UNUSED(module), PyObject *arguments)
 {
-    return move(arguments, "O!w*", read_records);
+    return move(arguments, "O!Oiw*", read_records);
 }
 
 static PyObject *write_from(PyObject *Py_UNUSED(module), PyObject *arguments)
 {
-    return move(arguments, "O!y*", write_records);
-}
-
-static int is_as_declared(const PythonTls *tls, const PyObject *context)
-{
-    return tls->context == context && !tls->socket && SSL_get_ex_data(tls->ssl, 0) == tls;
+    return move(arguments, "O!Oiy*", write_records);
 }
 
 /* (_SSLSocket, its SSLContext), before the handshake: send the own certificate alone. Python's ssl cannot set this mode. */
@@ -254,18 +274,17 @@ static PyObject *omit_issuer(PyObject *Py_UNUSED(module), PyObject *arguments)
     Py_RETURN_NONE;
 }
 
-/* (_SSLSocket, its SSLContext, socket's descriptor, bytes received and not yet read by TLS) -> whether it can now be used here */
+/* (_SSLSocket, its SSLContext, bytes received and not yet read by TLS) -> whether it can now be used here */
 static PyObject *attach(PyObject *Py_UNUSED(module), PyObject *arguments)
 {
     PythonTls *tls;
     PyObject *context, *early;
-    int descriptor;
     if (!method)
         Py_RETURN_FALSE;
-    if (!PyArg_ParseTuple(arguments, "O!OiS", python_tls_type, &tls, &context, &descriptor, &early))
+    if (!PyArg_ParseTuple(arguments, "O!OS", python_tls_type, &tls, &context, &early))
         return NULL;
     const size_t early_bytes = PyBytes_Size(early);
-    if (!is_as_declared(tls, context) || early_bytes > STAGE_BYTES)
+    if (!is_as_declared(tls, context) || wire_of(tls->ssl) || early_bytes > STAGE_BYTES)
         Py_RETURN_FALSE;
     Wire *wire = calloc(1, sizeof *wire);
     BIO *bio = wire && reserve(&wire->in) ? BIO_new(method) : NULL;
@@ -274,7 +293,7 @@ static PyObject *attach(PyObject *Py_UNUSED(module), PyObject *arguments)
         free(wire);
         return PyErr_NoMemory();
     }
-    wire->descriptor = descriptor;
+    wire->descriptor = IDLE;
     memcpy(wire->in.bytes, PyBytes_AsString(early), wire->in.end = early_bytes);
     release_if_empty(&wire->in);
     BIO_set_data(bio, wire);
@@ -320,7 +339,7 @@ static PyMethodDef methods[] = {
     {"omit_issuer", omit_issuer, METH_VARARGS, NULL},
     {"attach", attach, METH_VARARGS, NULL},
     {"read_into", read_into, METH_VARARGS, NULL},
-    {"write", write_from, METH_VARARGS, NULL},
+    {"write_from", write_from, METH_VARARGS, NULL},
     {NULL, NULL, 0, NULL},
 };
 

@@ -41,7 +41,7 @@ def compiled() -> ModuleType | None:
     except ImportError:
         return None
     is_known = ssl.OPENSSL_VERSION.startswith("OpenSSL ") and ssl.OPENSSL_VERSION_INFO[0] in OPENSSL_MAJOR_VERSIONS
-    is_usable = is_known and hasattr(module, "omit_issuer")  # a checkout may have an earlier build
+    is_usable = is_known and hasattr(module, "write_from")  # a checkout may have an earlier build
     return module if is_usable and module.load(getattr(python_tls, "__file__", None), python_tls._SSLSocket) else None
 
 
@@ -63,10 +63,15 @@ class OneByOne:
             module.omit_issuer(self._inner, context)
 
     def fastest(self) -> Records:
-        """Call once, after the handshake and with nothing unsent. The result must not be used after the socket is closed."""
-        inner, early = self._inner, self._in.read()
-        if (module := compiled()) is not None and module.attach(inner, self.ssl_object.context, self._socket.fileno(), early):
-            return Records(partial(module.read_into, inner), partial(module.write, inner))
+        """Call once, after the handshake and with nothing unsent."""
+        inner, context, early = self._inner, self.ssl_object.context, self._in.read()
+        if (module := compiled()) is not None and module.attach(inner, context, early):
+            fileno = self._socket.fileno
+
+            def move(function: Callable[..., tuple[int, int]], buffer: memoryview) -> tuple[int, int]:
+                return function(inner, context, fileno(), buffer)
+
+            return Records(partial(move, module.read_into), partial(move, module.write_from))
         self._in.write(early)
         return Records(self._read_into, self._write)
 

@@ -343,11 +343,38 @@ def test_the_extension_refuses_what_is_not_an_attached_connection(records):
         pytest.skip("of the extension alone")
     module, context = import_module("dds.transport._bulk_tls"), client_context(None)
     in_memory = context.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_hostname="dds.invalid")._sslobj
-    assert not module.attach(in_memory, client_context(None), -1, b"")
-    assert not module.attach(in_memory, context, -1, bytes(MIB))
+    assert not module.attach(in_memory, client_context(None), b"")
+    assert not module.attach(in_memory, context, bytes(MIB))
     with pytest.raises(ValueError, match="not attached"):
-        module.write(in_memory, b"x")
+        module.write_from(in_memory, context, -1, b"x")
     with pytest.raises(TypeError):
-        module.read_into(in_memory, b"read-only")
+        module.read_into(in_memory, context, -1, b"read-only")
     with pytest.raises(TypeError):
-        module.attach(object(), context, -1, b"")
+        module.attach(object(), context, b"")
+    assert module.attach(in_memory, context, b"")
+    assert not module.attach(in_memory, context, b"")  # it would free buffers that may be in use
+
+
+async def test_a_closed_connection_leaves_the_next_owner_of_its_descriptor_alone():
+    near, far = socket.socketpair()
+    async with connected(ours := Collector()):
+        moves, ssl_object, descriptor = ours.tls._records, ours.tls.ssl_object, ours.tls.socket.fileno()
+        ours.tls.abort()
+        with near, far, socket.socket(fileno=os.dup2(near.fileno(), descriptor)):
+            assert moves.write(memoryview(b"late"))[1] == tls_records.FAILED
+            with suppress(OSError):
+                ssl_object.unwrap()
+            assert not select.select([far], [], [], 0)[0]
+
+
+async def test_the_extension_refuses_a_second_thread(records):
+    if records == "single":
+        pytest.skip("of the extension alone")
+    async with connected(ours := Collector()) as peer:
+        ours.tls.pause_reading()
+        ours.tls.socket.setblocking(True)  # so that the write stays in the extension
+        writing = asyncio.create_task(asyncio.to_thread(ours.tls._records.write, memoryview(DATA)))
+        await asyncio.to_thread(peer.recv, 1)
+        with peer, pytest.raises(ValueError, match="another thread"):
+            ours.tls._records.read_into(memoryview(bytearray()))
+        await writing
