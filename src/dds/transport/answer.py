@@ -15,9 +15,10 @@ from typing import Final
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
 from dds.primitives.units import KIB
-from dds.transport.limits import ERROR_BODY_BYTES_MAX, HEAD_END, HEADER_LINE_BYTES_MAX, HEADERS_MAX
+from dds.transport.limits import ERROR_BODY_BYTES_MAX, FRAMING_BYTES_MAX, HEAD_END, HEADER_LINE_BYTES_MAX, HEADERS_MAX
 
 HEAD_BYTES_MAX: Final = 16 * KIB  # including any interim responses
+PIECE_BYTES_MIN: Final = KIB  # shorter pieces of a body are merged, because each costs about 100 bytes more
 CHUNKED_FACTOR_MAX: Final = 6  # wire bytes per body byte, if every byte is its own chunk
 IN_PLACE_BYTES_MIN: Final = 128 * KIB  # for a body with a declared length
 NOT_HTTP: Final = "malformed HTTP response"
@@ -36,6 +37,7 @@ class Answer:
         self._parser: HttpResponseParser | None = HttpResponseParser(self)
         self._max_bytes, self._room = max_bytes, HEAD_BYTES_MAX
         self._head = b""
+        self._framing_bytes = 0  # in the latest reads that brought nothing of the body
         self._declared: int | None = None
         self._cuts = cuts
         self._pieces: list[bytes] = []
@@ -92,7 +94,11 @@ class Answer:
         if self.is_over:
             self.may_go_on = False  # the peer sent more than was requested
         elif self._declared is None:
+            before = self.size
             self._parse(data)
+            self._framing_bytes = self._framing_bytes + len(data) if self.size == before else 0
+            if self._framing_bytes > FRAMING_BYTES_MAX:
+                self._fail(f"{NOT_HTTP}: its framing is too long")
         else:  # bypass the parser, which would copy it
             left = self._declared - self.size
             self.may_go_on &= len(data) <= left
@@ -163,8 +169,12 @@ class Answer:
             self._check_size(self._declared)
 
     def on_body(self, piece: bytes) -> None:
+        if not self.status:  # llhttp allows a body for the interim statuses that it does not know
+            self._fail(f"{NOT_HTTP}: an interim response has a body")
         if not self.is_over:
             self.size += len(piece)
+            if self._pieces and len(self._pieces[-1]) + len(piece) <= PIECE_BYTES_MIN:
+                piece = self._pieces.pop() + piece
             self._pieces.append(piece)
             self._check_size(self.size)
 

@@ -18,6 +18,7 @@ from dds.primitives.units import KIB, MIB
 ERROR_BODY_BYTES_MAX: Final = 4 * KIB  # how much of a peer's error a client reads
 HEADER_LINE_BYTES_MAX: Final = 4 * KIB
 HEADERS_MAX: Final = 64
+FRAMING_BYTES_MAX: Final = 128 * KIB  # of a chunked body, with no data in between; httptools is quadratic in a trailer's length
 HEAD_END: Final = b"\r\n\r\n"
 TLS_RECORD_BYTES: Final = 17 * KIB  # reaches the application only when it is complete
 TLS_CLOSE_TIMEOUT_S: Final = 1.0

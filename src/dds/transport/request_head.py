@@ -11,7 +11,7 @@ from contextlib import suppress
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
 from dds.primitives.errors import FormatError
-from dds.transport.limits import HEADER_LINE_BYTES_MAX, HEADERS_MAX
+from dds.transport.limits import FRAMING_BYTES_MAX, HEADER_LINE_BYTES_MAX, HEADERS_MAX
 
 
 class Headers(Mapping[str, str]):
@@ -40,7 +40,8 @@ class RequestHead:
         self.method = self.target = ""
         self.keep_alive = self.is_complete = False  # is_complete is for a chunked body
         self._fields: list[tuple[bytes, bytes]] = []
-        self._pieces: list[bytes] = []
+        self._decoded = bytearray()
+        self._framing_bytes = 0  # in the latest reads that brought nothing of the body
         self._parser: HttpRequestParser | None = HttpRequestParser(self)
         try:
             self._feed(raw)
@@ -54,6 +55,9 @@ class RequestHead:
         self.keep_alive &= not (self.is_chunked or "upgrade" in self.fields or self.method == "CONNECT")
         if not self.is_chunked:
             self.close()
+        elif self.is_complete:  # llhttp skips the body, which would pass for an empty one
+            self.close()
+            raise FormatError("malformed HTTP request: it asks for an upgrade and has a chunked body")
 
     def unchunk(self, data: bytes) -> bytes:
         """Decode the next part of a chunked body. Bytes after the body are dropped, so the connection cannot be reused.
@@ -62,8 +66,11 @@ class RequestHead:
             FormatError
         """
         self._feed(data)
-        pieces, self._pieces = self._pieces, []
-        return b"".join(pieces)
+        decoded, self._decoded = self._decoded, bytearray()
+        self._framing_bytes = 0 if decoded else self._framing_bytes + len(data)
+        if self._framing_bytes > FRAMING_BYTES_MAX:
+            raise FormatError("malformed HTTP request: its framing is too long")
+        return bytes(decoded)
 
     def close(self) -> None:
         """Break the reference cycle with the parser."""
@@ -101,7 +108,7 @@ class RequestHead:
 
     def on_body(self, piece: bytes) -> None:
         if not self.is_complete:
-            self._pieces.append(piece)
+            self._decoded += piece
 
     def on_message_complete(self) -> None:
         self.is_complete = True

@@ -1,6 +1,7 @@
 """Where an HTTP answer ends, however its bytes are cut, and when its connection may carry another."""
 
 import random
+import tracemalloc
 
 import pytest
 from hypothesis import given
@@ -81,3 +82,25 @@ def test_each_part_is_received_into_its_own_buffer():
         sizes.append(len(room))
         answer.filled(len(room))
     assert sizes == [16, len(LARGE) - 3016, 3000]
+
+
+def test_the_body_of_an_interim_response_is_not_taken_for_the_answer():
+    answer = read(b"HTTP/1.1 199 X\r\nContent-Length: 5\r\n\r\nwrong" + SIZED, 99)
+    assert answer.fault and not answer.body()
+
+
+def test_tiny_chunks_do_not_multiply_the_memory_of_a_body():
+    answer, chunks = Answer(20_000), b"1\r\nx\r\n" * 20_000
+    answer.feed(OK + b"Transfer-Encoding: chunked\r\n\r\n")
+    tracemalloc.start()
+    answer.feed(chunks)
+    body, peak_bytes = answer.body(), tracemalloc.get_traced_memory()[1]
+    tracemalloc.stop()
+    assert body == b"x" * 20_000 and peak_bytes < 20 * len(body)
+
+
+def test_an_endless_trailer_is_a_fault_however_large_the_body_may_be():
+    answer = Answer(len(LARGE))
+    for data in [CHUNKED[:-4], *[b"x" * 50_000] * 3]:
+        answer.feed(data)
+    assert "too long" in answer.fault
