@@ -34,7 +34,8 @@ def expanded(data):
 
 
 def split(data, random):
-    cuts = {random.randint(0, len(data)) for _ in range(random.choice([1, 4, 30]))}
+    last = random.choice([len(data), len(b"".join(data.partition(b"\r\n\r\n")[:2]))])  # anywhere, or in the head
+    cuts = {random.randint(0, last) for _ in range(random.choice([1, 4, 30]))}
     return [data[start:stop] for start, stop in pairwise(sorted({0, *cuts, len(data)}))]
 
 
