@@ -1,0 +1,1 @@
+"""What a release consists of: the packages (`make dist`) and the manual as a site (`make docs`)."""
