@@ -96,6 +96,7 @@ class File:
         return at
 
     def tell(self) -> int:
+        """The position of the next `read`, in bytes."""
         return self._at
 
     async def close(self) -> None:
