@@ -61,6 +61,8 @@ def on_network(options: PutOptions, config: ClientConfig) -> PutOptions:
 
 @dataclass(frozen=True, slots=True)
 class Progress:
+    """What a progress callback receives."""
+
     phase: str  # "reading", "sending", "uploading", "committing", "fetching", ...
     done_bytes: int
     total_bytes: int | None = None
