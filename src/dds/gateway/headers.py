@@ -11,6 +11,8 @@ import re
 from typing import Final
 from urllib.parse import quote
 
+from dds.primitives._forwarding import or_released
+
 IMMUTABLE: Final = "public, max-age=29030400, immutable"
 FOR_A_WEEK: Final = "public, max-age=604800, stale-while-revalidate=2678400"
 SANDBOX: Final = (
@@ -47,7 +49,7 @@ def for_seconds(seconds: int) -> str:
     return f"public, max-age={seconds}"
 
 
-def matches_etag(listed: str, etag: str, *, is_strong: bool = False) -> bool:
+def lists_etag(listed: str, etag: str, *, is_strong: bool = False) -> bool:
     """Whether a list of tags names `etag`. If-None-Match compares weakly, If-Match strongly (RFC 9110, 8.8.3.2)."""
     if listed.strip() == "*":
         return True
@@ -68,3 +70,6 @@ def disposition(kind: str, name: str) -> str:
 
 
 FOR_GOOD = IMMUTABLE  # released name
+
+
+matches_etag = or_released("functions:matches_etag")(lists_etag)

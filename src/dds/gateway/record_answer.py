@@ -24,6 +24,6 @@ async def record_answer(names: Names, name: str, if_none_match: str, filename: s
         "Content-Disposition": headers.disposition("attachment", filename or name + RECORD_ENDING),
         "X-Content-Type-Options": "nosniff",
     }
-    if headers.matches_etag(if_none_match, made["ETag"]):
+    if headers.lists_etag(if_none_match, made["ETag"]):
         return Answer(304, made)
     return Answer(200, made, record.raw, len(record.raw))

@@ -71,9 +71,9 @@ class GatewayRequest:
         Raises:
             Refusal: If-Match names another version.
         """
-        if (required := self.header("if-match")) and not headers.matches_etag(required, etag, is_strong=True):
+        if (required := self.header("if-match")) and not headers.lists_etag(required, etag, is_strong=True):
             raise Refusal(412, "If-Match does not match the current ETag")
-        return bool(cached := self.header("if-none-match")) and headers.matches_etag(cached, etag)
+        return bool(cached := self.header("if-none-match")) and headers.lists_etag(cached, etag)
 
     has = forwarded("functions:has_etag")
 

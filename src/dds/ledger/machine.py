@@ -58,6 +58,7 @@ from dds.ledger.rules import (
 )
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
+from dds.primitives._forwarding import or_released
 from dds.primitives.errors import FormatError
 from dds.wire.ledger import (
     ENGINE_BODIES,
@@ -294,10 +295,11 @@ class BlockResult:
     events: tuple[Event, ...]  # of the epoch change, before the first transaction
 
 
+@or_released("functions:apply_block")
 def apply_block(state: State, txs: Sequence[bytes], context: Context) -> BlockResult:
     """Apply a block on top of `state`; the caller takes `state.changes()`, or abandons it."""
     began = begin_block(state, context)
-    return BlockResult(tuple(apply_raw(state, raw) for raw in txs), began)
+    return BlockResult(tuple(_apply_raw(state, raw) for raw in txs), began)
 
 
 def begin_block(state: State, context: Context) -> tuple[Event, ...]:
@@ -322,7 +324,7 @@ def begin_block(state: State, context: Context) -> tuple[Event, ...]:
     return tuple(state.keep())
 
 
-def apply_raw(state: State, raw: bytes) -> TxResult:
+def _apply_raw(state: State, raw: bytes) -> TxResult:
     """Apply one signed transaction."""
     try:
         tx = open_tx(raw, state.chain.network)
@@ -378,3 +380,6 @@ def _use_nonce(state: State, tx: Tx) -> None:
     traffic.pay_for(state, tx)
     account = state.get(ACCOUNTS, tx.sender, "no-such-account", "account")
     state.put(ACCOUNTS, tx.sender, replace(account, nonce=account.nonce + 1))
+
+
+apply_raw = or_released("functions:apply_raw")(_apply_raw)

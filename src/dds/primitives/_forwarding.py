@@ -10,6 +10,7 @@ from functools import wraps
 from importlib import import_module
 from typing import Any, TypeVar, cast
 
+T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
 
 
@@ -34,7 +35,7 @@ def or_released(target: str, given: str = "") -> Callable[[F], F]:
     def decorate(function: F) -> F:
         @wraps(function)
         def call(*args: Any, **kwargs: Any) -> Any:
-            if given and any(kind.__name__ == given for each in args for kind in type(each).__mro__):
+            if given and any(_is_a(each, given) for each in args):
                 return load(target)(*args, **kwargs)
             try:
                 return function(*args, **kwargs)
@@ -44,7 +45,25 @@ def or_released(target: str, given: str = "") -> Callable[[F], F]:
                 return load(target)(*args, **kwargs)
 
         del vars(call)["__wrapped__"]  # or inspect.signature would show only one of the forms
-        vars(call)["forms"] = lambda: [*getattr(function, "forms", lambda: [function])(), load(target)]
+        vars(call)["forms"] = lambda: [*_forms(function), *_forms(load(target))]
         return cast("F", call)
 
     return decorate
+
+
+def or_released_fields(target: str, given: str = "") -> Callable[[type[T]], type[T]]:
+    """`or_released` for the constructor of a dataclass."""
+
+    def decorate(kind: Any) -> Any:
+        kind.__init__ = or_released(target, given)(kind.__init__)
+        return kind
+
+    return decorate
+
+
+def _is_a(value: object, name: str) -> bool:
+    return callable(value) if name == "Callable" else any(kind.__name__ == name for kind in type(value).__mro__)
+
+
+def _forms(function: Any) -> Any:
+    return function.forms() if hasattr(function, "forms") else [function]

@@ -19,6 +19,7 @@ from dds.client.buckets.usage import describe, uploads_of
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
 from dds.ledger.records import PARAMS
+from dds.primitives._forwarding import or_released_fields
 from dds.primitives.errors import DDSError, NotFoundError, RemoteError, UnavailableError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.units import human_bytes
@@ -104,6 +105,7 @@ class Stores:
             await self._open.pop(store).aclose()
 
 
+@or_released_fields("s3:hosted", "Callable")
 @dataclass(slots=True)
 class Hosted:
     port: int

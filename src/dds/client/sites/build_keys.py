@@ -34,6 +34,7 @@ from dds.client.sites.sites import Site, pay_for, promised_until, site_of
 from dds.client.stores.packs import anchor_ends_ms
 from dds.erasure.geometry import CUSTOM_CLASS
 from dds.ledger.records import ACCOUNTS
+from dds.primitives._forwarding import or_released_fields
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, FormatError, InputError, LedgerRefused, UnavailableError
 from dds.primitives.keys import SigningKey
@@ -47,6 +48,7 @@ if TYPE_CHECKING:
     from dds.client.objects.renewal import RenewalOffer
 
 
+@or_released_fields("client:build_key")
 @dataclass(frozen=True, slots=True)
 class BuildKey:
     site: Site

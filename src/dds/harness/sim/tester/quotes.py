@@ -29,6 +29,7 @@ from dds.harness.sim.virtual.process import Machine, Process
 from dds.harness.sim.virtual.system import patch
 from dds.ledger_client.client import LedgerClient, TxDone
 from dds.node.origin.sending import Sending
+from dds.primitives._forwarding import or_released
 from dds.primitives.errors import LedgerRefused
 from dds.primitives.ids import id_text
 from dds.primitives.keys import SigningKey
@@ -71,6 +72,7 @@ class Bill:
 
 
 class Quotes:
+    @or_released("tester:quotes", "World")
     def __init__(self, users: Users) -> None:
         self._users, self._world = users, users.world
         self._catalogs: dict[Process, Bill] = defaultdict(Bill)
