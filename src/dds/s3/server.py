@@ -9,7 +9,6 @@ import logging
 import secrets
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
-from dataclasses import dataclass
 from typing import Final
 
 from aiohttp import web
@@ -78,11 +77,6 @@ class _Exchange:
 
     def download(self, span: Span) -> Pieces:
         return span.read(span.start, span.stop) if span.stop - span.start <= WRITE_BYTES_MAX else self._files.pieces(span)
-
-
-@dataclass(frozen=True, slots=True)
-class _Call(Call):
-    """Has its own constructor, so that requests bypass the hook for released arguments."""
 
 
 class S3Server:
@@ -158,7 +152,7 @@ class S3Server:
             headers["Cache-Control"] = caching.private()
         if self._is_replica and operation.rights != Rights.READ:
             raise access_denied("This server is a read-only replica.")
-        call = _Call(signed.request, self.store, self._owner, exchange.caller, signed.chunks, exchange, scheme)
+        call = Call(signed.request, self.store, self._owner, exchange.caller, signed.chunks, exchange, scheme)
         call.authorize(operation)
         return await HANDLERS[operation.name](call)
 

@@ -73,6 +73,7 @@ class RenewalOffer:
     deposit: int  # from the account; the rest is in escrow
     balance: int
     sharing: int = 0  # the home's other objects that use the same segments
+    for_dependencies: int = 0  # the part of the total for the catalog, addresses and logs that these objects need
 
     @property
     def total(self) -> int:
@@ -225,7 +226,7 @@ class Renewal:
         """Build the quote. Raises InputError if the account has too little."""
         deposit = sum(shortfalls(books, steps).values())
         balance = await require_balance(self.ledger, self.key, deposit)
-        costs = [step.cost for step in steps]
+        costs, implied = [step.cost for step in steps], {at for each in self.implied for at in self.found.needs.get(each, ())}
         return RenewalOffer(
             rows,
             epochs * books.params.epoch_ms,
@@ -235,6 +236,7 @@ class Renewal:
             deposit,
             balance,
             self.sharing,
+            sum(step.cost.total for step in steps if step.segment_id in implied),
         )
 
 

@@ -17,11 +17,12 @@ from msgspec.structs import replace as replace_fields
 
 from dds.client.payment._holds import Hold
 from dds.client.payment.books import find_all, read_books
-from dds.client.payment.put_escrow import NO_ESCROW
+from dds.client.payment.put_escrow import COVER_ATTEMPTS_MAX, NO_ESCROW
 from dds.ledger._pins import pins_of
-from dds.ledger.records import SEGMENTS, Contract, SponsorEntry
+from dds.ledger.records import CONTRACTS, SEGMENTS, Contract, SponsorEntry
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient, TxDone
+from dds.ledger_client.spending import discount_deposit
 from dds.primitives.errors import DDSError, LedgerRefused, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
@@ -109,23 +110,31 @@ class Executor:
                 await self._send(ExtendSegments(contract, [step.segment_id], epochs), [step])
 
     async def _send(self, body: AnyBody, steps: Sequence[Step], joining: Contract | None = None) -> bool:
-        """Return whether the ledger accepted `body`, and record a single step's refusal as its problem. If a put has used up
-        the escrow meanwhile, a single step is funded and sent once more. `joining`: the contract that joins.
+        """Return whether the ledger accepted `body`, and record a single step's refusal as its problem.
+        `joining`: the contract that joins.
         """
         try:
-            try:
-                done = await self._submit(body, steps, joining)
-            except LedgerRefused as refusal:
-                if refusal.refusal != NO_ESCROW or len(steps) > 1:
-                    raise
-                await self.ledger.submit(self.key, TopUp(steps[0].contract, sum(step.cost.total for step in steps)))
-                done = await self._submit(body, steps, joining)
+            done = await self._funded(body, steps, joining)
         except LedgerRefused as refusal:
             if len(steps) == 1:
                 self.problems[steps[0].segment_id] = refusal
             return False
         self._count(done)
         return True
+
+    async def _funded(self, body: AnyBody, steps: Sequence[Step], joining: Contract | None) -> TxDone:
+        """If another operation has spent the escrow meanwhile, a single step is funded and sent again."""
+        for _ in range(COVER_ATTEMPTS_MAX - 1 if len(steps) == 1 else 0):
+            try:
+                return await self._submit(body, steps, joining)
+            except LedgerRefused as refusal:
+                if refusal.refusal != NO_ESCROW:
+                    raise
+            (contract,) = await self.ledger.find_many([(CONTRACTS, steps[0].contract)])
+            if contract is not None and (missing := steps[0].cost.total - (contract.escrow - contract.reserved)) > 0:
+                discount_deposit(missing)
+                await self.ledger.submit(self.key, TopUp(steps[0].contract, missing))
+        return await self._submit(body, steps, joining)
 
     async def _submit(self, body: AnyBody, steps: Sequence[Step], joining: Contract | None) -> TxDone:
         """Send `body`. A contract that joins for less than its usual term gets the shorter term for this transaction only. All

@@ -233,7 +233,9 @@ class Storing:
             if options.private is None and name and await asyncio.to_thread(care.is_guarded, name):
                 raise InputError(
                     f"{name} was private when this home last put it",
-                    hint="pass --private or --public (in Python: private=True or False)",
+                    hint="to publish it, pass --public (in Python: private=False)"
+                    if options.version_name
+                    else "pass --private or --public (in Python: private=True or False)",
                 )
             yield PreparedPut(source, options, choice)
             return

@@ -165,6 +165,7 @@ def quote_lines(offer: RenewalOffer) -> list[str]:
 
     count = sum(row.problem is None for row in offer.contents)
     shares = any(row.beside for row in offer.contents if row.problem is None)
+    needed = f"{short_tokens(offer.for_dependencies)} of it keeps your catalog, addresses or logs for as long"
     whole = f"the price is for whole segments, which also hold data of {counted(offer.sharing, 'other object')}"
     return [
         f"quote: at most {short_tokens(offer.total, up=True)} to extend {contents_text(count)} by "
@@ -172,6 +173,7 @@ def quote_lines(offer: RenewalOffer) -> list[str]:
         f"       rent {short_tokens(offer.rent)}, fee {short_tokens(offer.fee)}, repair reserve "
         f"{short_tokens(offer.reserve)} (refunded if unused)",
         f"       {short_tokens(offer.total - offer.deposit)} from escrow, {short_tokens(offer.deposit)} from your account",
+        *([f"       {needed}"] if offer.for_dependencies else []),
         *([f"       {SHARED}"] * shares),
         *([f"       {whole}"] if offer.sharing else []),
     ]
