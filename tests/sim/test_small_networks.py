@@ -351,3 +351,16 @@ async def estimates_agree(world):
 
 def test_an_estimate_is_for_the_geometry_that_a_put_would_take(tmp_path):
     play(estimates_agree, tmp_path)
+
+
+async def site_by_name(world):
+    it = await village(world, 4, with_content=False)
+    site = await it.dds(it.home, "publish", it.users.write({"index.html": PHOTO}, "site"), "--name", "blog", "--yes")
+    for command in ("audit", "repair explain", "repair"):
+        answer = await world.dds(it.home, command, "blog")
+        assert answer.ok and (command != "audit" or [each["is_room"] for each in answer.results] == [False, True]), answer
+        assert command == "repair explain" or site["content"] in str(answer.results)
+
+
+def test_a_site_is_audited_and_repaired_by_its_name(tmp_path):
+    play(site_by_name, tmp_path)

@@ -17,7 +17,7 @@ from dds.client.sites.sites import publish, rollback
 from dds.ledger.records import ACCOUNTS, CONTRACTS, Contract, contract_id
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.sender import AccountSender
-from dds.ledger_client.spending import counting
+from dds.ledger_client.spending import counting, separately
 from dds.node.origin.jobs import Job
 from dds.node.origin.sending import Sending
 from dds.primitives.amounts import YEAR_MS
@@ -28,7 +28,7 @@ from dds.storage.client_state.catalog import Catalog
 from dds.storage.node_state.block_file import BlockFileWriter
 from dds.storage.node_state.origin_jobs import SavedJob
 from dds.storage.trees.source import SourceOptions, build_dag
-from dds.wire.ledger import OpenContract, RegisterSegments, SetContract
+from dds.wire.ledger import ExtendSegments, OpenContract, RegisterSegments, SetContract, WithdrawEscrow
 from dds.wire.origin import OriginPut
 from tests.support.ledger.ledger_desk import BEGAN_MS, CREATOR
 from tests.support.network.bucket_kit import noise, session
@@ -269,3 +269,29 @@ async def test_retention_keeps_a_version_that_was_also_put_while_it_was_publishe
         first = await publish(client, site, "blog", keep=1)
         assert (await publish(client, later, "blog")).removed == []
         assert first.stored.content in {row.content for row in (await client.contents()).contents}
+
+
+async def test_a_renewal_replaces_a_deposit_that_another_program_has_taken(tmp_path: Path, monkeypatch) -> None:
+    submit, taken, quotes = LedgerClient.submit, [], Quotes()
+
+    async def after_another_program(self, key, body, **options):
+        if isinstance(body, ExtendSegments) and len(taken) < 2:
+            taken.append(contract(paid).escrow // 2)
+            with separately():
+                await submit(self, key, WithdrawEscrow(body.contract, taken[-1]))
+        return await submit(self, key, body, **options)
+
+    async with paid_network(tmp_path, 4) as paid, session(paid, "own") as client:
+        stored = await client.put(io.BytesIO(noise("file", 100_000)), options(24))
+        before = balance(paid)
+        monkeypatch.setattr(LedgerClient, "submit", after_another_program)
+        (row,) = (await client.renew([stored.content], "720", confirm=quotes)).contents
+        assert row.after_ms > row.before_ms and len(taken) == 2 and all(taken)
+        assert before - balance(paid) <= quotes[0].total
+
+
+async def test_a_renewal_says_what_part_of_its_quote_is_for_the_address(tmp_path: Path) -> None:
+    async with paid_network(tmp_path, 4) as paid, session(paid, "own") as client:
+        site, quotes = await publish(client, tree(tmp_path / "site", index=b"Hello"), "blog", options(24)), Quotes()
+        await client.renew([site.stored.content], "720", confirm=quotes)
+        assert quotes[0].total // 2 < quotes[0].for_dependencies < quotes[0].total

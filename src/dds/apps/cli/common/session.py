@@ -237,9 +237,10 @@ def show_log(*, verbose: bool) -> None:
 def run_async(work: Coroutine[Any, Any, T], *, verbose: bool = False) -> T:
     """Run a coroutine to its end; SIGINT and SIGTERM cancel it, so that its clean-up is done before the process ends."""
     import asyncio
+    import signal
 
     show_log(verbose=verbose)
-    terminated = False
+    terminated, handler = False, signal.getsignal(signal.SIGTERM)
 
     async def cancellable() -> T:
         task = asyncio.current_task()
@@ -262,6 +263,9 @@ def run_async(work: Coroutine[Any, Any, T], *, verbose: bool = False) -> T:
         import typer
 
         raise typer.Exit(exits.TERMINATED) from None
+    finally:
+        if handler is not None and signal.getsignal(signal.SIGTERM) != handler:  # uvloop leaves one that ignores the signal
+            signal.signal(signal.SIGTERM, handler)
 
 
 def with_client(

@@ -36,7 +36,7 @@ def audit(
 
     Exits with status 4 if a share is not proven, or with status 5 if a share is corrupt.
     """
-    chosen = any_contents(session, [content])
+    chosen = any_contents(session, [content], sites=True)
 
     async def work(client: ClientSession) -> list[AuditResult]:
         with progress_on(session) as report:

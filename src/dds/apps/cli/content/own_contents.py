@@ -241,8 +241,8 @@ def _ambiguous(session: Session, found: Sequence[ContentNote]) -> InputError:
     )
 
 
-def any_contents(session: Session, texts: Sequence[str]) -> list[CID]:
-    """Resolve any ContentID, or a name of this home's, without duplicates and in order.
+def any_contents(session: Session, texts: Sequence[str], *, sites: bool = False) -> list[CID]:
+    """Resolve any ContentID, or a name of this home's, without duplicates and in order. `sites`: as in `with_sites`.
 
     Raises:
         InputError: neither.
@@ -252,7 +252,8 @@ def any_contents(session: Session, texts: Sequence[str]) -> list[CID]:
         try:
             found.append(whole_content(resolved(session, text)))
         except InputError:
-            found += own_contents(session, [text])
+            parts = with_sites(session, [text]) if sites else [text]
+            found += own_contents(session, parts) if parts == [text] else any_contents(session, parts)
     return list(dict.fromkeys(found))
 
 

@@ -56,7 +56,9 @@ def repair(
     if everything == bool(contents):
         raise InputError("give either the objects to repair or --all", hint="list your objects with: dds list")
     chosen = (
-        own_contents(session, [], everything=True, with_catalog=True) if everything else any_contents(session, contents or [])
+        own_contents(session, [], everything=True, with_catalog=True)
+        if everything
+        else any_contents(session, contents or [], sites=True)
     )
     if not chosen:
         session.result({"contents": []}, "nothing has been stored from this home")

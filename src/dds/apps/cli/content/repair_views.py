@@ -86,7 +86,7 @@ def _sorted_out(session: Session, named: Sequence[str]) -> tuple[list[SegmentID]
             segments.append(SegmentID(parse_id(text)))
         except InputError:
             others.append(text)
-    return segments, any_contents(session, others)
+    return segments, any_contents(session, others, sites=True)
 
 
 def _reason_lines(each: ExplainedSegment) -> list[str]:

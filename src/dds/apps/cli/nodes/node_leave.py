@@ -109,8 +109,9 @@ class _Leaving:
                 )
             if not found.is_leaving:
                 raise UnavailableError("the exit was cancelled")
-            if found.progress != said:
-                said = found.progress
+            waiting = "".join(f"; waiting: {why}" for why in (found.notes.waiting if found.notes else ()))
+            if found.progress + waiting != said:
+                said = found.progress + waiting
                 self.session.say(said)
             time.sleep(LOOK_S)
             found = self.look()

@@ -75,7 +75,8 @@ async def assigned(ledger: LedgerClient, segment_id: SegmentID) -> Assigned:
         [(SEGMENTS, segment_id), (CHAIN, b""), (PARAMS, b""), (UPGRADE, b""), (SURVEY, b"")]
     )
     if entry is None or chain is None or params is None or not entry.sponsors:
-        raise UnavailableError("it is no longer paid for", hint="if you have the files, store them again: dds put")
+        hint = "run 'dds renew' if it has just expired, or 'dds recover' if the ledger was restored; or store it again: dds put"
+        raise UnavailableError("it is no longer paid for", hint=hint)
     nodes = await node_entries(ledger, named_by(entry, chain.epoch))
     known = assigned_of(segment_id, entry, chain.epoch, params, (upgrade or Upgrade()).version, nodes)
     return replace(known, crowded=crowded_of(entry, chain.epoch, nodes, survey))

@@ -181,7 +181,10 @@ class Faults:
             user.lose_records()
             user.give_up_unlisted()
             for home in user.homes:
-                if "recover --upload" in (await world.dds(home, "recover", "--yes")).stderr:
+                if "insufficient balance" in (answer := await world.dds(home, "recover", "--yes")).stderr:
+                    await world.pay(user.account)  # the ledger has lost the transfer that refilled an empty account
+                    answer = await world.dds(home, "recover", "--yes")
+                if "recover --upload" in answer.stderr:
                     await world.dds(home, "recover", "--upload", "--yes")
                 if world.scheduler.now_s > DAY_S:  # a term may then depend on an extension that the ledger has lost
                     await world.dds(home, "catalog check", "--repair", "--yes")
