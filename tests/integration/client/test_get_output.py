@@ -171,7 +171,7 @@ def huge_file(sink: Sink) -> Built:
 async def put_huge(network: Network, home: Path, monkeypatch: pytest.MonkeyPatch, *, said_bytes: int) -> CID:
     """Nobody could read such a source: it is put by somebody who makes up its blocks, and signs a size for them."""
 
-    def build(path: Path, options: SourceOptions, sink: Sink) -> BuiltTree:
+    def build(path: Path, options: SourceOptions, sink: Sink, cache) -> BuiltTree:
         return BuiltTree(huge_file(sink), 1, 0, 0, said_bytes)
 
     with monkeypatch.context() as patched:

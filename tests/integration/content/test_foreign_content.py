@@ -59,7 +59,7 @@ class Blocks:
 async def put_made(
     network: Network, home: Path, monkeypatch: pytest.MonkeyPatch, make: Callable[[Blocks], CID], size: int
 ) -> CID:
-    def build(path: Path, options: SourceOptions, sink: Sink) -> BuiltTree:
+    def build(path: Path, options: SourceOptions, sink: Sink, cache) -> BuiltTree:
         blocks = Blocks(sink)
         root = make(blocks)
         return BuiltTree(Built(root, blocks.size, 0), 1, 1, 0, size)
