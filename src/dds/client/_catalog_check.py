@@ -106,11 +106,11 @@ def _require_listed(catalog: Catalog, room: Room) -> None:
 
 
 async def _uploads(client: ClientSession) -> Named:
-    """List the packs of a gateway's store, and return its users' blobs."""
+    """List the packs of a gateway's store, and return its users' blobs, their labels, and name records."""
     async with open_store(client, STORE_NAME, read_only=True, room_bytes=uploads.ROOM_BYTES) as store:
         await store.list_in_catalog()
         prefix = (owners := Owners(store)).name_prefix(store.id)
-        return [(CID(blob.content), prefix + digest) for digest, blob in owners.blobs() if blob.owners]
+        return [(content, prefix + subject) for content, subject in owners.needed()]
 
 
 async def _sites(client: ClientSession, paid: list[Room]) -> Named:

@@ -23,7 +23,7 @@ from dds.protocol._references import Role, reference_of
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.view import View
 from dds.wire.codec import decode
-from dds.wire.labels import CHECK_BYTES
+from dds.wire.labels import CHECK_BYTES, blob_label, labelled_id
 
 R = TypeVar("R", bound=msgspec.Struct)
 STORE_NAME: Final = "uploads"
@@ -195,6 +195,16 @@ class Owners:
 
     def blobs(self) -> Iterator[tuple[str, Blob]]:
         return ((digest, decode(raw, Blob)) for digest, raw in self._view.settings_under(_BLOB))
+
+    def needed(self) -> Iterator[tuple[CID, str]]:
+        """Every object that users rely on, with the SHA-256 or the IPNS name that it is stored for."""
+        for digest, blob in self.blobs():
+            if blob.owners:
+                yield CID(blob.content), digest
+            if blob.owners and blob.size > CHUNK_BYTES:
+                yield labelled_id(blob_label(bytes.fromhex(digest)), blob.content), digest
+        for name, raw in self._view.settings_under(_RECORD):
+            yield CID(decode(raw, KeptRecord).id), name
 
     def owners_of(self, digest: str) -> list[tuple[str, Upload]]:
         """Looks at every key."""

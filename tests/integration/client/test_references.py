@@ -184,6 +184,26 @@ async def test_giving_up_a_lost_home_keeps_its_uploads(tmp_path):
         assert b.catalog.references(upload.blob.content) == lost.catalog.references(upload.blob.content)
 
 
+async def test_giving_up_a_lost_home_keeps_labels_and_name_records_that_are_not_in_the_log(tmp_path, monkeypatch):
+    (body := tmp_path / "body").write_bytes(data := bytes(range(256)) * 8000)
+    key = ed25519_key((signer := SigningKey(b"a" * 32)).public)
+
+    async def taken(*_):
+        raise UnavailableError("another writer has opened this log")
+
+    async with two_homes(tmp_path) as (paid, lost, b):
+        set_catalog_mode(lost.home, CatalogMode.UNSET)
+        async with open_uploads(lost, Policy(is_open=True)) as uploads:
+            monkeypatch.setattr(lost.posting, "_append", taken)
+            await uploads.add("a" * 64, Received(sha256(data).hex(), len(data), "a/b", body))
+            await uploads.publish(key, open_record(key, sign_record(signer, "/ipfs/1", 1, ends_ms=4 * 10**12, ttl_s=1)))
+        stored = {note.cid: note.name for note in lost.catalog.named("upload.*")}
+        assert len(stored) == 3 and {segment_of(lost, each) for each in stored} <= set((await check_catalog(b)).unknown)
+        await check_catalog(b, repair=True, only_home=True)
+        assert all(is_paid(paid, segment_of(lost, each)) for each in stored) and (await check_catalog(b)).is_consistent
+        assert {note.cid: note.name for note in b.catalog.named("upload.*")} == stored
+
+
 async def test_a_sweep_keeps_a_newer_record_whose_publication_failed_until_the_next_one(tmp_path, monkeypatch):
     key = ed25519_key((signer := SigningKey(b"a" * 32)).public)
 

@@ -322,6 +322,7 @@ class Faults:
         user.lose_records()
         self._world.power_off(home)
         new = await self._users.restore(user)
+        self._world.power_off(home)  # an overlapping step may have started a server there
         user.homes = [each for each in user.homes if each is not home] + [new]
 
     async def server_reverted(self) -> None:
