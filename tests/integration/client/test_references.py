@@ -416,3 +416,13 @@ async def test_a_listed_photo_uses_the_copy_that_its_pack_has_paid_for(tmp_path)
         _, new = await asyncio.gather(*(a.put(each, PutOptions(log=True)) for each in (photo, other)))
         assert segment_of(a, part) == segment_of(a, new.content)
         assert (await days(a))[whole] == 10 and (await check_catalog(a)).is_consistent
+
+
+async def test_a_version_whose_data_is_paid_for_longer_does_not_extend_the_address(tmp_path):
+    async with two_homes(tmp_path) as (_, a, _):
+        await publish(a, album(tmp_path / "first", 0), "blog", SHORT)
+        _, address = await site_contents(a, "blog")
+        await a.renew([address], "20d")
+        await a.put(source := album(tmp_path / "second", 1), LONG)
+        done = await publish(a, source, "blog", SHORT, confirm=lambda offer: True)
+        assert (await days(a))[address] == 30 and done.stored.payment.rent == 0

@@ -8,11 +8,12 @@ from typing import Final
 
 from dds.client.payment.offers import Confirm, Offer, accept
 from dds.client.payment.put_terms import PRICE_SLACK_PPM
-from dds.client.results import PutOptions
+from dds.client.results import Payment, PutOptions
 from dds.client.session import ClientSession
 from dds.client.sites.site_head import SiteHead, anchors_of
 from dds.erasure.geometry import CUSTOM_CLASS, SMALL_GEOMETRIES, STANDARD, WIDE_SHORT, class_geometry
-from dds.ledger.records import CHAIN, PARAMS
+from dds.ledger.params import Params
+from dds.ledger.records import CHAIN, PARAMS, Chain
 from dds.placement.roles import storage_role
 from dds.placement.sizing import nodes_for_wide
 from dds.primitives.errors import InsufficientBalance
@@ -41,7 +42,7 @@ async def with_address(client: ClientSession, head: SiteHead, options: PutOption
 
     def confirm_both(offer: Offer) -> bool:
         quote = offer.quote
-        until_ms = paid_until_ms(params, max(chain.epoch, params.epoch_of(client.network.now_ms())) + quote.term_epochs + 1)
+        until_ms = _term_end_ms(params, chain, client.network.now_ms(), quote.term_epochs)
         count = sum(end is None or end.ends_ms < until_ms for end in ends)
         anchor = max(
             (put_quote(params, each, packed_bytes_max(each, ANCHOR_BYTES, 1), price, quote.term_epochs) for each in geometries),
@@ -64,3 +65,13 @@ async def with_address(client: ClientSession, head: SiteHead, options: PutOption
         return confirm(replace(offer, quote=both, deposit=deposit))
 
     return confirm_both
+
+
+async def address_until_ms(client: ClientSession, paid: Payment) -> int:
+    """The date that the quote covers for the address. The version itself may share data that is paid for longer."""
+    params, chain = await client.ledger().find_many([(PARAMS, b""), (CHAIN, b"")])
+    return min(paid.until_ms, _term_end_ms(params, chain, client.network.now_ms(), paid.term_epochs))
+
+
+def _term_end_ms(params: Params, chain: Chain, now_ms: int, epochs: int) -> int:
+    return paid_until_ms(params, max(chain.epoch, params.epoch_of(now_ms)) + epochs + 1)

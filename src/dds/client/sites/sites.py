@@ -28,7 +28,7 @@ from dds.client.replicated.heads.holders import ledger_group
 from dds.client.replicated.heads.names import TTL_S_MAX
 from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.session import ClientSession
-from dds.client.sites.address_quote import with_address
+from dds.client.sites.address_quote import address_until_ms, with_address
 from dds.client.sites.site_head import (
     LABEL_ENDING,
     SiteHead,
@@ -221,7 +221,7 @@ async def _make_live(
     like = options if paid is None else replace(options, term=str(paid.term_epochs))  # the contract or a rule may have set it
 
     async def change(head: SiteHead) -> History:
-        await keep_anchors(client, head, like, None if paid is None else paid.until_ms)
+        await keep_anchors(client, head, like, None if paid is None else await address_until_ms(client, paid))
         history = structs.replace(head.history, keep=keep or head.history.keep)
         return history.with_version(stored.content, stored.content_bytes, client.network.now_ms())
 
