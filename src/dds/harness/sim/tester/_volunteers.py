@@ -25,6 +25,7 @@ from dds.harness.sim.tester.world import CAPACITY_BYTES, DAY_S, HOUR_S, Host
 from dds.harness.sim.virtual.system import patch
 from dds.ledger.params import Params
 from dds.ledger.rules._rebalancing import REST_EPOCHS
+from dds.primitives.money import share_ppm
 from dds.storage.disk.fileops import FileOps
 
 CHORES: Final = {"objects": ("shrink_node", "move_store", "add_disk", "rebalance", "short_absence", "long_absence")}
@@ -88,13 +89,17 @@ class Volunteers(Objects):
         async with self._story():
             for _ in range(2):
                 await self._put_large()
+            old = set(self._world.nodes)
             await self._changes.grow()
             await self._changes.absence((REST_EPOCHS // 24 + 1,))
             for _ in range(2):
                 await asyncio.sleep(EXIT_S)
                 await self._world.leap(DAY_S + HOUR_S)
             await asyncio.sleep(EXIT_S)
-            if self._is_calm and not self._world.history.counts["ledger: rebalanced"]:
+            held = {host: node.promised_bytes for host, node in self._ledger.open_hosts().items()}
+            first_bytes = share_ppm(sum(held.values()) // len(held), Params().unvetted_share_ppm)
+            is_filled = any(held[each] >= first_bytes for each in held.keys() - old)  # widening does that too
+            if self._is_calm and not (is_filled or self._world.history.counts["ledger: rebalanced"]):
                 raise Violation("no share is given to the new nodes")
 
     async def short_absence(self) -> None:
