@@ -364,3 +364,15 @@ async def site_by_name(world):
 
 def test_a_site_is_audited_and_repaired_by_its_name(tmp_path):
     play(site_by_name, tmp_path)
+
+
+async def a_post_is_examined(world):
+    v = await village(world, 3, with_content=False)
+    post = await v.dds(v.home, "put", v.users.write({"": b"hello"}, "post"), "--append-log", "--yes")
+    await Changes(v.users, v.faults).grow_unattended()
+    own, log = [await v.dds(v.home, "stat", each) for each in (post["content"], "posts.log")]
+    assert own["class_name"] == "log" and own["links_losses_survived"] == log["losses_survived"] < own["losses_survived"]
+
+
+def test_a_post_survives_no_more_losses_than_its_log_although_former_holders_still_have_it(tmp_path):
+    play(a_post_is_examined, tmp_path)

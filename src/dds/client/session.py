@@ -151,7 +151,8 @@ class ClientSession(ContentWriter):
                 findings.append(f"the nines leave out {name}, which cannot be examined: {error.message}")
         weakest = min([stat, *links], key=lambda each: each.nines or 0)
         nines = (await self._with_risks(stat, links)).nines if links else stat.nines
-        losses = min(each.losses_survived for each in (stat, *links))
+        log = await self._anchor_stat(stat.content)  # a post's copies include those that former holders are about to delete
+        losses = min(each.losses_survived for each in (stat, *links, log) if each)
         return replace(
             stat,
             links_losses_survived=losses,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
+from dds.client.buckets.store import DEFAULT_STORE
 from dds.harness.sim.tester.faults import Faults
 from dds.harness.sim.tester.history import Violation
 from dds.harness.sim.tester.invariants import Invariants
@@ -15,6 +16,8 @@ from dds.harness.sim.tester.world import HOUR_S, WITNESSES, Host
 from dds.ledger.danger import needed_shape
 from dds.ledger.params import Params
 from dds.ledger.records import Holding
+from dds.protocol._references import STORE_ENDING
+from dds.protocol.uploads import STORE_NAME
 
 REPAIR_HOURS: Final = (4, Params().down_epochs + 1, Params().repair_turn_epochs)  # a loss is noticed, is due, is tried again
 ROUND_S: Final = 30.0  # for a node's pings, its repairs, and the copying of rooms
@@ -36,7 +39,9 @@ class Disasters:
         home, world = user.homes[-1], self._world
         rows = [row for each in (await world.dds(home, "list")).results for row in each["contents"]]
         contents = {*(row["content"] for row in rows), *(each.content for each in user.promises.due(world.now_ms(), instant()))}
-        if len(contents) > OBJECTS_MAX:
+        stores = {DEFAULT_STORE: user.promises.bucket, STORE_NAME: user.promises.uploads}
+        logs = {name + STORE_ENDING for name, each in stores.items() if each.until_ms}
+        if len(contents) > OBJECTS_MAX or logs - {row["name"] for row in rows}:  # nothing is stated for an unlisted store
             return
         stated = [
             each["links_losses_survived"]
