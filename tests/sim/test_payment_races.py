@@ -3,7 +3,12 @@
 import asyncio
 from random import Random
 
+import pytest
+
 from dds.client.lifecycle import Lifecycle
+from dds.client.payment.put_payment import PutPayment
+from dds.harness.sim.tester.objects import Objects
+from dds.primitives.errors import InsufficientBalance
 from tests.sim.test_erasure import put
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play
@@ -57,3 +62,30 @@ async def payments_that_a_restore_forgets(world):
 
 def test_recover_pays_again_for_a_lost_renewal_and_a_lost_sponsorship(tmp_path):
     play(payments_that_a_restore_forgets, tmp_path)
+
+
+async def money_runs_out_after_a_fast_put(world, is_removed):
+    async def register(*args):
+        if not funds:
+            await asyncio.sleep(1)
+            raise InsufficientBalance("insufficient balance")
+        return await paid(*args)
+
+    it, funds, paid = await village(world, 5, with_content=False), [], PutPayment.register
+    PutPayment.register = register
+    await Objects(it.users).start_daemon(it.home)
+    told = await it.dds(it.home, "put", it.users.write({"": Random(0).randbytes(300_000)}, "photo"), "--ack", "fast", "--yes")
+    assert "dds daemon send" in str(told["notes"])
+    assert "insufficient balance" in (await world.dds(it.home, "daemon send")).error
+    assert [row["content"] for row in (await it.dds(it.home, "list"))["on_this_machine_only"]] == [told["content"]]
+    if is_removed:
+        await it.dds(it.home, "rm", told["content"], "--yes")
+    funds.append(True)
+    await it.dds(it.home, "daemon send")
+    listed = await it.dds(it.home, "list")
+    assert [row["term"] for row in listed["contents"]] == ["paid"] * (not is_removed) and not listed["on_this_machine_only"]
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_an_acknowledged_fast_put_waits_for_money_and_can_be_awaited_or_removed(tmp_path, is_removed):
+    play(money_runs_out_after_a_fast_put, tmp_path, is_removed)

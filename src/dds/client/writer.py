@@ -307,7 +307,7 @@ class ContentWriter(Reader):
         return found.salt
 
     async def send_held(self, progress: Callable[[Progress], None] = silent) -> list[CID]:
-        """Make this home's daemon upload the puts with ack "local" now, and wait until they are on the network.
+        """Make this home's daemon finish the puts with ack "local" or "fast" now, and wait until they are on the network.
 
         Raises:
             InputError: no daemon is running. UnavailableError: an attempt failed; the daemon keeps retrying.

@@ -248,7 +248,8 @@ def _no_daemon() -> InputError:
 def _put_result(job: OriginJob) -> PutResult:
     assert job.result is not None
     values = {name: getattr(job.result, name) for name in job.result.__struct_fields__}
-    rest = "all receipts have arrived" if job.state == DONE else "the origin daemon finishes the rest"
+    unfinished = "the origin daemon finishes the rest, so keep this machine on until 'dds daemon send' returns"
+    rest = "all receipts have arrived" if job.state == DONE else unfinished
     note = f"every segment survives the loss of any {job.result.losses_survived} of its nodes now; {rest}"
     return PutResult(**{**values, "content": CID(job.result.content), "notes": [note, *job.result.notes]})
 

@@ -38,7 +38,7 @@ from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
 from dds.protocol.addresses import is_loopback, parse_ip
 from dds.runtime.logs import event
-from dds.runtime.tasks import cancel_all
+from dds.runtime.tasks import cancel_all, gather_all
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.home import NodeConfig
 from dds.storage.node_state.block_file import BlockFile, BlockFileWriter
@@ -158,8 +158,8 @@ class Origin:
         return KeptJob(report, send_by_ms(saved.created_ms, self._window_ms, self._clock_ms()) if is_waiting else 0)
 
     def send_now(self) -> list[OriginJob]:
-        """Send the waiting jobs now. Returns all kept jobs that are not on the network yet."""
-        kept = [job for job in self._jobs.values() if job.saved.is_kept and job.is_pending]
+        """Send the waiting jobs now. Returns all promised jobs that are not finished."""
+        kept = [job for job in self._jobs.values() if job.saved.is_promised and job.is_pending]
         for job in kept:
             job.failure, job.is_urgent = None, True  # forget earlier failures; a job that is still being copied follows later
             job.again.set()
@@ -167,14 +167,14 @@ class Origin:
         return [self._report(job, with_result=False) for job in kept]
 
     async def forget(self, content: CID) -> Forgotten:
-        """Stop sending and serving a kept object.
+        """Stop sending and serving a promised object.
 
         Raises:
             StorageError
         """
         dropped = stored = 0
         dropped += await self._forget_lost(content)
-        for job in [job for job in self._jobs.values() if job.saved.is_kept and not job.is_removed]:
+        for job in [job for job in self._jobs.values() if job.saved.is_promised and not job.is_removed]:
             if job.blocks is None or job.content != content:
                 continue
             async with job.sending:  # let its pack be published first
@@ -359,7 +359,7 @@ class Origin:
                 async with self._senders:
                     result = await self._send(job)
             except (InputError, CorruptError, FormatError) as error:
-                if isinstance(error, CorruptError) or not job.saved.is_kept:
+                if isinstance(error, CorruptError) or not job.saved.is_promised:
                     raise
                 job.failure = error  # usually a lack of money; the put was already acknowledged
             except DDSError as error:
@@ -388,8 +388,7 @@ class Origin:
 
     async def _is_enough(self, job: Job, network: Network, holders: list[NodeID]) -> None:
         """Announce and record that the object is readable without the origin. The holders keep the receipts durably."""
-        await network.announce(job.content, holders)
-        await self._save(job)
+        await gather_all([self._save(job), network.announce(job.content, holders)])
 
     async def _announce(self, job: Job) -> None:
         parts = self._parts

@@ -56,6 +56,11 @@ class SavedJob(Message, frozen=True):
     is_kept: bool = False  # acknowledged once the local copy is durable; after that it must not fail
 
     @property
+    def is_promised(self) -> bool:
+        """Whether its put returns, or has returned, before the content is complete and paid for."""
+        return self.is_kept or self.is_enough
+
+    @property
     def is_lost(self) -> bool:
         """Whether the job failed after it was acknowledged. It stays listed until its owner puts it again."""
         return self.is_kept and self.state == FAILED and self.error_code != REMOVED and self.result is not None
@@ -70,7 +75,7 @@ class SavedPack(Message, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class HeldPut:
-    """An acknowledged put that is still only on this machine."""
+    """An acknowledged put that still depends on this machine."""
 
     job: str
     content: CID
@@ -201,7 +206,7 @@ def held_puts(root: Path, limit: int | None = None) -> list[HeldPut]:
             break
         with suppress(FormatError, StorageError, CorruptError, OSError):  # dropped meanwhile, or still being copied
             saved = _saved_job(note.read_bytes())
-            if saved.is_kept and saved.state in (READING, SENDING):
+            if saved.is_promised and saved.state in (READING, SENDING):
                 blocks = BlockFile(note.parent)
                 blocks.close()
                 found.append(_held(note.parent.name, saved, blocks.content, blocks.built.kind, blocks.built.content_bytes))

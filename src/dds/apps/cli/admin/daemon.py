@@ -138,7 +138,7 @@ def _renewing(catalog: Catalog, now_ms: int) -> list[ContentRow]:
 def send(session: Session) -> None:
     """Upload queued content now and wait until it is stored.
 
-    Content is queued by 'dds put --ack local'.
+    Content is queued by 'dds put' with --ack local or fast.
     """
 
     async def work(client: ClientSession) -> list[CID]:

@@ -151,7 +151,8 @@ class Objects:
         if (answer := await users.dds(home, "put", path, "--ack", ack, "--term", term, "--yes")).ok:
             if old is not None:
                 await self._remove(user, self._home_of(user, old), old)
-            is_sent = answer.results[0]["on_network"] or (await users.dds(home, "daemon send")).ok
+            is_finished = answer.results[0]["on_network"] and "daemon send" not in str(answer.results[0]["notes"])
+            is_sent = is_finished or (await users.dds(home, "daemon send")).ok
             if is_sent and home.disk is disk:
                 self._stored(user, stored, write, home, answer)
                 stored.extend(began_ms + parse_duration_ms(term))
