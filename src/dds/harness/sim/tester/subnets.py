@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from dataclasses import replace
 from typing import Final
 
@@ -18,6 +19,7 @@ from dds.storage.homes.keyfile import load_key
 
 RACK: Final = "198.18.0"  # below all other addresses, so it counts although a bootstrap node still answers at its old one
 RACK_LABEL: Final = f"{RACK}.0-24"
+PARITY: Final = 2
 ANNOUNCED_S: Final = 30.0  # until peers know a new address
 NOTICED_EPOCHS: Final = 3  # the next epoch's committee dials, and the one after it counts the subnets
 
@@ -29,7 +31,7 @@ class Subnets:
     async def crowd(self) -> None:
         world, is_calm = self._world, not self._faults.ever_struck
         file = self._users.write({"": self._random.randbytes(100_000)}, "file")
-        put = await world.dds(world.founder, "put", file, "--class", "custom", "-k", 2, "-m", 2, "--yes")
+        put = await world.dds(world.founder, "put", file, "--class", "custom", "-k", 2, "-m", PARITY, "--yes")
         await world.pass_epochs(self._random.choice((0, 2)))  # so that some move before they are first observed
         moved = self._random.sample(world.nodes, self._random.randint(2, max(2, len(world.nodes) // 2)))
         world.history.note(f"{', '.join(host.name for host in moved)}: now in subnet {RACK_LABEL}")
@@ -55,10 +57,11 @@ class Subnets:
         if not (answer.ok and is_calm and answer.results[0]["subnets_observed"]):
             return
         self._world.history.counts["locations checked"] += 1
-        for holder in (each for segment in answer.results[0]["segments"] for each in segment["holders"]):
+        for holder in (holders := [each for segment in answer.results[0]["segments"] for each in segment["holders"]]):
             if (holder["node"] in moved) != (holder["subnet"] == RACK_LABEL):
                 raise Violation(f"stat counts node {holder['node'][:8]} in subnet {holder['subnet']}, where it is not")
-        if is_repaired and answer.results[0]["is_crowded"]:
+        may_move = max(Counter(each["operator"] for each in holders).values()) < PARITY  # an operator's limit comes first
+        if is_repaired and may_move and answer.results[0]["is_crowded"]:
             raise Violation("a repair leaves fragments in one subnet, although others have room")
 
     async def _let_nodes_spread(self) -> None:
