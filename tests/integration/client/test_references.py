@@ -16,6 +16,7 @@ from dds.client.payment._executor import Executor
 from dds.client.payment.put_payment import PutPayment
 from dds.client.results import PutOptions
 from dds.client.session import open_client
+from dds.client.sites import sites
 from dds.client.sites.build_keys import create_build_key
 from dds.client.sites.sites import publish, rollback, site_contents
 from dds.client.uploads.store import Received, open_uploads
@@ -426,3 +427,42 @@ async def test_a_version_whose_data_is_paid_for_longer_does_not_extend_the_addre
         await a.put(source := album(tmp_path / "second", 1), LONG)
         done = await publish(a, source, "blog", SHORT, confirm=lambda offer: True)
         assert (await days(a))[address] == 30 and done.stored.payment.rent == 0
+
+
+@pytest.mark.parametrize("other_home", [False, True])
+async def test_a_dropped_version_that_is_published_again_before_its_removal_stays(tmp_path, monkeypatch, other_home):
+    async def late(*args, **options):
+        monkeypatch.undo()
+        await asyncio.create_task(publish(b if other_home else a, first, "blog", LONG, keep=2), context=Context())
+        await b.catalog_sync.sync()
+        return await a.remove(*args, **options)
+
+    async with two_homes(tmp_path, CatalogMode.ON) as (paid, a, b):
+        version = (await publish(a, first := album(tmp_path / "first", 0), "blog", LONG)).stored.content
+        await a.catalog_sync.sync()
+        monkeypatch.setattr(a, "remove", late)
+        assert not (await publish(a, album(tmp_path / "second", 1), "blog", LONG, keep=1)).removed
+        assert (await site_contents(a, "blog"))[0] == version and is_paid(paid, segment_of(a, version))
+
+
+async def test_a_version_that_another_publication_has_just_removed_does_not_go_live(tmp_path, monkeypatch):
+    async def late(*args):
+        monkeypatch.undo()
+        await asyncio.create_task(publish(a, album(tmp_path / "second", 1), "blog", LONG, keep=1), context=Context())
+        return await sites.change_site(*args)
+
+    async with two_homes(tmp_path) as (paid, a, _):
+        version = (await publish(a, first := album(tmp_path / "first", 0), "blog", LONG)).stored.content
+        monkeypatch.setattr(sites, "change_site", late)
+        with pytest.raises(UnavailableError, match="removed or stored again meanwhile"):
+            await publish(a, first, "blog", LONG, keep=2)
+        assert (live := (await site_contents(a, "blog"))[0]) != version and is_paid(paid, segment_of(a, live))
+        await publish(a, first, "blog", LONG)
+        assert (await site_contents(a, "blog"))[0] == version and is_paid(paid, segment_of(a, version))
+
+
+async def test_a_site_whose_live_version_was_removed_is_published_again_with_some_of_its_files(tmp_path):
+    async with two_homes(tmp_path) as (paid, a, _):
+        await a.remove([(await publish(a, album(tmp_path / "first", 0), "blog", SHORT)).stored.content])
+        version = (await publish(a, album(tmp_path / "second", 0, 1), "blog", SHORT)).stored.content
+        assert all(is_paid(paid, each) for each in a.catalog.terms.needs()[version])

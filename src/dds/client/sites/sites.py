@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -40,13 +40,14 @@ from dds.client.sites.site_head import (
     require_unrevoked,
     write_head,
 )
+from dds.client.write._earlier_copy import refer_to
 from dds.content.block import Block
 from dds.ledger_client.spending import counting, quoted
 from dds.primitives.amounts import parse_duration_ms
 from dds.primitives.cid import CID, RAW, codec_of
 from dds.primitives.errors import DDSError, InputError, InsufficientBalance, LimitError, NotFoundError
 from dds.primitives.ipns_names import ed25519_public
-from dds.protocol._references import ADDRESS_PREFIX, Role, reference_of
+from dds.protocol._references import ADDRESS_PREFIX, Reference, Role, reference_of
 from dds.protocol._replacement import paying
 from dds.protocol.terms import paid_until_ms
 from dds.runtime.dates import date_text
@@ -219,8 +220,12 @@ async def _make_live(
     """Pay for the address, and point it at the stored content."""
     replaced, paid = CID(head.history.versions[0].content) if head.history.versions else None, stored.payment
     like = options if paid is None else replace(options, term=str(paid.term_epochs))  # the contract or a rule may have set it
+    first = head.history
 
     async def change(head: SiteHead) -> History:
+        if head.history != first:  # the other publication may have dropped this content, and be about to remove it
+            network = client.network
+            await refer_to(network, client.catalog, network.configured_ledger(), stored.content, CATALOG_PREFIX + name)
         await keep_anchors(client, head, like, None if paid is None else await address_until_ms(client, paid))
         history = structs.replace(head.history, keep=keep or head.history.keep)
         return history.with_version(stored.content, stored.content_bytes, client.network.now_ms())
@@ -229,7 +234,7 @@ async def _make_live(
     if paid is not None and paid.until_ms and replaced not in (None, stored.content):
         assert replaced is not None
         shorter = await _shorter_term(client, name, replaced, paid.until_ms)
-    done = await _remove_old_versions(client, name, *await change_site(client, name, head, change, ttl_s))
+    done = await _switch(client, name, head, change, ttl_s)
     return replace(done, notes=[*shorter, *done.notes])
 
 
@@ -279,7 +284,7 @@ async def rollback(
         await keep_anchors(client, head, PutOptions(), until_ms)
         return head.history.with_version(wanted.content, wanted.size_bytes, client.network.now_ms(), wanted.number)
 
-    return await _remove_old_versions(client, name, *await change_site(client, name, head, change))
+    return await _switch(client, name, head, change)
 
 
 def _version(history: History, name: str, number: int | None) -> Version:
@@ -383,20 +388,35 @@ async def keep_anchors(client: ClientSession, head: SiteHead, like: PutOptions, 
     await write_head(client, await read_head(client, own), expired.history, expired.ttl_s, f"/ipns/{head.key.name}")
 
 
-async def _remove_old_versions(client: ClientSession, name: str, before: SiteHead, after: SiteHead) -> Publication:
-    """Remove the versions that the site no longer keeps. A failure does not undo the publication."""
+async def _switch(
+    client: ClientSession, name: str, head: SiteHead, change: Callable[[SiteHead], Awaitable[History]], ttl_s: int | None = None
+) -> Publication:
+    """Move the head, and remove the versions that the site no longer keeps; if that fails, the publication stands. A version
+    that is stored again after the head has moved belongs to a later publication, and stays.
+    """
+    put_ms = dict[CID, int]()
+
+    async def noting(head: SiteHead) -> History:
+        nonlocal put_ms
+        history = await change(head)
+        put_ms = {each.cid: each.put_ms for each in await asyncio.to_thread(client.catalog.referred, Role.VERSION, name)}
+        return history
+
+    def is_dropped(content: CID, reference: Reference) -> bool:
+        note = client.catalog.content(content) if reference.key == (Role.VERSION, name) else None
+        return note is not None and note.put_ms == put_ms[content]
+
+    before, after = await change_site(client, name, head, noting, ttl_s)
     done = Publication(site_of(name, after), before.history.versions[:1] != after.history.versions[:1])
     kept, listed = ({CID(each.content) for each in head.history.versions} for head in (after, before))
-    notes, now_ms = await asyncio.to_thread(client.catalog.referred, Role.VERSION, name), client.network.now_ms()
-    dropped = [
-        each.cid for each in notes if each.cid not in kept and (each.cid in listed or each.put_ms < now_ms - ABANDONED_MS)
-    ]
+    abandoned_ms = client.network.now_ms() - ABANDONED_MS
+    dropped = [each for each in put_ms if each not in kept and (each in listed or put_ms[each] < abandoned_ms)]
     if not dropped:
         return done
     if not await asyncio.to_thread(lambda: all(map(client.catalog.content, kept))):
         return replace(done, notes=["old versions stay for now: they may share data with versions from another home"])
     try:
-        plan = await client.remove(dropped, which=lambda content, reference: reference.key == (Role.VERSION, name))
+        plan = await client.remove(dropped, which=is_dropped)
     except DDSError as error:
         return replace(done, notes=[f"old versions stay until a later publication: {error.message}"])
     return replace(done, removed=[each for each in dropped if each not in plan.staying])

@@ -464,7 +464,7 @@ class Reuse:
         if await self._follow_move(segment_id, stored):
             return await self._recall(segment_id)
         if await self._was_dropped(segment_id, stored):
-            await asyncio.to_thread(self._catalog.forget_segment, segment_id)
+            await self._forget(segment_id)
             return None
         is_fit = self._is_strong(segment) and _is_present_encoding(stored, segment.record)
         m, lacks_holders = segment.record.loss_tolerance, stored.entry is not None and not (stored.is_whole or stored.unpaid)
@@ -488,8 +488,15 @@ class Reuse:
         payment = self._stored.desk
         if payment is not None and not payment.sealed and stored.entry is not None and stored.entry.seals:
             self._notes.append("that segment was sealed, but this put does not request sealing: put it again with --sealed")
-        await asyncio.to_thread(self._catalog.forget_segment, segment_id)
+        await self._forget(segment_id)
         return None
+
+    async def _forget(self, segment_id: SegmentID) -> None:
+        """A fingerprint or the previous version may have led to the same segment. Paying for it needs its record."""
+        if segment_id not in self.rows:
+            if (known := self._open.pop(segment_id, None)) is not None:
+                known.given_up = True
+            await asyncio.to_thread(self._catalog.forget_segment, segment_id)
 
     async def _was_dropped(self, segment_id: SegmentID, stored: Stored) -> bool:
         """Whether another home has released it. Paying for it again would undo a purge."""
