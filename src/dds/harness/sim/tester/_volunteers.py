@@ -167,6 +167,7 @@ class Volunteers(Objects):
             kill_after_s += DISK_STEP_S * self._random.uniform(1, STRIDE_MAX)
             if (answer := await world.dds(host, "node move", place, *options, kill_after_s=kill_after_s)).status is not None:
                 break
+            world.history.counts.subtract(("dds node move", "dds node move failed"))  # the same try goes on
             await self._restart(host)
         require(answer)
         if any(each.is_file() for each in old.rglob("*")):
