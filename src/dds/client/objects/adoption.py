@@ -41,6 +41,7 @@ from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
 from dds.storage.client_state.term_records import Need
 from dds.wire.api import ManifestReply, ManifestRequest
 from dds.wire.ledger import OpenContract
+from dds.wire.log import LOGGED_CLASS
 from dds.wire.manifest import Manifest
 
 MANIFEST_TIMEOUT_S: Final = 10.0
@@ -98,7 +99,7 @@ async def _left_to_others(network: Network, catalog: Catalog, ledger: LedgerClie
 @upkeep
 async def find_foreign(network: Network, catalog: Catalog, content: CID, *, is_own: bool = False) -> Adopted:
     """Find the stripes of an object that this home does not pay for, using the best manifest that works. `is_own`: only
-    this key's manifests count.
+    this key's copies in segments count.
 
     Raises:
         DDSError: the object, or a segment's index, is unavailable.
@@ -124,11 +125,11 @@ async def _signed_by(publisher: bytes, manifests: AsyncGenerator[Found, None]) -
     has_any = False
     async with aclosing(manifests):
         async for found in manifests:
-            if found.manifest.publisher == publisher:
+            if found.manifest.publisher == publisher and found.manifest.class_name != LOGGED_CLASS:
                 has_any = True
                 yield found
     if not has_any:
-        raise NotFoundError("only other publishers have stored it")
+        raise NotFoundError("this key has not stored it in a segment")
 
 
 async def after_moves(ledger: LedgerClient, found: Adopted, entries: Mapping[SegmentID, Segment | None]) -> Adopted:
