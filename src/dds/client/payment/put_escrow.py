@@ -20,7 +20,7 @@ from dds.ledger.records import (
     Contract,
 )
 from dds.ledger_client.client import LedgerClient, TxDone
-from dds.ledger_client.spending import discount_deposit
+from dds.ledger_client.spending import depositable, discount_deposit
 from dds.primitives.errors import LedgerRefused
 from dds.primitives.keys import SigningKey
 from dds.wire.ledger import (
@@ -129,13 +129,17 @@ class PutEscrow:
                     if refusal.refusal != NO_ESCROW or attempt + 1 == COVER_ATTEMPTS_MAX:
                         raise
                     self.claim.amount = 0
-                    taken = max(0, self.spent.deposited - self.spent.total - self._taken)
-                    discount_deposit(taken)
-                    self._taken += taken
+                    discount_deposit(self._unspent)
+                    self._taken += self._unspent
                 else:
                     self.claim.amount = max(0, self.claim.amount - needed)
                     return done
         raise AssertionError("unreachable")
+
+    @property
+    def _unspent(self) -> int:
+        """The part of this put's deposits that should still be in the escrow."""
+        return max(0, self.spent.deposited - self.spent.total - self._taken)
 
     async def _cover(self, needed: int, *, whole: bool) -> list[AnyBody]:
         """Return the top-up for a payment that the claim does not cover, as for streams and reused segments."""
@@ -143,6 +147,8 @@ class PutEscrow:
             return []
         contract = None if whole else await self.ledger.find(CONTRACTS, self.terms.contract)
         missing = needed - self.claim.unsent - (self.free(contract) if contract is not None else 0)
+        if self._unspent and missing > depositable():
+            return []  # the ledger's refusal shows that others have spent the deposit, and `pay` may then replace it
         return [TopUp(self.terms.contract, missing)] if missing > 0 else []
 
 
