@@ -7,8 +7,10 @@ import pytest
 
 from dds.client.lifecycle import Lifecycle
 from dds.client.payment.put_payment import PutPayment
+from dds.harness.sim.tester.changes import Changes
 from dds.harness.sim.tester.objects import Objects
 from dds.primitives.errors import InsufficientBalance
+from dds.wire.ledger import SetContract
 from tests.sim.test_erasure import put
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play
@@ -89,3 +91,54 @@ async def money_runs_out_after_a_fast_put(world, is_removed):
 @pytest.mark.parametrize("is_removed", [False, True])
 def test_an_acknowledged_fast_put_waits_for_money_and_can_be_awaited_or_removed(tmp_path, is_removed):
     play(money_runs_out_after_a_fast_put, tmp_path, is_removed)
+
+
+async def term_shortened_and_deposit_spent_by_another_put(world):
+    async def close(payment, *args):
+        if payment.term != "30d":
+            return await close_at_once(payment, *args)
+        terms = payment.terms
+        await payment.ledger.submit(payment.key, SetContract(terms.contract, 24, terms.limit))
+        rent = await close_at_once(payment, *args)
+        states.append("registered")
+        while "spent" not in states:
+            await asyncio.sleep(1)
+        return rent
+
+    def putting(seed, term):
+        return it.dds(it.home, "put", it.users.write({"": Random(seed).randbytes(300_000)}, f"{seed}"), "--term", term, "--yes")
+
+    it, states, close_at_once = await village(world, 5, with_content=False), [], PutPayment._close
+    PutPayment._close = close
+    slow = asyncio.create_task(putting(0, "30d"))
+    while not states:
+        await asyncio.sleep(1)
+    await putting(1, "20d")
+    states.append("spent")
+    assert (await slow)["payment"]["until_ms"] - world.now_ms() > 29 * 86_400_000
+
+
+def test_a_put_replaces_its_deposit_when_another_has_shortened_the_term_and_spent_it(tmp_path):
+    play(term_shortened_and_deposit_spent_by_another_put, tmp_path)
+
+
+async def growth_between_a_post_and_its_packing(world, nodes):
+    async def stat():
+        return await it.dds(it.home, "stat", post["content"])
+
+    it = await village(world, 3, with_content=False)
+    post = await it.dds(it.home, "put", it.users.write({"": Random(0).randbytes(3000)}, "post"), "--append-log", "--yes")
+    for _ in range(nodes - 3):
+        await Changes(it.users, None)._join()
+    await world.pass_epochs(2)
+    assert (await it.dds(it.home, "compact", "--yes"))["packed"] == 1
+    assert (await stat())["paid_until_ms"] >= post["payment"]["until_ms"]
+    assert [each["n"] - each["k"] for each in (await stat())["segments"]] == [2]
+    await world.pass_epochs(1)
+    told = await it.dds(it.home, "tier upgrade", "--yes")
+    assert min(each["n"] - each["k"] for each in (await stat())["segments"]) > 2, told
+
+
+@pytest.mark.parametrize("nodes", [6, 20])
+def test_posts_are_packed_as_quoted_after_the_network_has_grown(tmp_path, nodes):
+    play(growth_between_a_post_and_its_packing, tmp_path, nodes)

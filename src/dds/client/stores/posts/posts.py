@@ -420,6 +420,8 @@ class Posts:
             epochs = pack_epochs(needed, quoted[0].epochs, cost, covered)
             options, extra = replace(options, term=str(epochs)), max(0, cost(epochs) - covered)
             if extra and not top_up(extra, epochs * terms.params.epoch_ms):
+                if narrower := _as_quoted(posts, options):
+                    return await self._store_within_quotes(posts, blocks, lambda amount, term_ms: False, narrower)
                 problem = f"packing the log of small objects now costs {format_tokens(extra)} more than their quotes"
                 hint = f"they stay in the log; wait, or accept the difference with: dds renew {cid_text(posts[0].content)}"
                 raise OverLimit(problem, hint=hint, needed=covered + extra, limit=covered)
@@ -456,6 +458,17 @@ class Posts:
         if not isinstance(failure, NotEnoughNodes) or not await count_denials(self._network, chain(*holders.values()), content):
             raise failure
         return isinstance(await self._put_alone(post.source, replace(post.options, dedup=OFF)), PutResult)
+
+
+def _as_quoted(posts: Sequence[LoggedPost], options: PutOptions) -> PutOptions | None:
+    """Return the next narrower geometry that a post was quoted for, in an outage or on a smaller network."""
+    today = class_geometry(options.class_name, options.k, options.m)
+    quoted = {class_geometry(entry.class_name, entry.k, entry.m): entry for entry in (each.entry for each in posts)}
+    if not (narrower := [each for each in quoted if each.n < today.n]):
+        return None
+    entry = quoted[max(narrower, key=lambda each: (each.n, each.m))]
+    usual = options.usual or (options.class_name, today.k, today.m)
+    return replace(options, class_name=entry.class_name, k=entry.k, m=entry.m, usual=usual)
 
 
 def _pack_object(post: LoggedPost, blocks: PostBlocks, options: PutOptions, pack_key: bytes) -> PackObject:
