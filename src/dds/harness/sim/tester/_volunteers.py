@@ -99,7 +99,8 @@ class Volunteers(Objects):
             held = {host: node.promised_bytes for host, node in self._ledger.open_hosts().items()}
             first_bytes = share_ppm(sum(held.values()) // len(held), Params().unvetted_share_ppm)
             is_filled = any(held[each] >= first_bytes for each in held.keys() - old)  # widening does that too
-            if self._is_calm and not (is_filled or self._world.history.counts["ledger: rebalanced"]):
+            may_move = self._is_calm and not any(map(self._ledger.has_missed_audit, self._ledger.open_hosts().values()))
+            if may_move and not (is_filled or self._world.history.counts["ledger: rebalanced"]):
                 raise Violation("no share is given to the new nodes")
 
     async def short_absence(self) -> None:

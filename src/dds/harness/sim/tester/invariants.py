@@ -59,6 +59,11 @@ class Invariants:
         nodes = filter(None, (self._replica.find(NODES, number_key(number)) for number in range(len(self._world.nodes))))
         return {self.host(each.number): each for each in nodes if each.status == NodeStatus.ACTIVE and each.term_epochs_max}
 
+    def has_missed_audit(self, node: Node) -> bool:
+        """Whether its latest verdict is a miss. A leap over the time of the audits causes that too."""
+        standing = self._replica.find(STANDINGS, number_key(node.number))
+        return standing is not None and standing.missed_in_row > 0
+
     def check_sums(self) -> None:
         """Money is conserved, and every counter agrees with what it counts. The ledger must be running."""
         if problems := check_state((key, decoded(key, value)) for key, value in self._replica.store.entries()):
