@@ -142,3 +142,30 @@ async def growth_between_a_post_and_its_packing(world, nodes):
 @pytest.mark.parametrize("nodes", [6, 20])
 def test_posts_are_packed_as_quoted_after_the_network_has_grown(tmp_path, nodes):
     play(growth_between_a_post_and_its_packing, tmp_path, nodes)
+
+
+async def post_put_briefly_by_an_unaware_home(world):
+    async def check():
+        for home in (it.home, other):
+            (row,) = [each for each in (await it.dds(home, "list"))["contents"] if each["content"] == post["content"]]
+            stat = await it.dds(home, "stat", post["content"])
+            assert min(row["paid_until_ms"], row["stored_until_ms"], stat["paid_until_ms"]) >= post["payment"]["until_ms"]
+            assert (row["term"], row["health"]) == ("paid", "healthy"), row
+        await it.dds(world.founder, "get", post["content"], "-o", it.users.write({}, "out"))
+
+    it = await village(world, 5, with_content=False)
+    other, path = await it.users.restore(it.owner), it.users.write({"": Random(0).randbytes(3000)}, "post")
+    post = await it.dds(it.home, "put", path, "--append-log", "--yes")
+    await it.dds(other, "put", path, "--term", "2d", "--yes")
+    await it.dds(other, "contract withdraw", post["payment"]["contract"], "all")
+    await check()
+    await world.leap(4 * 86_400)
+    await check()
+    await world.leap(20 * 86_400)
+    await check()
+    await it.dds(it.home, "compact", "--yes")
+    await check()
+
+
+def test_a_post_keeps_its_date_when_another_home_puts_it_for_less(tmp_path):
+    play(post_put_briefly_by_an_unaware_home, tmp_path)

@@ -24,11 +24,16 @@ def noted_list(catalog: Catalog, now_ms: int, *, is_paid: bool, of: HomeTerms | 
 
 
 def with_posts(found: HomeList, catalog: Catalog, now_ms: int) -> HomeList:
-    """Add the posts to a listing. A post has the health of the log's anchor."""
-    if not (posts := catalog.posts.unpacked()):
+    """Add the posts to a listing. A post has the health of the log's anchor. One that is also in segments for a shorter term
+    is listed as whichever copy is kept longer.
+    """
+    listed = {row.content: row for row in found.contents}
+    ends_ms = {post: listed[post.cid].paid_until_ms for post in catalog.posts.in_segments() if post.cid in listed}
+    shortened = [post for post, end_ms in ends_ms.items() if end_ms is not None and end_ms < post.ends_ms]
+    if not (posts := [*catalog.posts.unpacked(), *shortened]):
         return found
     content, privates = noted_anchor(catalog), catalog.care.privates([post.cid for post in posts])
-    anchor = next((row for row in found.contents if row.content == content), None)
+    anchor = listed.get(content) if content else None
     rows = [
         replace(
             _promised_row(post, now_ms) if anchor is None else _with_dates(anchor, post, now_ms),
@@ -47,8 +52,15 @@ def with_posts(found: HomeList, catalog: Catalog, now_ms: int) -> HomeList:
         )
         for post in posts
     ]
-    contents = sorted([*found.contents, *rows], key=end_order)
+    both, rows = {row.content: row for row in rows if row.content in listed}, [row for row in rows if row.content not in listed]
+    stored = [_longer(row, both[row.content]) if anchor and row.content in both else row for row in found.contents]
+    contents = sorted([*stored, *rows], key=end_order)
     return replace(found, contents=contents, size_bytes=found.size_bytes + sum(row.size_bytes for row in rows))
+
+
+def _longer(stored: ContentRow, logged: ContentRow) -> ContentRow:
+    logged = replace(logged, name=stored.name, put_ms=stored.put_ms, rent_month=stored.rent_month)
+    return max(stored, logged, key=lambda row: (row.stored_until_ms or 0, row.paid_until_ms or 0))
 
 
 def _with_dates(anchor: ContentRow, post: PostRow, now_ms: int) -> ContentRow:

@@ -89,10 +89,11 @@ class PostRouting:
         return replace(result, contents=rows)
 
     async def with_term(self, found: ContentStat) -> ContentStat:
-        """Give a post of this home its date."""
+        """Give a post of this home its date, also if its bytes are in segments for a shorter term."""
         from dds.client.objects.term import paid_until
 
-        if found.class_name == LOGGED_CLASS and (post := await asyncio.to_thread(self._catalog.posts.get, found.content)):
+        post = await asyncio.to_thread(self._catalog.posts.get, found.content)
+        if post and (found.class_name == LOGGED_CLASS or (found.paid_until_ms or 0) < post.ends_ms):
             with suppress(DDSError):  # then it has the term that its put promised
                 if (ends_ms := await self._posts().term.ends_ms()) > self._network.now_ms():
                     return paid_until(found, post.end_ms(ends_ms, self._network.now_ms()))

@@ -17,7 +17,7 @@ from dds.engines.replica import Replica
 from dds.harness.sim.ledger import decoded
 from dds.harness.sim.tester.faults import Faults
 from dds.harness.sim.tester.history import Violation
-from dds.harness.sim.tester.oracle import SLACK_MS, Dated, instant
+from dds.harness.sim.tester.oracle import SLACK_MS, Dated, Object, instant
 from dds.harness.sim.tester.users import User, Users
 from dds.harness.sim.tester.world import DAY_S, NETWORK, Host, World
 from dds.harness.sim.virtual.process import Process
@@ -116,7 +116,7 @@ class Payments:
         log_ms = max((books.until_ms(name, account) for name, room in rooms.items() if room.log_bytes), default=0)
         for each in promises.due(now_ms, instant()):
             paid_ms = self._paid_ms(each.content, books, account)
-            is_in_log = each.may_be_in_log and not (user.is_tidy and self._is_packed(each.content, account, each.put_ms))
+            is_in_log = each.may_be_in_log and not (user.is_tidy and self._is_packed(each, user))
             yield from self._short(f"{each.name} ({each.content})", each, max(paid_ms, log_ms * is_in_log), user)
         for site in promises.sites.values():
             if site.address and site.is_promised(now_ms) and None not in (shown := site.shows.allowed()):
@@ -132,8 +132,12 @@ class Payments:
         copies = map(_segments, self._manifests(content))
         return max((min(books.until_ms(each, account) for each in copy) for copy in copies), default=0)
 
-    def _is_packed(self, content: str, account: str, since_ms: int) -> bool:
-        return any(id_text(each.publisher) == account and each.created_ms > since_ms for each in self._manifests(content))
+    def _is_packed(self, post: Object, user: User) -> bool:
+        """A later manifest shows that, unless a later put of the same bytes may have written it."""
+        if any(each.content == post.content and each.put_ms > post.put_ms for each in user.promises.objects.values()):
+            return False
+        manifests = self._manifests(post.content)
+        return any(id_text(each.publisher) == user.account and each.created_ms > post.put_ms for each in manifests)
 
     def _short(self, what: str, promise: Dated, paid_ms: int, user: User, how: str = "the ledger pays for") -> Iterator[str]:
         now_ms = self._world.now_ms()
