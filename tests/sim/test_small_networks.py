@@ -376,3 +376,19 @@ async def a_post_is_examined(world):
 
 def test_a_post_survives_no_more_losses_than_its_log_although_former_holders_still_have_it(tmp_path):
     play(a_post_is_examined, tmp_path)
+
+
+async def bootstrap_nodes_die_as_the_ledger_restarts(world):
+    v = await village(world, 10, with_content=False)
+    content = (await v.dds(v.home, "put", v.users.write({"": PHOTO}, "photo"), "--yes"))["content"]
+    await asyncio.sleep(330)  # by now nodes visit the ledger only every five minutes
+    for host in (world.ledger, *world.nodes[:3]):
+        world.power_off(host)
+    await world.start(world.ledger).started()
+    world.connect(reader := world.new_host("reader"))
+    await v.dds(reader, "get", content, "-o", out := v.users.write({}, "out"))
+    assert out.read_bytes() == PHOTO
+
+
+def test_a_restarted_ledger_host_names_nodes_at_once(tmp_path):
+    play(bootstrap_nodes_die_as_the_ledger_restarts, tmp_path)

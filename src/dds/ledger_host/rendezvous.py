@@ -1,7 +1,7 @@
 """The latest records of registered nodes, for clients that can reach the ledger but no node.
 
-They are no part of the ledger's state. The host saves them, to ask those nodes after a restart whether it is still a host.
-Source: docs/spec/discovery.md, "The ledger as a rendezvous".
+They are no part of the ledger's state. The host saves them: after a restart it serves them, and asks those nodes whether it is
+still a host. Source: docs/spec/discovery.md, "The ledger as a rendezvous".
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from dds.primitives.errors import DDSError, InputError
-from dds.storage.homes.known_nodes import save_known_nodes
+from dds.primitives.errors import DDSError, FormatError, InputError
+from dds.storage.homes.known_nodes import load_known_nodes, save_known_nodes
 from dds.transport.routes import Request, Response, Route, message_response, refusal
 from dds.wire.api import PEERS_MAX, PEERS_REPLY_BYTES_MAX, PeersReply
 from dds.wire.discovery import NODE, NODE_PATH, SIGNED_RECORD_BYTES_MAX, open_record
@@ -30,6 +30,9 @@ class Rendezvous:
         self._network, self._file = network, file
         self._records: dict[bytes, bytes] = {}  # by node, the latest caller last
         self._save_s = 0.0
+        for record in reversed([] if file is None else load_known_nodes(file)):
+            with suppress(FormatError):
+                self._records[open_record(record, NODE, network).node_id] = record
 
     def records(self) -> list[bytes]:
         return list(reversed(self._records.values()))
