@@ -261,6 +261,7 @@ class Changes(Owners):
         super().__init__(transaction)
         self._transaction, self._now_ms = transaction, now_ms
         self.deleted: list[Blob] = []  # that have lost their last owner
+        self.refused_unowned: list[CID] = []  # a failed upload may have left these on nodes
 
     def add(self, policy: Policy, key: str, digest: str, new: Blob) -> tuple[Upload, bool]:
         """Make the key an owner of a stored blob. Also returns whether it was none before. The first owner's type stays."""
@@ -295,7 +296,9 @@ class Changes(Owners):
     def set_refused(self, content: CID, *, is_refused: bool) -> None:
         """Refusing an upload, by its ContentID or the raw CID of its SHA-256, also deletes it for all its owners."""
         self._transaction.set_setting(_REFUSED + content.hex(), b"" if is_refused else None)
-        for key, upload in self.owners_of(self.blob_digest(content)) if is_refused else ():
+        owners = list(self.owners_of(self.blob_digest(content))) if is_refused else []
+        self.refused_unowned += [content] * (is_refused and not owners)
+        for key, upload in owners:
             self.delete(key, upload.digest)
 
     def note_erased(self, blobs: list[tuple[str, Blob]], segments: dict[str, bytes]) -> None:

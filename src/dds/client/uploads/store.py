@@ -115,18 +115,22 @@ class Uploads:
         self.needs_sweep, self._is_new, self._unswept_bytes = True, True, 0
         self.on_deletion: Callable[[CID], None] = lambda content: None  # when it is acknowledged, and when it is erased
         self.problems: list[str] = []  # that kept the last sweep or purge from erasing something
+        self._refused: set[CID] = set()  # taken down without an owner, and not yet queued for erasure
         self._cleaning = asyncio.Lock()  # one of those at a time
 
     async def commit(self, change: Callable[[Changes], T], now_ms: int = 0) -> T:
-        def apply(transaction: Transaction) -> tuple[T, list[Blob]]:
+        def apply(transaction: Transaction) -> tuple[T, Changes]:
             rows = Changes(transaction, now_ms or self._client.network.now_ms())
-            return change(rows), rows.deleted
+            return change(rows), rows
 
-        result, deleted = await self.store.commit(apply)
-        for blob in deleted:
+        result, changes = await self.store.commit(apply)
+        for blob in changes.deleted:
             self.needs_sweep = True
             self._unswept_bytes += charged_bytes(blob.size)  # they are paid for until then
             self.on_deletion(CID(blob.content))
+        if changes.refused_unowned:
+            self._refused.update(changes.refused_unowned)
+            self.needs_sweep = True
         return result
 
     def check(self, key: str, size: int, digest: str = "") -> int:
@@ -322,9 +326,11 @@ class Uploads:
         try:
             contents = await self.commit(lambda rows: [each for each in idle if rows.is_unused(each, idle[each], self._prefix)])
             going = {digest: blob for digest, blob in deleted.items() if digest in held and self.owners.blob(digest) == blob}
-            async with recording(self._client, [CID(blob.content) for blob in going.values()], erase=True):
+            erased = [*sorted(self._refused), *(CID(blob.content) for blob in going.values())]
+            async with recording(self._client, erased, erase=True):
                 if contents:
                     await self._remove(contents)
+            self._refused.difference_update(erased)
             self.needs_sweep |= await self._withdraw(going) < len(deleted)
         finally:
             for each in held:
