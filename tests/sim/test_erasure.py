@@ -3,9 +3,13 @@
 import asyncio
 from random import Random
 
+from dds.client.payment.put_payment import PutPayment
 from dds.harness.sim.tester._erasure import Erasures
+from dds.harness.sim.tester.uploads import KEYS
 from dds.harness.sim.tester.world import DAY_S, HOUR_S
 from dds.primitives.cid import cid_of, cid_text
+from dds.primitives.errors import UnavailableError
+from dds.primitives.hashing import sha256
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play
 
@@ -122,3 +126,23 @@ async def parts_and_strangers(world):
 
 def test_an_indexed_file_goes_with_its_directory_and_not_before(tmp_path):
     play(parts_and_strangers, tmp_path)
+
+
+async def failed_upload_taken_down(world):
+    async def fail(*args):
+        await asyncio.sleep(5)
+        raise UnavailableError("the ledger is out")
+
+    it, data = await village(world, 3, with_content=False), Random(0).randbytes(71_680)
+    uploads, world.network.distance_s = it.reading._uploads, 0.25  # distant nodes get the manifest with their fragments
+    await uploads.upload_blob(KEYS[0], b"first")
+    register, PutPayment.register = PutPayment.register, fail
+    await uploads.upload_blob(KEYS[0], data)
+    PutPayment.register = register
+    assert await is_readable(world, it, content := cid_text(cid_of(data)))
+    assert await uploads.take_down(sha256(data).hex()) and await uploads.sweep_fully()
+    assert not await is_readable(world, it, content)
+
+
+def test_a_takedown_erases_what_a_failed_upload_left(tmp_path):
+    play(failed_upload_taken_down, tmp_path)
