@@ -146,7 +146,9 @@ class Invariants:
             self._replica.find(STANDINGS, number_key(each.node)) for each in segment.assignments if each.state == Holding.ACTIVE
         ]
         missing = len(segment.assignments) - sum(each is None or not each.missed_in_row for each in held)
-        if host not in self._faults.ever_struck or missing < max(2, 2 * segment.loss_tolerance // 3):
+        own = self._replica.find(STANDINGS, number_key(event.node))
+        was_away = host in self._faults.ever_struck or (own is not None and bool(own.absence or own.past_absences))
+        if not was_away or missing < max(2, 2 * segment.loss_tolerance // 3):
             raise Violation(f"{host.name} is replaced after a short absence, and its segment lacks only {missing} fragments")
 
     def _spent(self, event: Event) -> None:
