@@ -151,12 +151,17 @@ class Payments:
         """Return the segments of data that the user pays for, although no stored or listed object needs them."""
         stored = {each.content for each in user.promises.objects.values() if each.content and any(each.is_stored.allowed())}
         paid = {name for name, each in books.segments.items() if each.room is None and any(books.sponsors(name, user.account))}
-        needed = set[bytes]()
+        needed, undecided = set[bytes](), list[list[set[bytes]]]()
         for content in sorted(stored.union(listed)):
             manifests = self._manifests(content)
             own = [_segments(each) for each in manifests if id_text(each.publisher) == user.account]
-            for copy in [each for each in own if each <= paid][:1] or map(_segments, manifests):
+            if len(copies := [each for each in own if each <= paid]) > 1 and user.promises.clock_error_ms:
+                undecided.append(copies)  # their dates do not tell which is the latest
+                continue
+            for copy in copies[:1] or map(_segments, manifests):
                 needed |= copy
+        for copies in undecided:
+            needed |= max(copies, key=lambda copy: len(copy - needed))
         self._needed[user] |= needed
         return sorted(paid - needed)
 
