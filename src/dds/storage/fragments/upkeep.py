@@ -182,10 +182,9 @@ class Upkeep:
         draft = Draft((True, False), noted=True)
         stop = at + budget_bytes
         for item in log.scan(pack, at, log.sizes[pack]):
-            assert not isinstance(item, Torn)
             if isinstance(item, Damage):
                 self._keep_damage(index, item)
-            else:
+            elif not isinstance(item, Torn):  # which here is the damaged head of an empty pack
                 self._rewrite_live(index, item, draft)
             at = item.end
             if at >= stop:
