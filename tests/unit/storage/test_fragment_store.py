@@ -14,6 +14,7 @@ from dds.primitives.errors import CorruptError, InputError, IntegrityError, Limi
 from dds.primitives.ids import FragmentRoot, SegmentID
 from dds.primitives.merkle import leaf_hash, leaf_hashes, root_of, verify_path
 from dds.primitives.units import KIB, LEAF_BYTES, MIB
+from dds.protocol._erasure import REWRITE_MS
 from dds.storage.disk.fileops import FileOps
 from dds.storage.fragments.commit import Committed
 from dds.storage.fragments.fragment_store import STAGED_TTL_MS, TRASH_WINDOW_MS, FragmentStore
@@ -616,3 +617,14 @@ def test_a_file_to_be_unlinked_is_accounted_for_when_its_record_is_compacted_awa
     with open_store(path, clock=clock) as store:
         assert sweep_all(store) == (0, 0, 1)
     assert fsck(path).space["overhead.condemned"] == 0
+
+
+def test_compaction_drops_an_empty_pack_with_a_damaged_head(store: FragmentStore, clock: Clock) -> None:
+    compact_all(store)
+    first = store.log.path(1)
+    first.write_bytes(bytes(first.stat().st_size))
+    store.log.begin_new_next()
+    alive = fill(store, clock, 3)
+    let_pass(store, clock, REWRITE_MS)
+    compact_all(store)
+    assert not first.exists() and {root: store.read(root) for root in alive} == alive
