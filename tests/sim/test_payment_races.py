@@ -144,6 +144,28 @@ def test_posts_are_packed_as_quoted_after_the_network_has_grown(tmp_path, nodes)
     play(growth_between_a_post_and_its_packing, tmp_path, nodes)
 
 
+async def posts_from_before_and_after_growth(world):
+    async def post(number):
+        path = it.users.write({"": Random(number).randbytes(3000)}, f"post-{number}")
+        return await it.dds(it.home, "put", path, "--append-log", "--yes")
+
+    it = await village(world, 3, with_content=False)
+    early = await post(0)
+    for _ in range(17):
+        await Changes(it.users, None)._join()
+    await world.pass_epochs(2)
+    late = await post(1)
+    assert (await it.dds(it.home, "compact", "--yes"))["packed"] == 2
+    for each in (early, late):
+        stat = await it.dds(it.home, "stat", each["content"])
+        assert stat["paid_until_ms"] >= each["payment"]["until_ms"]
+        assert [segment["n"] - segment["k"] for segment in stat["segments"]] == [6 if each is late else 2]
+
+
+def test_a_post_keeps_its_parity_when_packed_with_narrower_ones(tmp_path):
+    play(posts_from_before_and_after_growth, tmp_path)
+
+
 async def post_put_briefly_by_an_unaware_home(world):
     async def check():
         for home in (it.home, other):

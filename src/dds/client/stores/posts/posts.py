@@ -37,7 +37,7 @@ from dds.client.write.dedup import HOME, OFF
 from dds.client.write.pack_publishing import MANIFESTS_AT_ONCE as MANIFESTS_AT_ONCE
 from dds.client.write.pack_publishing import PackObject, PackPut
 from dds.client.write.put import KeptSource
-from dds.erasure.geometry import class_geometry
+from dds.erasure.geometry import Geometry, class_geometry
 from dds.ledger_client.outage import surviving_outages
 from dds.ledger_client.spending import paid_jointly, separately, spending_limit
 from dds.primitives.cid import CID, cid_text
@@ -420,8 +420,8 @@ class Posts:
             epochs = pack_epochs(needed, quoted[0].epochs, cost, covered)
             options, extra = replace(options, term=str(epochs)), max(0, cost(epochs) - covered)
             if extra and not top_up(extra, epochs * terms.params.epoch_ms):
-                if narrower := _as_quoted(posts, options):
-                    return await self._store_within_quotes(posts, blocks, lambda amount, term_ms: False, narrower)
+                if packs := _as_quoted(posts, options):
+                    return await self._store_apart(packs)
                 problem = f"packing the log of small objects now costs {format_tokens(extra)} more than their quotes"
                 hint = f"they stay in the log; wait, or accept the difference with: dds renew {cid_text(posts[0].content)}"
                 raise OverLimit(problem, hint=hint, needed=covered + extra, limit=covered)
@@ -429,6 +429,15 @@ class Posts:
             refused = await self._store_pack(posts, blocks, options)
             share.update(rent=max(0, limit.reported.total() - covered))
         return limit.reported.total(), refused
+
+    async def _store_apart(self, packs: Sequence[tuple[list[LoggedPost], PutOptions]]) -> tuple[int, list[LoggedPost]]:
+        spent, refused = 0, list[LoggedPost]()
+        for posts, options in packs:
+            blocks = [PostBlocks(each.post, each.entry.tree) for each in posts if each.post]
+            cost, left = await self._store_within_quotes(posts, blocks, lambda amount, term_ms: False, options)
+            spent, refused = spent + cost, [*refused, *left]
+        told.warning("some small objects were packed as quoted, narrower than today's default; widen them: dds tier upgrade")
+        return spent, refused
 
     async def _store_pack(
         self, posts: Sequence[LoggedPost], blocks: Sequence[PostBlocks], options: PutOptions
@@ -460,15 +469,22 @@ class Posts:
         return isinstance(await self._put_alone(post.source, replace(post.options, dedup=OFF)), PutResult)
 
 
-def _as_quoted(posts: Sequence[LoggedPost], options: PutOptions) -> PutOptions | None:
-    """Return the next narrower geometry that a post was quoted for, in an outage or on a smaller network."""
+def _as_quoted(posts: Sequence[LoggedPost], options: PutOptions) -> list[tuple[list[LoggedPost], PutOptions]]:
+    """Split a pack by quoted geometry, widest first. Empty unless a post was quoted for a narrower one than `options` has,
+    in an outage or on a smaller network.
+    """
     today = class_geometry(options.class_name, options.k, options.m)
-    quoted = {class_geometry(entry.class_name, entry.k, entry.m): entry for entry in (each.entry for each in posts)}
-    if not (narrower := [each for each in quoted if each.n < today.n]):
-        return None
-    entry = quoted[max(narrower, key=lambda each: (each.n, each.m))]
-    usual = options.usual or (options.class_name, today.k, today.m)
-    return replace(options, class_name=entry.class_name, k=entry.k, m=entry.m, usual=usual)
+    groups = defaultdict[Geometry, list[LoggedPost]](list)
+    for post in posts:
+        quoted = class_geometry(post.entry.class_name, post.entry.k, post.entry.m)
+        groups[quoted if quoted.n < today.n else today].append(post)
+    packs, usual = [], options.usual or (options.class_name, today.k, today.m)
+    for geometry, group in sorted(groups.items(), key=lambda each: -each[0].n):
+        own, entry = replace(options, until_ms_min=max(each.entry.ends_ms for each in group)), group[0].entry
+        if geometry != today:
+            own = replace(own, class_name=entry.class_name, k=entry.k, m=entry.m, usual=usual)
+        packs.append((group, own))
+    return [] if groups.keys() == {today} else packs
 
 
 def _pack_object(post: LoggedPost, blocks: PostBlocks, options: PutOptions, pack_key: bytes) -> PackObject:
