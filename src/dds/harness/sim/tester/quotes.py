@@ -14,14 +14,17 @@ from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from inspect import getmembers, iscoroutinefunction
 from typing import Any, Final
 
 from dds.api import client as python
 from dds.api.costs import accepting
 from dds.apps.cli.content import compact, put, renew, tier
+from dds.client.payment.offers import Confirm, Offer
+from dds.client.payment.quoter import Prices
 from dds.client.stores.catalog.sync import CatalogSync
+from dds.client.stores.posts.posting import Posting
 from dds.client.stores.posts.posts import Posts
 from dds.harness.sim.tester.users import UNSYNCHRONIZED, Users
 from dds.harness.sim.tester.world import Answer, Program
@@ -77,6 +80,7 @@ class Quotes:
         self._users, self._world = users, users.world
         self._catalogs: dict[Process, Bill] = defaultdict(Bill)
         self._packings: dict[str, Bill] = defaultdict(Bill)  # by account
+        self._anchors: Counter[str] = Counter()  # by account: the part of those quotes that is for the log's anchor
         self._commands: dict[Process, Bill] = defaultdict(Bill)
         self._daemons: dict[str, Bill] = defaultdict(Bill)  # by machine
         self._disks: dict[str, object] = {}  # that each of those bills belongs to
@@ -88,6 +92,7 @@ class Quotes:
             setattr(Sending, name, _paid_by("daemon", getattr(Sending, name)))
         setattr(LedgerClient, "submit_many", self._billing(LedgerClient.submit_many))  # noqa: B010 - mypy refuses the assignment
         patch(python, accepting=self._accepting)
+        patch(Posting, _is_worth_paying=self._noting_anchor(Posting._is_worth_paying))
         self._world.on_answer.append(self._check)
         users.library.on_quote = self._quoted
 
@@ -106,6 +111,21 @@ class Quotes:
             return show(offer)
 
         return shown
+
+    def _noting_anchor(self, ask: Callable[..., Awaitable[bool]]) -> Callable[..., Awaitable[bool]]:
+        """An anchor costs as much as thousands of posts, so its quote would hide any excess of theirs."""
+
+        async def asked(posting: Posting, prices: Prices, size: int, confirm: Confirm) -> bool:
+            def noting(offer: Offer) -> bool:
+                before = {account: bill.quoted for account, bill in self._packings.items()}
+                is_accepted = confirm(offer)
+                for account, bill in self._packings.items():
+                    self._anchors[account] += max(0, bill.quoted - before.get(account, 0) - prices.quote(size).total)
+                return is_accepted
+
+            return await ask(posting, prices, size, noting)
+
+        return asked
 
     @contextmanager
     def _accepting(self, home: Home, max_cost: Any, what: str) -> Iterator[Callable[[Any], object]]:
@@ -142,11 +162,12 @@ class Quotes:
         return self._daemons[machine.name]
 
     def _packed(self, account: str, outcomes: Sequence[TxDone | LedgerRefused]) -> None:
-        """A gateway's posts have no quotes."""
+        """A gateway's posts have no quotes. A packing that was interrupted or rolled back is paid again."""
         (bill := self._packings[account]).add(outcomes)
         for user in self._users.all:
-            if user.account == account and not user.promises.uploads.until_ms and bill.costs.total() > bill.quoted:
-                self._world.history.fail(f"packing the posts of {user.name} {bill.excess()}")
+            own = replace(bill, quoted=bill.quoted - self._anchors[account]) if user.is_tidy else bill
+            if user.account == account and not user.promises.uploads.until_ms and own.costs.total() > own.quoted:
+                self._world.history.fail(f"packing the posts of {user.name} {own.excess()}")
 
     def _check_catalog(self, command: str, program: Program, answer: Answer) -> None:
         costs = self._catalogs.pop(program.process, Bill()).costs
