@@ -10,12 +10,13 @@ from __future__ import annotations
 import glob
 import re
 from collections.abc import Collection, Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import Final
 
-from dds.primitives.cid import CID
-from dds.primitives.errors import InputError
+from dds.primitives.cid import CID, parse_cid
+from dds.primitives.errors import DDSError, InputError
 from dds.primitives.ids import SegmentID
 from dds.primitives.text import valid_name
 from dds.primitives.units import CID_BYTES, MIB
@@ -24,6 +25,7 @@ from dds.storage.client_state._needs_index import IS_CURRENT, NEED
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.term_records import OWN_PREFIX, Need, unpack_needs
 
+_IS_DIRECTORY: Final = "(kind = 'directory' OR cid IN (SELECT cid FROM privates WHERE kind = 'directory'))"
 POSTS_SHOWN_MAX: Final = 20  # up to this many posts are never summed up
 PACKED_BYTES_MAX: Final = MIB  # a larger object is not put into a pack
 PATTERN_CHARS_MAX: Final = 1024
@@ -49,7 +51,7 @@ GROUP BY pack, class, name GLOB 'upload.*',
 class Selection:
     """Which objects to list; all conditions must hold. Raises InputError for an invalid one."""
 
-    name: str | None = None  # every version with this name, or of this site
+    name: str | None = None  # every version with this name, or of this site; or the object with this ContentID
     pattern: str | None = None  # for the whole name, as in a shell: *, ?, [a-z] and [!a-z]
     limit: int | None = None  # only the newest
 
@@ -93,9 +95,15 @@ def select(catalog: Catalog, selection: Selection) -> list[CID] | None:
     if selection.name is not None:
         values["name"] = name = valid_name(selection.name).rstrip("/")
         versions = [f"x'{note.cid.hex()}'" for note in catalog.referred(Role.VERSION, glob.escape(name))]
+        with suppress(DDSError):
+            versions.append(f"x'{parse_cid(name).hex()}'")
         where += f" AND (name = :name OR cid IN ({', '.join(versions)}))" if versions else " AND name = :name"
     if selection.pattern is not None:
-        where += " AND name GLOB :pattern"
+        where += (
+            f" AND {_IS_DIRECTORY} AND name || '/' GLOB :pattern"
+            if selection.pattern.endswith("/")
+            else " AND name GLOB :pattern"
+        )
         values["pattern"] = re.sub(r"\[!(.[^]]*\])", r"[^\1", valid_name(selection.pattern))
     query = f"""
     SELECT cid, put_ms FROM contents WHERE {where}
