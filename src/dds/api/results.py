@@ -38,7 +38,7 @@ class Quote:
         stored = f"{human_bytes(self.stored_bytes)} on the nodes"
         if self.days is None:
             return f"free on this network: {stored}"
-        return f"at most {format_tokens(self.cost)} for {stored}, {self.days:.3g} days"
+        return f"at most {format_tokens(self.cost)} for {stored}, {self.days:{'.3g' if self.days < 100 else ',.0f'}} days"
 
 
 @dataclass(frozen=True, slots=True)

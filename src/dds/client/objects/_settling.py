@@ -44,11 +44,9 @@ async def settle(network: Network, catalog: Catalog, ledger: LedgerClient, *, is
                 + ("was renewed" if row.problem is None else f"could not be renewed: {row.problem}; put it again")
                 for row in kept.contents
             ]
-            notes += (
-                [f"keeping the promised dates cost {format_tokens(kept.rent + kept.fee)}"]
-                if kept.rent and not is_shared
-                else []
-            )
+            if kept.rent:
+                included = ", which the catalog's cost includes; a copy that was replaced is refunded" if is_shared else ""
+                notes.append(f"keeping the promised dates cost {format_tokens(kept.rent + kept.fee)}{included}")
     with _noting_failure(notes):
         if due := await asyncio.to_thread(catalog.keeping.queued, network.now_ms()):
             books = await read_books(ledger, network.key.public, due, network.now_ms)

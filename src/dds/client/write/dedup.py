@@ -480,7 +480,7 @@ class Reuse:
         elif not stored.is_reusable(m):
             self._notes.append(f"an earlier segment {stored.problem}: its blocks are sent again")
         elif not self._is_strong(segment) or not _is_present_encoding(stored, segment.record):
-            self._notes.append(f"an earlier segment survives fewer losses than {self._geometry}: its blocks are sent again")
+            self._notes.append(f"an earlier segment has less redundancy than {self._geometry}: its blocks are sent again")
         else:
             entries = await asyncio.to_thread(decode_index, cached.index_raw)
             sizes = array("I", (entry.stored_bytes for entry in entries))
