@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 
@@ -45,10 +45,11 @@ class Lifecycle:
         *,
         adopt: bool,
         listed: Collection[CID] = (),
+        since_ms: Mapping[CID, int] | None = None,
     ) -> RenewalResult:
         async with using_segments(self._catalog), relying(self.network, self._catalog, self._ledger):
             with quoted(confirm) as limiting:
-                return await self._renew(contents, term, limiting, adopt=adopt, listed=listed)
+                return await self._renew(contents, term, limiting, adopt=adopt, listed=listed, since_ms=since_ms or {})
 
     async def _renew(
         self,
@@ -58,6 +59,7 @@ class Lifecycle:
         *,
         adopt: bool,
         listed: Collection[CID],
+        since_ms: Mapping[CID, int],
     ) -> RenewalResult:
         unknown = [cid for cid in dict.fromkeys(contents) if adopt and self._catalog.content(cid) is None]
         waiting = {each.content for each in await asyncio.to_thread(held_here, self._home, unknown)}
@@ -71,7 +73,7 @@ class Lifecycle:
         implied = [note for note in needed if note not in notes]
         found = await load_terms(self.network, self._catalog, ledger, [*notes, *implied], wanted=own)
         others = await find_adopted(self.network, self._catalog, ledger, foreign, replace(found, notes=notes)) if adopt else []
-        one = Renewal(ledger, self.network.key, self._catalog, found, term, confirm)
+        one = Renewal(ledger, self.network.key, self._catalog, found, term, confirm, since_ms=since_ms)
         one.dependents, one.implied = {note.cid: each for note, each in needed.items()}, {note.cid for note in implied}
         one.sharing = await asyncio.to_thread(count_sharing, self._catalog, found.needs)
         if not others:

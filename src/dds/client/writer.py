@@ -7,7 +7,7 @@ own modules, because loading all of them takes longer than reading a post.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Collection, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
 from contextlib import aclosing, nullcontext, suppress
 from dataclasses import replace
 from functools import cached_property
@@ -378,10 +378,12 @@ class ContentWriter(Reader):
         confirm: Callable[[RenewalOffer], bool] = lambda offer: True,
         adopt: bool = False,
         listed: Collection[CID] = (),
+        since_ms: Mapping[CID, int] | None = None,
     ) -> RenewalResult:
         """Extend each object from its current end by `term` ("30d", the default, "5y", or a number of epochs). With `adopt`,
         other publishers' objects are renewed too, and become this home's. An expired object is revived for `term` from now, if
         nodes still hold it. `listed` were taken from the listing, and are left out if they have been removed since.
+        `since_ms`: for these objects, the term counts from that time at the earliest.
 
         Raises:
             InputError: not this home's, the term is invalid, funds are short, the quote was declined, or there is no ledger.
@@ -395,7 +397,7 @@ class ContentWriter(Reader):
             failed = await self._log.pack_to_renew(wanted, self.refresh_catalog, confirm)
             unpacked = {row.content for row in failed}
             result = await self._own_terms().renew(
-                [cid for cid in wanted if cid not in unpacked], term, confirm, adopt=adopt, listed=listed
+                [cid for cid in wanted if cid not in unpacked], term, confirm, adopt=adopt, listed=listed, since_ms=since_ms
             )
             return replace(result, contents=[*result.contents, *failed])
 

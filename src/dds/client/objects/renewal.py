@@ -111,6 +111,7 @@ class Renewal:
     dependents: Mapping[CID, Collection[CID]] = field(default_factory=dict)  # each key lasts as long as these do
     implied: Collection[CID] = ()  # objects in `found` that are included only as dependencies
     sharing: int = 0  # for the quote
+    since_ms: Mapping[CID, int] = field(default_factory=dict)  # `term` counts from these times at the earliest
     _executor: Executor = field(init=False)
     _begun: Mapping[CID, int] = field(default_factory=dict)  # target end epochs of identical, interrupted renewals
 
@@ -187,7 +188,8 @@ class Renewal:
         if term.end_epoch is None:
             raise TermOver("its term has ended")
         needs, fixed = self._needs(note), self.until.get(note.cid) or self._begun.get(note.cid)
-        end = 0 if note.cid in self.implied else fixed or max(own_end(books, needs) or 0, books.epoch) + epochs
+        since = books.params.epoch_of(self.since_ms[note.cid]) if self.since_ms.get(note.cid) else 0
+        end = 0 if note.cid in self.implied else fixed or max(own_end(books, needs) or 0, books.epoch, since) + epochs
         return Promise(note.cid, needs, self._contract_of(note), end, self.dependents.get(note.cid, ()))
 
     async def _default_contracts(self, books: LedgerSnapshot) -> dict[bytes, Contract]:

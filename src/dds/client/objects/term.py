@@ -79,6 +79,8 @@ def paid_until(stat: ContentStat, ends_ms: int) -> ContentStat:
 def with_dates_of(stat: ContentStat, row: ContentRow | None) -> ContentStat:
     if row is None or row.stored_until_ms is None:
         return stat
+    if stat.term == "paid" and (ends_ms := row.paid_until_ms or 0) > (stat.paid_until_ms or 0):
+        stat = paid_until(stat, ends_ms)  # this home has paid for longer than the publisher
     stat = replace(stat, renews=row.renews, kept_until=row.kept_until, kept_until_ms=row.kept_until_ms)
     return replace(stat, stored_until=row.stored_until, stored_until_ms=row.stored_until_ms)
 

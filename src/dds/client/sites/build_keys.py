@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from msgspec import structs
 
+from dds.client.payment.books import find_all
 from dds.client.payment.renewal_budget import budget_limit, is_supported, set_budget
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
@@ -32,8 +33,9 @@ from dds.client.sites.site_head import (
 )
 from dds.client.sites.sites import Site, pay_for, promised_until, site_of
 from dds.client.stores.packs import anchor_ends_ms
-from dds.erasure.geometry import CUSTOM_CLASS
-from dds.ledger.records import ACCOUNTS
+from dds.erasure.geometry import CUSTOM_CLASS, built_in_contracts
+from dds.ledger.records import ACCOUNTS, CONTRACTS, contract_id
+from dds.ledger_client.client import LedgerClient
 from dds.primitives._forwarding import or_released_fields
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, FormatError, InputError, LedgerRefused, UnavailableError
@@ -41,7 +43,7 @@ from dds.primitives.keys import SigningKey
 from dds.primitives.money import format_tokens
 from dds.storage.homes.build_home import BuildSecret
 from dds.storage.homes.home import ClientConfig
-from dds.wire.ledger import Transfer
+from dds.wire.ledger import Transfer, WithdrawEscrow
 from dds.wire.site_history import SALT_BYTES, History
 
 if TYPE_CHECKING:
@@ -130,6 +132,8 @@ async def revoke_build_key(
     if ledger is not None and await is_supported(ledger) and await budget_limit(ledger, identity):
         with suppress(LedgerRefused):  # the key's account must not be able to block its revocation
             await set_budget(ledger, identity, 0)
+    if ledger is not None:
+        await _empty_escrows(ledger, identity)
     if ledger is not None and (returned := await _balance(client, identity)):  # before the head forgets the salt
         with suppress(LedgerRefused):  # the build server has just spent some of it
             await ledger.submit(identity, Transfer(client.network.key.public, returned))
@@ -145,6 +149,16 @@ async def _seal(client: ClientSession, head: SiteHead, salt: bytes) -> None:
     """Refuse further versions in a build key's head. Raises as `Heads.update`."""
     if head.history.parent and head.history.versions:  # otherwise it is the owner's (already revoked), or expired
         await write_head(client, head, structs.replace(head.history, build_salt=salt))
+
+
+async def _empty_escrows(ledger: LedgerClient, key: SigningKey) -> None:
+    """They would go on renewing the key's versions. Refusals are ignored: the key must not be able to block its revocation."""
+    identifiers = [contract_id(key.public, name) for name in built_in_contracts()]
+    found = zip(identifiers, await find_all(ledger, CONTRACTS, identifiers), strict=True)
+    for identifier, contract in found:
+        if contract is not None and contract.withdrawable:
+            with suppress(LedgerRefused):
+                await ledger.submit(key, WithdrawEscrow(identifier, contract.withdrawable))
 
 
 async def _balance(client: ClientSession, key: SigningKey) -> int:

@@ -3,22 +3,29 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from dds.client.objects.adoption import find_foreign
 from dds.client.objects.dependencies import ADDRESS_PREFIX, HEAD_ENDING
 from dds.client.replicated.heads.names import STEPS_MAX
 from dds.client.session import ClientSession
+from dds.client.sites.site_head import anchors_of, find_site
+from dds.client.sites.sites import catalog_names, promised_until
 from dds.primitives.cid import CID, cid_text, parse_cid
 from dds.primitives.errors import DDSError, FormatError, NotFoundError
 from dds.primitives.ipns_names import ed25519_public
 from dds.protocol._references import Role, reference_of
+from dds.runtime.logs import TOLD
 from dds.wire.heads import anchor_of
 
 if TYPE_CHECKING:
     from dds.client.objects.renewal import RenewalOffer, RenewalResult
+
+told = logging.getLogger(TOLD)
 
 
 async def contents_at(client: ClientSession, address: str) -> list[CID]:
@@ -51,6 +58,38 @@ async def outdated_sites(client: ClientSession) -> list[str]:
     return notes
 
 
+async def _built_sites(
+    client: ClientSession, chosen: Collection[CID], listed: Collection[CID]
+) -> tuple[dict[CID, str], dict[CID, int]]:
+    """Find this home's chosen sites that have a build key, which may have paid for the live version. Returns the catalog name
+    of each of their objects, and its site's date. An address among `listed` stands for its site.
+    """
+    names, since_ms = dict[CID, str](), dict[CID, int]()
+    anchors = await asyncio.to_thread(client.catalog.referred, Role.ADDRESS)
+    owners = {each.references[0].owner for each in anchors if each.cid in chosen}
+    for name in sorted(each for each in owners if not each.startswith(ADDRESS_PREFIX)):
+        try:
+            head = await find_site(client, name)
+            if not (head.history.parent and head.history.versions):
+                continue
+            live = CID(head.history.versions[0].content)
+            if live not in chosen and not any(each in listed for each in anchors_of(head)):
+                continue
+            if await asyncio.to_thread(client.catalog.content, live) is None:
+                await find_foreign(client.network, client.catalog, live)  # or it would fail the whole renewal
+            until_ms = await promised_until(client, head, is_replacing=False)
+        except DDSError as error:
+            told.warning(
+                "the live version of %s may not be renewed: %s; later, run: dds site renew %s", name, error.message, name
+            )
+            continue
+        version_name, address_name = catalog_names(name)
+        parts = {live: version_name, **dict.fromkeys(anchors_of(head), address_name)}
+        names |= parts
+        since_ms |= {each: max(until_ms, since_ms.get(each, 0)) for each in parts}
+    return names, since_ms
+
+
 async def renew_with_sites(
     client: ClientSession,
     contents: Sequence[CID],
@@ -59,7 +98,7 @@ async def renew_with_sites(
     confirm: Callable[[RenewalOffer], bool],
     listed: Collection[CID] = (),
 ) -> RenewalResult:
-    """Renew anybody's objects and sites on one quote. This home lists a site's objects under its address.
+    """Renew anybody's objects and sites on one quote. This home lists the objects of others' sites under their address.
 
     Raises:
         As `contents_at` and `ClientSession.renew`.
@@ -69,6 +108,9 @@ async def renew_with_sites(
         version, *anchors = await contents_at(client, address)
         names |= {version: ADDRESS_PREFIX + address, **dict.fromkeys(anchors, ADDRESS_PREFIX + address + HEAD_ENDING)}
 
+    built, since_ms = await _built_sites(client, {*contents, *names}, listed)
+    names |= built
+
     def name_adopted() -> None:
         for cid, name in names.items():
             if (note := client.catalog.content(cid)) is not None and note.name == cid_text(cid):
@@ -77,7 +119,8 @@ async def renew_with_sites(
                 client.catalog.add_reference(cid, reference_of(name))
 
     try:
-        result = await client.renew(list(dict.fromkeys([*contents, *names])), term, confirm=confirm, adopt=True, listed=listed)
+        wanted = list(dict.fromkeys([*contents, *names]))
+        result = await client.renew(wanted, term, confirm=confirm, adopt=True, listed=listed, since_ms=since_ms)
     finally:
         await asyncio.to_thread(name_adopted)
     rows = [replace(row, name=names.get(row.content, row.name)) if row.adopted else row for row in result.contents]

@@ -109,7 +109,7 @@ async def site_names(client: ClientSession) -> list[str]:
     return sorted(name for name in names if not name.startswith(ADDRESS_PREFIX))
 
 
-async def promised_until(client: ClientSession, head: SiteHead) -> int:
+async def promised_until(client: ClientSession, head: SiteHead, *, is_replacing: bool = True) -> int:
     """Until when a site is prepaid, or 0. Other identities' payments count only while it has a build key, whose account
     and the owner's both pay, and only as far as they cover the address too.
     """
@@ -122,7 +122,7 @@ async def promised_until(client: ClientSession, head: SiteHead) -> int:
     with suppress(DDSError):
         segments += [] if needs else (await find_foreign(network, catalog, live)).needs
     books = await read_books(ledger, network.key.public, segments, network.now_ms)
-    if any(each.contract in books.endowed for at in segments[1:] for each in paying(books.segments[at])):
+    if is_replacing and any(each.contract in books.endowed for at in segments[1:] for each in paying(books.segments[at])):
         told.warning("the endowment of the live version does not pass to another version; to endow that too, run 'dds endow'")
     end = min(
         max((each.end_epoch for each in paying(entry) if head.history.parent or each.contract in books.contracts), default=0)

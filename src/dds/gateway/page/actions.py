@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from dds.client import _removing as removing
 from dds.client.session import ClientSession
 from dds.client.sites import sites
+from dds.client.sites.by_address import renew_with_sites
 from dds.gateway.errors import Refusal
 from dds.gateway.page.changes import Consent, Proposal
 from dds.gateway.page.sites import OwnSite, address_cost, own_sites, removal_effects, retention_effects
@@ -36,7 +37,9 @@ async def renew(
         ends = [_term_line(row, "will be") for row in offer.contents if row.problem is None]
         return consent.require(Proposal(offer.total, failing, [*_quote_lines(offer), *ends]))
 
-    result = await client.renew(contents, term, confirm=confirm, adopt=adopt)
+    result = await (
+        renew_with_sites(client, contents, (), term, confirm) if adopt else client.renew(contents, term, confirm=confirm)
+    )
     lines, spent = [_term_line(row) for row in result.contents], result.rent + result.fee + result.reserve
     if failed := [row for row in result.contents if row.problem is not None]:
         raise UnavailableError(" ".join(lines), hint=failed[0].hint)

@@ -1,0 +1,52 @@
+"""The owner's payments for a site whose live version a build server has published."""
+
+import pytest
+
+from tests.sim.test_small_networks import village
+from tests.support.virtual_time import play
+
+DAY_MS = 86_400_000
+
+
+async def built_site(world, owners_term, builders_term):
+    it, builder = await village(world, 4, with_content=False), world.new_host("builder")
+    await it.dds(it.home, "publish", it.users.write({"a": b"one"}, "v1"), "--name", "blog", "--term", owners_term, "--yes")
+    await it.dds(it.home, "site key", "blog", "--out", builder.home.root, "--budget", 5)
+    live = await it.dds(builder, "publish", it.users.write({"a": b"two"}, "v2"), "--name", "blog", "--term", builders_term)
+    return it, builder, live
+
+
+async def renewal(world, command, terms):
+    it, _, live = await built_site(world, *terms)
+    words = [live["address"] if each == "ADDRESS" else each for each in command]
+    rows = (await it.dds(it.home, *words, "--term", "100d", "--yes"))["contents"]
+    until_ms = live["stored"]["payment"]["until_ms"] + 100 * DAY_MS
+    needed = [row for row in rows if row["content"] == live["content"] or row["name"] == "blog.site.head"]
+    assert sorted(row["name"] for row in needed) == ["blog.site.head", "blog.site.head", "site/blog"]
+    assert all(0 <= row["after_ms"] - until_ms < 40 * DAY_MS for row in needed), needed
+    await it.dds(it.home, "site revoke", "blog", "--yes")
+    assert (await it.dds(it.home, "stat", "blog"))["paid_until_ms"] >= until_ms
+    await it.dds(it.home, "rm", "blog", "--force", "--yes")
+    assert not (await it.dds(it.home, "list"))["contents"]
+
+
+@pytest.mark.parametrize("terms", [("5y", "30d"), ("30d", "5y")])
+@pytest.mark.parametrize("command", [("site renew", "blog"), ("renew", "--all"), ("renew", "ADDRESS")])
+def test_a_renewal_adds_to_the_sites_date(tmp_path, command, terms):
+    play(renewal, tmp_path, command, terms)
+
+
+async def revocation(world):
+    async def escrows():
+        return [each["escrow"] for each in (await it.dds(builder, "contract list"))["contracts"]]
+
+    it, builder, live = await built_site(world, "5y", "30d")
+    assert any(await escrows())
+    await it.dds(it.home, "site revoke", "blog", "--yes")
+    assert not any(await escrows())
+    assert (await it.dds(builder, "wallet show"))["balance"] == 0
+    assert (await it.dds(it.home, "stat", "blog"))["paid_until_ms"] >= live["stored"]["payment"]["until_ms"]
+
+
+def test_a_revoked_key_keeps_no_escrow_to_renew_from(tmp_path):
+    play(revocation, tmp_path)
