@@ -1,5 +1,7 @@
 """The owner's payments for a site whose live version a build server has published."""
 
+from random import Random
+
 import pytest
 
 from tests.sim.test_small_networks import village
@@ -50,3 +52,17 @@ async def revocation(world):
 
 def test_a_revoked_key_keeps_no_escrow_to_renew_from(tmp_path):
     play(revocation, tmp_path)
+
+
+async def shorter_copy_of_the_live_version(world):
+    it, builder, _ = await built_site(world, "2y", "30d")
+    files = {"a": Random(0).randbytes(200_000)}
+    await it.dds(builder, "publish", it.users.write(files, "v3"), "--name", "blog")
+    live = await it.dds(builder, "publish", path := it.users.write({**files, "b": b"more"}, "v4"), "--name", "blog")
+    assert (await it.dds(it.home, "put", path, "--dedup", "off", "--term", "45d", "--yes"))["content"] == live["content"]
+    following = await it.dds(it.home, "publish", it.users.write({"a": b"five"}, "v5"), "--name", "blog", "--yes")
+    assert following["stored"]["payment"]["until_ms"] >= live["stored"]["payment"]["until_ms"]
+
+
+def test_a_shorter_put_of_the_live_version_does_not_shorten_the_next(tmp_path):
+    play(shorter_copy_of_the_live_version, tmp_path)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import aclosing, closing, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -17,6 +17,8 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import structs
 
+from dds.client.discovery.network import Network
+from dds.client.discovery.resolver import Resolver
 from dds.client.objects.adoption import find_foreign
 from dds.client.objects.dependencies import SITE_PREFIX
 from dds.client.payment.books import read_books
@@ -46,10 +48,11 @@ from dds.ledger_client.spending import counting, quoted
 from dds.primitives.amounts import parse_duration_ms
 from dds.primitives.cid import CID, RAW, codec_of
 from dds.primitives.errors import DDSError, InputError, InsufficientBalance, LimitError, NotFoundError
+from dds.primitives.ids import SegmentID
 from dds.primitives.ipns_names import ed25519_public
 from dds.protocol._references import ADDRESS_PREFIX, Reference, Role, reference_of
 from dds.protocol._replacement import paying
-from dds.protocol.terms import paid_until_ms
+from dds.protocol.terms import LedgerSnapshot, paid_until_ms
 from dds.runtime.dates import date_text
 from dds.runtime.logs import TOLD
 from dds.storage.homes.build_home import build_site_of
@@ -66,6 +69,8 @@ if TYPE_CHECKING:
 CATALOG_PREFIX: Final = SITE_PREFIX  # marks versions that retention may remove
 TERM_SLACK_MS: Final = 3_600_000  # terms are whole epochs, so equal ones may end an epoch apart
 ABANDONED_MS: Final = 24 * 3_600_000  # until then, an unlisted version may belong to a running publication
+COPIES_MAX: Final = 16  # of the live version, whose dates are compared
+COPIES_PATIENCE_S: Final = 5.0
 
 told = logging.getLogger(TOLD)
 
@@ -124,11 +129,35 @@ async def promised_until(client: ClientSession, head: SiteHead, *, is_replacing:
     books = await read_books(ledger, network.key.public, segments, network.now_ms)
     if is_replacing and any(each.contract in books.endowed for at in segments[1:] for each in paying(books.segments[at])):
         told.warning("the endowment of the live version does not pass to another version; to endow that too, run 'dds endow'")
-    end = min(
-        max((each.end_epoch for each in paying(entry) if head.history.parent or each.contract in books.contracts), default=0)
-        for entry in books.segments.values()
-    )
+
+    def end_of(books: LedgerSnapshot) -> int:
+        return min(
+            max(
+                (each.end_epoch for each in paying(entry) if head.history.parent or each.contract in books.contracts), default=0
+            )
+            for entry in books.segments.values()
+        )
+
+    end, anchor = end_of(books), head.key.anchor.segment
+    references = await asyncio.to_thread(catalog.references, live)
+    is_published_here = any(each.key == (Role.VERSION, head.key.label.removesuffix(LABEL_ENDING)) for each in references)
+    if not is_published_here and end < end_of(replace(books, segments={anchor: books.segments[anchor]})):
+        for copy in await _copies(network, live):  # the one above may be of a shorter put of the same files
+            if copy and copy != set(segments[1:]):
+                end = max(end, end_of(await read_books(ledger, network.key.public, [anchor, *sorted(copy)], network.now_ms)))
     return max(paid_until_ms(books.params, end), 0 if noted is None else noted.ends_ms)
+
+
+async def _copies(network: Network, content: CID) -> list[set[SegmentID]]:
+    """Return the segments in the first section of each manifest that is found in time."""
+    copies = list[set[SegmentID]]()
+    with suppress(DDSError, TimeoutError), closing(Resolver(network)) as resolver:
+        async with asyncio.timeout(COPIES_PATIENCE_S), aclosing(resolver.manifests(content)) as manifests:
+            async for found in manifests:
+                copies.append({row.segment_id for body in (found.manifest.body, found.manifest.meta) for row in body.segments})
+                if len(copies) == COPIES_MAX:
+                    break
+    return copies
 
 
 async def show_site(client: ClientSession, name: str) -> Site:
