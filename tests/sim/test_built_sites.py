@@ -66,3 +66,29 @@ async def shorter_copy_of_the_live_version(world):
 
 def test_a_shorter_put_of_the_live_version_does_not_shorten_the_next(tmp_path):
     play(shorter_copy_of_the_live_version, tmp_path)
+
+
+async def rollback_that_no_node_notices(world, is_restored):
+    it = await village(world, 18, with_content=False)
+    await it.dds(it.home, "put", it.users.write({"": b"diary"}, "diary"), "--term", "2y", "--yes")
+    snapshot = world.snapshot(world.ledger)
+    site = await it.dds(it.home, "publish", it.users.write({"a": b"one"}, "v1"), "--name", "blog", "--term", "2y", "--yes")
+    await it.dds(it.home, "site key", "blog", "--out", world.root / "builder", "--budget", 5)
+    for host in world.nodes:
+        await host.daemon.stop()
+    world.restore(world.ledger, snapshot)
+    for host in (world.ledger, *world.nodes):
+        await world.start(host).started()
+    await world.leap(3600)
+    home = await it.users.restore(it.owner) if is_restored else it.home
+    rows = (await it.dds(home, "recover", "--upload", "--yes"))["contents"]
+    assert sorted(row["name"] for row in rows) == ["blog.site.head", "blog.site.head", "site/blog"]
+    assert min(row["after_ms"] for row in rows) >= site["stored"]["payment"]["until_ms"]
+    await world.leap(30 * 86_400)
+    await it.dds(world.founder, "get", site["address"] + "/a", "-o", world.root / "out")
+    assert (world.root / "out").read_bytes() == b"one"
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_a_sites_address_is_stored_again_after_a_ledger_restore(tmp_path, is_restored):
+    play(rollback_that_no_node_notices, tmp_path, is_restored)

@@ -16,16 +16,20 @@ from dds.client.objects.recovery import RecoveryResult
 from dds.client.objects.renewal import RenewalOffer, Renewed
 from dds.client.payment.offers import Confirm, accept
 from dds.client.replicated.heads.anchors import is_anchor
-from dds.client.results import PutOptions
+from dds.client.replicated.heads.keys import HeadKey
+from dds.client.results import PutOptions, PutResult
 from dds.client.session import ClientSession
+from dds.client.sites.site_head import SiteHead, build_head_key, label_of, read_head, recall_head, write_head
 from dds.client.sites.site_parts import site_parts
 from dds.erasure.geometry import CUSTOM_CLASS, SIZED_CLASSES
 from dds.ledger_client.spending import counting
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, UnavailableError
+from dds.protocol._references import ADDRESS_PREFIX, Role
 from dds.storage.client_state.catalog import ContentNote
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.homes.home import private_directory
+from dds.wire.rooms import Room
 
 NOT_COPIED_HINT: Final = "publish a site again; for buckets: dds s3 repair; for the catalog: dds catalog sync --rebuild"
 
@@ -56,7 +60,8 @@ async def upload_again(
 
 async def _store(client: ClientSession, note: ContentNote, term: str, confirm: Confirm) -> int:
     """Return until when the new copy is paid."""
-    if note.role.is_exclusive or is_anchor(note):
+    head = await _site_head(client, note) if note.role == Role.ADDRESS else None
+    if head is None and (note.role.is_exclusive or is_anchor(note)):
         raise UnavailableError("a head, a log or a part of a store cannot be copied", hint=NOT_COPIED_HINT)
     catalog = client.catalog
     end, tier, is_partial = await asyncio.to_thread(
@@ -69,13 +74,43 @@ async def _store(client: ClientSession, note: ContentNote, term: str, confirm: C
         options = replace(options, class_name=CUSTOM_CLASS, k=tier.k, m=tier.m)
     elif note.class_name not in SIZED_CLASSES:
         options = replace(options, class_name=note.class_name)
-    with disk_errors(f"copying {note.name}"), tempfile.TemporaryFile(dir=private_directory(client.home.spool_dir)) as car:
-        await client.export(note.cid, car, partial=is_partial)
-        car.seek(0)
-        (stored,) = [each.result async for each in client.import_car(car, options, confirm=confirm, partial=is_partial)]
+    if head is not None:
+        stored = await _store_address(client, note, head, options, confirm)
+    else:
+        with disk_errors(f"copying {note.name}"), tempfile.TemporaryFile(dir=private_directory(client.home.spool_dir)) as car:
+            await client.export(note.cid, car, partial=is_partial)
+            car.seek(0)
+            (stored,) = [each.result async for each in client.import_car(car, options, confirm=confirm, partial=is_partial)]
     if stored.payment is None:
         raise UnavailableError("it was not stored again", hint="use 'dds export --partial', 'dds rm' and 'dds import'")
     return stored.payment.until_ms
+
+
+async def _site_head(client: ClientSession, anchor: ContentNote) -> SiteHead | None:
+    """Return the head that an anchor keeps, if it is of this identity's site or build key and has a record."""
+
+    async def newest(key: HeadKey) -> SiteHead:
+        head = await read_head(client, key)
+        return await recall_head(client, key) if head.record is None else head
+
+    if (name := anchor.references[0].owner).startswith(ADDRESS_PREFIX):
+        return None
+    head = await newest(client.heads.key(label_of(name)))
+    if head.key.anchor.content != anchor.cid and head.history.build_salt:
+        head = await newest(build_head_key(client, name, head.history.build_salt))
+    return head if head.key.anchor.content == anchor.cid and head.record is not None else None
+
+
+async def _store_address(
+    client: ClientSession, anchor: ContentNote, head: SiteHead, options: PutOptions, confirm: Confirm
+) -> PutResult:
+    options = replace(options, version_name="", dedup="off", private=False)
+    stored = await client.put_anchor(anchor.name, Room(head.key.signer.public), options, confirm)
+    now = await read_head(client, head.key)
+    head = head if now.record is None else now
+    assert head.record is not None
+    await write_head(client, now, head.history, head.ttl_s, head.record.path)  # its new holders lack the record
+    return stored
 
 
 async def with_built_versions(

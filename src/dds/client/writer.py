@@ -271,9 +271,9 @@ class ContentWriter(Reader):
         posted = await self.posting.put_block(name, block, size, options, accept, may_pay=True)
         return posted or await self._tiered(self._changed(await self.storing.put_blocks(name, block, size, options)))
 
-    async def put_anchor(self, name: str, room: Room, options: PutOptions) -> PutResult:
+    async def put_anchor(self, name: str, room: Room, options: PutOptions, confirm: Confirm = accept) -> PutResult:
         """For `heads.keep`. Raises as `put`."""
-        return self._changed(await self.storing.put_anchor(name, room, options))
+        return self._changed(await self.storing.put_anchor(name, room, options, confirm))
 
     @property
     def keys(self) -> Keys:

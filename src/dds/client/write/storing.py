@@ -201,7 +201,7 @@ class Storing:
 
         return await self._fitted(partial(self.choose, Facts(name, "file", "application/octet-stream", size), options), store)
 
-    async def put_anchor(self, name: str, room: Room, options: PutOptions) -> PutResult:
+    async def put_anchor(self, name: str, room: Room, options: PutOptions, confirm: Confirm = accept) -> PutResult:
         """Like `put_bytes`, for the anchor of a head or log. From rules 8 on, nothing is uploaded."""
         self._catalog.check_writable()
         size = anchor_bytes(room.log_bytes)
@@ -213,7 +213,7 @@ class Storing:
             geometry = class_geometry(choice.options.class_name, choice.options.k, choice.options.m)
             packed_bytes = packed_bytes_max(geometry, anchor.block_bytes, len(anchor.entries))
             source = KeptSource(Filler(room), name, os.urandom(ID_BYTES), packed_bytes, room=room if is_room else None)
-            return await self.store(source, choice.options, lambda progress: None, size, accept)
+            return await self.store(source, choice.options, lambda progress: None, size, confirm)
 
         facts = Facts(name, "file", "application/octet-stream", size)
         choose = partial(self.choose, facts, options, with_rules=not room.log_bytes, data_bytes=0)  # holders keep copies
