@@ -6,10 +6,12 @@ from random import Random
 import pytest
 
 from dds.client.lifecycle import Lifecycle
+from dds.client.payment.escrow_claims import EscrowClaims
 from dds.client.payment.put_payment import PutPayment
 from dds.harness.sim.tester.changes import Changes
 from dds.harness.sim.tester.objects import Objects
-from dds.primitives.errors import InsufficientBalance
+from dds.primitives.errors import InsufficientBalance, UnavailableError
+from dds.primitives.ids import id_text
 from dds.wire.ledger import SetContract
 from tests.sim.test_erasure import put
 from tests.sim.test_small_networks import village
@@ -191,3 +193,36 @@ async def post_put_briefly_by_an_unaware_home(world):
 
 def test_a_post_keeps_its_date_when_another_home_puts_it_for_less(tmp_path):
     play(post_put_briefly_by_an_unaware_home, tmp_path)
+
+
+async def retry_after_a_deposit_was_left_behind(world, is_withdrawn):
+    async def register(payment, *args):
+        if not is_back:
+            contracts.append(id_text(payment.terms.contract))
+            raise UnavailableError("the ledger cannot be reached")
+        return await paid(payment, *args)
+
+    async def balance():
+        return (await it.dds(it.home, "wallet show"))["balance"]
+
+    it, is_back, contracts, paid = await village(world, 5, with_content=False), False, [], PutPayment.register
+    await it.dds(it.home, "put", it.users.write({"": b"pays for the catalog"}, "first"), "--term", "3y", "--yes")
+    PutPayment.register, PutPayment._refund = register, lambda *args: asyncio.sleep(0)
+    await Objects(it.users).start_daemon(it.home)
+    before, photo = await balance(), it.users.write({"": Random(0).randbytes(2_000_000)}, "photo")
+    await it.dds(it.home, "put", photo, "--ack", "local", "--term", "2y", "--yes")
+    assert not (await world.dds(it.home, "daemon send")).ok
+    deposit = before - await balance()
+    if is_withdrawn:
+        await it.dds(it.home, "contract withdraw", contracts[0], "all")
+    else:
+        EscrowClaims.of_others = lambda *args: deposit  # another job counts on it, and will not need it
+    is_back = True
+    await it.dds(it.home, "daemon send")
+    assert before - await balance() < 1.2 * deposit
+    assert [row["term"] for row in (await it.dds(it.home, "list"))["contents"]] == ["paid", "paid"]
+
+
+@pytest.mark.parametrize("is_withdrawn", [False, True])
+def test_a_daemons_retry_deposits_again_only_if_the_first_deposit_is_gone(tmp_path, is_withdrawn):
+    play(retry_after_a_deposit_was_left_behind, tmp_path, is_withdrawn)

@@ -59,6 +59,7 @@ class Limit:
     reported: Counter[str] = field(default_factory=Counter)  # "rent", "fee" and "reserve", by the ledger's events
     may_pay_for_reads: bool = False  # see `paying_for_reads`
     is_open: bool = True
+    in_escrow: int = 0  # what earlier attempts have deposited and not spent; it may be gone, so it limits nothing
 
     def used_after(self, charge: Charge) -> int:
         return max(self.debited + charge.debited, self.spent + self.reported.total() + charge.spent)

@@ -50,7 +50,7 @@ from dds.ledger.rent import quote
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient, TxDone
 from dds.ledger_client.prefetch import Prefetch, Wanted
-from dds.ledger_client.spending import amount_left, require_within
+from dds.ledger_client.spending import amount_left, open_limits, require_within
 from dds.placement.roles import more_nodes, storage_role
 from dds.placement.selection import Draw
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, UnavailableError
@@ -152,6 +152,8 @@ class PutPayment:
             price = max(self.terms.price_now, self.terms.price * self.cost_max // offer.total - 1)
             self._escrow.terms = replace(self.terms, price=price)
             offer = replace(offer, deposit=max(0, self.cost_max - offer.escrow))
+        if earlier := sum(limit.in_escrow for limit in open_limits()):  # replaced only if the ledger finds it spent
+            offer = replace(offer, deposit=min(offer.deposit, max(0, self.cost_max - earlier)))
         if (
             self.standing is not None and self.terms.drawn_epochs != self.terms.usual_epochs
         ):  # otherwise the next put would inherit this put's term

@@ -23,6 +23,7 @@ class Job:
     done_bytes: int = 0
     total_bytes: int = 0
     spent: int = field(default=0, kw_only=True)  # base units spent by earlier attempts since the daemon started
+    debited: int = field(default=0, kw_only=True)  # base units that they took from the account
     failure: DDSError | None = None  # of the latest attempt
     saving: asyncio.Lock = field(default_factory=asyncio.Lock)
     sending: asyncio.Lock = field(default_factory=asyncio.Lock)  # held while its pack is published

@@ -107,6 +107,7 @@ def within_quotes(jobs: Sequence[Job]) -> Iterator[None]:
         yield
         return
     with spending_limit(sum(filter(None, quotes)) - sum(job.spent for job in jobs)) as limit:
+        limit.in_escrow = max(0, sum(job.debited - job.spent for job in jobs))
         try:
             yield
         except OverLimit as error:
@@ -114,6 +115,7 @@ def within_quotes(jobs: Sequence[Job]) -> Iterator[None]:
             raise
         finally:
             jobs[0].spent += limit.reported.total()
+            jobs[0].debited += limit.debited
 
 
 def _packed_bytes(job: Job) -> int:
