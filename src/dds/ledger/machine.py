@@ -34,6 +34,7 @@ from dds.ledger.rules import (
     market,
     nodes,
     operators,
+    paying,
     presence,
     rates,
     recovery,
@@ -93,6 +94,7 @@ from dds.wire.ledger import (
     OpenContract,
     OpposeHosts,
     PauseIntake,
+    Pay,
     PinSegments,
     ProposeHosts,
     ProposePayout,
@@ -171,6 +173,7 @@ RULES: Final[dict[type, Rule]] = {
     CancelContract: contracts.cancel_contract,
     SetRenewing: contracts.set_renewing,
     SetRenewalBudget: renewal_budget.set_renewal_budget,
+    Pay: paying.pay,
     Reserve: reservations.reserve,
     CancelReservations: reservations.cancel_reservations,
     RegisterSegments: segments.register_segments,
@@ -248,6 +251,7 @@ BODIES_SINCE: Final[dict[type, int]] = {  # the first rules version that has eac
     BoostSegment: Rules.V8,
     **dict.fromkeys((PinSegments, ReleaseSegments, WidenRoom, ClaimShare, OpposeHosts, ProposePayout, VotePayout), Rules.V9),
     **dict.fromkeys((AnnounceAbsence, PauseIntake, Rebalance), Rules.V9),
+    Pay: Rules.V10,
 }
 
 EPOCH_STEPS: Final[tuple[EpochStep, ...]] = (

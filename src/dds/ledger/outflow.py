@@ -18,7 +18,7 @@ class Outflow:
 
     deposited: int = 0  # from the account into a contract's escrow; negative for a withdrawal
     paid: int = 0  # from the account to anywhere else
-    draws_on_escrow: bool = False  # it pays rent, and the amount depends on the ledger's state
+    draws_on_escrow: bool = False  # it pays rent, from an escrow or the account; the amount depends on the ledger's state
 
 
 # Reserve is here because it only earmarks: RegisterSegments or Reencode pays.
@@ -55,6 +55,8 @@ def outflow(body: tx.AnyBody) -> Outflow:
             return Outflow(draws_on_escrow=True)
         case tx.ReviveSegment():
             return Outflow(draws_on_escrow=True)
+        case tx.Pay():
+            return Outflow(draws_on_escrow=not isinstance(body.purchase, tx.Reserve))
     if type(body) not in _FREE:
         raise NotImplementedError(f"{type(body).__name__} is not classified in ledger/outflow.py")
     return Outflow()

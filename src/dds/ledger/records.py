@@ -143,6 +143,7 @@ class Contract(Message, frozen=True):
     swept: int = 0  # the number of its oldest reservations that are gone
     endowed: int = 0  # the part of the escrow from its endowment, which may only pay rent
     renews: bool = False  # rules 2: its sponsorships renew automatically while the escrow lasts
+    widest_m: int = 0  # rules 10: the most losses that a segment stored under it survives, if that is more than m
 
     @property
     def withdrawable(self) -> int:
@@ -162,6 +163,7 @@ class Reservation(Message, frozen=True):
     earmarked: int = 0  # in the contract's escrow, until used or expired
     asks: tuple[HolderAsk, ...] = ()  # rules 8, class wide: the selected nodes that ask more than `price`
     relaxed: tuple[tuple[int, int, int], ...] = ()  # rules 9: a spread rule's number, its limit, and the fullest label's count
+    role: str = ""  # rules 10: of its nodes. Set by Pay alone, so it also says that the earmark returns to the account
 
     def relaxed_rules(self) -> tuple[Bend, ...]:
         numbered = (Bend(RULES[rule], limit, worst) for rule, limit, worst in self.relaxed)
@@ -435,8 +437,8 @@ def encoded(record: Message) -> bytes:
         return _encoder.encode((astuple(record.segment)[:-1], *astuple(record)[1:]))
     if type(record) is Standing and not (record.steady or record.is_paused or record.absence or record.past_absences):
         return _encoder.encode(astuple(record)[: -4 if record.refusing_ppm else -5 if record.silent else -6])
-    if type(record) is Reservation and not record.relaxed:
-        return _encoder.encode(astuple(record)[: -1 if record.asks else -2])
+    if type(record) is Reservation and not record.role:
+        return _encoder.encode(astuple(record)[: -1 if record.relaxed else -2 if record.asks else -3])
     if type(record) is Ballot:
         return _encoder.encode(
             [[each if each.objections_end or each.against else astuple(each)[:-2] for each in record.proposals]]
@@ -446,8 +448,8 @@ def encoded(record: Message) -> bytes:
     if type(record) is Params:
         known = next((rules for rules in _PARAMS_SINCE if record == known_params(record, rules)), None)
         return _encoder.encode(record if known is None else params_fields(record, known))
-    if type(record) is Contract and not record.renews:
-        return _encoder.encode(astuple(record)[:_FIRST_CONTRACT_FIELDS])
+    if type(record) is Contract and not record.widest_m:
+        return _encoder.encode(astuple(record)[: _FIRST_CONTRACT_FIELDS + record.renews])
     return _encoder.encode(record)
 
 

@@ -68,6 +68,11 @@ class SponsorEntry(Message, frozen=True):
     ceiling: int = 0  # rules 7: the most that it pays a holder that asks more than `price`; 0: no more than `price`
     aid: int = 0  # rules 7: money for that from the common repair reserve, to which the rest returns
     from_pool: int = 0  # rules 7: up to this much of prepaid and reserve is the endowment's, not the publisher's
+    from_account: int = 0  # rules 10: up to this much of the publisher's part came from its account, and returns there
+
+    @property
+    def account_money(self) -> int:
+        return min(self.from_account, self.own_money)
 
     @property
     def own_money(self) -> int:
@@ -252,7 +257,9 @@ def _tiering_fields(tiering: Tiering) -> list[Any]:
 
 def _sponsor_fields(entry: SponsorEntry) -> tuple[Any, ...]:
     fields = astuple(entry)
-    unused = 0 if entry.from_pool else 1 if entry.ceiling or entry.aid else 3 if entry.sealed else 4
+    if entry.from_account:
+        return fields
+    unused = 1 if entry.from_pool else 2 if entry.ceiling or entry.aid else 4 if entry.sealed else 5
     return fields[: len(fields) - unused]
 
 

@@ -12,6 +12,7 @@ from dds.wire.bodies.accounts import *
 from dds.wire.bodies.base import *
 from dds.wire.bodies.funding import *
 from dds.wire.bodies.hosts import *
+from dds.wire.bodies.paying import *
 from dds.wire.bodies.storage import *
 from dds.wire.bodies.witnesses import *
 
@@ -36,6 +37,7 @@ AnyBody = (
     | CancelContract
     | SetRenewing
     | SetRenewalBudget
+    | Pay
     | Reserve
     | CancelReservations
     | RegisterSegments

@@ -1,4 +1,4 @@
-"""Paying rent from a contract's escrow.
+"""Paying rent from a contract's escrow or, from rules 10 on, from the account.
 
 Adds the fee and the repair reserve, distributes the fee, and computes the subsidy that its burned part allows. The callers
 (segments.py, sponsors.py) decide which rent is due.
@@ -19,6 +19,7 @@ from dds.ledger.rent import Quote, fee_burned, quote_rent
 from dds.ledger.rules.endowments import spend_due
 from dds.ledger.state import State
 from dds.primitives.money import format_tokens, share_ppm
+from dds.wire.ledger import Pay
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +29,27 @@ class Paid:
     prepaid: int
     reserve: int
     subsidy: int  # the most that its assignments may earn from emission
+    from_account: int = 0  # the part of prepaid and reserve that returns there
+
+
+@dataclass(slots=True)
+class Buyer:
+    """The sender of a `Pay`. Rules that are given none use the contract's escrow, term and price limit."""
+
+    account: bytes
+    terms: Pay
+    spent: int = 0
+
+    def epochs(self, begins: int) -> int:
+        """The length of a term that begins at this value of the rent clock."""
+        return max(1, self.terms.term_epochs, self.terms.end_epoch - begins)
+
+
+def on_terms(contract: Contract, buyer: Buyer | None) -> Contract:
+    """The contract with the buyer's price limit and class, for one purchase. It must not be stored."""
+    if buyer is None:
+        return contract
+    return replace(contract, price_max=buyer.terms.price_max, class_name=buyer.terms.class_name or contract.class_name)
 
 
 def find_contract(state: State, contract_id: bytes) -> Contract:
@@ -62,19 +84,32 @@ def require_escrow(contract: Contract, amount: int) -> None:
 
 def require_price(contract: Contract, price: int) -> None:
     """Raise Refused if `price` is above the contract's limit."""
-    text = f"the price is {price} per MiB-epoch, above the contract's limit of {contract.price_max}"
+    text = f"the price is {price} per MiB-epoch, above the limit of {contract.price_max}"
     require(price <= contract.price_max, "price-above-limit", text)
 
 
 def pay_rent(
-    state: State, contract_id: bytes, amount: int, segment_id: bytes, *, reserve: int = 0, is_told: bool = True
+    state: State,
+    contract_id: bytes,
+    amount: int,
+    segment_id: bytes,
+    *,
+    reserve: int = 0,
+    is_told: bool = True,
+    buyer: Buyer | None = None,
 ) -> Paid:
-    """Take rent, fee and repair reserve from a contract's escrow; the existing `reserve` counts toward the last.
+    """Take rent, fee and repair reserve from the buyer or the escrow; the existing `reserve` counts toward the last.
 
     Raises:
-        Refused: the escrow does not cover it.
+        Refused: the money or the buyer's limit does not cover it.
     """
     contract, cost = find_contract(state, contract_id), cost_of(state, amount, reserve)
+    if buyer is not None:
+        buyer.spent += cost.total
+        text = f"this costs at least {format_tokens(buyer.spent)}, above the limit of {format_tokens(buyer.terms.cost_max)}"
+        require(buyer.spent <= buyer.terms.cost_max, "cost-above-limit", text)
+        money.debit(state, buyer.account, cost.total, "paid", contract=contract_id, segment=segment_id)
+        return replace_fields(book_rent(state, contract_id, cost, segment_id), from_account=cost.rent + cost.reserve)
     require_escrow(contract, cost.total)
     endowed = max(0, contract.endowed - cost.total)  # spend endowed money first, since it is only for rent
     state.put(CONTRACTS, contract_id, replace(contract, escrow=contract.escrow - cost.total, endowed=endowed))

@@ -355,16 +355,19 @@ def _renew(state: State, segment_id: bytes, segment: Segment) -> Segment:
 
 
 def _return(state: State, segment_id: bytes, segment: Segment, entry: SponsorEntry) -> None:
-    """Refund a sponsor's remainder to the contract's escrow, or to its publisher if the contract is cancelled."""
+    """Refund a sponsor's remainder to where it came from. A cancelled contract's part goes to its publisher."""
     count_sponsored(state, entry.contract, -1, -rent.sponsored_bytes(segment.stripes, entry.stripes))
     if entry.part:  # a fraction of a base unit, which cannot be refunded
         entry = pay_part(state, entry)
     return_aid(state, entry.aid)
     contract, left = _contract(state, entry), entry.prepaid + entry.reserve
+    detail = f"unearned rent {entry.prepaid}, repair reserve {entry.reserve}"
+    own = entry.account_money
+    money.credit(state, contract.publisher, own, "refund", contract=entry.contract, segment=segment_id, detail=detail)
+    left -= own
     if is_rated(segment):
         left -= return_gift(state, entry.contract, left)
-    detail = f"unearned rent {entry.prepaid}, repair reserve {entry.reserve}"
-    if contract.cancelled_epoch < 0:
+    if contract.cancelled_epoch < 0 and (left or not own):
         state.put(CONTRACTS, entry.contract, replace(contract, escrow=contract.escrow + left))
         state.emit("returned", amount=left, contract=entry.contract, segment=segment_id, detail=detail)
     else:

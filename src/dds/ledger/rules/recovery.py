@@ -33,7 +33,7 @@ from dds.ledger.records import (
     Segment,
     recovery_id,
 )
-from dds.ledger.rules.funding import own_contract, require_price
+from dds.ledger.rules.funding import Buyer, on_terms, own_contract, require_price
 from dds.ledger.rules.holding import hold, lock, resize, take_over, touch_living
 from dds.ledger.rules.losses import end_loss
 from dds.ledger.rules.node_selection import Draws
@@ -82,21 +82,21 @@ def is_open(until: NumberOf | None, epoch: int) -> bool:
     return until is not None and epoch < until.number
 
 
-def register_held(state: State, tx: Tx, body: RegisterHeld) -> None:
+def register_held(state: State, tx: Tx, body: RegisterHeld, buyer: Buyer | None = None) -> None:
     """Pay for a segment and make its holders active. An index without an acceptable holder is free, for repair to fill."""
     entry, until = body.segment, state.find(ROLLBACKS)
     require(is_open(until, state.epoch), CLOSED, "too few operators have recently reported a rollback of this ledger")
-    contract, terms = _terms(state, tx, body)
+    contract, terms = _terms(state, tx, body, buyer)
     require_new(state, entry.segment_id)
-    segment = paid_segment(state, entry, terms, contract)
+    segment = paid_segment(state, entry, terms, contract, buyer=buyer)
     receipts = [receipt_of(state, raw) for raw in entry.receipts]
     segment = with_room(state, entry.segment_id, segment, receipts[0], is_held=True) if receipts else segment
     keep(state, entry.segment_id, _assign(state, body, segment, _signers(state, entry, segment, receipts)))
 
 
-def _terms(state: State, tx: Tx, body: RegisterHeld | ReviveSegment) -> tuple[Contract, Reservation]:
+def _terms(state: State, tx: Tx, body: RegisterHeld | ReviveSegment, buyer: Buyer | None) -> tuple[Contract, Reservation]:
     """The contract with the term that is paid now, and a stand-in for the reservation."""
-    entry, now, contract = body.segment, state.epoch, own_contract(state, body.contract, tx.sender)
+    entry, now, contract = body.segment, state.epoch, on_terms(own_contract(state, body.contract, tx.sender), buyer)
     require(body.epoch <= now, "too-early", f"the receipts are of epoch {body.epoch}; it is epoch {now}")
     due = recovery_id(state.chain.network, body.contract, body.epoch, entry.segment_id, entry.encoding_hash)
     require(entry.reservation == due, "bad-receipt", "the receipts are for another ledger, contract, epoch or encoding")
@@ -218,10 +218,10 @@ def _crowding(state: State, segment: Segment, number: int, others: Sequence[int]
 # -- reviving ---------------------------------------------------------------------------------------------------------------
 
 
-def revive_segment(state: State, tx: Tx, body: ReviveSegment) -> None:
+def revive_segment(state: State, tx: Tx, body: ReviveSegment, buyer: Buyer | None = None) -> None:
     """Pay again for stripes of an ended segment, or for released stripes of a live one."""
     entry, stripes = body.segment, int.from_bytes(body.stripes, "little")
-    contract, terms = _terms(state, tx, body)
+    contract, terms = _terms(state, tx, body, buyer)
     is_living = state.find(SEGMENTS, entry.segment_id) is not None
     if is_living:
         last = touch_living(state, entry.segment_id)
@@ -240,10 +240,10 @@ def revive_segment(state: State, tx: Tx, body: ReviveSegment) -> None:
             is_settled and len(willing) == len(holders), "holders-missing", "every holder must agree, and none be on its way"
         )
         segment = keep(state, entry.segment_id, _with_stripes(state, entry.segment_id, last, stripes))
-        join(state, contract, Sponsor(body.contract, entry.segment_id, body.stripes))
+        join(state, contract, Sponsor(body.contract, entry.segment_id, body.stripes), buyer)
     else:
         require(storage_role(contract.class_name) == last.role, "other-lane", f"the segment was stored with {last.role} nodes")
-        paid = paid_segment(state, entry, terms, contract, (1 << rent.stripe_count(last.stripes)) - 1 & ~stripes)
+        paid = paid_segment(state, entry, terms, contract, (1 << rent.stripe_count(last.stripes)) - 1 & ~stripes, buyer)
         segment = keep(state, entry.segment_id, _with_holders(state, entry.segment_id, paid, last, willing))
         state.delete(ENDED, entry.segment_id)
     _require_readable(segment)

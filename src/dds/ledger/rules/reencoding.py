@@ -1,4 +1,4 @@
-"""Re-encodes a stored segment: the same ID with new stripes, a new selection of nodes and another contract of its publisher.
+"""Re-encodes a stored segment: the same ID with new stripes, a new selection of nodes and a contract of its publisher.
 
 The replacement is one atomic transaction: every index of the new encoding has a receipt before any old holder is released.
 segments.py handles the cost and checks of registration, and holding.py ends assignments and sponsorships. The ledger cannot
@@ -14,7 +14,7 @@ from dds.ledger import rent
 from dds.ledger.awaited import members
 from dds.ledger.faults import require
 from dds.ledger.records import Former, Reservation, Segment
-from dds.ledger.rules.funding import find_contract, own_contract
+from dds.ledger.rules.funding import Buyer, find_contract, own_contract
 from dds.ledger.rules.holding import end_encoding, touch_living
 from dds.ledger.rules.rates import is_rated, keep
 from dds.ledger.rules.reservations import find_reservation
@@ -25,17 +25,19 @@ from dds.placement.roles import storage_role
 from dds.wire.ledger import Reencode, SegmentEntry, Tx
 
 
-def reencode(state: State, tx: Tx, body: Reencode) -> None:
+def reencode(state: State, tx: Tx, body: Reencode, buyer: Buyer | None = None) -> None:
     """Replace the segment's encoding and holders by those of the target contract's reservation."""
     entry = body.segment
     reservation = find_reservation(state, entry.reservation)
     contract = own_contract(state, reservation.contract, tx.sender)
     check_entry(state, entry, reservation)
     old = touch_living(state, entry.segment_id)
-    _check_replaceable(state, old, reservation.contract, tx.sender)
+    _check_replaceable(state, old, reservation.contract, tx.sender, may_stay=buyer is not None)
     _check_complete(entry, reservation)
+    if buyer is not None and not (buyer.terms.term_epochs or buyer.terms.end_epoch):  # the segment keeps its end
+        buyer.terms = replace(buyer.terms, end_epoch=max(each.end_epoch for each in old.sponsors))
     end_encoding(state, entry.segment_id, old, "the segment was re-encoded")
-    begun = replace(begin_segment(state, entry, reservation, contract), former=former_of(state, old), pins=old.pins)
+    begun = replace(begin_segment(state, entry, reservation, contract, buyer), former=former_of(state, old), pins=old.pins)
     new = assign(state, entry, begun, reservation)
     if state.rules < Rules.V9:
         _check_others_hold(old, new)
@@ -49,7 +51,7 @@ def former_of(state: State, old: Segment) -> Former:
     return Former(old.segment_root, old.stripes, old.registered_epoch, role, old.seals, old.room)
 
 
-def _check_replaceable(state: State, old: Segment, target: bytes, sender: bytes) -> None:
+def _check_replaceable(state: State, old: Segment, target: bytes, sender: bytes, *, may_stay: bool) -> None:
     now = state.epoch
     require(
         old.registered_epoch < now,
@@ -66,7 +68,7 @@ def _check_replaceable(state: State, old: Segment, target: bytes, sender: bytes)
     was_moved |= state.rules >= Rules.V8 and old.former is not None and old.loss_tolerance > contract.m  # by widening
     was_moved |= state.rules >= Rules.V9 and old.loss_tolerance < contract.m  # or was stored narrower, during an outage
     require(
-        was_moved or all(entry.contract != target for entry in old.sponsors),
+        may_stay or was_moved or all(entry.contract != target for entry in old.sponsors),
         "same-contract",
         "the contract already sponsors the segment: a different encoding needs a different contract",
     )

@@ -8,6 +8,7 @@ Source: docs/spec/ledger.md, "Renewing".
 
 from __future__ import annotations
 
+from dataclasses import replace as replace_fields
 from typing import Final
 
 from msgspec.structs import replace
@@ -94,6 +95,8 @@ def _budgeted(
     if not renewal_budget.draw(state, contract.publisher, cost.total, segment, entry.stripes, **about):
         return None
     paid = book_rent(state, entry.contract, cost, segment_id, is_told=False)
+    if state.rules >= Rules.V10:
+        paid = replace_fields(paid, from_account=paid.prepaid + paid.reserve)
     return _longer(state, segment_id, segment, entry, paid, epochs, price)
 
 
@@ -126,6 +129,7 @@ def _longer(
         reserve=entry.reserve + paid.reserve,
         course=int(Course.PAID),
         from_pool=entry.pool_money,
+        from_account=entry.account_money + paid.from_account,
     )
 
 

@@ -1,7 +1,8 @@
 """Reserves nodes for new segments and for indices that lost their holder.
 
 `node_selection.py` picks the nodes. Space and funds are held until the segment is registered or the reservation expires. The
-funds stay in the escrow and are only earmarked, so a failed put only has to release its earmark.
+funds stay in the escrow and are only earmarked, so a failed put only has to release its earmark. A buyer's funds come from
+its account and return there, so the escrow's free part never changes.
 Source: docs/spec/ledger.md, "Segments, assignments, sponsors".
 """
 
@@ -9,12 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from contextlib import suppress
+from dataclasses import replace as replace_fields
 from typing import Final
 
 from msgspec.structs import replace
 
 from dds.erasure.geometry import is_wide_contract
-from dds.ledger import rent
+from dds.ledger import money, rent
 from dds.ledger.faults import Refused, require, require_ascending
 from dds.ledger.records import (
     CONTRACTS,
@@ -27,16 +29,16 @@ from dds.ledger.records import (
     Segment,
     reservation_id,
 )
-from dds.ledger.rules.funding import find_contract, own_contract, require_escrow, require_price
+from dds.ledger.rules.funding import Buyer, find_contract, on_terms, own_contract, require_escrow, require_price
 from dds.ledger.rules.gaps import asks_above, with_asks
 from dds.ledger.rules.holding import AWAY, EXCUSED, can_wait, is_absent, is_excused, promise, release, touch_living
 from dds.ledger.rules.market import ceiling, wide_ask_max
 from dds.ledger.rules.node_selection import Draws
-from dds.ledger.rules.rates import keep
+from dds.ledger.rules.rates import keep, rent_of
 from dds.ledger.rules.settlement import put_at
 from dds.ledger.rules.skipped_nodes import has_tried_all, skip_offline, with_drawn
 from dds.ledger.rules.standing import is_vetted, standing_of
-from dds.ledger.rules.weights import Wanted
+from dds.ledger.rules.weights import Wanted, screen
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
 from dds.placement.explain import Drawing
@@ -59,34 +61,66 @@ def reserve(state: State, tx: Tx, body: Reserve) -> None:
     reservations_drawn(state, tx, body)
 
 
-def reservations_drawn(state: State, tx: Tx, body: Reserve, *, explained: bool = False) -> dict[bytes, Drawing]:
+def reservations_drawn(
+    state: State, tx: Tx, body: Reserve, *, explained: bool = False, buyer: Buyer | None = None
+) -> dict[bytes, Drawing]:
     """Like `reserve`, but returns each reservation's selection; with `explained`, including every node that was left out."""
     own_contract(state, body.contract, tx.sender)
-    contract = _sweep(state, body.contract)
+    contract = on_terms(_sweep(state, body.contract), buyer)
     role = storage_role(contract.class_name)
     price = state.chain.lane(role).price
     require(body.loss_tolerance < body.width, "bad-geometry", f"{body.width} nodes, of which {body.loss_tolerance} may be lost")
     size = body.fragment_bytes_max
     require(0 < size <= INDEX_BYTES_MAX, "bad-geometry", f"an index must have 1 to {INDEX_BYTES_MAX} bytes, not {size}")
     require_price(contract, price)
-    each = rent.quote(state.params, [body.fragment_bytes_max] * body.width, price, contract.term_epochs).total
-    require_escrow(contract, each * body.count)
+    epochs = contract.term_epochs
+    if buyer is None:
+        require_escrow(contract, rent.quote(state.params, [size] * body.width, price, epochs).total * body.count)
+    else:
+        epochs = buyer.epochs(rent_of(state).clock + 1)
     ask_max = wide_ask_max(state.chain.lane(role), state.params, state.rules) if is_wide_contract(contract.class_name) else 0
-    draws = Draws(state, Wanted(role, size, price, contract.term_epochs), ask_max=ask_max, explained=explained)
+    wanted = Wanted(role, size, price, epochs)
+    draws = Draws(state, wanted, ask_max=ask_max, explained=explained)
+    first = reservation_id(body.contract, contract.reservations)
+    try:
+        drawing = draws.draw(body.width, body.loss_tolerance, first)
+    except Refused:
+        if buyer is None:
+            raise
+        # The price follows the asks only with the next epoch, and nodes raise theirs as a long put fills them.
+        price = _admitting_price(state, wanted, body.width, contract.price_max)
+        draws = Draws(state, replace_fields(wanted, price=price), ask_max=ask_max, explained=explained)
+        drawing = draws.draw(body.width, body.loss_tolerance, first)
+    each = rent.quote(state.params, [size] * body.width, price, epochs).total
+    if buyer is not None:
+        money.debit(state, buyer.account, each * body.count, "held", contract=body.contract)
+        state.put(
+            CONTRACTS, body.contract, replace(find_contract(state, body.contract), escrow=contract.escrow + each * body.count)
+        )
     drawings: dict[bytes, Drawing] = {}
     for counter in range(contract.reservations, contract.reservations + body.count):
         identifier = reservation_id(body.contract, counter)
-        drawing = drawings[identifier] = draws.draw(body.width, body.loss_tolerance, identifier)
+        if drawings:
+            drawing = draws.draw(body.width, body.loss_tolerance, identifier)
+        drawings[identifier] = drawing
         made = _reservation(state, body, price, drawing.found, each)
-        state.put(RESERVATIONS, identifier, made)
+        state.put(RESERVATIONS, identifier, made if buyer is None else replace(made, role=role))
         for number in made.chosen:
             promise(state, number, 0, body.fragment_bytes_max)
         draws.count(made.chosen)
         bends = (bend.describe(body.loss_tolerance) for bend in drawing.found.bends)
         detail = "; ".join((*bends, *_unvetted(state, made.chosen))) or "every spread rule holds"
         state.emit("reserved", amount=each, contract=body.contract, detail=detail, evidence=identifier)
-    _note(state, body, each * body.count)
+    _note(state, body, contract, each * body.count)
     return drawings
+
+
+def _admitting_price(state: State, wanted: Wanted, width: int, price_max: int) -> int:
+    """The lowest price within the limit at which `width` nodes are eligible; today's if there is none."""
+    most = min(price_max, ceiling(state.chain.lane(wanted.role).reference, state.params))
+    numbers = numbers_of(state, [each.node_id for each in screen(state, wanted, ask_max=most).candidates])
+    asks = sorted(state.node(number).ask_price for number in numbers)
+    return max(wanted.price, asks[width - 1]) if len(asks) >= width else wanted.price
 
 
 def _sweep(state: State, contract_id: bytes) -> Contract:
@@ -134,17 +168,17 @@ def _unvetted(state: State, chosen: Sequence[int]) -> tuple[str, ...]:
     return (f"{new} of {len(chosen)} nodes are not vetted yet",) if new else ()
 
 
-def _note(state: State, body: Reserve, earmarked: int) -> None:
+def _note(state: State, body: Reserve, terms: Contract, earmarked: int) -> None:
     """Record the reservations in the contract, and as this epoch's demand in its lane."""
     contract = find_contract(state, body.contract)
-    role = storage_role(contract.class_name)
+    role = storage_role(terms.class_name)
     lane = state.chain.lane(role)
     made, reserved = contract.reservations + body.count, contract.reserved + earmarked
     state.put(CONTRACTS, body.contract, replace(contract, reservations=made, reserved=reserved))
     state.set_lane(
         role,
         demand_bytes=min(DEMAND_BYTES_MAX, lane.demand_bytes + body.fragment_bytes_max * body.width * body.count),
-        demand_price_max=max(lane.demand_price_max, contract.price_max),
+        demand_price_max=max(lane.demand_price_max, terms.price_max),
     )
 
 
@@ -178,7 +212,13 @@ def close_reservation(state: State, identifier: bytes, found: Reservation) -> No
     for number in found.chosen:
         promise(state, number, 0, -found.fragment_bytes_max)
     contract = find_contract(state, found.contract)
-    state.put(CONTRACTS, found.contract, replace(contract, reserved=contract.reserved - found.earmarked))
+    held = min(found.earmarked, contract.escrow - contract.endowed) if found.role else 0  # a cancellation has refunded it
+    state.put(
+        CONTRACTS,
+        found.contract,
+        replace(contract, escrow=contract.escrow - held, reserved=contract.reserved - found.earmarked),
+    )
+    money.credit(state, contract.publisher, held, "unheld", contract=found.contract)
     state.delete(RESERVATIONS, identifier)
 
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from dds.ledger.faults import require
 from dds.ledger.records import Assignment, Holding
-from dds.ledger.rules.funding import own_contract, pay_rent, require_price
+from dds.ledger.rules.funding import Buyer, on_terms, own_contract, pay_rent, require_price
 from dds.ledger.rules.rates import grant, keep
 from dds.ledger.rules.sponsors import sponsored
 from dds.ledger.seals import following_sponsors, seal_cost
@@ -19,7 +19,7 @@ from dds.placement.roles import ASN
 from dds.wire.ledger import SealStripes, Tx
 
 
-def seal_stripes(state: State, tx: Tx, body: SealStripes) -> None:
+def seal_stripes(state: State, tx: Tx, body: SealStripes, buyer: Buyer | None = None) -> None:
     """The payment for sealing is not refundable, or a sponsor could request it, leave, and make nodes work for nothing."""
     contract = own_contract(state, body.contract, tx.sender)
     segment, at = sponsored(state, body.contract, body.segment_id)
@@ -28,9 +28,9 @@ def seal_stripes(state: State, tx: Tx, body: SealStripes) -> None:
     require(not stripes & ~entry.stripes, "not-sponsored", "the contract does not sponsor all of these stripes")
     require(segment.role != ASN and stripes & ~entry.sealed > 0, "sealed-already", "these stripes are already sealed")
     today = state.chain.lane(segment.role).price
-    require_price(contract, today)
+    require_price(on_terms(contract, buyer), today)
     cost = seal_cost(segment, entry, stripes, today)
-    paid = pay_rent(state, body.contract, cost.total, body.segment_id)
+    paid = pay_rent(state, body.contract, cost.total, body.segment_id, buyer=buyer)
     for holder, amount in zip(segment.assignments, cost.work, strict=True):
         _pay_work(state, holder, amount)
     sponsors = list(segment.sponsors)
@@ -40,6 +40,7 @@ def seal_stripes(state: State, tx: Tx, body: SealStripes) -> None:
         price=cost.price,
         prepaid=entry.prepaid + cost.rent,
         reserve=entry.reserve + paid.reserve,
+        from_account=entry.account_money + (0 if buyer is None else cost.rent + paid.reserve),
     )
     keep(state, body.segment_id, following_sponsors(replace(segment, sponsors=tuple(sponsors)), state.epoch))
     detail = f"{stripes.bit_count()} stripes; {cost.price} a MiB-epoch from now on"

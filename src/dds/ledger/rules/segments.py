@@ -16,6 +16,7 @@ from dds.ledger._pins import first_pin, with_pins
 from dds.ledger.awaited import awaited
 from dds.ledger.faults import Refused, require, require_ascending
 from dds.ledger.records import (
+    CONTRACTS,
     SEGMENTS,
     Assignment,
     Contract,
@@ -27,7 +28,7 @@ from dds.ledger.records import (
     receipt_contract,
     room_of,
 )
-from dds.ledger.rules.funding import count_sponsored, own_contract, pay_rent
+from dds.ledger.rules.funding import Buyer, count_sponsored, find_contract, on_terms, own_contract, pay_rent, require_price
 from dds.ledger.rules.holding import FREED, hold, promise, release, take_over, touch_living
 from dds.ledger.rules.losses import settle_repair
 from dds.ledger.rules.rates import keep, rent_of
@@ -37,7 +38,7 @@ from dds.ledger.rules.settlement import put_at
 from dds.ledger.segment_records import Pins
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
-from dds.placement.roles import storage_role
+from dds.placement.roles import ASN, storage_role
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import short_id
 from dds.primitives.units import STRIPES_PER_SEGMENT_MAX
@@ -47,18 +48,18 @@ from dds.wire.rooms import room_named, room_terms
 from dds.wire.seal import plain_name
 
 
-def register_segments(state: State, tx: Tx, body: RegisterSegments) -> None:
+def register_segments(state: State, tx: Tx, body: RegisterSegments, buyer: Buyer | None = None) -> None:
     for entry in body.segments:
-        _register(state, tx, entry)
+        _register(state, tx, entry, buyer)
 
 
-def _register(state: State, tx: Tx, entry: SegmentEntry) -> None:
+def _register(state: State, tx: Tx, entry: SegmentEntry, buyer: Buyer | None) -> None:
     """Pay for one segment and activate the assignments that have receipts; the others stay pending."""
     reservation = find_reservation(state, entry.reservation)
     contract = own_contract(state, reservation.contract, tx.sender)
     check_entry(state, entry, reservation)
     require_new(state, entry.segment_id)
-    segment = begin_segment(state, entry, reservation, contract)
+    segment = begin_segment(state, entry, reservation, contract, buyer)
     if state.rules >= Rules.V9:
         segment = with_pins(segment, tx.sender, [first_pin(entry.reservation)])
     total = rent.sponsored_bytes(segment.stripes, segment.sponsors[0].stripes)
@@ -89,21 +90,38 @@ def check_entry(state: State, entry: SegmentEntry, reservation: Reservation) -> 
     require(largest <= most, "fragment-too-large", f"an index has {largest} bytes, {most} were reserved")
 
 
-def begin_segment(state: State, entry: SegmentEntry, reservation: Reservation, contract: Contract) -> Segment:
-    """Consume the reservation and pay for the contract's term. The result has no holders yet, and is not stored.
+def begin_segment(
+    state: State, entry: SegmentEntry, reservation: Reservation, contract: Contract, buyer: Buyer | None = None
+) -> Segment:
+    """Consume the reservation and pay for the term. The result has no holders yet, and is not stored.
 
     Raises:
-        Refused: the escrow does not cover it.
+        Refused: the money does not cover it.
     """
     close_reservation(state, entry.reservation, reservation)
-    return paid_segment(state, entry, reservation, contract)
+    if buyer is not None:
+        require_price(on_terms(contract, buyer), reservation.price)
+        if reservation.loss_tolerance > max(contract.m, contract.widest_m) and reservation.role != ASN:  # for `WidenRoom`
+            widest = replace(find_contract(state, reservation.contract), widest_m=reservation.loss_tolerance)
+            state.put(CONTRACTS, reservation.contract, widest)
+        contract = replace(contract, term_epochs=buyer.epochs(rent_of(state).clock + 1))
+    return paid_segment(state, entry, reservation, contract, buyer=buyer)
 
 
-def paid_segment(state: State, entry: SegmentEntry, reservation: Reservation, contract: Contract, released: int = 0) -> Segment:
+def paid_segment(
+    state: State,
+    entry: SegmentEntry,
+    reservation: Reservation,
+    contract: Contract,
+    released: int = 0,
+    buyer: Buyer | None = None,
+) -> Segment:
     """`begin_segment` on the terms of a reservation that is not in the state. `released`: stripes that are not paid for."""
     sponsored = (1 << rent.stripe_count(entry.stripes)) - 1 & ~released
     total = rent.sponsored_bytes(entry.stripes, sponsored)
-    paid = pay_rent(state, reservation.contract, rent.rent(total, reservation.price, contract.term_epochs), entry.segment_id)
+    paid = pay_rent(
+        state, reservation.contract, rent.rent(total, reservation.price, contract.term_epochs), entry.segment_id, buyer=buyer
+    )
     count_sponsored(state, reservation.contract, 1, total)
     rated = state.rules >= Rules.V2
     begins = (rent_of(state).clock if rated else state.epoch) + 1
@@ -117,6 +135,7 @@ def paid_segment(state: State, entry: SegmentEntry, reservation: Reservation, co
         reserve=paid.reserve,
         subsidy=0 if rated else paid.subsidy,
         subsidy_rate=0 if rated else paid.subsidy // contract.term_epochs,
+        from_account=paid.from_account,
     )
     state.set_chain(subsidy_due=state.chain.subsidy_due + sponsor.subsidy_rate)
     return Segment(
@@ -130,7 +149,7 @@ def paid_segment(state: State, entry: SegmentEntry, reservation: Reservation, co
         assignments=(FREED,) * len(reservation.chosen),
         sponsors=(sponsor,),
         registered_epoch=state.epoch,
-        role=storage_role(contract.class_name),
+        role=reservation.role or storage_role(contract.class_name),
         charged=begins - 1 if rated else -1,
         pins=(Pins(contract.publisher, ()),) if state.rules >= Rules.V9 else (),
     )

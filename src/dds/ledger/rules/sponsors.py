@@ -14,7 +14,15 @@ from dds.ledger._pins import pins_of, with_pins
 from dds.ledger.faults import Refused, require, require_ascending
 from dds.ledger.records import CONTRACTS, ENDOWMENTS, SEGMENTS, Contract, Course, Segment, SponsorEntry
 from dds.ledger.rules.endowments import spend_due
-from dds.ledger.rules.funding import count_sponsored, find_contract, living_contract, own_contract, pay_rent, require_price
+from dds.ledger.rules.funding import (
+    Buyer,
+    count_sponsored,
+    find_contract,
+    living_contract,
+    own_contract,
+    pay_rent,
+    require_price,
+)
 from dds.ledger.rules.holding import touch, touch_living
 from dds.ledger.rules.rates import is_rated, keep
 from dds.ledger.rules.settlement import carried, closed_before
@@ -32,7 +40,7 @@ def sponsor(state: State, tx: Tx, body: Sponsor) -> None:
     join(state, own_contract(state, body.contract, tx.sender), body)
 
 
-def join(state: State, contract: Contract, body: Sponsor) -> None:
+def join(state: State, contract: Contract, body: Sponsor, buyer: Buyer | None = None) -> None:
     """Like `sponsor`, with the term and price limit of `contract`."""
     segment = touch_living(state, body.segment_id)
     stripes, begins = int.from_bytes(body.stripes, "little"), state.epoch + 1
@@ -56,13 +64,20 @@ def join(state: State, contract: Contract, body: Sponsor) -> None:
         count_sponsored(state, body.contract, 0, rent.sponsored_bytes(segment.stripes, more))
     entry = segment.sponsors[at]
     end = max(entry.end_epoch, begins + contract.term_epochs)
+    if buyer is not None:
+        end = max(end, buyer.terms.end_epoch, entry.start_epoch + 1)
+        require(end <= EPOCH_MAX, "too-long", f"a term cannot extend beyond epoch {EPOCH_MAX}")
     if rated:
-        paid = _more_time(state, body.segment_id, segment, entry, entry.stripes | stripes, end)
+        paid = _more_time(state, body.segment_id, segment, entry, entry.stripes | stripes, end, buyer)
     else:
         wanted = replace(entry, stripes=entry.stripes | stripes, price=max(entry.price, segment.price))
         paid = _paid_until(state, body.segment_id, segment, wanted, end)
     _keep(state, body.segment_id, segment, at, paid)
-    state.emit("sponsored", contract=body.contract, segment=body.segment_id, detail=f"for {end - begins} epochs")
+    about = {"contract": body.contract, "segment": body.segment_id}
+    if buyer is not None and entry.end_epoch > entry.start_epoch and paid.stripes == entry.stripes:
+        state.emit("extended", detail=f"for {end - entry.end_epoch} more epochs, at {today} a MiB-epoch", **about)
+    else:
+        state.emit("sponsored", detail=f"for {end - begins} epochs", **about)
 
 
 def unsponsor(state: State, tx: Tx, body: Unsponsor) -> None:
@@ -171,10 +186,12 @@ def settle_segments(state: State, tx: Tx, body: Settle) -> None:
 # -- one sponsor ------------------------------------------------------------------------------------------------------------
 
 
-def _more_time(state: State, segment_id: bytes, segment: Segment, entry: SponsorEntry, stripes: int, end: int) -> SponsorEntry:
+def _more_time(
+    state: State, segment_id: bytes, segment: Segment, entry: SponsorEntry, stripes: int, end: int, buyer: Buyer | None = None
+) -> SponsorEntry:
     """Extend `entry` to pay for `stripes` until `end`: the addition at today's price, the rest at its old one."""
     amount, price = rent.more_time(segment, entry, stripes, end, state.chain.lane(segment.role).price)
-    paid = pay_rent(state, entry.contract, amount, segment_id)
+    paid = pay_rent(state, entry.contract, amount, segment_id, buyer=buyer)
     return replace(
         entry,
         stripes=stripes,
@@ -184,6 +201,7 @@ def _more_time(state: State, segment_id: bytes, segment: Segment, entry: Sponsor
         reserve=entry.reserve + paid.reserve,
         course=int(Course.PAID),
         from_pool=entry.pool_money,
+        from_account=entry.account_money + paid.from_account,
     )
 
 

@@ -22,6 +22,7 @@ from dds.ledger.machine import MISTAKES, TxResult
 from dds.ledger.records import CONTRACTS, SEGMENTS, Assignment, Holding, Segment, reservation_id
 from dds.ledger.rules._rebalancing import rebalanced
 from dds.ledger.rules._room_moves import widening_begun
+from dds.ledger.rules.funding import Buyer
 from dds.ledger.rules.recovery import CLAIMED
 from dds.ledger.rules.reservations import redrawn, reservations_drawn
 from dds.ledger.rules.succession import handed_over
@@ -35,6 +36,7 @@ from dds.wire.ledger import (
     BeginMove,
     FinishMove,
     HandOver,
+    Pay,
     Rebalance,
     Redraw,
     Reencode,
@@ -98,8 +100,8 @@ class DrawWatch:
     def before(self, state: State, tx: Tx, height: int) -> None:
         try:
             match tx.body:
-                case Reserve():
-                    self._maybe = list(self._reserved(state, tx, tx.body, height))
+                case (Reserve() as reserve) | Pay(Reserve() as reserve):
+                    self._maybe = list(self._reserved(state, tx, reserve, height))
                 case Redraw(segment_id) | HandOver(segment_id) | Rebalance(segment_id) if segment_id in self.wanted:
                     self._maybe = list(self._redrawn(state, tx, tx.body, height))
                 case BeginMove(segment_id=segment_id) | WidenRoom(segment_id=segment_id) if segment_id in self.wanted:
@@ -127,7 +129,8 @@ class DrawWatch:
         made = {reservation_id(body.contract, counter) for counter in counters}
         if made.isdisjoint(self.wanted.values()):
             return
-        drawings = reservations_drawn(state, tx, body, explained=True)
+        buyer = Buyer(tx.sender, tx.body) if isinstance(tx.body, Pay) else None
+        drawings = reservations_drawn(state, tx, body, explained=True, buyer=buyer)
         for segment_id, reservation in self.wanted.items():
             if reservation in drawings:
                 yield segment_id, Drawn(0, height, state.epoch, tuple(range(body.width)), drawings[reservation])
@@ -272,10 +275,10 @@ def _registered(raw: bytes, network: str) -> list[tuple[bytes, bytes]]:
             ]
     except FormatError:
         return []  # the replay will report it
-    match body:
-        case RegisterSegments():
-            return [(entry.segment_id, entry.reservation) for entry in body.segments]
-        case Reencode():
-            return [(body.segment.segment_id, body.segment.reservation)]
+    match body.purchase if isinstance(body, Pay) else body:
+        case RegisterSegments(entries):
+            return [(entry.segment_id, entry.reservation) for entry in entries]
+        case Reencode(entry):
+            return [(entry.segment_id, entry.reservation)]
         case _:
             return []
