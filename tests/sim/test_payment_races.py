@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from dds.client.lifecycle import Lifecycle
-from dds.client.payment.escrow_claims import EscrowClaims
+from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.put_payment import PutPayment
 from dds.harness.sim.tester.changes import Changes
 from dds.harness.sim.tester.objects import Objects

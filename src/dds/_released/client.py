@@ -17,8 +17,8 @@ from dds.client.discovery.providers import IndexClient, ProviderSearch
 from dds.client.maintenance.compaction.usage import Job, Live
 from dds.client.objects.home_terms import all_contents
 from dds.client.objects.renewal import RenewalResult
+from dds.client.payment.escrowed.puts import PutEscrow
 from dds.client.payment.offers import Offer
-from dds.client.payment.put_escrow import PutEscrow
 from dds.client.replicated.heads.anchors import Anchors
 from dds.client.replicated.heads.keys import derive_key
 from dds.client.replicated.log.holders import Holders

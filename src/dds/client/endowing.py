@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from dds.client.objects import sponsoring as patronage
 from dds.client.objects.adoption import Adopted
 from dds.client.objects.dependencies import Dependencies, is_replaceable
-from dds.client.objects.home_terms import all_contents, contents_near, contract_of
-from dds.client.payment.books import find_all
+from dds.client.objects.home_terms import contents_near
+from dds.client.payment.books import find_all, read_books
 from dds.client.session import ClientSession
 from dds.client.stores.packs import InternalPacks
 from dds.ledger.records import CHAIN, CONTRACTS, ENDOWMENTS, SEGMENTS
@@ -23,6 +23,7 @@ from dds.ledger.rent import sponsored_bytes
 from dds.placement.roles import storage_role
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
+from dds.protocol._keeping import own_sponsors
 from dds.protocol.gifts import Pool, divide
 from dds.runtime.logs import TOLD
 from dds.storage.homes.catalog_mode import catalog_mode
@@ -55,8 +56,11 @@ async def gift_for_contract(client: ClientSession, contract: bytes, amount: int)
     """The anchors are those that this home's objects under the contract need, and that another contract pays for."""
     catalog, publisher, ledger = client.catalog, client.network.key.public, client.ledger()
 
+    books = await read_books(ledger, publisher, await asyncio.to_thread(catalog.terms.segments))
+    paid = [at for at in books.segments if any(each.contract == contract for each in own_sponsors(books, at))]
+
     def outside() -> list[CID]:
-        inside = [note.cid for note in all_contents(catalog) if contract_of(catalog, publisher, note) == contract]
+        inside = [note.cid for note in contents_near(catalog, paid)] if contract in books.contracts else []
         return [note.cid for note in Dependencies.needed_by(catalog, inside) if not is_replaceable(note)]
 
     chain, record, pool = await ledger.find_many([(CHAIN, b""), (CONTRACTS, contract), (ENDOWMENTS, contract)])

@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from dds.client.objects.recovery import RecoveryResult
     from dds.client.objects.removal import RemovalPlan, Which
     from dds.client.objects.renewal import RenewalOffer
-    from dds.client.payment.auto_renewal import Funded
+    from dds.client.payment.escrowed.auto_renewal import Funded
     from dds.protocol.compaction import CompactionResult
 
 
@@ -344,7 +344,7 @@ class ClientSession(ContentWriter):
         Raises:
             InputError: the network has no ledger. RemoteError: the ledger does not answer.
         """
-        from dds.client.payment.auto_renewal import fund_renewals
+        from dds.client.payment.escrowed.auto_renewal import fund_renewals
 
         self._catalog.check_writable()
         if (ledger := self._paying_ledger()) is None:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, BinaryIO, TypeVar
 from dds.client.discovery.network import Network
 from dds.client.discovery.upkeep import upkeep
 from dds.client.links import link_text
-from dds.client.payment.escrow_claims import EscrowClaims
+from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.offers import Confirm, accept
 from dds.client.read.private import find_envelope
 from dds.client.reader import Reader, silent

@@ -95,6 +95,11 @@ def built_in_contracts() -> list[str]:
     return [*CLASSES, *sized]
 
 
+def default_contracts() -> list[str]:
+    """The names of the contracts of the geometries that the network's size chooses between."""
+    return [name for name in built_in_contracts() if name not in (HOT_CLASS, ARCHIVE_CLASS)]
+
+
 def class_geometry(name: str, k: int | None = None, m: int | None = None) -> Geometry:
     """The geometry of a storage class. `k` and `m` apply to "custom", "small", "wide" and "archive", which has two variants.
 

@@ -56,6 +56,7 @@ class NodeNumbers:
     def __init__(self) -> None:
         self.ids: dict[int, NodeID] = {}
         self.held: dict[int, int] = {}  # the bytes assigned to each, when it was last read
+        self.capacities: dict[int, int] = {}  # in bytes, as last read
         self.count = NODES_AHEAD_MAX  # nodes ever registered; an estimate until the ledger reports it
 
     @property

@@ -213,6 +213,7 @@ class LedgerReader:
             if table is NODES and values[-1] is not None:
                 self.numbers.ids[values[-1].number] = NodeID(values[-1].node_id)
                 self.numbers.held[values[-1].number] = values[-1].promised_bytes
+                self.numbers.capacities[values[-1].number] = values[-1].capacity_bytes
         if is_shown:
             self._looked_height = max(self._looked_height, head.height)
         return values

@@ -35,12 +35,12 @@ def form_of(books: LedgerSnapshot, entry: Segment, class_name: str) -> Form:
     moves = None
     if consent is not None and consent.after_epochs:
         other = consent.other
-        moves = other.class_name, _geometry(other.class_name, other.stripes[0], usual), consent.after_epochs
+        moves = other.class_name, stored_geometry(other.class_name, other.stripes[0], usual), consent.after_epochs
     widens = consent is not None and consent.widens
-    return Form(class_name, _geometry(class_name, entry.stripes[0], usual), entry.role, contracts, widens, moves)
+    return Form(class_name, stored_geometry(class_name, entry.stripes[0], usual), entry.role, contracts, widens, moves)
 
 
-def _geometry(class_name: str, first: StripeRun, usual: Sequence[Geometry]) -> Geometry:
+def stored_geometry(class_name: str, first: StripeRun, usual: Sequence[Geometry]) -> Geometry:
     """Very little data is stored as copies, which do not show the k of their class."""
     classes = {name: [each] for name, each in CLASSES.items()} | {ARCHIVE_CLASS: list(ARCHIVES.values())}
     known = SIZED_CLASSES.get(class_name) or classes.get(class_name) or usual

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Final
+
+from dds.primitives.money import MILLION
 
 STEPS: Final = 10  # a change is worth a transaction once it reaches this fraction of the range
 # By default a full node asks this multiple of an empty one's price. It is also a contract's default price limit: with a
 # higher multiple, anyone who filled the network for a few days could stop all renewals.
 FULL_MULTIPLE: Final = 2
+FILLING_PPM_MIN: Final = 10_000  # a put that takes less of a node than this is not expected to move its ask
 
 
 def price_for(lowest: int, highest: int, used_bytes: int, capacity_bytes: int) -> int:
@@ -31,3 +35,15 @@ def default_range(market_price: int, used_bytes: int, capacity_bytes: int) -> tu
     """
     lowest = -(-market_price * max(1, capacity_bytes) // (max(1, capacity_bytes) + (FULL_MULTIPLE - 1) * used_bytes))
     return lowest, FULL_MULTIPLE * lowest
+
+
+def own_rise_ppm(stored_bytes: int, nodes: int, capacities: Collection[int]) -> int:
+    """How far a put of `stored_bytes` may itself raise the price, if nodes have the default range. `capacities`: of some of
+    the `nodes`. The smallest fills first, and on a small network its ask sets the price.
+    """
+    least = min(filter(None, capacities), default=0)
+    filling = stored_bytes * MILLION // (least * max(1, nodes)) if least else 0
+    if filling < FILLING_PPM_MIN:
+        return 0
+    # Selection is uneven, so a node may get twice its share; and its ask may already be a step behind.
+    return (FULL_MULTIPLE - 1) * min(MILLION, 2 * filling + MILLION // STEPS)

@@ -19,6 +19,7 @@ from dds.ledger.records import Chain, Contract, Course, Holding, Segment, Sponso
 from dds.ledger.rent import Quote, quote_rent
 from dds.ledger.rules.rates import is_rated
 from dds.ledger.rules.settlement import carried
+from dds.ledger.versions import Rules
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.primitives.money import MILLION, apportion, mul_div_ceil
@@ -62,6 +63,7 @@ class LedgerSnapshot:
     budget: Budget | None = None  # the publisher's; None if it never set one
     rules: int = 1
     rules_epoch: int = 0  # since when they hold
+    clock: int = 0  # the rent clock in `epoch`
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +76,7 @@ class Step:
     join: int
     cost: Quote  # at most
     term: int = 0  # the term that the contract needs while it joins, which it pays for; 0: unchanged
+    price: int = 0  # per MiB-epoch, at most
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,6 +179,8 @@ def plan_segment(books: LedgerSnapshot, segment_id: SegmentID, wish: Wish) -> St
         raise TermOver("its term has ended", hint=PUT_AGAIN)
     own = [entry for entry in living if _pays(books, entry.contract)]
     whole = [entry for entry in own if not wish.stripes & ~entry.stripes]
+    if books.rules >= Rules.V10:
+        return _prepaying(books, segment_id, segment, whole or own, wish)
     if whole:
         entry = max(whole, key=lambda entry: entry.end_epoch)
         if entry.end_epoch >= wish.end_epoch:
@@ -190,16 +195,36 @@ def _pays(books: LedgerSnapshot, contract_id: bytes) -> bool:
     return contract is not None and contract.cancelled_epoch < 0
 
 
+def _prepaying(
+    books: LedgerSnapshot, segment_id: SegmentID, segment: Segment, own: Sequence[SponsorEntry], wish: Wish
+) -> Step | None:
+    """Rules 10: one payment adds the missing stripes and time to the publisher's longest sponsorship."""
+    begins = books.epoch + 1
+    entry = max(own, key=lambda each: each.end_epoch, default=SponsorEntry(wish.contract, 0, 0, begins, begins, 0, 0))
+    missing = wish.stripes & ~entry.stripes
+    if not missing and entry.end_epoch >= wish.end_epoch:
+        return None
+    _require_paying(books, entry.contract)
+    end = max(wish.end_epoch, entry.end_epoch, entry.start_epoch + 1, begins)
+    cost = _cost(books, segment, entry, entry.stripes | missing, end)
+    epochs = 0 if missing else end - entry.end_epoch
+    return Step(segment_id, entry.contract, epochs, missing, cost, price=_price(books, segment, entry))
+
+
+def _require_paying(books: LedgerSnapshot, contract_id: bytes) -> None:
+    if not _pays(books, contract_id):
+        raise UnavailableError(
+            "part of it is paid for only by other publishers, and you have no contract to sponsor it with", hint=PUT_AGAIN
+        )
+
+
 def _joining(books: LedgerSnapshot, segment_id: SegmentID, segment: Segment, own: Sequence[SponsorEntry], wish: Wish) -> Step:
     """Join as a sponsor of stripes that the publisher does not pay for yet.
 
     A joining contract pays for its current term, so that term is shortened temporarily if less is wanted.
     """
     contract_id = own[0].contract if own else wish.contract
-    if not _pays(books, contract_id):
-        raise UnavailableError(
-            "part of it is paid for only by other publishers, and you have no contract to sponsor it with", hint=PUT_AGAIN
-        )
+    _require_paying(books, contract_id)
     begins = books.epoch + 2  # the next epoch, plus one that may begin meanwhile
     usual, wanted = books.contracts[contract_id].term_epochs, max(1, wish.end_epoch - books.epoch)
     end = max(wish.end_epoch, begins + min(usual, wanted))
@@ -208,25 +233,31 @@ def _joining(books: LedgerSnapshot, segment_id: SegmentID, segment: Segment, own
     return Step(segment_id, contract_id, 0, wish.stripes, cost, wanted if wanted < usual else 0)
 
 
-def _cost(books: LedgerSnapshot, segment: Segment, entry: SponsorEntry, stripes: int, end: int) -> Quote:
-    """The most that the ledger charges to pay `stripes` until `end`, assuming holders earned every unsettled epoch.
+def _price(books: LedgerSnapshot, segment: Segment, entry: SponsorEntry) -> int:
+    """The highest price that an extension may be charged.
 
     Raises:
         UnavailableError: the price is above the contract's limit.
     """
     today = books.chain.lane(segment.role).price
-    price = today if entry.sealed else max(entry.price, today)  # the sealing surcharge is exempt from the limit
+    is_todays = entry.sealed or books.rules >= Rules.V10  # the sealing surcharge is exempt from the limit
+    price = today if is_todays else max(entry.price, today)
     limit = books.contracts[entry.contract].price_max
     if price > limit:
         raise UnavailableError(
             f"the price is {price:,} per MiB-epoch, but its contract pays at most {limit:,}",
             hint=f"dds contract set {books.contracts[entry.contract].class_name} --price-max {price * 2}",
         )
-    price = min(limit, mul_div_ceil(price, MILLION + PRICE_SLACK_PPM, MILLION))
+    return min(limit, mul_div_ceil(price, MILLION + PRICE_SLACK_PPM, MILLION))
+
+
+def _cost(books: LedgerSnapshot, segment: Segment, entry: SponsorEntry, stripes: int, end: int) -> Quote:
+    """The most that the ledger charges to pay `stripes` until `end`, assuming holders earned every unsettled epoch."""
+    price = _price(books, segment, entry)
     if is_rated(segment):
         return quote_rent(books.params, rent.more_time(segment, entry, stripes, end, price)[0])
     size = rent.sponsored_bytes(segment.stripes, stripes)
-    due = rent.rent(size, price, end - settled_before(segment, entry)) + carried(entry) - entry.prepaid
+    due = rent.rent(size, max(price, entry.price), end - settled_before(segment, entry)) + carried(entry) - entry.prepaid
     return quote_rent(books.params, max(0, due))
 
 

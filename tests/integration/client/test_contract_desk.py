@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from dds.client.payment import put_payment as contract_desk
-from dds.client.payment.escrow_claims import EscrowClaims
+from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.offers import Offer, accept
 from dds.client.payment.put_payment import PutPayment
 from dds.erasure.geometry import Geometry

@@ -10,7 +10,7 @@ import pytest
 
 from dds.client.discovery.network import Network
 from dds.client.maintenance.repair.contents import Repair
-from dds.client.payment.escrow_claims import EscrowClaims
+from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.offers import accept
 from dds.client.payment.put_payment import open_payment
 from dds.client.results import PutOptions

@@ -7,7 +7,7 @@ import sqlite3
 from contextlib import closing
 
 from dds.client.discovery import manifest_search
-from dds.client.payment.escrow_claims import EscrowClaims
+from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.offers import accept
 from dds.client.payment.put_payment import open_payment
 from dds.client.read import sources

@@ -11,7 +11,7 @@ from dds.client.move.usage import Job, Live
 from dds.client.pay.put_escrow import PutEscrow
 from dds.protocol.lacking import is_eager
 
-from dds.client.payment.escrow_claims import EscrowClaims
+from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.sites.build_keys import BuildKey
 from dds.content.block import child_positions
 from dds.content.dagpb import PBLink

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from dds.apps.cli.common import exits
-from dds.client.payment.escrow_claims import EscrowClaims
+from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.put_payment import open_payment
 from dds.client.results import PutOptions
 from dds.ledger.records import ACCOUNTS, CONTRACTS, contract_id

@@ -20,10 +20,10 @@ from dds.client.maintenance.tiering.move import Move, Target
 from dds.client.objects import sponsoring as patronage
 from dds.client.objects.adoption import Adoption
 from dds.client.objects.home_terms import HomeTerms, all_contents, load_terms
-from dds.client.payment.escrow_claims import EscrowClaims
+from dds.client.payment.escrowed.claims import EscrowClaims
+from dds.client.payment.escrowed.shares import Share, shares_owed
 from dds.client.payment.offers import accept
 from dds.client.payment.put_payment import open_payment
-from dds.client.payment.stored_share import Share, shares_owed
 from dds.client.results import PutOptions
 from dds.client.transfer.restripe import restripe
 from dds.client.write.segment_sender import SegmentSender

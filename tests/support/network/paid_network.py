@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from dds.client.discovery.network import Network
 from dds.client.objects.removal import end_rent, sponsorships
 from dds.client.payment.books import read_books
-from dds.client.payment.escrow_claims import EscrowClaims
+from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.offers import accept
 from dds.client.payment.put_payment import open_payment
 from dds.client.results import PutOptions, PutResult

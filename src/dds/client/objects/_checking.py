@@ -24,6 +24,7 @@ from dds.client.objects.removal import Release, holders_of
 from dds.client.objects.renewal import RenewalOffer, keep_until
 from dds.client.objects.revival import Reviver
 from dds.client.payment.books import find_all, read_books
+from dds.client.payment.contracts import cancelled
 from dds.client.read.fetcher import Fetcher
 from dds.erasure.geometry import CUSTOM_CLASS, built_in_contracts, contract_class
 from dds.ledger.records import CONTRACTS, contract_id
@@ -166,10 +167,8 @@ class Check:
         """Whether an object has left the ledger because its contract was cancelled."""
         if short.paid_ms is not None or (note := await asyncio.to_thread(self.catalog.content, short.content)) is None:
             return False
-        contract = await self.ledger.find(
-            CONTRACTS, await asyncio.to_thread(contract_of, self.catalog, self.network.key.public, note)
-        )
-        return contract is not None and contract.cancelled_epoch >= 0
+        contract = await asyncio.to_thread(contract_of, self.catalog, self.network.key.public, note)
+        return bool(await cancelled(self.ledger, self.network.key.public, [contract]))
 
     def _release(self) -> Release:
         return Release(self.ledger, self.network.key, self.catalog, self.network, self.is_shared, self.only_home)

@@ -22,20 +22,23 @@ from dds.client.objects.expiry import RESCUE
 from dds.client.objects.home_terms import HomeTerms, Term, contract_of, needs_by, present_need
 from dds.client.objects.removal import claim
 from dds.client.objects.renewal import RenewalResult
+from dds.client.payment._executor import new_contract
 from dds.client.payment.books import find_all, read_books
+from dds.client.payment.put_terms import PRICE_HEADROOM as PRICE_HEADROOM
+from dds.client.payment.put_terms import TERM as TERM
 from dds.client.read.completeness import by_best_manifest
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.fetcher import Fetcher
-from dds.erasure.geometry import CUSTOM_CLASS, SIZED_CLASSES
+from dds.erasure.geometry import CUSTOM_CLASS, SIZED_CLASSES, Geometry, contract_class
 from dds.ledger.records import CONTRACTS, Holding, Segment
+from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
-from dds.placement.roles import storage_role
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, NotEnoughNodes, NotFoundError, UnavailableError
 from dds.primitives.ids import NodeID, PublisherID, SegmentID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import N_MAX
-from dds.protocol.quote import parse_term
+from dds.protocol._replacement import stored_geometry
 from dds.protocol.terms import LedgerSnapshot, content_end, paid_until_ms
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
 from dds.storage.client_state.term_records import Need
@@ -46,8 +49,6 @@ from dds.wire.manifest import Manifest
 
 MANIFEST_TIMEOUT_S: Final = 10.0
 REPLY_BYTES_MAX: Final = 64 << 10
-TERM: Final = "30d"  # for a contract opened by an adoption
-PRICE_HEADROOM: Final = 2  # that contract's price limit, as a multiple of the current price
 
 log = logging.getLogger(__name__)
 
@@ -177,8 +178,16 @@ class Adoption:
         theirs = await self.ledger.find(CONTRACTS, payers[0]) if payers else None
         if theirs is None:
             raise UnavailableError("it is no longer paid for: its term has ended", hint=RESCUE)
-        price = books.chain.lane(storage_role(theirs.class_name)).price * PRICE_HEADROOM
-        return OpenContract(theirs.class_name, theirs.k, theirs.m, parse_term(TERM, books.params.epoch_ms), price, 0)
+        name = theirs.class_name
+        geometry = theirs.k, theirs.m
+        if books.rules >= Rules.V10 and adopted.note.class_name in (CUSTOM_CLASS, *SIZED_CLASSES):
+            # Their contract may be named for another geometry, and the catalog records this one's.
+            widest = max((run for each in segments if each for run in each.stripes), key=lambda run: (run.k, run.m))
+            stored = stored_geometry(adopted.note.class_name, widest, [Geometry(*geometry)])
+            if stored in SIZED_CLASSES.get(adopted.note.class_name, [stored]):
+                geometry = stored
+                name = contract_class(adopted.note.class_name, *stored)
+        return new_contract(name, *geometry, books.params, books.chain)
 
     async def begin(self) -> None:
         """Publish this home's manifests and add the objects to the catalog. Call after the quote is accepted and before paying.

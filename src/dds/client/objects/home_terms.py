@@ -20,6 +20,7 @@ from dds.client.payment.books import ENTRIES_AT_ONCE as ENTRIES_AT_ONCE
 from dds.client.payment.books import QUERIES_AT_ONCE as QUERIES_AT_ONCE
 from dds.client.payment.books import find_all as find_all
 from dds.client.payment.books import read_books as read_books
+from dds.client.payment.contracts import cancelled
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.content_stat import Usage
 from dds.client.read.fetcher import Fetcher
@@ -28,7 +29,6 @@ from dds.erasure.geometry import contract_class
 from dds.erasure.savings import rows_of
 from dds.ledger import rent
 from dds.ledger.records import (
-    CONTRACTS,
     ROLLBACKS,
     contract_id,
 )
@@ -216,7 +216,7 @@ def note_put(catalog: Catalog, network: str, manifest: Manifest, ends_ms: int | 
 
 
 def contract_of(catalog: Catalog, publisher: bytes, note: ContentNote) -> bytes:
-    """Return the ID of the contract that pays for a put of this object."""
+    """Return the ID of the contract that the object's class names. Another may stand in for it (payment/contracts.py)."""
     tier = catalog.tier(note.cid)
     name = note.class_name if tier.k is None or tier.m is None else contract_class(note.class_name, tier.k, tier.m)
     return contract_id(publisher, name)
@@ -245,8 +245,8 @@ async def note_unregistered(
             return {note.cid: contract_of(catalog, publisher, note) for note in notes}
 
         paying = await asyncio.to_thread(payers)
-        contracts = await find_all(ledger, CONTRACTS, list(paying.values()))
-        unknown = {cid for cid, each in zip(paying, contracts, strict=True) if each is None or each.cancelled_epoch < 0}
+        ended = await cancelled(ledger, publisher, paying.values())
+        unknown = {cid for cid, contract in paying.items() if contract not in ended}
     await asyncio.to_thread(catalog.terms.note_unregistered, needs, unknown)
     return unknown
 

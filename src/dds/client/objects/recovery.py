@@ -14,16 +14,16 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from msgspec.structs import replace as replace_fields
-
 from dds.client.discovery.network import Network
 from dds.client.objects.adoption import PRICE_HEADROOM, Adopted, find_foreign, take_over
 from dds.client.objects.expiry import STORE_AGAIN
 from dds.client.objects.home_terms import HomeTerms, load_terms, present_need
 from dds.client.objects.receipts import HeldReceipts
 from dds.client.objects.renewal import TERM, Renewal, RenewalOffer, RenewalResult, Renewed, require_balance
+from dds.client.payment._executor import Executor, Held, new_contract
 from dds.client.payment.books import find_all, read_books
-from dds.client.payment.put_payment import FEES
+from dds.client.payment.contracts import stand_ins
+from dds.client.payment.escrowed.steps import executor_for
 from dds.erasure.geometry import ARCHIVE_CLASS, CLASSES, contract_class
 from dds.ledger import rent
 from dds.ledger.records import (
@@ -55,12 +55,12 @@ from dds.protocol.quote import parse_term
 from dds.protocol.terms import PRICE_SLACK_PPM, LedgerSnapshot, Wish, content_end, own_end, paid_until_ms, plan_segment, wishes
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.term_records import Need
-from dds.wire.ledger import OpenContract, RegisterHeld, ReviveSegment, TopUp
+from dds.wire.ledger import OpenContract, RegisterHeld, ReviveSegment
 from dds.wire.receipts import open_receipt
 
 INSTEAD: Final = STORE_AGAIN
 
-Body = RegisterHeld | ReviveSegment
+Body = RegisterHeld | ReviveSegment  # released name
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,10 +94,10 @@ class Recovering:
     confirm: Callable[[RenewalOffer], bool] = lambda offer: True
     unpaid: Mapping[CID, int] = field(default_factory=dict)  # from `find_unpaid`
     _problems: dict[CID, DDSError] = field(default_factory=dict)
-    _spent: Counter[str] = field(default_factory=Counter)  # by event name
+    _executor: Executor = field(init=False)
+    _stand_ins: dict[bytes, bytes] = field(init=False, default_factory=dict)
     _notes: Counter[str] = field(default_factory=Counter)  # the number of segments for each note
     _contracts: dict[bytes, OpenContract] = field(default_factory=dict)  # contracts that may pay, by ID
-    _new: set[bytes] = field(default_factory=set)  # those that must be opened first
     _ended: dict[SegmentID, Segment] = field(default_factory=dict)  # revivable segments, with their last holders
     _registered: int = 0
     _renewal_max: int = 0  # base units of the accepted quote for segments that the ledger still has
@@ -113,6 +113,7 @@ class Recovering:
         needs = {**found.needs, **{cid: each.needs for cid, each in others.items()}}
         segments = [segment for each in needs.values() for segment in each]
         books = await read_books(self.ledger, self.network.key.public, segments, self.network.now_ms)
+        self._executor = executor_for(books, self.ledger, self.network.key, self.network.now_ms)
         self._ended = {
             at: each.segment for ended in (await find_revivable(self.ledger, needs)).values() for at, each in ended.items()
         }
@@ -142,10 +143,9 @@ class Recovering:
             end = books.epoch + parse_term(self.term or TERM, params.epoch_ms)
         k, n = max(((need.k, need.n) for need in needs.values()), default=(1, 2))
         k, m = (tier.k, tier.m) if tier.k and tier.m else CLASSES.get(note.class_name, (k, n - k))
-        name = contract_class(note.class_name, k, m)
-        limit = books.chain.lane(storage_role(name)).price * PRICE_HEADROOM
+        contract = new_contract(contract_class(note.class_name, k, m), k, m, params, books.chain)
         missing = {segment: need for segment, need in needs.items() if self._is_missing(books, segment, need)}
-        return _Lost(note, needs, missing, OpenContract(name, k, m, parse_term(TERM, params.epoch_ms), limit, 0), end, adopted)
+        return _Lost(note, needs, missing, contract, end, adopted)
 
     def _is_missing(self, books: LedgerSnapshot, segment: SegmentID, need: Need) -> bool:
         entry = books.segments.get(segment)
@@ -161,6 +161,8 @@ class Recovering:
             raise UnavailableError("too few nodes have reported that the ledger was restored or replaced", hint=hint)
 
     async def _recover(self, books: LedgerSnapshot, lost: Sequence[_Lost]) -> None:
+        named = {self._contract_id(each.contract) for each in lost}
+        self._stand_ins = await stand_ins(self.ledger, self.network.key.public, books, named)
         bodies = await self._bodies(books, lost)
         for each in lost:
             if count := len(each.missing.keys() - bodies.keys()):
@@ -174,25 +176,31 @@ class Recovering:
             ({at: need.stripes for at, need in each.needs.items()}, each.end_epoch, self._contract_id(each.contract))
             for each in lost
         )
-        paid = {at: self._paying(bodies[at], asked[at]) for each in lost for at in each.missing}
+        paid = {at: self._paying(books, bodies[at], asked[at]) for each in lost for at in each.missing}
         costs = {at: self._cost(books, body, asked[at]) for at, body in paid.items()}
         renewals = _renewal_costs(books, {at: wish for at, wish in asked.items() if at not in paid})
-        funding = await self._agree(books, lost, [(paid[at].contract, cost) for at, cost in costs.items()], renewals)
+        await self._agree(books, lost, [(paid[at].contract, cost) for at, cost in costs.items()], renewals)
         for each in lost:
             if each.adopted is not None:
                 await take_over(self.network, self.catalog, each.adopted, each.contract)
-        for body in funding:
-            await self.ledger.submit(self.network.key, body)
-        refusals = await self._register(paid, [cost.total for cost in costs.values()])
+        refusals = await self._register(books, {at: each._replace(cost=costs[at].total) for at, each in paid.items()})
         for each in lost:
             if refusal := next((refusals[segment] for segment in each.missing if segment in refusals), None):
                 self._problems[each.note.cid] = refusal
 
-    def _paying(self, body: RegisterHeld, wish: Wish) -> Body:
-        """A revival pays only for the stripes that are needed: the others may be of removed objects."""
-        if body.segment.segment_id not in self._ended:
-            return body
-        return ReviveSegment(body.contract, body.epoch, body.term_epochs, body.segment, wish.stripes.to_bytes(8, "little"))
+    def _paying(self, books: LedgerSnapshot, body: Held, wish: Wish) -> Held:
+        """Allow for a small price rise. A revival pays only for the needed stripes: the others may be of removed objects.
+
+        Raises:
+            UnavailableError: the price is above the contract's limit.
+        """
+        contract = books.contracts[body.contract]
+        price = books.chain.lane(storage_role(body.class_name)).price
+        if price > contract.price_max:
+            message = f"the price is {price:,} per MiB-epoch, but the contract pays at most {contract.price_max:,}"
+            raise UnavailableError(message, hint=f"dds contract set {contract.class_name} --price-max {price * PRICE_HEADROOM}")
+        revived = wish.stripes if body.segment.segment_id in self._ended else 0
+        return body._replace(revived=revived, price=price + share_ppm(price, PRICE_SLACK_PPM))
 
     async def _with_contracts(self, books: LedgerSnapshot, lost: Sequence[_Lost]) -> LedgerSnapshot:
         """Add every contract that may pay, including those still to be opened."""
@@ -200,44 +208,33 @@ class Recovering:
         contracts = dict(books.contracts)
         for (identifier, new), there in zip(wanted.items(), await find_all(self.ledger, CONTRACTS, list(wanted)), strict=True):
             if there is None or there.cancelled_epoch >= 0:
-                self._new.add(identifier)
+                self._executor.opening[identifier] = new
                 there = Contract(self.network.key.public, new.class_name, new.k, new.m, new.term_epochs, new.price_max)
             contracts[identifier] = there
         return replace(books, contracts=contracts)
 
-    def _cost(self, books: LedgerSnapshot, body: Body, wish: Wish) -> rent.Quote:
-        """Return the maximum cost, allowing for a small price rise.
-
-        Raises:
-            UnavailableError: the price is above the contract's limit.
-        """
-        contract, stripes, living = (
-            books.contracts[body.contract],
-            body.segment.stripes,
-            books.segments.get(SegmentID(body.segment.segment_id)),
-        )
-        price = books.chain.lane(storage_role(contract.class_name)).price
-        if price > contract.price_max:
-            message = f"the price is {price:,} per MiB-epoch, but the contract pays at most {contract.price_max:,}"
-            raise UnavailableError(message, hint=f"dds contract set {contract.class_name} --price-max {price * PRICE_HEADROOM}")
-        price += share_ppm(price, PRICE_SLACK_PPM)
+    def _cost(self, books: LedgerSnapshot, body: Held, wish: Wish) -> rent.Quote:
+        stripes = body.segment.stripes
+        price = body.price
+        living = books.segments.get(SegmentID(body.segment.segment_id))
         if living is not None and (own := next((each for each in living.sponsors if each.contract == body.contract), None)):
             end = max(own.end_epoch, wish.end_epoch + 1)  # an epoch may begin meanwhile
             return rent.quote_rent(books.params, rent.more_time(living, own, own.stripes | wish.stripes, end, price)[0])
-        paid = wish.stripes if isinstance(body, ReviveSegment) else (1 << rent.stripe_count(stripes)) - 1
+        paid = body.revived or (1 << rent.stripe_count(stripes)) - 1
         return rent.quote(books.params, [rent.sponsored_bytes(stripes, paid)], price, body.term_epochs)
 
     def _contract_id(self, body: OpenContract) -> bytes:
-        return contract_id(self.network.key.public, body.class_name)
+        named = contract_id(self.network.key.public, body.class_name)
+        return self._stand_ins.get(named, named)
 
-    async def _bodies(self, books: LedgerSnapshot, lost: Sequence[_Lost]) -> dict[SegmentID, RegisterHeld]:
+    async def _bodies(self, books: LedgerSnapshot, lost: Sequence[_Lost]) -> dict[SegmentID, Held]:
         """A segment that several objects need is paid by the contract of the one that ends last."""
         payers = {segment: each for each in sorted(lost, key=lambda each: each.end_epoch) for segment in each.missing}
         bodies = await self._collect(books, payers)
         moved = {segment: await self._where_held(books, payers[segment], body) for segment, body in bodies.items()}
         return bodies | await self._collect(books, {segment: each for segment, each in moved.items() if each is not None})
 
-    async def _where_held(self, books: LedgerSnapshot, lost: _Lost, body: RegisterHeld) -> _Lost | None:
+    async def _where_held(self, books: LedgerSnapshot, lost: _Lost, body: Held) -> _Lost | None:
         """If automatic tiering moved the segment to the other lane, return `lost` with a contract for that lane."""
         role = storage_role(lost.contract.class_name)
         signers = [open_receipt(raw, self.network.name).node_id for raw in body.segment.receipts]
@@ -247,10 +244,9 @@ class Recovering:
             return None
         name = "standard" if role == ASN else ARCHIVE_CLASS
         k, m = CLASSES[name] if role == ASN else (body.segment.stripes[0].k, max(1, body.segment.stripes[0].m))
-        limit = books.chain.lane(storage_role(name)).price * PRICE_HEADROOM
-        return replace(lost, contract=replace_fields(lost.contract, class_name=name, k=k, m=m, price_max=limit))
+        return replace(lost, contract=new_contract(name, k, m, books.params, books.chain))
 
-    async def _collect(self, books: LedgerSnapshot, payers: Mapping[SegmentID, _Lost]) -> dict[SegmentID, RegisterHeld]:
+    async def _collect(self, books: LedgerSnapshot, payers: Mapping[SegmentID, _Lost]) -> dict[SegmentID, Held]:
         needs: dict[bytes, dict[SegmentID, Need]] = {}
         for segment, each in payers.items():
             needs.setdefault(self._contract_id(each.contract), {})[segment] = each.missing[segment]
@@ -262,7 +258,9 @@ class Recovering:
                 wanted
             )
             for segment, entry in entries.items():
-                bodies[segment] = RegisterHeld(contract, epoch, max(1, payers[segment].end_epoch - epoch - 1), entry)
+                bodies[segment] = Held(
+                    contract, payers[segment].contract.class_name, epoch, max(1, payers[segment].end_epoch - epoch - 1), entry
+                )
         return bodies
 
     async def _last_holders(self, segments: Sequence[SegmentID]) -> dict[SegmentID, dict[NodeID, int]]:
@@ -282,18 +280,10 @@ class Recovering:
         lost: Sequence[_Lost],
         payments: Sequence[tuple[bytes, rent.Quote]],
         renewals: Sequence[rent.Quote],
-    ) -> list[OpenContract | TopUp]:
-        """Have the quote confirmed, and return the transactions that fund the escrows for `payments` (contract, cost)."""
-        funding: list[OpenContract | TopUp] = []
-        deposit = self._renewal_max = sum(cost.total for cost in renewals)
-        for identifier in dict.fromkeys(contract for contract, _ in payments):
-            there = books.contracts[identifier]
-            lacking = sum(cost.total for contract, cost in payments if contract == identifier) - there.escrow + there.reserved
-            if identifier in self._new:
-                funding.append(replace_fields(self._contracts[identifier], deposit=lacking))
-            elif lacking > 0:
-                funding.append(TopUp(identifier, lacking))
-            deposit += max(0, lacking)
+    ) -> None:
+        """Have the quote confirmed. `payments`: each with its contract."""
+        self._renewal_max = sum(cost.total for cost in renewals)
+        deposit = self._renewal_max + self._executor.from_account(books, [(each, cost.total) for each, cost in payments])
         costs = [*(cost for _, cost in payments), *renewals]
         balance = await require_balance(self.ledger, self.network.key, deposit)
         rows = [Renewed(each.note.cid, each.note.name, None, paid_until_ms(books.params, each.end_epoch)) for each in lost]
@@ -301,18 +291,16 @@ class Recovering:
         rent_due, fee, reserve = (sum(each) for each in zip(*((c.rent, c.fee, c.reserve) for c in costs), strict=True))
         if not self.confirm(RenewalOffer(rows, term_ms, rent_due, fee, reserve, deposit, balance)):
             raise InputError("the quote was not accepted: nothing has changed", hint="accept it with --yes")
-        return funding
 
-    async def _register(self, bodies: Mapping[SegmentID, Body], costs: Sequence[int]) -> dict[SegmentID, LedgerRefused]:
+    async def _register(self, books: LedgerSnapshot, bodies: Mapping[SegmentID, Held]) -> dict[SegmentID, LedgerRefused]:
         refusals = {}
-        outcomes = await self.ledger.submit_many(self.network.key, list(bodies.values()), escrow_max=costs)
+        outcomes = await self._executor.register_held(books, list(bodies.values()))
         for segment, done in zip(bodies, outcomes, strict=True):
             if isinstance(done, LedgerRefused):
                 refusals[segment] = done
                 continue
             self._registered += 1
             for event in done.events:
-                self._spent["fee" if event.name in FEES else event.name] += event.amount
                 if event.name == "segment-recovered":
                     self._notes.update(event.detail.split("; ", 1)[1:])
             is_joined = any(event.name == "sponsored" for event in done.events)  # its holders are unchanged
@@ -340,9 +328,9 @@ class Recovering:
         ]
         return RecoveryResult(
             [*(replace(row, before_ms=None, adopted=False, beside=False) for row in renewed.contents), *failed],
-            self._spent["rent"] + renewed.rent,
-            self._spent["fee"] + renewed.fee,
-            self._spent["repair-reserve"] + renewed.reserve,
+            self._executor.spent["rent"] + renewed.rent,
+            self._executor.spent["fee"] + renewed.fee,
+            self._executor.spent["repair-reserve"] + renewed.reserve,
             self._registered,
             [f"{count:,} of {self._registered:,} segments: {note}" for note, count in self._notes.items()],
         )

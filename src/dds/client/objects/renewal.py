@@ -19,8 +19,10 @@ from typing import Final
 from dds.client.discovery.network import Network
 from dds.client.objects.expiry import RECOVER, RESCUE, UNREGISTERED, over
 from dds.client.objects.home_terms import HomeTerms, contract_of, load_terms
-from dds.client.payment._executor import TOO_LATE, Executor, shortfalls
+from dds.client.payment._executor import TOO_LATE, Executor
 from dds.client.payment._holds import Hold, holding
+from dds.client.payment.contracts import stand_ins
+from dds.client.payment.escrowed.steps import executor_for
 from dds.ledger.records import ACCOUNTS, CONTRACTS, Contract, contract_id
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
@@ -70,7 +72,7 @@ class RenewalOffer:
     rent: int
     fee: int
     reserve: int  # for repairs; refunded if unused
-    deposit: int  # from the account; the rest is in escrow
+    deposit: int  # from the account; before rules 10, the rest is in escrow
     balance: int
     sharing: int = 0  # the home's other objects that use the same segments
     for_dependencies: int = 0  # the part of the total for the catalog, addresses and logs that these objects need
@@ -113,6 +115,7 @@ class Renewal:
     sharing: int = 0  # for the quote
     since_ms: Mapping[CID, int] = field(default_factory=dict)  # `term` counts from these times at the earliest
     _executor: Executor = field(init=False)
+    _stand_ins: Mapping[bytes, bytes] = field(init=False, default_factory=dict)
     _begun: Mapping[CID, int] = field(default_factory=dict)  # target end epochs of identical, interrupted renewals
 
     async def run(self) -> RenewalResult:
@@ -126,9 +129,9 @@ class Renewal:
 
     async def _run(self, hold: Hold) -> RenewalResult:
         books = self.found.books
-        executor = self._executor = Executor(self.ledger, self.key, self.clock_ms)
         if books is None:
             raise InputError("storage on this network is unpaid, so content has no term")
+        executor = self._executor = executor_for(books, self.ledger, self.key, self.clock_ms)
         epochs = parse_term(self.term or TERM, books.params.epoch_ms)
         contracts = await self._default_contracts(books)
         books = replace(books, contracts={**books.contracts, **contracts})
@@ -162,8 +165,10 @@ class Renewal:
 
     def _contract_of(self, note: ContentNote) -> bytes:
         if note.cid in self.contracts:
-            return contract_id(self.key.public, self.contracts[note.cid].class_name)
-        return contract_of(self.catalog, self.key.public, note)
+            named = contract_id(self.key.public, self.contracts[note.cid].class_name)
+        else:
+            named = contract_of(self.catalog, self.key.public, note)
+        return self._stand_ins.get(named, named)
 
     def _wanted(self, books: LedgerSnapshot, epochs: int) -> Wanted:
         promises, refused = list[Promise](), dict[CID, UnavailableError]()
@@ -197,13 +202,14 @@ class Renewal:
         join.
         """
         wanted = await asyncio.to_thread(lambda: {self._contract_of(note) for note in self.found.notes})
-        missing = sorted(wanted - books.contracts.keys())
+        self._stand_ins = await stand_ins(self.ledger, self.key.public, books, wanted - books.contracts.keys())
+        missing = sorted({self._stand_ins.get(each, each) for each in wanted} - books.contracts.keys())
         found = await self.ledger.find_many([(CONTRACTS, each) for each in missing])
         known = {identifier: contract for identifier, contract in zip(missing, found, strict=True) if contract is not None}
         for body in self.contracts.values():
             identifier = contract_id(self.key.public, body.class_name)
             there = books.contracts.get(identifier) or known.get(identifier)
-            if there is None or there.cancelled_epoch >= 0:
+            if identifier not in self._stand_ins and (there is None or there.cancelled_epoch >= 0):
                 self._executor.opening[identifier] = body
                 known[identifier] = Contract(
                     self.key.public, body.class_name, body.k, body.m, body.term_epochs, body.price_max, renews=True
@@ -226,7 +232,7 @@ class Renewal:
 
     async def _offer(self, books: LedgerSnapshot, rows: list[Renewed], steps: Sequence[Step], epochs: int) -> RenewalOffer:
         """Build the quote. Raises InputError if the account has too little."""
-        deposit = sum(shortfalls(books, steps).values())
+        deposit = self._executor.from_account(books, [(step.contract, step.cost.total) for step in steps])
         balance = await require_balance(self.ledger, self.key, deposit)
         costs, implied = [step.cost for step in steps], {at for each in self.implied for at in self.found.needs.get(each, ())}
         return RenewalOffer(

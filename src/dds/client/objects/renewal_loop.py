@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dds.client.discovery.network import Network
-from dds.client.objects.home_terms import HomeTerms, contract_of, load_terms
+from dds.client.objects.home_terms import HomeTerms, load_terms
 from dds.client.objects.listing import health_of
 from dds.client.objects.recovery import Recovering
 from dds.client.objects.renewal import Renewal
@@ -23,6 +23,7 @@ from dds.client.objects.segment_lock import using_segments
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError
+from dds.protocol._keeping import own_sponsors
 from dds.protocol.terms import PUT_AGAIN
 from dds.runtime.logs import event
 from dds.storage.client_state.catalog import Catalog, ContentNote
@@ -136,8 +137,9 @@ class Keeper:
         """Whether the renewal budget covers the object. Paying for it here would bypass the budget's limit."""
         if found.books is None or found.books.budget is None or not found.books.budget.limit:
             return False
-        contract = found.books.contracts.get(contract_of(self.catalog, self.network.key.public, note))
-        return contract is not None and contract.renews
+        books = found.books
+        payers = [[books.contracts[each.contract] for each in own_sponsors(books, at)] for at in found.needs.get(note.cid, ())]
+        return any(payers) and all(any(contract.renews for contract in each) for each in payers if each)
 
     async def _note(self, problems: Mapping[CID, tuple[str, str]]) -> None:
         """Record the problems, and log each only when it first appears."""

@@ -1,7 +1,7 @@
-"""Makes the ledger follow the catalog: extends, pins and releases a publisher's sponsorships, within the open spending limits.
+"""The one place that pays for storage, and that pins and releases it, within the open spending limits.
 
-Decides how that is batched and repeated. protocol/_keeping.py decides what is wanted, and objects/removal.py what is unused. A
-put pays for its own first term (put_payment.py). Source: docs/spec/catalog.md, "Promises", "Releasing".
+Decides how that is batched and repeated. protocol/terms.py and put_terms.py decide what is paid, and objects/removal.py what is
+unused. escrowed/ pays on ledgers before rules 10. Source: docs/spec/quotes.md; docs/spec/catalog.md, "Promises", "Releasing".
 """
 
 from __future__ import annotations
@@ -11,36 +11,46 @@ import os
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from msgspec.structs import replace as replace_fields
 
 from dds.client.payment._holds import Hold
-from dds.client.payment.books import find_all, read_books
-from dds.client.payment.put_escrow import COVER_ATTEMPTS_MAX, NO_ESCROW
+from dds.client.payment.books import find_all
+from dds.client.payment.put_terms import PRICE_HEADROOM, TERM, PutTerms
 from dds.ledger._pins import pins_of
-from dds.ledger.records import CONTRACTS, SEGMENTS, Contract, SponsorEntry
+from dds.ledger.params import Params
+from dds.ledger.records import SEGMENTS, Chain, SponsorEntry
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient, TxDone
-from dds.ledger_client.spending import discount_deposit
+from dds.ledger_client.spending import amount_left
+from dds.placement.roles import storage_role
 from dds.primitives.errors import DDSError, LedgerRefused, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
+from dds.primitives.money import AMOUNT_MAX
 from dds.protocol._keeping import live_pins, running
+from dds.protocol.quote import parse_term
 from dds.protocol.terms import LedgerSnapshot, Step, Wish, plan_segment
 from dds.storage.disk.clock import wall_clock_ms
 from dds.wire._pins import PIN_BYTES
 from dds.wire.ledger import (
     BATCH_MAX,
     AnyBody,
-    ExtendSegments,
+    ContentPart,
     KnownPins,
     OpenContract,
+    Pay,
     PinSegments,
+    Prepay,
+    Reencode,
+    RegisterHeld,
+    RegisterSegments,
     ReleaseSegments,
-    SetContract,
-    Sponsor,
-    TopUp,
+    Reserve,
+    ReviveSegment,
+    SealStripes,
+    SegmentEntry,
     Unsponsor,
 )
 
@@ -48,6 +58,33 @@ T = TypeVar("T")
 FEES: Final = ("fee", "fee-burned")
 TOO_LATE: Final = ("segment-ended", "not-sponsored", "no-such-segment", "stripe-released")  # refusal codes
 REPLACED_PINS_KEPT: Final = 4  # for a ledger that is restored from a backup
+CONTRACT_EXISTS: Final = "contract-exists"
+
+
+class Sealing(NamedTuple):
+    contract: bytes
+    segment_id: SegmentID
+    stripes: int
+    price: int  # of the sponsorship afterwards, per MiB-epoch
+    cost: int  # at most
+
+
+class Held(NamedTuple):
+    """A segment that nodes still hold, with the receipts that they have signed for `contract` in `epoch`."""
+
+    contract: bytes
+    class_name: str
+    epoch: int
+    term_epochs: int
+    segment: SegmentEntry
+    revived: int = 0  # the stripes to pay for, if it has ended; 0: the ledger has lost it
+    price: int = 0  # per MiB-epoch, at most
+    cost: int = 0  # at most
+
+    def purchase(self) -> RegisterHeld | ReviveSegment:
+        if self.revived:
+            return ReviveSegment(self.contract, self.epoch, self.term_epochs, self.segment, _bitmap(self.revived))
+        return RegisterHeld(self.contract, self.epoch, self.term_epochs, self.segment)
 
 
 @dataclass(slots=True)
@@ -75,87 +112,83 @@ class Executor:
                 steps += [step] if step is not None else []
         return steps
 
+    def from_account(self, books: LedgerSnapshot, costs: Sequence[tuple[bytes, int]]) -> int:
+        """How much of these costs, each with its contract, the account pays."""
+        return sum(cost for _, cost in costs)
+
     async def pay(self, books: LedgerSnapshot, asked: Mapping[SegmentID, Wish], steps: Sequence[Step]) -> None:
-        """Fund the escrows, sponsor missing stripes, and extend. A refusal for one segment does not block the others."""
-        for contract, amount in shortfalls(books, steps).items():
-            new = self.opening.get(contract)
-            deposit = TopUp(contract, amount) if new is None else replace_fields(new, deposit=amount)
-            await self.ledger.submit(self.key, deposit)
-        joins = [step for step in steps if step.join]
-        for step in joins:
-            body = Sponsor(step.contract, step.segment_id, step.join.to_bytes(8, "little"))
-            await self._send(body, [step], books.contracts[step.contract])
-        joined = {step.segment_id: asked[step.segment_id] for step in joins if step.segment_id not in self.problems}
-        if joined:  # only the ledger knows their new end dates
-            fresh = await read_books(self.ledger, self.key.public, joined, self.clock_ms)
-            steps = [*steps, *self.plan(fresh, joined)]
-        groups: dict[tuple[bytes, int], list[Step]] = {}
-        for step in steps:
-            if not step.join:
-                groups.setdefault((step.contract, step.epochs), []).append(step)
-        for (contract, epochs), group in groups.items():
-            group.sort(key=lambda step: step.segment_id)
+        """Send the steps of a `plan`. A refusal for one segment is recorded, and does not block the others."""
+        groups: dict[tuple[bytes, int, int], list[Step]] = {}
+        for step in sorted(steps, key=lambda step: step.segment_id):
+            end = max(0, asked[step.segment_id].end_epoch - books.epoch + books.clock)
+            groups.setdefault((step.contract, step.price, end), []).append(step)
+        for (_, _, end), group in groups.items():
             for at in range(0, len(group), BATCH_MAX):
-                await self._extend(contract, epochs, group[at : at + BATCH_MAX])
+                await self._prepay(asked, group[at : at + BATCH_MAX], end)
 
-    async def extend(self, contract: bytes, segment: SegmentID, epochs: int, cost: int) -> None:
-        """Extend one sponsorship from an escrow that the caller has funded. Raises LedgerRefused."""
-        self._count(await self.ledger.submit(self.key, ExtendSegments(contract, [segment], epochs), escrow_max=cost))
-
-    async def _extend(self, contract: bytes, epochs: int, steps: Sequence[Step]) -> None:
-        """Extend all segments in one transaction or, if that is refused, one by one."""
-        body = ExtendSegments(contract, [step.segment_id for step in steps], epochs)
-        if not await self._send(body, steps):
-            for step in steps if len(steps) > 1 else ():
-                await self._send(ExtendSegments(contract, [step.segment_id], epochs), [step])
-
-    async def _send(self, body: AnyBody, steps: Sequence[Step], joining: Contract | None = None) -> bool:
-        """Return whether the ledger accepted `body`, and record a single step's refusal as its problem.
-        `joining`: the contract that joins.
-        """
+    async def _prepay(self, asked: Mapping[SegmentID, Wish], steps: Sequence[Step], end: int) -> None:
+        """All segments in one transaction or, if that is refused, one by one."""
+        parts = [ContentPart(step.segment_id, _bitmap(asked[step.segment_id].stripes)) for step in steps]
+        cost = sum(step.cost.total for step in steps)
         try:
-            done = await self._funded(body, steps, joining)
+            await self._buy(steps[0].contract, Pay(Prepay(steps[0].contract, parts), steps[0].price, cost, end))
         except LedgerRefused as refusal:
             if len(steps) == 1:
                 self.problems[steps[0].segment_id] = refusal
-            return False
-        self._count(done)
-        return True
+            else:
+                for step in steps:
+                    await self._prepay(asked, [step], end)
 
-    async def _funded(self, body: AnyBody, steps: Sequence[Step], joining: Contract | None) -> TxDone:
-        """If another operation has spent the escrow meanwhile, a single step is funded and sent again."""
-        for _ in range(COVER_ATTEMPTS_MAX - 1 if len(steps) == 1 else 0):
-            try:
-                return await self._submit(body, steps, joining)
-            except LedgerRefused as refusal:
-                if refusal.refusal != NO_ESCROW:
-                    raise
-            (contract,) = await self.ledger.find_many([(CONTRACTS, steps[0].contract)])
-            if contract is not None and (missing := steps[0].cost.total - (contract.escrow - contract.reserved)) > 0:
-                discount_deposit(missing)
-                await self.ledger.submit(self.key, TopUp(steps[0].contract, missing))
-        return await self._submit(body, steps, joining)
+    # -- storing: these raise LedgerRefused -------------------------------------------------------------------------------
 
-    async def _submit(self, body: AnyBody, steps: Sequence[Step], joining: Contract | None) -> TxDone:
-        """Send `body`. A contract that joins for less than its usual term gets the shorter term for this transaction only. All
-        three transactions go in one request, so that no put of the same contract comes between them.
-
-        Raises:
-            LedgerRefused
-        """
-        cost = sum(step.cost.total for step in steps)
-        if joining is None or not steps[0].term:
-            return await self.ledger.submit(self.key, body, escrow_max=cost)
-        identifier, most = steps[0].contract, joining.price_max
-        usual = SetContract(identifier, joining.term_epochs, most)
-        _, done, after = await self.ledger.submit_many(
-            self.key, [SetContract(identifier, steps[0].term, most), body, usual], escrow_max=[0, cost, 0]
+    async def reserve(self, terms: PutTerms, class_name: str, width: int, m: int, fragment_bytes_max: int) -> TxDone:
+        purchase = Reserve(terms.contract, 1, width, m, fragment_bytes_max)
+        return await self._buy(
+            terms.contract, Pay(purchase, terms.price, 0, term_epochs=terms.drawn_epochs, class_name=class_name)
         )
-        if isinstance(after, LedgerRefused):
-            await self.ledger.submit(self.key, usual)
-        if isinstance(done, LedgerRefused):
-            raise done
-        return done
+
+    async def register(self, terms: PutTerms, entry: SegmentEntry, cost: int) -> TxDone:
+        return await self._buy(terms.contract, Pay(RegisterSegments([entry]), terms.price, cost, term_epochs=terms.epochs))
+
+    async def reencode(self, terms: PutTerms, entry: SegmentEntry, cost: int, *, keeps_end: bool) -> TxDone:
+        return await self._buy(
+            terms.contract, Pay(Reencode(entry), terms.price, cost, term_epochs=0 if keeps_end else terms.epochs)
+        )
+
+    async def seal(self, terms: PutTerms, due: Sealing) -> TxDone:
+        return await self._buy(
+            due.contract, Pay(SealStripes(due.contract, due.segment_id, _bitmap(due.stripes)), terms.limit, due.cost)
+        )
+
+    async def register_held(self, books: LedgerSnapshot, held: Sequence[Held]) -> list[TxDone | LedgerRefused]:
+        """Pay again for segments that nodes still hold. Refusals are returned."""
+        payments = [Pay(each.purchase(), each.price, each.cost, class_name=each.class_name) for each in held]
+        return await self._buy_all([each.contract for each in held], payments)
+
+    async def _buy(self, contract: bytes, payment: Pay) -> TxDone:
+        (outcome,) = await self._buy_all([contract], [payment])
+        if isinstance(outcome, LedgerRefused):
+            raise outcome
+        return outcome
+
+    async def _buy_all(self, contracts: Sequence[bytes], payments: Sequence[Pay]) -> list[TxDone | LedgerRefused]:
+        """Each payment comes with its planned cost. The ledger's state may have changed since, so each may also take its part
+        of what the spending limits have to spare, and the ledger refuses anything beyond.
+        """
+        costs = [each.cost_max for each in payments]
+        spare = max(0, amount_left(AMOUNT_MAX) - sum(costs)) // max(1, len(costs))
+        bounded = [replace_fields(each, cost_max=each.cost_max + spare) for each in payments]
+        opening = [self.opening[each] for each in dict.fromkeys(contracts) if each in self.opening]
+        outcomes = await self.ledger.submit_many(self.key, [*opening, *bounded], escrow_max=[0] * len(opening) + costs)
+        for opened in outcomes[: len(opening)]:
+            if isinstance(opened, LedgerRefused) and opened.refusal != CONTRACT_EXISTS:  # another put has just opened it
+                outcomes = [opened if isinstance(each, LedgerRefused) else each for each in outcomes]
+        for each in contracts:
+            self.opening.pop(each, None)
+        for done in outcomes:
+            if isinstance(done, TxDone):
+                self._count(done)
+        return outcomes[len(opening) :]
 
     def _count(self, done: TxDone) -> None:
         for event in done.events:
@@ -213,10 +246,11 @@ class Executor:
         return missed
 
 
-def shortfalls(books: LedgerSnapshot, steps: Sequence[Step]) -> dict[bytes, int]:
-    """Return each contract's escrow shortfall for these steps."""
-    costs: dict[bytes, int] = {}
-    for step in steps:
-        costs[step.contract] = costs.get(step.contract, 0) + step.cost.total
-    lacking = {each: cost - (books.contracts[each].escrow - books.contracts[each].reserved) for each, cost in costs.items()}
-    return {contract: amount for contract, amount in lacking.items() if amount > 0}
+def new_contract(class_name: str, k: int, m: int, params: Params, chain: Chain) -> OpenContract:
+    """A contract with the default terms and no money. No option of the command that needs it may end up in it."""
+    limit = chain.lane(storage_role(class_name)).price * PRICE_HEADROOM
+    return OpenContract(class_name, k, m, parse_term(TERM, params.epoch_ms), limit, 0)
+
+
+def _bitmap(stripes: int) -> bytes:
+    return stripes.to_bytes(8, "little")

@@ -14,6 +14,7 @@ from dds.ledger.records import (
     ENDOWMENTS,
     PARAMS,
     RENEWAL_BUDGETS,
+    RENT,
     SEGMENTS,
     UPGRADE,
     Contract,
@@ -62,7 +63,7 @@ async def read_books(
     found = await find_all(ledger, SEGMENTS, wanted)
     payers = dict.fromkeys(entry.contract for segment in found if segment is not None for entry in segment.sponsors)
     contracts = await find_all(ledger, CONTRACTS, list(payers))
-    params, chain, upgrade = await ledger.find_many([(PARAMS, b""), (CHAIN, b""), (UPGRADE, b"")])
+    params, chain, upgrade, rent = await ledger.find_many([(PARAMS, b""), (CHAIN, b""), (UPGRADE, b""), (RENT, b"")])
     if params is None or chain is None:
         raise UnavailableError("the ledger has no parameters yet", hint="check that it is initialized: dds ledger status")
     own = {
@@ -79,7 +80,10 @@ async def read_books(
     later = [None if each is None else told_in_epochs(each, epoch, chain.epoch) for each in found]
     budget = await read_budget(ledger, publisher, own) if has_budgets(upgrade) else None
     entries, rules = dict(zip(wanted, later, strict=True)), upgrade or Upgrade()
-    return LedgerSnapshot(params, chain, epoch, own, entries, endowments, endowed, budget, rules.version, rules.since_epoch)
+    clock = 0 if rent is None else rent.clock
+    return LedgerSnapshot(
+        params, chain, epoch, own, entries, endowments, endowed, budget, rules.version, rules.since_epoch, clock
+    )
 
 
 def has_budgets(upgrade: Upgrade | None) -> bool:

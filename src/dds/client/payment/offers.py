@@ -23,15 +23,16 @@ class Offer:
     price: int  # current, per MiB-epoch
     price_max: int
     reference: int
-    escrow: int  # in the contract now, minus the claims of the session's other puts
+    escrow: int  # in the contract now, minus the claims of the session's other puts; 0 from rules 10 on
     balance: int
-    deposit: int  # to be moved into escrow
+    deposit: int  # from the account
     epoch_ms: int
     sealed: bool = False  # the quote includes sealing
     with_log: bool = False  # the quote includes the post log's anchor; if it is declined, one without the anchor follows
     per_gib: int = 0  # for a stream of unknown size: the maximum cost per GiB; `quote` is then for an empty stream
     narrowed: str = ""  # the geometry and its durability, if below the network's default
     keeps_ms: int = 0  # a put's second quote: the end of an earlier copy, which the new one replaces and must reach
+    shortens_others: str = ""  # a sentence, if the put may make other objects end earlier
 
     @property
     def total(self) -> int:

@@ -1,12 +1,12 @@
-"""Manages the payment for one put: quote, escrow, reservations, registration, and the refund after a failure.
+"""Manages the payment for one put: quote, reservations, registration, and cancelling what a failure leaves.
 
-Decides which ledger requests to send and when. The ledger's rules set prices and select nodes, the caller's `confirm` accepts
-the quote, and stored_share.py works out what an existing segment still needs. Nothing is uploaded before the ledger has
-selected its nodes, and a segment counts as stored only when the ledger has its receipts.
+Decides when to pay; _executor.py sends the transactions, or escrowed/puts.py before rules 10. The ledger's rules set prices and
+select nodes, and the caller's `confirm` accepts the quote. Nothing is uploaded before the ledger has selected its nodes, and a
+segment counts as stored only when the ledger has its receipts.
 
-    quote -> confirm -> escrow covers it -> per segment: reserve -> [upload] -> register with receipts
-                                            reused segments: sponsor
-    on failure: cancel the reservations and withdraw the unspent deposit, except what the session's other puts rely on
+    quote -> confirm -> per segment: reserve -> [upload] -> register with receipts
+                        reused segments: prepay
+    on failure: cancel the reservations, which returns the money that they hold
     on interruption: reservations with substantial uploads stay until they expire, so that the same put can resume
     after a kill: all reservations stay, and the contract's next put cancels those that have expired
 
@@ -22,27 +22,45 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeVar
 
 from dds.client.payment._executor import FEES as FEES
-from dds.client.payment._executor import Executor
+from dds.client.payment._executor import Executor, new_contract
 from dds.client.payment._holds import current_hold
-from dds.client.payment.escrow_claims import EscrowClaims
+from dds.client.payment.contracts import default_ids, find_contracts, find_pools, living
+from dds.client.payment.escrowed.claims import EscrowClaims
+from dds.client.payment.escrowed.puts import GIVE_BACK_ATTEMPTS_MAX as GIVE_BACK_ATTEMPTS_MAX
+from dds.client.payment.escrowed.puts import PutEscrow
+from dds.client.payment.escrowed.shares import Share, seals_owed, sizes_of, term_cost
 from dds.client.payment.offers import Confirm, Offer, Reserved, Spent
-from dds.client.payment.put_escrow import NO_ESCROW, PutEscrow
 from dds.client.payment.put_terms import PRICE_SLACK_PPM, PutTerms, settle_terms
-from dds.client.payment.sealed_share import SEALED_ALREADY, require_seals, seals_owed
-from dds.client.payment.stored_share import Reused, Share, merged, shares_owed, sizes_of, unpaid
+from dds.client.payment.reusing import Reused, plan_reuse, reuse_cost, unpaid
+from dds.client.payment.sealing import SEALED_ALREADY, require_seals, seal_due
 from dds.client.payment.unused_reservations import Holders, UnusedReservations, left_reservations
 from dds.client.results import Payment, PutOptions
-from dds.erasure.geometry import ARCHIVE_CLASS, Geometry, class_geometry, contract_class
+from dds.erasure.geometry import (
+    ARCHIVE_CLASS,
+    SIZED_CLASSES,
+    WIDE_CLASS,
+    Geometry,
+    built_in_contracts,
+    class_geometry,
+    contract_class,
+    stored_bytes,
+)
 from dds.ledger._pins import first_pin
 from dds.ledger.records import (
     ACCOUNTS,
+    CHAIN,
     CONTRACTS,
+    ENDOWMENTS,
     PARAMS,
     RENEWAL_BUDGETS,
+    RENT,
     RESERVATIONS,
     SEGMENTS,
+    Chain,
     Contract,
+    Rent,
     Reservation,
+    Segment,
     contract_id,
     reservation_id,
 )
@@ -50,30 +68,27 @@ from dds.ledger.rent import quote
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient, TxDone
 from dds.ledger_client.prefetch import Prefetch, Wanted
-from dds.ledger_client.spending import amount_left, open_limits, require_within
+from dds.ledger_client.spending import amount_left, require_within
 from dds.placement.roles import more_nodes, storage_role
 from dds.placement.selection import Draw
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
-from dds.primitives.money import format_tokens, share_ppm
+from dds.primitives.money import AMOUNT_MAX, format_tokens, share_ppm
 from dds.primitives.units import GIB
+from dds.protocol._replacement import paying
+from dds.protocol.ask_price import own_rise_ppm
+from dds.protocol.contract_choice import DEFAULT_NAMES, Funds, choose_contract
 from dds.protocol.quote import reserved_shapes, segments_of, sizes_by_index
-from dds.protocol.terms import paid_until_ms
+from dds.protocol.terms import LedgerSnapshot, paid_until_ms
 from dds.runtime.logs import TOLD
 from dds.storage.client_state.standing_terms import StandingTerms
 from dds.storage.disk.clock import wall_clock_ms
 from dds.wire._pins import UNRECORDED
 from dds.wire.ledger import (
-    AnyBody,
     CancelReservations,
-    ExtendSegments,
-    Reencode,
-    RegisterSegments,
-    Reserve,
     SegmentEntry,
-    WithdrawEscrow,
     stripe_runs,
 )
 from dds.wire.segment import EncodingRecord, StripeShape
@@ -85,7 +100,9 @@ TICKET_RENEWED_S: Final = 120.0  # nodes accept a ticket for ten minutes (node/k
 SEGMENT_EXISTS: Final = "segment-exists"
 NO_RESERVATION: Final = "no-such-reservation"
 NO_NODES: Final = "not-enough-nodes"
-GIVE_BACK_ATTEMPTS_MAX: Final = 4
+TOO_DEAR: Final = "price-above-limit"
+PLAN_ATTEMPTS_MAX: Final = 3  # for reused segments, if the price changes between the plan and its block
+REPLACED_READ_MAX: Final = 16  # segments of an earlier version whose payers are looked up
 GIVE_BACK_S: Final = 15.0  # how long a failed put waits for its refund
 
 
@@ -109,6 +126,11 @@ class PutPayment:
     cost_max: int = 0  # set by `begin`: the quote, or what the spending limits leave if that is less
     has_budget: bool = False  # the identity has a renewal budget; set by `offer` and `begin`
     usual: Geometry | None = field(default=None, kw_only=True)  # the contract's, if that is another
+    replaces: Collection[SegmentID] = field(default=(), kw_only=True)  # the money that renews these renews the new data
+    contract: bytes | None = field(default=None, kw_only=True)  # rules 10: pays, whatever the class
+    keeps_end: bool = field(default=False, kw_only=True)  # rules 10: a re-encoding ends exactly when the old one did
+    _executor: Executor = field(init=False)
+    _shortens_others: str = field(default="", init=False)
     _paid_price: int = 0  # for the last segment
     _ends: set[int] = field(default_factory=set)  # the first unpaid epoch of each stored or reused segment
     _escrow: PutEscrow = field(init=False)
@@ -120,11 +142,16 @@ class PutPayment:
 
     def __post_init__(self) -> None:
         self._escrow = PutEscrow(self.ledger, self.key, self.class_name, self.usual or self.geometry, self.claims, self.spent)
+        self._executor = Executor(self.ledger, self.key)
 
     @property
     def terms(self) -> PutTerms:
         """The payment terms, set by `offer` and `begin`."""
         return self._escrow.terms
+
+    @property
+    def _is_escrowed(self) -> bool:
+        return self.terms.funds is None
 
     async def offer(self, data_bytes: int | None) -> Offer:
         """Return the maximum cost of a put of `data_bytes` and how it would be paid. Changes nothing.
@@ -135,7 +162,7 @@ class PutPayment:
         return (await self._quote(data_bytes))[0]
 
     async def begin(self, data_bytes: int | None, uploads: Sequence[Holders] = (), segment: SegmentID | None = None) -> None:
-        """Compute the quote, have it confirmed, and claim the escrow.
+        """Compute the quote, and have it confirmed.
 
         `data_bytes` is None for a stream, which is paid segment by segment. `uploads` lists the holders of the segments that an
         interrupted run had started to send. `segment` is the one that the put expects to store; it is looked up with the quote
@@ -151,14 +178,9 @@ class PutPayment:
         if self.cost_max < offer.total:  # an earlier quote was accepted, so its slack must absorb any price rise since
             price = max(self.terms.price_now, self.terms.price * self.cost_max // offer.total - 1)
             self._escrow.terms = replace(self.terms, price=price)
-            offer = replace(offer, deposit=max(0, self.cost_max - offer.escrow))
-        if earlier := sum(limit.in_escrow for limit in open_limits()):  # replaced only if the ledger finds it spent
-            offer = replace(offer, deposit=min(offer.deposit, max(0, self.cost_max - earlier)))
-        if (
-            self.standing is not None and self.terms.drawn_epochs != self.terms.usual_epochs
-        ):  # otherwise the next put would inherit this put's term
-            await asyncio.to_thread(self.standing.note, self.terms.contract, self.terms.usual_epochs)
-        self._escrow.agree(contract, offer, self.cost_max - self._left.earmarked)
+        self._shortens_others = offer.shortens_others
+        if self._is_escrowed:
+            await self._escrow.begin(contract, offer, self.cost_max, self._left.earmarked, self.standing)
         try:
             await self._cancel(self._left.expired)
         except BaseException:
@@ -174,7 +196,8 @@ class PutPayment:
         price = self.terms.price + share_ppm(self.terms.price, PRICE_SLACK_PPM)  # an extension adds its own allowance
         terms = replace(self.terms, epochs=end_epoch - self.terms.epoch, price=price)
         account, contract = await self.ledger.find_many([(ACCOUNTS, self.key.public), (CONTRACTS, terms.contract)])
-        funds = 0 if contract is None else self._escrow.free(contract), 0 if account is None else account.balance
+        escrow = self._escrow.free(contract) if contract is not None and self._is_escrowed else 0
+        funds = escrow, 0 if account is None else account.balance
         offer = terms.offer([*segments_of(self.geometry, packed_bytes), *reused], packed_bytes, *funds, sealed=self.sealed)
         if not self.confirm(replace(offer, keeps_ms=terms.until_ms)):
             raise InputError("the quote was not accepted: the earlier copy stays as it is", hint="accept it with --yes")
@@ -182,10 +205,13 @@ class PutPayment:
 
     def add_extension(self, rent: int, fee: int, reserve: int, until_ms: int) -> None:
         """Count what the executor has paid to keep the whole object until that time."""
+        self._add(rent, fee, reserve)
+        self._ends = {self.terms.params.epoch_of(until_ms)}
+
+    def _add(self, rent: int, fee: int, reserve: int) -> None:
         self.spent.rent += rent
         self.spent.fee += fee
         self.spent.reserve += reserve
-        self._ends = {self.terms.params.epoch_of(until_ms)}
 
     def storing_cost(self, packed_bytes: int) -> int:
         """Return the maximum cost of storing `packed_bytes` in new segments at the current price."""
@@ -205,47 +231,89 @@ class PutPayment:
     async def _quote(
         self, data_bytes: int | None, uploads: Sequence[Holders] = (), segment: SegmentID | None = None
     ) -> tuple[Offer, Contract | None]:
-        identifier = contract_id(self.key.public, self.class_name)
-        wanted: list[Wanted] = [(PARAMS, b""), (CONTRACTS, identifier), (RENEWAL_BUDGETS, self.key.public)]
+        contract, balance, epoch = await self._read_terms(segment)
+        identifier = self.terms.contract
+        escrow = 0
+        if contract is not None:
+            if uploads or self.claims.swept.get(identifier) != epoch:
+                self._left = await left_reservations(self.ledger, identifier, contract, epoch, uploads)
+            if not self._left.expired:
+                self.claims.swept[identifier] = epoch
+            if self._is_escrowed:
+                escrow = self._escrow.free(contract) + self._left.earmarked
+            else:
+                balance += self._left.earmarked + self._left.expired_earmarks
+        shapes = list(
+            segments_of(self.geometry, data_bytes or 0) if self.segments is None else map(reserved_shapes, self.segments)
+        )
+        nodes = self.ledger.numbers
+        rise_ppm = own_rise_ppm(sum(map(stored_bytes, shapes)), nodes.count, nodes.capacities.values())
+        if not self._is_escrowed and (rise_ppm or data_bytes is None):
+            self._escrow.terms = self.terms.allowing_rise(rise_ppm, up_to_limit=self.price_max is not None)
+        offer = self.terms.offer(shapes, data_bytes or 0, escrow, balance, sealed=self.sealed)
+        if data_bytes is None:
+            rate = self.terms.cost(list(segments_of(self.geometry, GIB)), self.terms.price, sealed=self.sealed)
+            offer = replace(offer, per_gib=rate.total)
+        return offer, contract
+
+    async def _read_terms(self, segment: SegmentID | None) -> tuple[Contract | None, int, int]:
+        """Set `terms`, usually with one request. Returns the contract if it is open, the balance and the ledger's epoch."""
+        publisher = self.key.public
+        identifier = self.contract or contract_id(publisher, self.class_name)
+        names = list(default_ids(publisher)) if identifier in default_ids(publisher) else [identifier]
+        replaced = sorted(self.replaces)[:REPLACED_READ_MAX]
+        wanted: list[Wanted] = [(PARAMS, b""), (RENEWAL_BUDGETS, publisher), (ENDOWMENTS, identifier)]
+        wanted += [*((CONTRACTS, each) for each in names), *((SEGMENTS, each) for each in replaced)]
         if segment is not None:
             wanted += [(SEGMENTS, segment), *self.ledger.numbers.ahead()]
-        chain, account, params, contract, budget, *rest = await self.ledger.find_before_signing(self.key, wanted)
-        self.has_budget = budget is not None and budget.limit > 0
-        self._absent = segment if rest and rest[0] is None else None
-        self._reservations = 0 if contract is None else contract.reservations
+        chain, account, params, budget, pool, *rest = await self.ledger.find_before_signing(self.key, wanted)
         if params is None or chain is None:
             raise UnavailableError("the ledger has no parameters yet", hint="check that it is initialized: dds ledger status")
+        entries = iter(rest)
+        found = {name: next(entries) for name in names}
+        former = {each.contract for _ in replaced for each in paying(next(entries))}
+        self._absent = segment if next(entries, None) is None else None
+        self.has_budget = budget is not None and budget.limit > 0
         self.sealed &= self.class_name != ARCHIVE_CLASS  # archive data is always sealed
         if self.sealed:
             await require_seals(self.ledger)
-        if contract is not None and contract.cancelled_epoch >= 0:
-            contract = None
-        standing = None if self.standing is None else await asyncio.to_thread(self.standing.of, identifier)
-        found = params, chain, contract
-        self._escrow.terms = settle_terms(
+        balance = 0 if account is None else account.balance
+        rules = self.ledger.upgrade
+        funds = None
+        if rules.version >= Rules.V10:
+            others = (
+                {contract_id(publisher, name) for name in built_in_contracts()}
+                if self.has_budget and len(names) == 1
+                else set()
+            )
+            found |= await find_contracts(self.ledger, sorted((former | others) - found.keys()))
+            contracts = living(publisher, found)
+            pools = await find_pools(self.ledger, [each for each in contracts if each != identifier])
+            pools[identifier] = 0 if pool is None else pool.pool
+            funds = Funds(params, chain.lane(storage_role(self.class_name)).price, contracts, pools, balance * self.has_budget)
+            identifier = self.contract or choose_contract(funds, self.class_name, former) or identifier
+            if self.contract:  # each of a repack's payers must pay for itself
+                funds = replace(funds, contracts={each: contracts[each] for each in contracts.keys() & {identifier}})
+        self._reservations = 0 if found[identifier] is None else found[identifier].reservations
+        contract = living(publisher, found).get(identifier)
+        if contract is None and identifier == contract_id(publisher, self.class_name):
+            self._executor.opening[identifier] = new_contract(self.class_name, *(self.usual or self.geometry), params, chain)
+        if funds is not None and (contract is None or contract.opened_epoch >= rules.since_epoch):
+            standing = None if contract is None else contract.term_epochs  # no put has left its own term there
+        else:
+            standing = None if self.standing is None else await asyncio.to_thread(self.standing.of, identifier)
+        terms = settle_terms(
             identifier,
             self.class_name,
-            found,
+            (params, chain, contract),
             now_ms=wall_clock_ms(),
             term=self.term,
             standing_epochs=standing,
             price_max=self.price_max,
             until_ms_min=self.until_ms_min,
         )
-        escrow = 0
-        if contract is not None:
-            if uploads or self.claims.swept.get(identifier) != chain.epoch:
-                self._left = await left_reservations(self.ledger, identifier, contract, chain.epoch, uploads)
-            if not self._left.expired:
-                self.claims.swept[identifier] = chain.epoch
-            escrow = self._escrow.free(contract) + self._left.earmarked
-        segments = segments_of(self.geometry, data_bytes or 0) if self.segments is None else map(reserved_shapes, self.segments)
-        balance = 0 if account is None else account.balance
-        offer = self.terms.offer(list(segments), data_bytes or 0, escrow, balance, sealed=self.sealed)
-        if data_bytes is None:
-            rate = self.terms.cost(list(segments_of(self.geometry, GIB)), self.terms.price, sealed=self.sealed)
-            offer = replace(offer, per_gib=rate.total)
-        return offer, contract
+        self._escrow.terms = replace(terms, funds=funds)
+        return contract, balance, chain.epoch
 
     async def _shielded(self, work: Coroutine[Any, Any, T]) -> T:
         """Let a ledger request finish even if the put is cancelled, so that `fail` knows its outcome."""
@@ -273,13 +341,15 @@ class PutPayment:
                 with ahead.riding(self.ledger.prefetches):
                     identifier = await self._shielded(self._reserve(width, m, fragment_bytes_max))
         except LedgerRefused as refusal:
+            if refusal.refusal == TOO_DEAR and not self._is_escrowed:
+                raise _price_has_risen() from None
             hint = more_nodes(storage_role(self.class_name), width) if refusal.refusal == NO_NODES else refusal.hint
             raise LedgerRefused(refusal.refusal, f"class {self.class_name}: {refusal.message}", hint=hint) from None
         reservation, ticket = await self._prove(identifier, ahead)
         if reservation is None:
             raise UnavailableError("the reservation no longer exists on the ledger", hint="run the same put again")
         if reservation.price > self.terms.price:
-            raise UnavailableError("the price has risen above the quote", hint="run the same put again for a new quote")
+            raise _price_has_risen()
         ids = await self.ledger.node_ids([*reservation.chosen, *reservation.spares])
         draw = Draw(tuple(ids[:width]), tuple(ids[width:]), reservation.relaxed_rules())
         return Reserved(identifier, ticket, _now_s(), reservation.price, draw, tuple(each.describe(m) for each in draw.bends))
@@ -300,7 +370,14 @@ class PutPayment:
     async def _reserve(self, width: int, m: int, fragment_bytes_max: int) -> bytes:
         needed = quote(self.terms.params, [fragment_bytes_max] * width, self.terms.price, self.terms.drawn_epochs).total
         require_within(needed)  # the signer would refuse only the registration, after the upload
-        done = await self._escrow.pay(needed, Reserve(self.terms.contract, 1, width, m, fragment_bytes_max))
+        if self._is_escrowed:
+            done = await self._escrow.reserve(needed, width, m, fragment_bytes_max)
+        else:
+            is_wide = (
+                self.class_name in DEFAULT_NAMES and self.geometry in SIZED_CLASSES[WIDE_CLASS]
+            )  # a repack names its payer
+            name = contract_class(WIDE_CLASS, *self.geometry) if is_wide else self.class_name
+            done = await self._executor.reserve(self.terms, name, width, m, fragment_bytes_max)
         identifier = next(event.evidence for event in done.events if event.name == "reserved")
         self._open.add(identifier)
         return identifier
@@ -338,7 +415,7 @@ class PutPayment:
             pins = [first_pin(reserved.id)] * (max(rules.version, rules.next_version) >= Rules.V9)
             await hold.paying({record.segment_id: [*pins, UNRECORDED] if pins and rules.version < Rules.V9 else pins})
         try:
-            rent_paid = await self._shielded(self._close(reserved, record, RegisterSegments([entry])))
+            rent_paid = await self._shielded(self._close(reserved, record, entry))
         except LedgerRefused as refusal:
             if refusal.refusal not in (SEGMENT_EXISTS, NO_RESERVATION):  # NO_RESERVATION: a twin of this put has used it
                 raise
@@ -355,24 +432,21 @@ class PutPayment:
             LedgerRefused: the old encoding remains in place.
             UnavailableError: the new encoding is in place, but paid only for the contract's term.
         """
-        body = Reencode(_entry(reserved, record, payload, receipts))
-        await self._complete(reserved, record, await self._shielded(self._close(reserved, record, body)))
+        entry = _entry(reserved, record, payload, receipts)
+        await self._complete(reserved, record, await self._shielded(self._close(reserved, record, entry, is_new=False)))
 
-    async def _close(self, reserved: Reserved, record: EncodingRecord, body: AnyBody) -> int:
-        """Send `body`, and return the rent that was paid. A re-encoding refunds the former term, so its extension goes in the
-        same request: a kill between the two must not shorten that term.
-        """
-        terms, sizes = self.terms, sizes_by_index(list(record.stripes))
-        bodies, costs = [body], [quote(terms.params, sizes, reserved.price, terms.drawn_epochs).total]
-        if isinstance(body, Reencode) and terms.epochs > terms.drawn_epochs:
-            bodies.append(ExtendSegments(terms.contract, [record.segment_id], terms.epochs - terms.drawn_epochs))
-            costs.append(quote(terms.params, sizes, terms.price, terms.epochs).total - costs[0])
-        outcomes = await self._escrow.submit(bodies, costs)
-        if isinstance(refusal := outcomes[0], LedgerRefused):
-            raise refusal
+    async def _close(self, reserved: Reserved, record: EncodingRecord, entry: SegmentEntry, *, is_new: bool = True) -> int:
+        """Pay for a reservation's segment, and return the rent."""
+        sizes = sizes_by_index(list(record.stripes))
+        cost = quote(self.terms.params, sizes, reserved.price, self.terms.epochs).total
+        if self._is_escrowed:
+            done = await self._escrow.close(entry, sizes, reserved.price, is_new=is_new)
+        elif is_new:
+            done = [await self._executor.register(self.terms, entry, cost)]
+        else:
+            done = [await self._executor.reencode(self.terms, entry, cost, keeps_end=self.keeps_end)]
         self._open.discard(reserved.id)
         self.spent.segments += 1
-        done = [each for each in outcomes if isinstance(each, TxDone)]
         for each in done:
             self._charge(each, reserved.price)
         return sum(_amount_of(each, "rent") for each in done)
@@ -381,7 +455,7 @@ class PutPayment:
         """Pay for the rest of a new encoding's term, and for its seals."""
         everything = set(range(len(record.stripes)))
         agreed = quote(self.terms.params, sizes_of(record, everything), reserved.price, self.terms.epochs)
-        if rent_paid < agreed.rent:  # the contract's term is shorter, or a concurrent put shortened it
+        if self._is_escrowed and rent_paid < agreed.rent:  # the contract's term is shorter, or another put shortened it
             await self._pay_shares([(record, everything)])
         else:
             self._ends.add(self.terms.end_epoch + 1)  # a term starts with the epoch after the registration
@@ -399,13 +473,15 @@ class PutPayment:
             segments=spent.segments,
             sponsored=spent.sponsored,
             until_ms=paid_until_ms(self.terms.params, min(self._ends)) if self._ends else self.terms.until_ms,
+            deposited=spent.deposited if self._is_escrowed else None,
+            shortens_others=self._shortens_others if spent.total else "",
         )
 
     def _charge(self, done: TxDone, price: int) -> None:
         """Add the amounts that the ledger reports to `spent`."""
         self._paid_price = price
         for event in done.events:
-            if event.contract == self.terms.contract:
+            if event.contract:
                 self.spent.rent += event.amount * (event.name == "rent")
                 self.spent.fee += event.amount * (event.name in FEES)
                 self.spent.reserve += event.amount * (event.name == "repair-reserve")
@@ -430,56 +506,75 @@ class PutPayment:
         async with self.claims.sponsoring:
             self.spent.sponsored += await self._pay_shares(reused)
         if hold is not None and self.ledger.upgrade.version >= Rules.V9:
-            await self._shielded(Executor(self.ledger, self.key).pin(hold, segments))
+            await self._shielded(self._executor.pin(hold, segments))
             async with self.claims.sponsoring:
                 await self._pay_shares(reused)  # nothing, unless a release came before the pin
         for record, stripes in reused:
             await self._seal(record.segment_id, stripes)
 
+    def reuse_cost(self, chain: Chain, segment: Segment, reused: Reused) -> int:
+        """Return what `reuse` would pay; more than any copy costs if it cannot pay."""
+        try:
+            return (term_cost if self._is_escrowed else reuse_cost)(self.terms, chain, segment, reused, sealed=self.sealed)
+        except UnavailableError:
+            return AMOUNT_MAX
+
     async def _seal(self, segment_id: SegmentID, stripes: set[int]) -> None:
-        if self.sealed and (share := await seals_owed(self.ledger, self.terms, segment_id, stripes)):
-            try:
-                await self._shielded(self._pay_share(share))
-            except LedgerRefused as refusal:
-                if refusal.refusal != SEALED_ALREADY:  # a concurrent put sealed it
-                    raise
+        try:
+            if self.sealed and self._is_escrowed:
+                if share := await seals_owed(self.ledger, self.terms, segment_id, stripes):
+                    await self._pay_share(share)
+            elif self.sealed and (due := await seal_due(self.ledger, self.terms, segment_id, stripes)):
+                self._charge(await self._shielded(self._executor.seal(self.terms, due)), due.price)
+        except LedgerRefused as refusal:
+            if refusal.refusal != SEALED_ALREADY:  # a concurrent put sealed it
+                raise
 
     async def _pay_shares(self, reused: Sequence[Reused]) -> int:
-        """Return how many segments needed a payment. Joining covers the contract's term, so an extension may follow."""
-        is_longer, owing = self.terms.epochs > self.terms.drawn_epochs, 0
-        for _ in range(1 + is_longer):
-            owed = await shares_owed(self.ledger, self.terms, reused)
-            self._ends.update(each for each in owed if isinstance(each, int))
-            reused = [segment for segment, each in zip(reused, owed, strict=True) if isinstance(each, Share)]
-            if not reused:
-                return owing
-            owing = owing or len(reused)
-            try:
-                for share in merged([each for each in owed if isinstance(each, Share)]):
-                    await self._shielded(self._pay_share(share))
-            except LedgerRefused as refusal:
-                raise unpaid(refusal) from None
-        self._ends.add(self.terms.end_epoch)
-        return owing
+        """Return how many segments needed a payment."""
+        if self._is_escrowed:
+            return await self._escrow.pay_shares(reused, self._pay_share, self._ends)
+        terms = self.terms
+        ids = [record.segment_id for record, _ in reused]
+        owing = set[SegmentID]()
+        for _ in range(PLAN_ATTEMPTS_MAX):
+            chain, rent, *found = await self.ledger.find_many([(CHAIN, b""), (RENT, b""), *((SEGMENTS, at) for at in ids)])
+            plans = [plan_reuse(terms, chain, *each) for each in zip(found, reused, strict=True)]
+            steps = [step for _, step in plans if step is not None]
+            books = LedgerSnapshot(terms.params, chain, chain.epoch, {}, {}, clock=(rent or Rent()).clock)
+            executor = Executor(self.ledger, self.key, opening=self._executor.opening)
+            await self._shielded(executor.pay(books, {at: wish for at, (wish, _) in zip(ids, plans, strict=True)}, steps))
+            self._add(*executor.spent.values())
+            self._paid_price = max((step.price for step in steps), default=self._paid_price)
+            owing.update(step.segment_id for step in steps)
+            refusal = next(iter(executor.problems.values()), None)
+            if refusal is None:
+                without_block = max(0, terms.epoch - chain.epoch)  # such epochs are not charged
+                self._ends.update(wish.end_epoch + without_block for wish, _ in plans)
+                return len(owing)
+            if not isinstance(refusal, LedgerRefused) or refusal.refusal != TOO_DEAR:
+                raise unpaid(refusal)
+        raise _price_has_risen()
 
     async def _pay_share(self, share: Share) -> None:
-        self._charge(await self._escrow.pay(share.needed, share.body), share.price)
+        async def pay() -> None:
+            self._charge(await self._escrow.pay(share.needed, share.body), share.price)
+
+        await self._shielded(pay())
 
     # -- finishing --------------------------------------------------------------------------------------------------------
 
     async def fail(self, keep: Collection[bytes] = ()) -> None:
         """Refund what the put did not use. Call it after all of the put's work has stopped. `keep`: reservations to resume.
 
-        If the ledger times out, the deposit stays in the escrow for the contract's next put, which also cancels the
-        reservations once they have expired.
+        If the ledger times out, the contract's next put cancels the reservations once they have expired.
         """
         try:
             async with asyncio.timeout(GIVE_BACK_S):
                 await self._refund(keep)
         except (DDSError, TimeoutError) as error:
             told.warning(
-                "the put's unused funds remain in the contract's escrow (%s): the next put will use them, or withdraw them "
-                "with 'dds contract withdraw'",
+                "the put's unused funds were not returned (%s): a later put or 'dds contract withdraw' gets them back",
                 error or "the ledger does not answer",
             )
         finally:
@@ -490,32 +585,17 @@ class PutPayment:
         self.claims.leave(self.terms.contract, self._escrow.claim)
 
     async def _refund(self, keep: Collection[bytes]) -> None:
-        """Funds that the session's other puts rely on stay in the escrow, whoever deposited them."""
         await asyncio.gather(*self._in_flight, return_exceptions=True)
         await self._cancel(self._open.difference(keep))
-        for _ in range(GIVE_BACK_ATTEMPTS_MAX):
-            contract = await self.ledger.find(CONTRACTS, self.terms.contract)
-            if contract is None:
-                return
-            if keep:
-                told.warning(
-                    "%s remain reserved for this put: run it again to resume. Otherwise the next put or 'dds contract "
-                    "withdraw' releases them after %d epochs",
-                    format_tokens(contract.reserved),
-                    self.terms.params.reservation_epochs,
-                )
-            free = contract.withdrawable - self.claims.of_others(self.terms.contract, self._escrow.claim)
-            unspent = min(self.spent.deposited - self.spent.total, free)
-            if unspent <= 0:
-                return
-            try:
-                await self.ledger.submit(self.key, WithdrawEscrow(self.terms.contract, unspent))
-            except LedgerRefused as refusal:
-                if refusal.refusal != NO_ESCROW:  # another put has just reserved some of it
-                    raise
-            else:
-                self.spent.deposited -= unspent
-                return
+        if keep and (contract := await self.ledger.find(CONTRACTS, self.terms.contract)):
+            told.warning(
+                "%s remain reserved for this put: run it again to resume. Otherwise the next put or 'dds contract "
+                "withdraw' releases them after %d epochs",
+                format_tokens(contract.reserved),
+                self.terms.params.reservation_epochs,
+            )
+        if self._is_escrowed:
+            await self._escrow.withdraw_unspent()
 
 
 def _amount_of(done: TxDone, name: str) -> int:
@@ -550,6 +630,10 @@ def open_payment(
     )
     payment.sealed, payment.until_ms_min = options.sealed, options.until_ms_min
     return payment
+
+
+def _price_has_risen() -> UnavailableError:
+    return UnavailableError("the price has risen above the quote", hint="run the same put again for a new quote")
 
 
 def _now_s() -> float:

@@ -1,22 +1,24 @@
 """The payment terms of one put (contract, price, limit and term), fixed when it starts, and the resulting quote.
 
-Pure: computed from ledger entries and the caller's options. put_payment.py sends the transactions.
+Pure: computed from ledger entries and the caller's options. _executor.py sends the transactions.
 Source: docs/spec/ledger.md, "Contracts".
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from dds.client.payment.offers import Offer
 from dds.ledger.params import Params
 from dds.ledger.records import Chain, Contract
+from dds.ledger.rules.market import ceiling
 from dds.ledger.seals import first_term_price
 from dds.placement.roles import storage_role
 from dds.primitives.errors import InputError, InsufficientBalance
 from dds.primitives.money import format_tokens, share_ppm
+from dds.protocol.contract_choice import Funds, as_good, shortening
 from dds.protocol.quote import PutQuote, parse_term, price_per_tib_month, segments_quote
 from dds.protocol.terms import paid_until_ms
 from dds.wire.segment import StripeShape
@@ -38,8 +40,21 @@ class PutTerms:
     price: int  # the quoted price: the maximum paid for new segments
     price_now: int
     reference: int
-    limit: int  # the contract's price limit
+    limit: int  # the put's own price limit, or else the contract's
     is_usual_doubtful: bool = False  # the ledger's term is short, and may be left from another home's put
+    funds: Funds | None = None  # None before rules 10, when a put pays through its contract's escrow
+
+    @property
+    def payers(self) -> set[bytes]:
+        """The contracts whose sponsorships count as this put's own."""
+        return {self.contract, *(() if self.funds is None else as_good(self.funds, self.contract))}
+
+    def allowing_rise(self, rise_ppm: int, *, up_to_limit: bool) -> PutTerms:
+        """Quote for a put that raises the price itself. `up_to_limit`: its user has named what it may rise to."""
+        price = self.price + share_ppm(self.price_now, rise_ppm)
+        if up_to_limit:
+            price = max(price, ceiling(self.reference, self.params))
+        return replace(self, price=min(self.limit, price))
 
     @property
     def may_be_reset(self) -> bool:
@@ -48,9 +63,7 @@ class PutTerms:
 
     @property
     def drawn_epochs(self) -> int:
-        """The term for node selection, and the contract's term. Anything longer is paid by extending, because few nodes offer
-        years and the ledger renews everything under a contract by the contract's term.
-        """
+        """The term for node selection: few nodes offer years."""
         return min(self.epochs, self.usual_epochs)
 
     @property
@@ -83,12 +96,26 @@ class PutTerms:
             )
         bound = self.cost(segments, self.price, data_bytes, sealed=sealed)
         deposit = max(0, bound.total - escrow)
-        if balance < deposit:
+        is_rising = self.funds is not None and self.price > self.price_now + share_ppm(self.price_now, PRICE_SLACK_PPM)
+        needed = self.cost(segments, self.price_now, sealed=sealed).total if is_rising else deposit  # the rise may not come
+        if balance < needed:
             raise InsufficientBalance(
-                f"insufficient balance: the account has {format_tokens(balance)} but needs {format_tokens(deposit)}",
+                f"insufficient balance: the account has {format_tokens(balance)} but needs {format_tokens(needed)}",
                 hint="add tokens to the account; 'dds wallet show' prints its ID and balance",
             )
-        return Offer(bound, self.price_now, self.limit, self.reference, escrow, balance, deposit, self.params.epoch_ms, sealed)
+        note = "" if self.funds is None else shortening(self.funds, self.contract, bound.stored_bytes, bound.total)
+        return Offer(
+            bound,
+            self.price_now,
+            self.limit,
+            self.reference,
+            escrow,
+            balance,
+            deposit,
+            self.params.epoch_ms,
+            sealed,
+            shortens_others=note,
+        )
 
 
 NO_TERMS: Final = PutTerms(b"", Params(), 0, 0, 0, 0, 0, 0, 0)

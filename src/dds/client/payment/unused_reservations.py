@@ -25,6 +25,7 @@ Holders = tuple[NodeID, ...]  # by fragment index
 class UnusedReservations:
     expired: tuple[bytes, ...] = ()
     begun: Mapping[Holders, tuple[bytes, Reservation]] = field(default_factory=dict)  # used by this put's interrupted uploads
+    expired_earmarks: int = 0  # base units that return to the account when the expired ones are cancelled
 
     @property
     def earmarked(self) -> int:
@@ -43,14 +44,15 @@ async def left_reservations(
     found = await ledger.find_many([(RESERVATIONS, each) for each in ids])
     there = [(each, made) for each, made in zip(ids, found, strict=True) if made is not None]
     expired = tuple(each for each, made in there if made.expires_epoch <= epoch)
+    held = sum(made.earmarked for _, made in there if made.role and made.expires_epoch <= epoch)
     widths = {len(holders) for holders in uploads}
     usable = [
         (each, made) for each, made in there if made.expires_epoch >= epoch + EPOCHS_LEFT_MIN and len(made.chosen) in widths
     ]
     if not usable:
-        return UnusedReservations(expired)
+        return UnusedReservations(expired, {}, held)
     numbers = sorted({number for _, made in usable for number in made.chosen})
     nodes = await ledger.find_many([(NODES, number_key(number)) for number in numbers])
     names = {number: NodeID(node.node_id) for number, node in zip(numbers, nodes, strict=True) if node is not None}
     by_holders = {tuple(names[number] for number in made.chosen): (each, made) for each, made in usable}
-    return UnusedReservations(expired, {holders: by_holders[holders] for holders in uploads if holders in by_holders})
+    return UnusedReservations(expired, {holders: by_holders[holders] for holders in uploads if holders in by_holders}, held)

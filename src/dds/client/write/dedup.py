@@ -508,7 +508,7 @@ class Reuse:
         payment, entry = self._stored.desk, stored.entry
         if payment is None or entry is None or entry.former is None:
             return False
-        is_paid = any(each.contract == payment.terms.contract for each in entry.sponsors)
+        is_paid = any(each.contract in payment.terms.payers for each in entry.sponsors)
         return is_paid and await follow_move(self._network, self._catalog, payment.ledger, segment_id, entry)
 
     def _is_strong(self, segment: Segment) -> bool:

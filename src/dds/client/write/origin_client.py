@@ -14,12 +14,13 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import BinaryIO, Final, TypeVar
+from typing import Any, BinaryIO, Final, TypeVar
 
 from msgspec import structs
+from msgspec.structs import asdict, astuple
 
 from dds.client.discovery.network import Network
-from dds.client.results import Progress, PutOptions, PutResult
+from dds.client.results import Payment, Progress, PutOptions, PutResult
 from dds.primitives.cid import CID
 from dds.primitives.errors import (
     CorruptError,
@@ -56,6 +57,7 @@ from dds.wire.origin import (
     OriginJob,
     OriginJobs,
     OriginPut,
+    OriginResult,
     encode_put,
 )
 
@@ -245,9 +247,13 @@ def _no_daemon() -> InputError:
     )
 
 
+def _values(result: OriginResult) -> dict[str, Any]:
+    return asdict(result) | {"payment": result.payment and Payment(*astuple(result.payment))}
+
+
 def _put_result(job: OriginJob) -> PutResult:
     assert job.result is not None
-    values = {name: getattr(job.result, name) for name in job.result.__struct_fields__}
+    values = _values(job.result)
     unfinished = "the origin daemon finishes the rest, so keep this machine on until 'dds daemon send' returns"
     rest = "all receipts have arrived" if job.state == DONE else unfinished
     note = f"every segment survives the loss of any {job.result.losses_survived} of its nodes now; {rest}"
@@ -257,6 +263,6 @@ def _put_result(job: OriginJob) -> PutResult:
 def _kept_result(kept: KeptJob) -> PutResult:
     result = kept.job.result
     assert result is not None
-    values = {name: getattr(result, name) for name in result.__struct_fields__}
+    values = _values(result)
     values |= {"content": CID(result.content), "on_network": kept.job.state == DONE, "sent_by_ms": kept.send_by_ms or None}
     return PutResult(**values)

@@ -166,6 +166,8 @@ class Put:
         source_key = resume_key(source, self.options, self.network.key.public)
         if self.desk is not None:
             uploads = await asyncio.to_thread(self.catalog.open_uploads, source_key)
+            if (former := self.options.previous) is not None:
+                self.desk.replaces = (await asyncio.to_thread(self.catalog.terms.needs, [former])).get(former, {}).keys()
             await self.desk.begin(
                 block_bytes, [upload.nodes for upload in uploads], await self._prepare_small(source, block_bytes)
             )
@@ -465,6 +467,8 @@ class Put:
         health = [(each, len(holders)) for each, holders in zip(shapes, live.values(), strict=True)]
         held_bytes = 0 if self.desk is None else self.desk.ledger.numbers.held_bytes
         losses = self._segments.stored.losses_survived(self._rows, m)
+        payment = None if self.desk is None else self.desk.payment()
+        shortened = [payment.shortens_others] if payment is not None and payment.shortens_others else []
         return PutResult(
             content=manifest.content,
             kind=manifest.kind,
@@ -482,9 +486,9 @@ class Put:
             operators=len({operator for _, operator in labels}),
             seconds=time.monotonic() - self._started,
             reused_from_others_bytes=self._ahead.from_others_bytes if self._ahead else 0,
-            notes=[*self._notes, *weakness_notes(health, m)],
+            notes=[*self._notes, *weakness_notes(health, m), *shortened],
             losses_survived=losses if losses < m else None,
-            payment=self.desk.payment() if self.desk is not None else None,
+            payment=payment,
             class_name=self.options.class_name,
             reused_stored_bytes=packer.reused_stored_bytes,
             parity=losses,

@@ -9,8 +9,8 @@ import asyncio
 from collections.abc import Iterator, Sequence
 
 from dds.client.discovery.segments import Segment, open_segment, stripes_of
+from dds.client.payment.escrowed.shares import Reused
 from dds.client.payment.put_payment import PutPayment
-from dds.client.payment.stored_share import Reused
 from dds.client.write.packer import Packer, PlacedRun
 from dds.client.write.reuse_cost import Copies, Costs, blocks_to_copy, sparse_blocks
 from dds.client.write.stored_segments import StoredSegments

@@ -20,7 +20,6 @@ from dds.client.discovery.network import Network
 from dds.client.discovery.queries import held_by
 from dds.client.payment._holds import current_hold
 from dds.client.payment.put_payment import PutPayment
-from dds.client.payment.stored_share import term_cost
 from dds.client.write.packer import Twin
 from dds.ledger.facts import Key
 from dds.ledger.records import (
@@ -186,7 +185,7 @@ class StoredSegments:
         """Return the cost of reusing these stripes in base units; 0 for a segment that was not looked up on the ledger."""
         if self.desk is None or (found := self._entries.get(record.segment_id)) is None:
             return 0
-        return term_cost(self.desk.terms, *found, (record, stripes), sealed=self.desk.sealed)
+        return self.desk.reuse_cost(*found, (record, stripes))
 
     async def repair(self, record: EncodingRecord, *, is_optional: bool = False) -> int:
         """Repair a degraded paid segment and return the number of fragments rebuilt. Call `look` again to see the result."""
@@ -225,7 +224,7 @@ class StoredSegments:
             return "is no longer paid for"
         if entry.released:
             return "was partly released because it was unpaid"
-        if len(entry.sponsors) >= sponsors_max and all(each.contract != self.desk.terms.contract for each in entry.sponsors):
+        if len(entry.sponsors) >= sponsors_max and all(each.contract not in self.desk.terms.payers for each in entry.sponsors):
             return f"already has the maximum of {len(entry.sponsors)} sponsors"
         if max(entry.price, chain.lane(entry.role).price) > self.desk.terms.limit:
             return "costs more than your limit"

@@ -16,8 +16,8 @@ from typing import BinaryIO, Final, TypeVar
 
 from dds.client.discovery.network import Network
 from dds.client.links import link_text
-from dds.client.payment.auto_renewal import fund_renewals
-from dds.client.payment.escrow_claims import EscrowClaims
+from dds.client.payment.escrowed.auto_renewal import fund_renewals
+from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.offers import Confirm, accept
 from dds.client.payment.put_payment import NO_NODES, PutPayment, open_payment
 from dds.client.payment.registry import NodeCounts, Supply

@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Final
 
 from dds.client.objects.renewal_loop import Keeper, is_due
-from dds.client.payment.auto_renewal import fund_renewals
+from dds.client.payment.escrowed.auto_renewal import fund_renewals
 from dds.client.payment.renewal_budget import is_supported, provide_budget
 from dds.ledger.records import PARAMS
 from dds.node.home.reviving import revive_kept

@@ -12,7 +12,7 @@ from functools import partial
 
 from dds.client.discovery.network import Network
 from dds.client.maintenance.repair.segment import repair_for_put
-from dds.client.payment.escrow_claims import EscrowClaims
+from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.offers import accept
 from dds.client.payment.put_payment import PutPayment, open_payment
 from dds.client.results import Progress, PutOptions, PutResult
@@ -148,6 +148,7 @@ def result_message(result: PutResult, losses_survived: int | None) -> OriginResu
     if losses_survived is not None and result.losses_survived is not None:  # a reused segment is weaker
         losses_survived = min(losses_survived, result.losses_survived)
     notes = [note[:TEXT_CHARS_MAX] for note in result.notes[:NOTES_MAX]]
+    values["payment"] = result.payment and result.payment.message()
     return OriginResult(**{**values, "notes": notes, "losses_survived": losses_survived})
 
 

@@ -199,13 +199,17 @@ class LedgerSession:
             InputError: the text is neither, or is ambiguous.
             NotFoundError: there is no such contract.
         """
-        from dds.erasure.geometry import CUSTOM_CLASS, SIZED_CLASSES
+        from dds.erasure.geometry import CUSTOM_CLASS, SIZED_CLASSES, default_contracts
         from dds.ledger.records import CONTRACTS, contract_id
 
         identifier = parse_id(text, "contract") if len(text) == ID_TEXT_CHARS else contract_id(self.key.public, text)
         found = await self.client.find(CONTRACTS, identifier)
         if found is None and text in (CUSTOM_CLASS, *SIZED_CLASSES) and (only := await self._only_contract(text)) is not None:
             return only
+        if found is None and text in (defaults := default_contracts()):  # one contract renews all default geometries
+            shared = [each for each in await self.contracts(self.key.public) if each[1].class_name in defaults]
+            if len(shared) == 1:
+                return shared[0]
         if found is None:
             raise NotFoundError(
                 f"there is no contract {text}",

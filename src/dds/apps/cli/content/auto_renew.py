@@ -12,7 +12,7 @@ from dds.primitives.errors import DDSError, InputError, RemoteError, Unavailable
 from dds.primitives.money import TOKEN, format_tokens, parse_tokens, short_tokens
 
 if TYPE_CHECKING:
-    from dds.client.payment.auto_renewal import Funded
+    from dds.client.payment.escrowed.auto_renewal import Funded
     from dds.client.session import ClientSession
 
 OFF: Final = "off"

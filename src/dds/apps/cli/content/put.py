@@ -34,9 +34,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from dds.client.payment.offers import Offer
-    from dds.client.results import Progress, PutOptions, PutResult
+    from dds.client.results import Payment, Progress, PutOptions, PutResult
     from dds.client.session import ClientSession
-    from dds.wire.origin import Payment
 
 ClassName = Literal["auto", "standard", "hot", "archive", "custom"]
 TermOption = Annotated[

@@ -38,7 +38,7 @@ from dds.client.write.widening import named_encoding
 from dds.erasure.compression import StoredBlock, store_block
 from dds.erasure.geometry import CLASSES, Geometry
 from dds.erasure.segment_builder import ClosedSegment, SegmentBuilder
-from dds.ledger.records import Contract
+from dds.ledger.records import Contract, contract_id
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, UnavailableError
@@ -225,7 +225,16 @@ class Repacking:
         size = sum(entry.stored_bytes + INDEX_ROW_BYTES for entry in entries)
         key = tagged_hash(b"dds/repack-source/v1", self.job.contract, b"".join(entry.cid for entry in entries))
         payment, *joining = (
-            PutPayment(self.ledger, self.network.key, payer, geometry, str(epochs), None, self.confirm)
+            PutPayment(
+                self.ledger,
+                self.network.key,
+                payer,
+                geometry,
+                str(epochs),
+                None,
+                self.confirm,
+                contract=contract_id(contract.publisher, payer),
+            )
             for payer, epochs in self.job.payers or [(contract.class_name, self.job.repack.epochs)]
         )
         await payment.begin(size, [each.nodes for each in await asyncio.to_thread(self.catalog.open_uploads, key)])

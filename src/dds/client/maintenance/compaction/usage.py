@@ -21,10 +21,12 @@ from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.content_stat import Usage
 from dds.client.read.fetcher import Fetcher
 from dds.client.replicated.heads.anchors import is_anchor
-from dds.erasure.geometry import stored_bytes, stripe_shapes
+from dds.erasure.geometry import SIZED_CLASSES, stored_bytes, stripe_shapes
 from dds.erasure.savings import rows_of
 from dds.erasure.segment_builder import ends_with_mark
 from dds.ledger import rent
+from dds.ledger.versions import Rules
+from dds.placement.policy import FALLBACK_CLASS
 from dds.placement.roles import ASN, storage_role
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
@@ -32,6 +34,7 @@ from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.money import share_ppm
 from dds.protocol._replacement import Form, form_of, obstacle, payers_of, paying
 from dds.protocol.compaction import Candidate, Repack, Terms, plan_repacks
+from dds.protocol.contract_choice import DEFAULT_NAMES
 from dds.protocol.quote import put_quote
 from dds.protocol.terms import LedgerSnapshot
 from dds.storage.client_state.catalog import Catalog, ContentNote
@@ -173,7 +176,10 @@ def unmeasured(books: LedgerSnapshot, seen: Survey) -> list[SegmentID]:
 def _obstacle(books: LedgerSnapshot, seen: Survey, segment_id: SegmentID) -> str:
     """Explain why the segment cannot be repacked; empty if it can."""
     entry, live, users = books.segments.get(segment_id), seen.live.get(segment_id), seen.users[segment_id]
-    if why := obstacle(books, entry, {seen.contracts[note.cid] for note in users}):
+    used = {seen.contracts[note.cid] for note in users}
+    if books.rules >= Rules.V10 and any(note.class_name in (*SIZED_CLASSES, FALLBACK_CLASS) for note in users):
+        used |= {identifier for identifier, each in books.contracts.items() if each.class_name in DEFAULT_NAMES}
+    if why := obstacle(books, entry, used):
         return why
     if any(map(is_anchor, users)):
         return "it anchors a name"

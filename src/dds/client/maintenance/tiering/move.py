@@ -229,9 +229,10 @@ class Move:
         is_paid = (
             is_in_lane and not (is_widened or is_narrowed) and any(sponsor.contract == target for sponsor in entry.sponsors)
         )
-        if (is_paid or (is_in_lane and entry.role == ASN)) and list(entry.stripes) == stripe_runs(shapes):
+        is_any_contract = upgrade is not None and upgrade.version >= Rules.V10  # may pay for any class
+        if (is_paid or (is_in_lane and (entry.role == ASN or is_any_contract))) and list(entry.stripes) == stripe_runs(shapes):
             return entry, True
-        if is_paid:
+        if is_paid and not is_any_contract:
             raise InputError(
                 f"{name} has a different geometry, but contract {self.target.contract_name!r} already pays for it in the "
                 "target geometry",
@@ -274,6 +275,7 @@ class Move:
             return []
         if self.desk is not None:
             self.desk.segments = [part.shapes for part in moving]
+            self.desk.replaces = [part.row.segment_id for part in moving]
             if self.only is None:  # an upgrade names the exact term
                 self.desk.until_ms_min = await self._prepaid_until_ms(self.desk, moving)
             await self.desk.begin(sum(part.data_bytes for part in moving))

@@ -1,6 +1,6 @@
 """Upgrades content that was put with no class named once the network has grown, one segment at a time.
 
-upgrade_plan.py decides what moves, move.py re-encodes it, and handover.py keeps it paid as before. The next run finishes an
+upgrade_plan.py decides what moves, move.py re-encodes it, and it keeps its end and its funding. The next run finishes an
 interrupted one. Segments that are still narrow afterwards get a consent, so that their holders can widen them (widening.py).
 Source: docs/manual/network.md, "Growth".
 """
@@ -15,8 +15,7 @@ from dataclasses import dataclass, field, replace
 from dds.client.discovery.network import Network
 from dds.client.discovery.segments import open_segment
 from dds.client.maintenance.repair.segment import open_stored
-from dds.client.maintenance.tiering.handover import complete_handover, plan_handover
-from dds.client.maintenance.tiering.move import Move
+from dds.client.maintenance.tiering.move import Move, Target
 from dds.client.maintenance.tiering.upgrade_plan import (
     NODES_ENOUGH,
     Step,
@@ -28,12 +27,13 @@ from dds.client.maintenance.tiering.upgrade_plan import (
 )
 from dds.client.objects.home_terms import HomeTerms, all_contents, load_terms, needs_of_home
 from dds.client.payment.books import read_books
+from dds.client.payment.escrowed.handover import complete_handover, plan_handover
 from dds.client.payment.offers import accept
 from dds.client.payment.put_payment import PutPayment
 from dds.client.payment.registry import count_nodes
 from dds.client.results import Progress
 from dds.client.write.widening import allow_widening
-from dds.erasure.geometry import SIZED_CLASSES, WIDE_LADDER, WIDE_SHORT
+from dds.erasure.geometry import SIZED_CLASSES, STANDARD, WIDE_LADDER, WIDE_SHORT
 from dds.ledger.records import CONTRACTS, RENEWAL_BUDGETS, SEGMENTS, UPGRADE, Segment, contract_id
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
@@ -46,8 +46,9 @@ from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID
 from dds.protocol.tiering import Tier
 from dds.storage.client_state.catalog import Catalog, ContentNote
-from dds.storage.client_state.upgrade_journal import UpgradeJournal
+from dds.storage.client_state.upgrade_journal import Handover, UpgradeJournal
 from dds.storage.homes.home import Home
+from dds.wire.ledger import StripeRun
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +115,7 @@ class Upgrader:
                         if not await self._was_widened(step):
                             failed.update({note.cid: error for note in step.contents})
                     finally:  # after Ctrl-C too
-                        await self._finish(journal)
+                        await self._finish(journal, step.target)
         done = dict.fromkeys(note.cid for step in steps for note in step.contents if note.cid not in failed)
         allowed = await self._allow_widening(await self._read_terms() if steps else found, failed)
         return UpgradeResult(list(done), failed, plan.waiting, allowed)
@@ -152,30 +153,37 @@ class Upgrader:
         entry, note = books.segments[step.segment], await asyncio.to_thread(self.catalog.content, step.contents[0].cid)
         if entry is None or note is None or obstacle(books, entry):
             raise UnavailableError("its terms changed during the upgrade", hint="run it again")
-        source, target = (
-            books.contracts[entry.sponsors[0].contract],
-            await self.ledger.find(CONTRACTS, contract_id(key.public, name)),
-        )
-        if target is not None and target.cancelled_epoch >= 0:
-            target = None
-        handover = plan_handover(step.segment, entry, source, name, target, step.total)
+        (sponsor,) = entry.sponsors
+        source = books.contracts[sponsor.contract]
+        payment = PutPayment(self.ledger, key, name, step.target.geometry, "", None, accept)
+        if books.rules >= Rules.V10:  # it keeps its contract and its end, so the journal only names the segment
+            handover = Handover(step.segment, sponsor.contract, b"", 0, 0, 0, 0, 0, renews=source.renews)
+            payment.term = str(max(1, sponsor.end_epoch - books.epoch - 1))
+            payment.contract = sponsor.contract
+            payment.keeps_end = True
+        else:
+            target = await self.ledger.find(CONTRACTS, contract_id(key.public, name))
+            if target is not None and target.cancelled_epoch >= 0:
+                target = None
+            handover = plan_handover(step.segment, entry, source, name, target, step.total)
+            # Rent begins with the next epoch, and another may begin during the move. The handover pays the exact rest.
+            payment.term = str(max(1, handover.end_epoch - books.epoch - 2))
+            payment.price_max = (target or source).price_max
+            payment.contract = handover.target
         await asyncio.to_thread(journal.write, handover)
-        # Rent begins with the next epoch, and another may begin during the move. The handover pays the exact rest.
-        term = str(max(1, handover.end_epoch - books.epoch - 2))
-        payment = PutPayment(self.ledger, key, name, step.target.geometry, term, (target or source).price_max, accept)
         spool = self.home.spool_dir
         await Move(
             self.network, self.catalog, spool, note, step.target, payment, progress=self.progress, only=step.segment
         ).run()
 
-    async def _finish(self, journal: UpgradeJournal) -> None:
+    async def _finish(self, journal: UpgradeJournal, target: Target | None = None) -> None:
         handover = await asyncio.to_thread(journal.read)
         if handover is not None:
-            if await complete_handover(self.ledger, self.network.key, handover):
-                await self._note_classes(SegmentID(handover.segment))
+            if not handover.target or await complete_handover(self.ledger, self.network.key, handover):
+                await self._note_classes(SegmentID(handover.segment), target)
             await asyncio.to_thread(journal.clear)
 
-    async def _note_classes(self, moved: SegmentID) -> None:
+    async def _note_classes(self, moved: SegmentID, target: Target | None) -> None:
         """Content is listed in the class of its weakest segment."""
         notes = await asyncio.to_thread(upgradable_contents, self.catalog)
         needs = await needs_of_home(self.network, self.catalog, notes)
@@ -183,13 +191,9 @@ class Upgrader:
         books = await read_books(self.ledger, self.network.key.public, [each for note in users for each in needs[note.cid]])
         await asyncio.to_thread(self._forget_stale, moved, books.segments.get(moved))
         for note in users:
-            paying = [
-                each.contract for segment in needs[note.cid] if (entry := books.segments[segment]) for each in entry.sponsors
-            ]
-            weakest = min(filter(None, map(books.contracts.get, paying)), key=lambda each: (each.m, each.k), default=None)
-            if weakest is None:
+            stripes = [entry.stripes[0] for segment in needs[note.cid] if (entry := books.segments[segment])]
+            if not stripes or (tier := _default_tier(min(stripes, key=lambda run: (run.m, run.k)), target)) is None:
                 continue
-            tier = Tier(weakest.class_name.partition("-")[0], weakest.k, weakest.m)
             await asyncio.to_thread(self.catalog.note_move, note.cid, tier, self.network.now_ms(), note.holders)
 
     def _forget_stale(self, segment: SegmentID, entry: Segment | None) -> None:
@@ -198,3 +202,10 @@ class Upgrader:
         known = None if cached is None else open_segment(cached.encoding_raw, segment, self.network.name)
         if entry is not None and known is not None and sha256(known.record.encode()) != entry.encoding_hash:
             self.catalog.forget_segment(segment)
+
+
+def _default_tier(run: StripeRun, target: Target | None) -> Tier | None:
+    """The default class with these stripes. Very little data is stored as copies, which show no k; `target` then decides."""
+    known = [] if target is None else [Tier(target.class_name, *target.geometry)]
+    known += [Tier(FALLBACK_CLASS, *STANDARD), *(Tier(name, *each) for name, sized in SIZED_CLASSES.items() for each in sized)]
+    return next((each for each in known if each.m == run.m and run.k in (1, each.k)), None)

@@ -17,6 +17,7 @@ from dds.erasure.geometry import SIZED_CLASSES, SMALL_CLASS, WIDE_LADDER, stored
 from dds.ledger import rent
 from dds.ledger.records import Course, Segment
 from dds.ledger.tiering import data_bytes, sponsorship_obstacle
+from dds.ledger.versions import Rules
 from dds.placement.policy import FALLBACK_CLASS
 from dds.placement.roles import SSN
 from dds.placement.sizing import WIDE_BYTES_MIN, DefaultClass, default_class, nodes_to_move, upgrade_class, widest_geometry
@@ -147,6 +148,8 @@ def _step(books: LedgerSnapshot, narrow: Narrow, chosen: DefaultClass) -> Step |
     epochs, before = sponsor.end_epoch - books.epoch, rent.sponsored_bytes(entry.stripes, sponsor.stripes)
     shapes, price = stripe_shapes(chosen.geometry, data_bytes(entry.stripes)), books.chain.lane(entry.role).price
     after = stored_bytes(shapes)
+    if sponsor.contract in books.endowments and after > before:
+        return "its endowment was not sized for a wider encoding"
     quote = rent.quote(books.params, [after], price, epochs)
     most = segments_quote(books.params, [reserved_shapes(shapes)], 0, price + share_ppm(price, PRICE_SLACK_PPM), epochs + 1)
     cost, limit = quote.rent + quote.fee, rent.rent(before, books.contracts[sponsor.contract].price_max, epochs)
@@ -166,7 +169,7 @@ def obstacle(books: LedgerSnapshot, entry: Segment) -> str:
         return "an upgrade waits until its boost has ended"
     if entry.tiering is not None and not entry.tiering.widens:
         return "an upgrade would end its automatic tiering"
-    if sponsor.contract in books.endowments:
+    if sponsor.contract in books.endowments and books.rules < Rules.V10:
         return "its contract has an endowment, which an upgrade would not carry over"
     if contract.cancelled_epoch >= 0 or sponsor.course != Course.PAID or sponsor.end_epoch <= books.epoch:
         return "renew it before an upgrade: dds renew"

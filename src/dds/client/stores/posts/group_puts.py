@@ -181,7 +181,7 @@ class GroupPuts:
             if isinstance(result, PutResult):
                 if result.parity is None:  # it was published with the pack
                     result = self._with_pack_terms(result, desk, packed.bends)
-                paid = replace_fields(result.payment or payments[0], **share)
+                paid = replace_fields(result.payment or payments[0], **share, deposited=None)
                 result = replace(result, encoded_bytes=encoded, sent_bytes=sent, link=link_text(result.content))
                 result = await self._storing.finish(member.put, replace(result, payment=paid, notes=[*notes, *result.notes]))
             outcomes.append(result)

@@ -1,7 +1,7 @@
 """Computes what a put's contract must pay to keep the stripes that it reuses from an existing segment.
 
 Decides whether the contract must become a sponsor, extend its sponsorship or pay nothing, and the maximum cost. Only reads the
-ledger; put_payment.py manages the escrow and sends the transactions.
+ledger; puts.py manages the escrow and sends the transactions.
 Source: docs/spec/ledger.md, "Segments, assignments, sponsors"; docs/spec/deduplication.md.
 """
 
@@ -9,23 +9,34 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final
 
 from dds.client.payment.put_terms import PutTerms
+from dds.client.payment.reusing import (
+    UNPAID_HINT as UNPAID_HINT,
+)
+from dds.client.payment.reusing import (
+    Reused as Reused,
+)
+from dds.client.payment.reusing import (
+    sealing_cost,
+    unregistered,
+    wanted_stripes,
+)
+from dds.client.payment.reusing import (
+    unpaid as unpaid,
+)
+from dds.client.payment.sealing import seal_due
 from dds.ledger import rent
 from dds.ledger.params import Params
 from dds.ledger.records import CHAIN, SEGMENTS, Chain, Course, Segment, SponsorEntry
 from dds.ledger.rent import quote, quote_rent
 from dds.ledger.rules.rates import is_rated
 from dds.ledger.rules.settlement import carried
-from dds.ledger.seals import first_term_price
 from dds.ledger_client.client import LedgerClient
-from dds.primitives.errors import LedgerRefused, UnavailableError
+from dds.primitives.ids import SegmentID
 from dds.protocol.terms import settled_before
-from dds.wire.ledger import BATCH_MAX, AnyBody, ExtendSegments, Sponsor
+from dds.wire.ledger import BATCH_MAX, AnyBody, ExtendSegments, SealStripes, Sponsor
 from dds.wire.segment import EncodingRecord
-
-UNPAID_HINT: Final = "put it again with --dedup off, or wait for the next epoch"
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,9 +46,6 @@ class Share:
     body: AnyBody
     price: int  # per MiB-epoch
     needed: int  # the most that it takes from the escrow
-
-
-Reused = tuple[EncodingRecord, set[int]]  # a stored segment, and the stripes that a put needs
 
 
 async def shares_owed(ledger: LedgerClient, terms: PutTerms, reused: Sequence[Reused]) -> list[Share | int]:
@@ -72,10 +80,8 @@ def _share_owed(
 ) -> Share | int:
     segment_id = record.segment_id
     if segment is None:
-        raise UnavailableError(
-            "a previously stored segment is not registered on the ledger, so its storage is unpaid", hint=UNPAID_HINT
-        )
-    wanted, ours = _wanted(segment, record, stripes), _ours(terms, segment)
+        raise unregistered()
+    wanted, ours = wanted_stripes(segment, record, stripes), _ours(terms, segment)
     end, today = chain.epoch + terms.epochs, chain.lane(segment.role).price
     if ours is None or wanted & ~ours.stripes:
         body = Sponsor(terms.contract, segment_id, wanted.to_bytes(8, "little"))
@@ -91,23 +97,19 @@ def _share_owed(
 
 def term_cost(terms: PutTerms, chain: Chain, segment: Segment, reused: Reused, *, sealed: bool) -> int:
     """Return the cost of keeping the reused stripes for the put's whole term, including joining, extending and sealing."""
-    wanted, ours = _wanted(segment, *reused), _ours(terms, segment)
+    wanted, ours = wanted_stripes(segment, *reused), _ours(terms, segment)
     end, today = chain.epoch + terms.epochs, chain.lane(segment.role).price
     if ours is None or wanted & ~ours.stripes:
         cost = _joining_cost(terms, chain, segment, wanted, terms.epochs)
     else:
         cost = 0 if ours.end_epoch >= end else cost_until(terms.params, segment, ours, ours.stripes, end, today)
-    if sealed:
-        size = rent.sponsored_bytes(segment.stripes, wanted & ~(0 if ours is None else ours.sealed))
-        cost += quote(terms.params, [size], first_term_price(today, terms.epochs) - today, terms.epochs).total
-    return cost
+    return cost + (sealing_cost(terms, segment, wanted, today) if sealed else 0)
 
 
-def _wanted(segment: Segment, record: EncodingRecord, stripes: set[int]) -> int:
-    """Return the stripes as a bit mask, or all stripes if the segment has moved during the put."""
-    if segment.former is not None and segment.segment_root != record.root():
-        return (1 << rent.stripe_count(segment.stripes)) - 1 & ~segment.released
-    return sum(1 << stripe for stripe in stripes)
+async def seals_owed(ledger: LedgerClient, terms: PutTerms, segment_id: SegmentID, stripes: set[int]) -> Share | None:
+    """Return the payment that seals these stripes, or None if they are already sealed. Raises as `seal_due`."""
+    due = await seal_due(ledger, terms, segment_id, stripes)
+    return due and Share(SealStripes(due.contract, segment_id, due.stripes.to_bytes(8, "little")), due.price, due.cost)
 
 
 def _ours(terms: PutTerms, segment: Segment) -> SponsorEntry | None:
@@ -131,10 +133,6 @@ def cost_until(params: Params, segment: Segment, ours: SponsorEntry, stripes: in
     size, since = rent.sponsored_bytes(segment.stripes, stripes), settled_before(segment, ours)
     due = rent.rent(size, max(ours.price, today), end - since) + carried(ours) - ours.prepaid
     return quote_rent(params, max(0, due)).total
-
-
-def unpaid(refusal: LedgerRefused) -> UnavailableError:
-    return UnavailableError(f"cannot pay for a previously stored segment: {refusal.message}", hint=UNPAID_HINT)
 
 
 def sizes_of(record: EncodingRecord, stripes: set[int]) -> list[int]:

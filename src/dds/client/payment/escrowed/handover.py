@@ -6,8 +6,8 @@ would end with its term. The move pays for that term; what it left unpaid is pai
 
 from __future__ import annotations
 
-from dds.client.payment._executor import Executor
-from dds.client.payment.stored_share import cost_until
+from dds.client.payment.escrowed.shares import cost_until
+from dds.client.payment.escrowed.steps import EscrowExecutor
 from dds.ledger import rent
 from dds.ledger.records import ACCOUNTS, CHAIN, CONTRACTS, PARAMS, SEGMENTS, Contract, Segment, contract_id
 from dds.ledger_client.client import LedgerClient
@@ -64,7 +64,7 @@ async def complete_handover(ledger: LedgerClient, key: SigningKey, plan: Handove
     if (epochs := plan.end_epoch - sponsor.end_epoch) > 0:
         cost = cost_until(params, entry, sponsor, sponsor.stripes, plan.end_epoch, chain.lane(entry.role).price)
         await _fill(ledger, key, plan, cost)
-        await Executor(ledger, key).extend(plan.target, SegmentID(plan.segment), epochs, cost)
+        await EscrowExecutor(ledger, key).extend(plan.target, SegmentID(plan.segment), epochs, cost)
     if excess := await _fill(ledger, key, plan, plan.target_escrow):
         await ledger.submit(key, WithdrawEscrow(plan.target, min(excess, plan.moved_max)))
     return True

@@ -1,40 +1,48 @@
 """One put's deposits into its contract's escrow, sent together with the transactions that spend them.
 
-Puts of one contract share its escrow. Puts of one session coordinate through escrow_claims.py. If another program spends the
+Puts of one contract share its escrow. Puts of one session coordinate through claims.py. If another program spends the
 funds first, the ledger refuses, and the reservation is sent again together with another top-up.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Final
 
-from dds.client.payment.escrow_claims import Claim, EscrowClaims
+from dds.client.payment._executor import CONTRACT_EXISTS as CONTRACT_EXISTS
+from dds.client.payment.escrowed.claims import Claim, EscrowClaims
+from dds.client.payment.escrowed.shares import Share, merged, shares_owed
 from dds.client.payment.offers import Offer, Spent
 from dds.client.payment.put_terms import NO_TERMS, PutTerms
+from dds.client.payment.reusing import Reused, unpaid
 from dds.erasure.geometry import Geometry
 from dds.ledger.records import (
     CONTRACTS,
     Contract,
 )
+from dds.ledger.rent import quote
 from dds.ledger_client.client import LedgerClient, TxDone
-from dds.ledger_client.spending import depositable, discount_deposit
+from dds.ledger_client.spending import depositable, discount_deposit, open_limits
 from dds.primitives.errors import LedgerRefused
 from dds.primitives.keys import SigningKey
+from dds.storage.client_state.standing_terms import StandingTerms
 from dds.wire.ledger import (
     AnyBody,
+    ExtendSegments,
     OpenContract,
     Reencode,
     RegisterSegments,
     Reserve,
+    SegmentEntry,
     SetContract,
     Sponsor,
     TopUp,
+    WithdrawEscrow,
 )
 
-CONTRACT_EXISTS: Final = "contract-exists"
+GIVE_BACK_ATTEMPTS_MAX: Final = 4
 NO_ESCROW: Final = "insufficient-escrow"
 COVER_ATTEMPTS_MAX: Final = 8  # per reservation, while other programs keep spending the escrow
 
@@ -50,19 +58,32 @@ class PutEscrow:
     terms: PutTerms = NO_TERMS
     claim: Claim = field(default_factory=Claim)
     _queued: list[AnyBody] = field(default_factory=list)  # not sent yet
+    _price_max: int = field(default=0, init=False)  # of the contract
     _taken: int = 0  # the part of this put's deposits that other programs spent
     _lock: asyncio.Lock = field(default_factory=asyncio.Lock)  # one segment at a time checks and tops up the escrow
+
+    async def begin(
+        self, contract: Contract | None, offer: Offer, cost_max: int, earmarked: int, standing: StandingTerms | None
+    ) -> None:
+        """`agree` to deposit what the escrow lacks for `cost_max`. `earmarked`: by reservations that the put resumes."""
+        earlier = sum(limit.in_escrow for limit in open_limits())  # replaced only if the ledger finds it spent
+        deposit = min(offer.deposit, max(0, cost_max - max(offer.escrow, earlier)))
+        if standing is not None and self.terms.drawn_epochs != self.terms.usual_epochs:  # or the next put would inherit it
+            await asyncio.to_thread(standing.note, self.terms.contract, self.terms.usual_epochs)
+        self.agree(contract, replace(offer, deposit=deposit), cost_max - earmarked)
 
     def agree(self, contract: Contract | None, offer: Offer, claimed: int) -> None:
         """Queue the contract changes and the deposit. They go with the first payment, so a put that stores nothing moves no
         money.
         """
         k, m = self.geometry
+        # A lower limit would stop the renewal of other objects. The put checks its reservations' prices itself.
+        self._price_max = max(offer.price_max, 0 if contract is None else contract.price_max)
         if contract is None:
-            self._queued = [OpenContract(self.class_name, k, m, self.terms.drawn_epochs, offer.price_max, offer.deposit)]
+            self._queued = [OpenContract(self.class_name, k, m, self.terms.drawn_epochs, self._price_max, offer.deposit)]
         else:
-            if (contract.term_epochs, contract.price_max) != (self.terms.drawn_epochs, offer.price_max):
-                self._queued.append(SetContract(self.terms.contract, self.terms.drawn_epochs, offer.price_max))
+            if (contract.term_epochs, contract.price_max) != (self.terms.drawn_epochs, self._price_max):
+                self._queued.append(SetContract(self.terms.contract, self.terms.drawn_epochs, self._price_max))
             if offer.deposit:
                 self._queued.append(TopUp(self.terms.contract, offer.deposit))
         self.claim.amount, self.claim.unsent = max(0, claimed), offer.deposit
@@ -71,6 +92,61 @@ class PutEscrow:
     def free(self, contract: Contract) -> int:
         """Return the escrow minus reservations and the claims of the session's other puts."""
         return max(0, contract.escrow - contract.reserved - self.claims.of_others(self.terms.contract, self.claim))
+
+    async def reserve(self, needed: int, width: int, m: int, fragment_bytes_max: int) -> TxDone:
+        return await self.pay(needed, Reserve(self.terms.contract, 1, width, m, fragment_bytes_max))
+
+    async def close(self, entry: SegmentEntry, sizes: Sequence[int], price: int, *, is_new: bool) -> list[TxDone]:
+        """Register or re-encode a segment. A re-encoding refunds the former term, so its extension goes in the same request: a
+        kill between the two must not shorten that term.
+        """
+        terms = self.terms
+        bodies: list[AnyBody] = [RegisterSegments([entry]) if is_new else Reencode(entry)]
+        costs = [quote(terms.params, sizes, price, terms.drawn_epochs).total]
+        if not is_new and terms.epochs > terms.drawn_epochs:
+            bodies.append(ExtendSegments(terms.contract, [entry.segment_id], terms.epochs - terms.drawn_epochs))
+            costs.append(quote(terms.params, sizes, terms.price, terms.epochs).total - costs[0])
+        outcomes = await self.submit(bodies, costs)
+        if isinstance(refusal := outcomes[0], LedgerRefused):
+            raise refusal
+        return [each for each in outcomes if isinstance(each, TxDone)]
+
+    async def pay_shares(self, reused: Sequence[Reused], pay: Callable[[Share], Awaitable[None]], ends: set[int]) -> int:
+        """Add the segments' ends to `ends`, and return how many needed a payment. Joining covers only the contract's term."""
+        owing = 0
+        for _ in range(1 + (self.terms.epochs > self.terms.drawn_epochs)):
+            owed = await shares_owed(self.ledger, self.terms, reused)
+            ends.update(each for each in owed if isinstance(each, int))
+            reused = [segment for segment, each in zip(reused, owed, strict=True) if isinstance(each, Share)]
+            if not reused:
+                return owing
+            owing = owing or len(reused)
+            try:
+                for share in merged([each for each in owed if isinstance(each, Share)]):
+                    await pay(share)
+            except LedgerRefused as refusal:
+                raise unpaid(refusal) from None
+        ends.add(self.terms.end_epoch)
+        return owing
+
+    async def withdraw_unspent(self) -> None:
+        """Funds that the session's other puts rely on stay in the escrow, whoever deposited them."""
+        for _ in range(GIVE_BACK_ATTEMPTS_MAX):
+            contract = await self.ledger.find(CONTRACTS, self.terms.contract)
+            if contract is None:
+                return
+            free = contract.withdrawable - self.claims.of_others(self.terms.contract, self.claim)
+            unspent = min(self.spent.deposited - self.spent.total, free)
+            if unspent <= 0:
+                return
+            try:
+                await self.ledger.submit(self.key, WithdrawEscrow(self.terms.contract, unspent))
+            except LedgerRefused as refusal:
+                if refusal.refusal != NO_ESCROW:  # another put has just reserved some of it
+                    raise
+            else:
+                self.spent.deposited -= unspent
+                return
 
     async def submit(
         self, bodies: Sequence[AnyBody], costs: Sequence[int], first: Sequence[AnyBody] = ()
@@ -82,7 +158,7 @@ class PutEscrow:
         """
         terms, body, restated = self.terms, bodies[0], list[AnyBody]()
         if terms.may_be_reset and isinstance(body, Reserve | RegisterSegments | Reencode | Sponsor):
-            restated = [SetContract(terms.contract, terms.drawn_epochs, terms.limit)]
+            restated = [SetContract(terms.contract, terms.drawn_epochs, max(terms.limit, self._price_max))]
         guard = len(first) if restated and not isinstance(body, Reserve) else None  # a reservation spends nothing
         before = [*first, *restated]
         outcomes = await self.ledger.submit_many(
