@@ -20,7 +20,7 @@ from dds.client.payment.books import find_all
 from dds.client.payment.put_terms import PRICE_HEADROOM, TERM, PutTerms
 from dds.ledger._pins import pins_of
 from dds.ledger.params import Params
-from dds.ledger.records import SEGMENTS, Chain, SponsorEntry
+from dds.ledger.records import SEGMENTS, Chain, Contract, SponsorEntry
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient, TxDone
 from dds.ledger_client.spending import amount_left
@@ -37,6 +37,7 @@ from dds.wire._pins import PIN_BYTES
 from dds.wire.ledger import (
     BATCH_MAX,
     AnyBody,
+    CancelReservations,
     ContentPart,
     KnownPins,
     OpenContract,
@@ -51,7 +52,9 @@ from dds.wire.ledger import (
     ReviveSegment,
     SealStripes,
     SegmentEntry,
+    Transfer,
     Unsponsor,
+    WithdrawEscrow,
 )
 
 T = TypeVar("T")
@@ -139,7 +142,7 @@ class Executor:
                 for step in steps:
                     await self._prepay(asked, [step], end)
 
-    # -- storing: these raise LedgerRefused -------------------------------------------------------------------------------
+    # -- other payments: these raise LedgerRefused -------------------------------------------------------------------------
 
     async def reserve(self, terms: PutTerms, class_name: str, width: int, m: int, fragment_bytes_max: int) -> TxDone:
         purchase = Reserve(terms.contract, 1, width, m, fragment_bytes_max)
@@ -164,6 +167,16 @@ class Executor:
         """Pay again for segments that nodes still hold. Refusals are returned."""
         payments = [Pay(each.purchase(), each.price, each.cost, class_name=each.class_name) for each in held]
         return await self._buy_all([each.contract for each in held], payments)
+
+    async def transfer(self, account: bytes, amount: int) -> None:
+        await self.ledger.submit(self.key, Transfer(account, amount))
+
+    async def empty_escrow(self, identifier: bytes, contract: Contract) -> None:
+        await self.ledger.submit(self.key, WithdrawEscrow(identifier, contract.withdrawable))
+
+    async def cancel(self, reservations: Collection[bytes]) -> None:
+        """Each in its own transaction, so that one that is already closed does not block the others."""
+        await self.ledger.submit_many(self.key, [CancelReservations([each]) for each in sorted(reservations)])
 
     async def _buy(self, contract: bytes, payment: Pay) -> TxDone:
         (outcome,) = await self._buy_all([contract], [payment])

@@ -87,7 +87,6 @@ from dds.storage.client_state.standing_terms import StandingTerms
 from dds.storage.disk.clock import wall_clock_ms
 from dds.wire._pins import UNRECORDED
 from dds.wire.ledger import (
-    CancelReservations,
     SegmentEntry,
     stripe_runs,
 )
@@ -223,9 +222,8 @@ class PutPayment:
         return absent == segment
 
     async def _cancel(self, reservations: Iterable[bytes]) -> None:
-        """Cancel each in its own transaction, so that one that is already closed does not block the others."""
         ids = sorted(reservations)
-        await self.ledger.submit_many(self.key, [CancelReservations([each]) for each in ids])
+        await self._executor.cancel(ids)
         self._open.difference_update(ids)
 
     async def _quote(

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from msgspec import structs
 
+from dds.client.payment._executor import Executor
 from dds.client.payment.books import find_all
 from dds.client.payment.renewal_budget import budget_limit, is_supported, set_budget
 from dds.client.results import PutOptions
@@ -43,7 +44,6 @@ from dds.primitives.keys import SigningKey
 from dds.primitives.money import format_tokens
 from dds.storage.homes.build_home import BuildSecret
 from dds.storage.homes.home import ClientConfig
-from dds.wire.ledger import Transfer, WithdrawEscrow
 from dds.wire.site_history import SALT_BYTES, History
 
 if TYPE_CHECKING:
@@ -94,7 +94,7 @@ async def create_build_key(
     built = await write_head(client, SiteHead(key, None, History()), history, own.ttl_s)
     await write_head(client, own, structs.replace(own.history, build_salt=salt), path=f"/ipns/{key.name}")
     if ledger is not None:  # only now: revoking finds the account by the salt in the head
-        await ledger.submit(client.network.key, Transfer(identity.public, budget))
+        await Executor(ledger, client.network.key).transfer(identity.public, budget)
         if await is_supported(ledger):  # the site outlives its last build for as long as the key has money
             await set_budget(ledger, identity, budget)
     secret = BuildSecret(name, identity.seed, replace(config, accept_quotes=True, ack="all", host="127.0.0.1"))
@@ -136,7 +136,7 @@ async def revoke_build_key(
         await _empty_escrows(ledger, identity)
     if ledger is not None and (returned := await _balance(client, identity)):  # before the head forgets the salt
         with suppress(LedgerRefused):  # the build server has just spent some of it
-            await ledger.submit(identity, Transfer(client.network.key.public, returned))
+            await Executor(ledger, identity).transfer(client.network.key.public, returned)
         returned = max(0, returned - await _balance(client, identity))
     after = await write_head(client, own, structs.replace(history, build_salt=b"", parent=""))
     if discard:
@@ -158,7 +158,7 @@ async def _empty_escrows(ledger: LedgerClient, key: SigningKey) -> None:
     for identifier, contract in found:
         if contract is not None and contract.withdrawable:
             with suppress(LedgerRefused):
-                await ledger.submit(key, WithdrawEscrow(identifier, contract.withdrawable))
+                await Executor(ledger, key).empty_escrow(identifier, contract)
 
 
 async def _balance(client: ClientSession, key: SigningKey) -> int:
