@@ -108,7 +108,8 @@ def next_step(segment: Segment, census: Census, payers: Payers) -> Step | None:
     if not any(each.class_name.partition("-")[0] in DEFAULT_CLASSES for each in payers.contracts):
         return None
     is_weakest = any(each and each.segments and each.m > segment.loss_tolerance for each in payers.siblings)
-    is_weakest |= any(each and each.widest_m > segment.loss_tolerance for each in (payers.contracts[0], *payers.siblings))
+    own = (payers.contracts[0], *payers.siblings)
+    is_weakest |= any(each and each.segments and each.widest_m > segment.loss_tolerance for each in own)
     steps = wider_steps(segment, census.nodes if is_weakest else census.established)
     if any(each and each.pool for each in payers.endowments):
         size, most = sum(anchor_sizes(segment.room.room.log_bytes)), total_bytes(segment.stripes)

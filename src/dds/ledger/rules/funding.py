@@ -19,7 +19,7 @@ from dds.ledger.rent import Quote, fee_burned, quote_rent
 from dds.ledger.rules.endowments import spend_due
 from dds.ledger.state import State
 from dds.primitives.money import format_tokens, share_ppm
-from dds.wire.ledger import Pay
+from dds.wire.ledger import EPOCH_MAX, Pay
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,10 +82,15 @@ def require_escrow(contract: Contract, amount: int) -> None:
     require(free >= amount, "insufficient-escrow", text)
 
 
-def require_price(contract: Contract, price: int) -> None:
-    """Raise Refused if `price` is above the contract's limit."""
-    text = f"the price is {price} per MiB-epoch, above the limit of {contract.price_max}"
-    require(price <= contract.price_max, "price-above-limit", text)
+def require_price(contract: Contract, price: int, buyer: Buyer | None = None) -> None:
+    """Raise Refused if `price` is above the buyer's limit or, without a buyer, the contract's."""
+    limit = on_terms(contract, buyer).price_max
+    text = f"the price is {price} per MiB-epoch, above the {'payment' if buyer else 'contract'}'s limit of {limit}"
+    require(price <= limit, "price-above-limit", text)
+
+
+def require_end(end_epoch: int) -> None:
+    require(end_epoch <= EPOCH_MAX, "too-long", f"a term cannot extend beyond epoch {EPOCH_MAX}")
 
 
 def pay_rent(

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from dds.ledger.faults import require_ascending
 from dds.ledger.rules import recovery, reencoding, reservations, sealing, segments, sponsors
-from dds.ledger.rules.funding import Buyer, on_terms, own_contract
+from dds.ledger.rules.funding import Buyer, own_contract
 from dds.ledger.state import State
 from dds.wire.ledger import (
     Pay,
@@ -52,7 +52,7 @@ def pay(state: State, tx: Tx, body: Pay) -> None:
 
 def _prepay(state: State, purchase: Prepay, buyer: Buyer) -> None:
     require_ascending([part.segment_id for part in purchase.parts], "segments")
-    contract = on_terms(own_contract(state, purchase.contract, buyer.account), buyer)
+    contract = own_contract(state, purchase.contract, buyer.account)
     terms = replace(contract, term_epochs=buyer.terms.term_epochs)
     for part in purchase.parts:
         sponsors.join(state, terms, Sponsor(purchase.contract, part.segment_id, part.stripes), buyer)

@@ -37,7 +37,7 @@ from dds.ledger.rules.funding import Buyer, on_terms, own_contract, require_pric
 from dds.ledger.rules.holding import hold, lock, resize, take_over, touch_living
 from dds.ledger.rules.losses import end_loss
 from dds.ledger.rules.node_selection import Draws
-from dds.ledger.rules.rates import keep
+from dds.ledger.rules.rates import keep, rent_of
 from dds.ledger.rules.reservations import INDEX_BYTES_MAX
 from dds.ledger.rules.rooms import with_room
 from dds.ledger.rules.segments import check_entry, check_receipt, paid_segment, pending_at, receipt_of, require_new
@@ -101,13 +101,14 @@ def _terms(state: State, tx: Tx, body: RegisterHeld | ReviveSegment, buyer: Buye
     due = recovery_id(state.chain.network, body.contract, body.epoch, entry.segment_id, entry.encoding_hash)
     require(entry.reservation == due, "bad-receipt", "the receipts are for another ledger, contract, epoch or encoding")
     price = state.chain.lane(storage_role(contract.class_name)).price
-    require_price(contract, price)
+    require_price(contract, price, buyer)
     expires, width = body.epoch + state.params.reservation_epochs, rent.width(entry.stripes)
     require(width <= N_MAX, "bad-geometry", f"the stripes need {width} nodes; the limit is {N_MAX}")
     tolerance = min(run.m for run in entry.stripes)
     terms = Reservation(body.contract, price, expires, INDEX_BYTES_MAX, (NOBODY,) * width, (), loss_tolerance=tolerance)
     check_entry(state, entry, terms)
-    return replace(contract, term_epochs=body.term_epochs), terms
+    epochs = body.term_epochs if buyer is None else max(body.term_epochs, buyer.epochs(rent_of(state).clock + 1))
+    return replace(contract, term_epochs=epochs), terms
 
 
 def _signers(state: State, entry: SegmentEntry, segment: Segment, receipts: Sequence[Receipt]) -> dict[int, int]:

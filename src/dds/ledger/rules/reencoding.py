@@ -98,7 +98,7 @@ def _tell(state: State, segment_id: bytes, old: Segment, target: bytes) -> None:
     """Emit an event for each contract's history."""
     sources = [entry.contract for entry in old.sponsors]
     detail = f"from {_named(state, sources)} to {_named(state, [target])}"
-    for contract in (*sources, target):
+    for contract in sources if state.rules >= Rules.V10 and target in sources else (*sources, target):
         state.emit("segment-reencoded", contract=contract, segment=segment_id, detail=detail)
 
 

@@ -72,7 +72,7 @@ def reservations_drawn(
     require(body.loss_tolerance < body.width, "bad-geometry", f"{body.width} nodes, of which {body.loss_tolerance} may be lost")
     size = body.fragment_bytes_max
     require(0 < size <= INDEX_BYTES_MAX, "bad-geometry", f"an index must have 1 to {INDEX_BYTES_MAX} bytes, not {size}")
-    require_price(contract, price)
+    require_price(contract, price, buyer)
     epochs = contract.term_epochs
     if buyer is None:
         require_escrow(contract, rent.quote(state.params, [size] * body.width, price, epochs).total * body.count)
@@ -212,7 +212,8 @@ def close_reservation(state: State, identifier: bytes, found: Reservation) -> No
     for number in found.chosen:
         promise(state, number, 0, -found.fragment_bytes_max)
     contract = find_contract(state, found.contract)
-    held = min(found.earmarked, contract.escrow - contract.endowed) if found.role else 0  # a cancellation has refunded it
+    # The publisher may have it back already, by a cancellation or a withdrawal that left only endowed money.
+    held = min(found.earmarked, contract.escrow - contract.endowed) if found.role else 0
     state.put(
         CONTRACTS,
         found.contract,

@@ -10,11 +10,12 @@ from msgspec.structs import replace
 
 from dds.ledger.faults import require
 from dds.ledger.records import Assignment, Holding
-from dds.ledger.rules.funding import Buyer, on_terms, own_contract, pay_rent, require_price
+from dds.ledger.rules.funding import Buyer, own_contract, pay_rent, require_price
 from dds.ledger.rules.rates import grant, keep
 from dds.ledger.rules.sponsors import sponsored
 from dds.ledger.seals import following_sponsors, seal_cost
 from dds.ledger.state import State
+from dds.ledger.versions import Rules
 from dds.placement.roles import ASN
 from dds.wire.ledger import SealStripes, Tx
 
@@ -28,7 +29,7 @@ def seal_stripes(state: State, tx: Tx, body: SealStripes, buyer: Buyer | None = 
     require(not stripes & ~entry.stripes, "not-sponsored", "the contract does not sponsor all of these stripes")
     require(segment.role != ASN and stripes & ~entry.sealed > 0, "sealed-already", "these stripes are already sealed")
     today = state.chain.lane(segment.role).price
-    require_price(on_terms(contract, buyer), today)
+    require_price(contract, today, buyer)
     cost = seal_cost(segment, entry, stripes, today)
     paid = pay_rent(state, body.contract, cost.total, body.segment_id, buyer=buyer)
     for holder, amount in zip(segment.assignments, cost.work, strict=True):
@@ -40,6 +41,7 @@ def seal_stripes(state: State, tx: Tx, body: SealStripes, buyer: Buyer | None = 
         price=cost.price,
         prepaid=entry.prepaid + cost.rent,
         reserve=entry.reserve + paid.reserve,
+        from_pool=entry.pool_money if state.rules >= Rules.V10 else entry.from_pool,
         from_account=entry.account_money + (0 if buyer is None else cost.rent + paid.reserve),
     )
     keep(state, body.segment_id, following_sponsors(replace(segment, sponsors=tuple(sponsors)), state.epoch))

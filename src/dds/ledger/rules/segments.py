@@ -28,7 +28,7 @@ from dds.ledger.records import (
     receipt_contract,
     room_of,
 )
-from dds.ledger.rules.funding import Buyer, count_sponsored, find_contract, on_terms, own_contract, pay_rent, require_price
+from dds.ledger.rules.funding import Buyer, count_sponsored, find_contract, own_contract, pay_rent, require_end, require_price
 from dds.ledger.rules.holding import FREED, hold, promise, release, take_over, touch_living
 from dds.ledger.rules.losses import settle_repair
 from dds.ledger.rules.rates import keep, rent_of
@@ -100,10 +100,7 @@ def begin_segment(
     """
     close_reservation(state, entry.reservation, reservation)
     if buyer is not None:
-        require_price(on_terms(contract, buyer), reservation.price)
-        if reservation.loss_tolerance > max(contract.m, contract.widest_m) and reservation.role != ASN:  # for `WidenRoom`
-            widest = replace(find_contract(state, reservation.contract), widest_m=reservation.loss_tolerance)
-            state.put(CONTRACTS, reservation.contract, widest)
+        require_price(contract, reservation.price, buyer)
         contract = replace(contract, term_epochs=buyer.epochs(rent_of(state).clock + 1))
     return paid_segment(state, entry, reservation, contract, buyer=buyer)
 
@@ -119,6 +116,12 @@ def paid_segment(
     """`begin_segment` on the terms of a reservation that is not in the state. `released`: stripes that are not paid for."""
     sponsored = (1 << rent.stripe_count(entry.stripes)) - 1 & ~released
     total = rent.sponsored_bytes(entry.stripes, sponsored)
+    role = reservation.role or storage_role(contract.class_name)
+    if buyer is not None:
+        require_end(rent_of(state).clock + 1 + contract.term_epochs)
+        if reservation.loss_tolerance > max(contract.m, contract.widest_m) and role != ASN:  # for `WidenRoom`
+            widest = replace(find_contract(state, reservation.contract), widest_m=reservation.loss_tolerance)
+            state.put(CONTRACTS, reservation.contract, widest)
     paid = pay_rent(
         state, reservation.contract, rent.rent(total, reservation.price, contract.term_epochs), entry.segment_id, buyer=buyer
     )
@@ -149,7 +152,7 @@ def paid_segment(
         assignments=(FREED,) * len(reservation.chosen),
         sponsors=(sponsor,),
         registered_epoch=state.epoch,
-        role=reservation.role or storage_role(contract.class_name),
+        role=role,
         charged=begins - 1 if rated else -1,
         pins=(Pins(contract.publisher, ()),) if state.rules >= Rules.V9 else (),
     )

@@ -21,6 +21,7 @@ from dds.ledger.rules.funding import (
     living_contract,
     own_contract,
     pay_rent,
+    require_end,
     require_price,
 )
 from dds.ledger.rules.holding import touch, touch_living
@@ -29,7 +30,7 @@ from dds.ledger.rules.settlement import carried, closed_before
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
 from dds.primitives.money import format_tokens
-from dds.wire.ledger import EPOCH_MAX, ExtendSegments, KnownPins, PinSegments, ReleaseSegments, Settle, Sponsor, Tx, Unsponsor
+from dds.wire.ledger import ExtendSegments, KnownPins, PinSegments, ReleaseSegments, Settle, Sponsor, Tx, Unsponsor
 
 
 def sponsor(state: State, tx: Tx, body: Sponsor) -> None:
@@ -49,8 +50,14 @@ def join(state: State, contract: Contract, body: Sponsor, buyer: Buyer | None = 
     begins = segment.charged + 1 if rated else begins
     # Under rules 1 the price never falls below the segment's; otherwise rejoining would keep an old price forever.
     segment = replace(segment, price=today if rated else max(segment.price, today))
-    require_price(contract, segment.price)
     at = _find(segment, body.contract)
+    end = begins + contract.term_epochs
+    if buyer is not None:
+        end = max(end, buyer.terms.end_epoch)
+        require_end(end)
+        if at is not None and _covers(segment.sponsors[at], stripes, end):
+            return  # a repetition is free, whatever the price has become
+    require_price(contract, segment.price, buyer)
     if at is None:
         require_place(state, segment)
         if state.rules >= Rules.V9 and contract.publisher not in (sponsoring := _publishers(state, segment)):
@@ -63,10 +70,7 @@ def join(state: State, contract: Contract, body: Sponsor, buyer: Buyer | None = 
         more = stripes & ~segment.sponsors[at].stripes
         count_sponsored(state, body.contract, 0, rent.sponsored_bytes(segment.stripes, more))
     entry = segment.sponsors[at]
-    end = max(entry.end_epoch, begins + contract.term_epochs)
-    if buyer is not None:
-        end = max(end, buyer.terms.end_epoch, entry.start_epoch + 1)
-        require(end <= EPOCH_MAX, "too-long", f"a term cannot extend beyond epoch {EPOCH_MAX}")
+    end = max(entry.end_epoch, begins + contract.term_epochs if buyer is None else max(end, entry.start_epoch + 1))
     if rated:
         paid = _more_time(state, body.segment_id, segment, entry, entry.stripes | stripes, end, buyer)
     else:
@@ -78,6 +82,10 @@ def join(state: State, contract: Contract, body: Sponsor, buyer: Buyer | None = 
         state.emit("extended", detail=f"for {end - entry.end_epoch} more epochs, at {today} a MiB-epoch", **about)
     else:
         state.emit("sponsored", detail=f"for {end - begins} epochs", **about)
+
+
+def _covers(entry: SponsorEntry, stripes: int, end: int) -> bool:
+    return entry.course != Course.LEAVING and not stripes & ~entry.stripes and entry.end_epoch >= end
 
 
 def unsponsor(state: State, tx: Tx, body: Unsponsor) -> None:
@@ -154,7 +162,7 @@ def extend_segments(state: State, tx: Tx, body: ExtendSegments) -> None:
         price = today if is_rated(segment) else max(entry.price, today)
         require_price(contract, price)
         end = entry.end_epoch + body.epochs
-        require(end <= EPOCH_MAX, "too-long", f"a term cannot extend beyond epoch {EPOCH_MAX}")
+        require_end(end)
         if is_rated(segment):
             longer = _more_time(state, segment_id, segment, entry, entry.stripes, end)
         else:

@@ -264,7 +264,7 @@ def finish_move(state: State, tx: Tx, body: FinishMove) -> None:
     (entry,) = emptied.sponsors
     funded = replace(entry, price=lease.price, prepaid=entry.prepaid + lacking.rent, reserve=entry.reserve + lacking.reserve)
     if state.rules >= Rules.V10:  # both budgets are the account's money
-        funded = replace(funded, from_account=entry.account_money + lacking.rent + lacking.reserve)
+        funded = replace(funded, from_pool=entry.pool_money, from_account=entry.account_money + lacking.rent + lacking.reserve)
     switch_encoding(state, body, replace(emptied, sponsors=(funded,)), tiering, lease)
     detail = (
         f"from {tiering.present.class_name} to {other.class_name}; {format_tokens(pay)} of it to the mover, the rest is rent"

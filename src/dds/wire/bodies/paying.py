@@ -27,7 +27,7 @@ class Pay(Body, frozen=True, tag=115):
 
     purchase: Purchase
     price_max: Amount  # per MiB-epoch
-    cost_max: Amount  # of rent, fee and repair reserve
+    cost_max: Amount  # of rent, fee and repair reserve; what Reserve holds is no cost
     end_epoch: Epoch = 0  # the first unpaid one, on the rent clock
     term_epochs: Epoch = 0  # the least time from the next epoch on
     class_name: Label | None = None  # of a new or revived encoding; None: the contract's
