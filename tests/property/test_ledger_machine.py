@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterator
 from random import Random
-from typing import Any
+from typing import Any, get_args
 
 import pytest
 from hypothesis import HealthCheck, Phase, settings
@@ -33,6 +33,7 @@ from dds.ledger.rules import (
     witnesses,
 )
 from dds.ledger.rules.funding import Paid
+from dds.wire.ledger import Purchase
 from tests.support.effort import repeats
 from tests.support.ledger.ledger_moves import (
     MOVES,
@@ -48,7 +49,7 @@ from tests.support.ledger.ledger_moves import (
 from tests.support.ledger.ledger_moves_locations import LIE
 from tests.support.ledger.ledger_world import EPOCH_MS, World, root_of
 
-SEEDS = (0, 1, 2, 3, 5, 11, 15, 17)  # 5 and 15 recover from a rollback, 15 observes locations, and 17 has anchors
+SEEDS = (0, 1, 2, 3, 5, 11, 15, 17, 39)  # 5, 15 and 39 recover from a rollback, 15 has locations, 17 anchors, 39 payments
 STEPS = 1_200
 seeds = st.integers(0, 2**32 - 1)
 names = st.sampled_from(sorted(MOVES))
@@ -80,6 +81,11 @@ def test_every_rule_was_carried_out_many_times(worlds: dict[int, World]) -> None
     assert {name: times for name, times in done.items() if times < 15} == {}
 
 
+def test_every_purchase_was_paid_from_an_account(worlds: dict[int, World]) -> None:
+    bought = sum((world.watch.bought for world in worlds.values()), Counter[str]())
+    assert set(bought) == {each.__name__ for each in get_args(Purchase)}
+
+
 def test_refusals_of_many_kinds_occurred_and_most_transactions_were_good(worlds: dict[int, World]) -> None:
     refused = sum((world.refused for world in worlds.values()), Counter[str]())
     done = sum(sum(world.done.values()) for world in worlds.values())
@@ -94,7 +100,7 @@ def test_everything_that_moves_money_happened(worlds: dict[int, World]) -> None:
         "node-faulted", "node-back", "slash", "slash-bond", "slash-share", "slash-to-repair", "jailed", "epoch-unknown", "pay",
         "subsidy", "withheld", "returned", "refund", "redrawn", "segment-ended", "retrieval", "endowment", "bond-released",
         "handing-over", "successor-ended", "taken-up", "slash-returned", "repair-pay", "witness-pay",
-        "sponsored-reads", "reads-refunded",
+        "sponsored-reads", "reads-refunded", "paid", "held", "unheld",
     }  # fmt: skip
     assert {name: happened[name] for name in rare if happened[name] < 10} == {}
     assert min(world.watch.least_scale for world in worlds.values()) < 500_000, "emission never fell short"

@@ -52,6 +52,7 @@ from tests.support.ledger.ledger_moves_money import (
     withdraw_escrow,
 )
 from tests.support.ledger.ledger_moves_patrons import claim_reads, endow_content, refund_reads, sponsor_reads, stop_reads
+from tests.support.ledger.ledger_moves_paying import pay
 from tests.support.ledger.ledger_moves_recovery import register_held, report_rollback, revive_segment
 from tests.support.ledger.ledger_moves_storing import (
     add_receipts,
@@ -155,6 +156,7 @@ MOVES: Final[dict[str, tuple[Move, int]]] = {  # with how often
     "ReportLocations": (report_locations, 3),
     "PinSegments": (pin_segments, 1),
     "ReleaseSegments": (release_segments, 1),
+    "Pay": (pay, 30),
 }
 TIERING: Final = ("SetMoveBudget", "AllowMoves", "ForbidMoves", "VoteMoves", "BeginMove", "FinishMove")
 PATRONS: Final = ("SponsorReads", "ClaimReads", "StopReads", "RefundReads", "EndowContent")
@@ -171,6 +173,7 @@ SINCE: Final = {  # moves that are not tried under older rules
     "BoostSegment": Rules.V8,
     "PinSegments": Rules.V9,
     "ReleaseSegments": Rules.V9,
+    "Pay": Rules.V10,
     **dict.fromkeys((*TIERING, *PATRONS, "ReportRefusals"), Rules.V7),
 }
 ANCHORS: Final = ("ConvertAnchor",)
@@ -207,7 +210,8 @@ def act(w: World, rng: Random, name: str) -> TxResult | None:
         return None
     result = w.send(*attempt)
     paid = any(event.name == "traffic" for event in result.events)  # so that something may be missing elsewhere
-    expected = result.ok or paid or result.code in {"crowded", *MAY_BE_REFUSED.get(name, ())}
+    kind = type(attempt[1].purchase).__name__ if isinstance(attempt[1], wire.Pay) else name
+    expected = result.ok or paid or result.code in {"crowded", *MAY_BE_REFUSED.get(kind, ())}
     assert expected, f"{name}: {result.code}: {result.message}: {attempt[1]}"
     return result
 
@@ -244,6 +248,8 @@ def _other(rng: Random, field: str, value: Any) -> Any:
             return rng.randbytes(len(value)) if value else bytes(32)
         case [bytes() | int() | str(), *_]:
             return rng.choice(([*value, value[-1]], [value[0]] * 2, [_other(rng, field, value[0]), *value[1:]]))
+        case _ if field == "purchase":
+            return _broken(rng, value)
         case [first, *rest]:
             return rng.choice(([first, first, *rest], [_broken(rng, first), *rest]))
         case _:
@@ -256,7 +262,7 @@ def _other_number(rng: Random, field: str, value: int) -> int:
             return rng.choice((1, 64))
         case "width" | "m" | "loss_tolerance" | "index":
             return rng.choice((1, value + 1, 120))
-        case "term_epochs" | "epochs" | "epoch":
+        case "term_epochs" | "epochs" | "epoch" | "end_epoch":
             return max(1, rng.choice((value + 1, value - 1, value + 3, 1 << 39)))
         case "node":
             return rng.choice((value + 1, 999_999))
@@ -325,12 +331,13 @@ def play(seed: int, steps: int) -> World:
 
     Every other one begins under the newest rules; the others begin under older ones and get them when two thirds are over.
     Half of them are of a ledger that was rolled back, in half of them patrons pay for single contents, and half have anchors.
-    In half of them witnesses observe locations.
+    In half of them witnesses observe locations, and in half publishers also pay from their accounts.
     """
     rng, w = Random(seed), World(rules=NEWEST if seed % 2 else 1 + seed // 2 % (NEWEST - 1))
     w.has_anchors = bool(seed & 16)
     left_out = (*(() if seed & 4 else RECOVERY), *(() if seed & 2 else PATRONS), *(() if w.has_anchors else ANCHORS))
     left_out += () if seed & 8 else ("ReportLocations",)
+    left_out += () if seed & 32 else ("Pay",)
     settle_in(w, rng)
     for at in range(steps):
         if at == 2 * steps // 3:
@@ -348,6 +355,7 @@ def play_price_swings(seed: int, steps: int) -> World:
     w.has_anchors = False
     settle_in(w, rng)
     left_out = (*RECOVERY, *PATRONS, *TIERING, *ANCHORS, "AllowWidening", "BoostSegment", "ReportRefusals", "ReportLocations")
+    left_out += () if seed & 32 else ("Pay",)
     names = [name for name in MOVES if name not in (*left_out, "PinSegments", "ReleaseSegments")]
     for at in range(steps):
         if at % SWING_STEPS == 0:

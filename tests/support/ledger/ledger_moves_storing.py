@@ -130,7 +130,7 @@ def _fitting(w: World, rng: Random) -> Iterator[tuple[bytes, Reservation, Contra
         stripes = rng.choice(fit)[2]
         total = rent.sponsored_bytes(stripes, (1 << 64) - 1)
         cost = rent.quote(w.params, [total], reservation.price, contract.term_epochs).total
-        if cost <= free_escrow(contract) + reservation.earmarked:
+        if cost <= free_escrow(contract) + (0 if reservation.role else reservation.earmarked):
             yield name, reservation, contract, stripes
 
 
@@ -303,8 +303,9 @@ def sponsor(w: World, rng: Random) -> Attempt | None:
                 if contract.price_max >= w.chain.lane(segment.role).price and (
                     old or len(segment.sponsors) < w.params.sponsors_max
                 ):
-                    entry = old or SponsorEntry(contract_name, 0, 1, segment.charged, segment.charged, 0, 0)
-                    end = max(entry.end_epoch, segment.charged + contract.term_epochs)
+                    begins = segment.charged + 1
+                    entry = old or SponsorEntry(contract_name, 0, 1, begins, begins, 0, 0)
+                    end = max(entry.end_epoch, begins + contract.term_epochs)
                     if _has_for_more(w, contract, segment, entry, entry.stripes | stripes, end):
                         return w.keys[contract.publisher], wire.Sponsor(contract_name, name, stripes.to_bytes(8, "little"))
                 continue

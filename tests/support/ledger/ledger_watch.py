@@ -34,7 +34,7 @@ from dds.ledger.records import (
     V,
     number_key,
 )
-from dds.wire.ledger import AnyBody
+from dds.wire.ledger import AnyBody, Pay
 
 Changed = Mapping[bytes, tuple[Any, Any]]  # by key: the record before and after
 Place = tuple[bytes, int]  # segment id, index
@@ -62,6 +62,7 @@ class Watch:
         self.passed: dict[int, set[int]] = defaultdict(set)
         self.last_epoch = 0
         self.happened: Counter[str] = Counter()  # events, by name
+        self.bought: Counter[str] = Counter()  # purchases, by name
         self.least_scale = 10**6  # ppm: how little of the subsidies due an epoch's emission covered
 
     # -- one step -----------------------------------------------------------------------------------------------------------
@@ -69,6 +70,8 @@ class Watch:
     def transaction(self, sender: bytes, body: AnyBody, result: TxResult, changed: Changed) -> None:
         if not result.ok:
             self._nothing_but_the_nonce(sender, body, result, changed)
+        elif isinstance(body, Pay):
+            self._payment(body, result, changed)
         self._balances(result.events, changed)
         self._fair_pay(result.events, changed)
         self._events(result.events)
@@ -124,6 +127,19 @@ class Watch:
             if key not in (CHAIN.key(), TRAFFIC.key()):
                 assert key == ACCOUNTS.key(sender), f"refused ({result.code}), yet {key!r} changed: {body}"
                 assert before.balance + paid == after.balance and before.nonce + 1 == after.nonce
+
+    def _payment(self, body: Pay, result: TxResult, changed: Changed) -> None:
+        """The account pays all of it, within its limit, and every contract renews as it did."""
+        self.bought[type(body.purchase).__name__] += 1
+        sums: Counter[str] = Counter()
+        for event in result.events:
+            sums[event.name] += event.amount - event.delta
+        assert sums["rent"] + sums["repair-reserve"] + sums["fee"] <= sums["paid"] <= body.cost_max, body
+        for key, (before, after) in changed.items():
+            if key[:1] == CONTRACTS.prefix:
+                for field in ("class_name", "k", "m", "term_epochs", "price_max", "renews"):
+                    assert getattr(before, field) == getattr(after, field), body
+                assert "renewed" in sums or after.escrow - after.reserved >= before.escrow - before.reserved, body
 
     def _balances(self, events: Iterable[Event], changed: Changed) -> None:
         """The events of an account sum to its balance's change."""

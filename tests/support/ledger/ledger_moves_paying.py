@@ -1,0 +1,32 @@
+"""The move of a living ledger that pays from the account. What a move is: `ledger_moves.py`."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Final
+
+from dds.ledger.rules.rates import rent_of
+from dds.ledger.versions import Rules
+from dds.primitives.money import TOKEN
+from dds.wire import ledger as wire
+from tests.support.ledger.ledger_moves_money import Attempt
+from tests.support.ledger.ledger_moves_recovery import register_held, revive_segment
+from tests.support.ledger.ledger_moves_storing import reencode, register_segments, reserve, seal_stripes, sponsor
+from tests.support.ledger.ledger_world import World
+
+PURCHASES: Final = (reserve, reserve, register_segments, reencode, sponsor, seal_stripes, register_held, revive_segment)
+
+
+def pay(w: World, rng: Random) -> Attempt | None:
+    """Any purchase that an escrow could make, with an end, a term, both or neither."""
+    for move in rng.sample(PURCHASES, len(PURCHASES)) if w.state.rules >= Rules.V10 else ():
+        if (attempt := move(w, rng)) is None:
+            continue
+        key, purchase = attempt
+        if isinstance(purchase, wire.Sponsor):
+            purchase = wire.Prepay(purchase.contract, [wire.ContentPart(purchase.segment_id, purchase.stripes)])
+        class_name = rng.choice((None, None, "standard", "archive")) if move is reserve else None
+        end = rng.choice((0, max(0, rent_of(w.state).clock + rng.randint(-2, 15))))
+        price_max = 4 * max(w.chain.lane(role).price for role in ("ssn", "asn"))
+        return key, wire.Pay(purchase, price_max, TOKEN, end, rng.choice((0, rng.randint(1, 12))), class_name)
+    return None
