@@ -22,6 +22,7 @@ from dds.client.results import Progress
 from dds.client.write.local_puts import give_up, held_here, hint_of, removal_of_held
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.spending import quoted
+from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, NotEnoughFragments, NotFoundError
 from dds.primitives.ids import SegmentID
@@ -157,7 +158,8 @@ class Lifecycle:
         compaction = self._compaction(progress)
         compaction.bytes_max = AFTER_REMOVAL_BYTES_MAX
         try:
-            with quoted(confirm, may_pay_for_reads=True) as limiting:
+            with unattended(self._catalog.path, "repacking") as spending, quoted(confirm, may_pay_for_reads=True) as limiting:
+                compaction.pay = await spending.optional()
                 return await compaction.run(near, limiting)
         except DDSError as error:
             return CompactionResult(problems=[error.message])

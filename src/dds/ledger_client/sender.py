@@ -126,6 +126,7 @@ class AccountSender:
             RemoteError, UnavailableError: the ledger is unreachable or stalled; the outcomes of those in flight are unknown.
         """
         charges = Charges(bodies, escrow_max)
+        await charges.record()
         loop, call = asyncio.get_running_loop(), object()
         items = [_Item(body, call, loop.create_future(), is_guard=at == guard) for at, body in enumerate(bodies)]
         self._waiting += items

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
@@ -34,6 +34,12 @@ class Priced(Protocol):
     @property
     def total(self) -> int:
         """The maximum cost, in base units."""
+
+
+class Recorder(Protocol):
+    """Keeps a limit's total on disk (unattended.py)."""
+
+    async def record(self, used: Callable[[], int], *, is_paid: bool) -> None: ...
 
 
 P = TypeVar("P", bound=Priced)
@@ -60,9 +66,14 @@ class Limit:
     may_pay_for_reads: bool = False  # see `paying_for_reads`
     is_open: bool = True
     in_escrow: int = 0  # what earlier attempts have deposited and not spent; it may be gone, so it limits nothing
+    aside: int = 0  # see `set_aside`
+    recorder: Recorder | None = None
 
     def used_after(self, charge: Charge) -> int:
-        return max(self.debited + charge.debited, self.spent + self.reported.total() + charge.spent)
+        return self.aside + max(self.debited + charge.debited, self.spent + self.reported.total() + charge.spent)
+
+    def used(self) -> int:
+        return self.used_after(Charge())
 
     @property
     def left(self) -> int:
@@ -113,8 +124,29 @@ def counting() -> Iterator[Counter[str]]:
         yield limit.reported
 
 
+@contextmanager
+def recorded(recorder: Recorder) -> Iterator[None]:
+    """Have `recorder` limit the block. It takes the place of the caller's, so that no payment is recorded twice."""
+    with _only(each for each in open_limits() if each.recorder is None), spending_limit(AMOUNT_MAX) as limit:
+        limit.recorder = recorder
+        yield
+
+
+async def record_spending(*, is_paid: bool) -> None:
+    """Raises OverLimit, unless it `is_paid`. StorageError."""
+    for limit in open_limits():
+        if limit.recorder is not None:
+            await limit.recorder.record(limit.used, is_paid=is_paid)
+
+
+def set_aside(amount: int) -> None:
+    """Keep this much of the caller's limits for the catalog, which is paid once, after the operation."""
+    for limit in open_limits():
+        limit.aside = max(limit.aside, amount)
+
+
 def separately() -> AbstractContextManager[None]:
-    """Suspend the caller's limits, for a payment that the user agreed to elsewhere and that is reported separately."""
+    """Suspend the caller's limits, for a payment that has a limit of its own."""
     return _only(())
 
 
@@ -136,9 +168,13 @@ def paid_jointly(amount_max: int) -> Iterator[Counter[str]]:
         limit.reported.update(share)
 
 
-def paying_for_reads() -> AbstractContextManager[None]:
-    """Wrap a deposit for reads. Suspends the limits of operations that must read; other limits are charged as usual."""
-    return _only(limit for limit in open_limits() if not limit.may_pay_for_reads)
+@contextmanager
+def paying_for_reads(recorder: Recorder | None = None) -> Iterator[None]:
+    """Wrap a deposit for reads. `recorder` replaces the limits of operations that must read; others are charged as usual."""
+    limits = open_limits()
+    charged = [limit for limit in limits if not limit.may_pay_for_reads]
+    with _only(charged), nullcontext() if recorder is None or charged == limits else recorded(recorder):
+        yield
 
 
 @contextmanager
@@ -157,7 +193,7 @@ def amount_left(wanted: int) -> int:
 
 def depositable() -> int:
     """Return how much the limits allow to move from the account into an escrow."""
-    return min([AMOUNT_MAX, *(max(0, limit.amount - limit.debited) for limit in open_limits())])
+    return min([AMOUNT_MAX, *(max(0, limit.amount - limit.aside - limit.debited) for limit in open_limits())])
 
 
 def require_within(amount: int) -> None:
@@ -214,6 +250,17 @@ class Charges:
         if flow.draws_on_escrow:
             return Charge(spent=1 if escrow_max is None else escrow_max, is_rent=True)
         return Charge(flow.deposited + flow.paid, flow.paid)
+
+    async def record(self) -> None:
+        """Call before signing. Raises as `record_spending`, and then charges nothing."""
+        if not any(each.debited > 0 or each.spent for each in self._charges):  # cleaning up must work at the limit
+            return
+        try:
+            await record_spending(is_paid=False)
+        except BaseException:
+            for at in range(len(self._charges)):
+                self.settle(at, is_refused=True, is_reported=False)
+            raise
 
     def settle(self, at: int, *, is_refused: bool, is_reported: bool) -> None:
         """A refused transaction is refunded, and a withdrawal is credited once it is done. `is_reported`: the ledger

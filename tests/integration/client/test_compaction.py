@@ -23,7 +23,7 @@ from dds.client.payment.put_payment import PutPayment
 from dds.client.read.get import Reading
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession, open_client
-from dds.ledger.records import CONTRACTS, SEGMENTS, Course, contract_id
+from dds.ledger.records import SEGMENTS, Course, contract_id
 from dds.node.home.compacting import CompactionJob
 from dds.node.keep.manifest_exchange import file_all
 from dds.primitives.cid import CID, cid_of, cid_text
@@ -39,7 +39,7 @@ from dds.storage.fragments.upkeep import Upkeep
 from dds.storage.homes.home import Home, write_client_config
 from dds.storage.homes.keyfile import create_key
 from dds.wire.annotations import Purpose, pointer_key
-from dds.wire.ledger import TopUp, Transfer, WithdrawEscrow
+from dds.wire.ledger import Transfer
 from dds.wire.manifest import open_manifest
 from tests.integration.node.test_home_daemon import started
 from tests.integration.node.test_sealed_content import connect
@@ -363,17 +363,14 @@ def test_the_command_shows_and_asks_before_it_repacks(tmp_path: Path, capsys: py
         assert "repacked 1 segment into 1" in capsys.readouterr().out
 
 
-async def test_the_daemon_pays_only_from_escrow(tmp_path: Path) -> None:
+async def test_the_daemon_repacks_only_within_the_unattended_limit(tmp_path: Path) -> None:
     async with blogging(tmp_path) as blog:
         kept, before, desk = await blog.mostly_dead(), needed(blog.home), blog.paid.desk
-        write_client_config(blog.home.config_file, replace(blog.home.client_config(), auto_compact=True))
-        contract = await blog.paid.ledger.find(CONTRACTS, CONTRACT)
-        assert contract is not None
-        await blog.paid.ledger.submit(CREATOR, WithdrawEscrow(CONTRACT, contract.withdrawable))
+        write_client_config(blog.home.config_file, replace(blog.home.client_config(), auto_compact=True, unattended_limit=1000))
         async with started(desk) as renewing:
             (await renewing.session.network()).learn([node.record() for node in blog.paid.nodes])
             await CompactionJob(renewing.session).compact(0)
             assert needed(blog.home) == before
-            await blog.paid.ledger.submit(CREATOR, TopUp(CONTRACT, TOKEN))
+            write_client_config(blog.home.config_file, replace(blog.home.client_config(), unattended_limit=TOKEN))
             await CompactionJob(renewing.session).compact(0)
         assert await blog.check(*kept) == needed(blog.home) != before

@@ -36,7 +36,7 @@ from dds.protocol.ranking import NodeRanking
 from dds.runtime.tasks import gather_all
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.addresses import LedgerAccess
-from dds.storage.homes.home import ClientConfig
+from dds.storage.homes.home import ClientConfig, Home
 from dds.transport.borrowing import BorrowingClient
 from dds.transport.client import Payer, PeerClient
 from dds.transport.dht import DHTNode
@@ -163,6 +163,9 @@ class Network:
             address = self._config.ledger_access
         if address not in self._ledgers:
             self._ledgers[address] = ledger_at(address, self.client, self.name)
+            home = Home(Path(self._config.directory))
+            if self._config.directory and home.config_file.exists():  # not a node's directory
+                self._ledgers[address].catalog_file = home.catalog_file
         return self._ledgers[address]
 
     def configured_ledger(self) -> LedgerClient | None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Collection, Iterator
+from collections.abc import AsyncIterator, Collection, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
 
 from dds.client.discovery.network import Network
@@ -19,10 +19,11 @@ from dds.client.payment._holds import Hold, holding
 from dds.client.payment.books import read_books
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
+from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID
-from dds.primitives.errors import DDSError
+from dds.primitives.errors import DDSError, OverLimit
 from dds.primitives.money import format_tokens
-from dds.protocol._keeping import SLACK_EPOCHS, is_broken, running
+from dds.protocol._keeping import SLACK_EPOCHS, is_broken, is_leaving, running
 from dds.protocol.terms import is_unpaid, paid_until_ms
 from dds.runtime.logs import TOLD
 from dds.storage.client_state._keeping_records import RESUMABLE_MS
@@ -105,7 +106,8 @@ async def keep_promises(network: Network, catalog: Catalog, ledger: LedgerClient
         stripes = {at: present_need(need, books.segments[at]).stripes for at, need in each.items()}
         if is_broken(books, stripes, promised.get(cid, 0)):
             short[cid] = max(promised.get(cid, 0), least_ms)
-    result = await keep_until(network, catalog, ledger, short)
+    released = {cid for cid in short if is_leaving(books, needs[cid])}
+    result, waiting = await _extend(network, catalog, ledger, short, released)
     if books.rules < Rules.V9:  # if that home has removed the object itself, only this one knows that it is paid again
         taken_back = {at for cid in short for at in needs[cid] if not running(books, at)}
         await asyncio.to_thread(keeping.queue, taken_back, after_ms=now_ms + RESUMABLE_MS)
@@ -113,5 +115,24 @@ async def keep_promises(network: Network, catalog: Catalog, ledger: LedgerClient
     again = {
         cid for cid in broken if promised.get(cid, 0) > now_ms and not any(is_unpaid(books, at) for at in needs.get(cid, ()))
     }
+    again |= waiting  # the former segments of an object in doubt are not released
     await asyncio.to_thread(keeping.note_checked, set(contents) - again, broken - again)
     return result
+
+
+async def _extend(
+    network: Network, catalog: Catalog, ledger: LedgerClient, ends_ms: Mapping[CID, int], released: Collection[CID]
+) -> tuple[RenewalResult, set[CID]]:
+    """Also returns the objects that a limit has left short."""
+    rest = {cid: end_ms for cid, end_ms in ends_ms.items() if cid not in released}
+    with unattended(catalog.path, "keeping the promised dates") as spending:
+        spending.is_enforced = False  # these may have no other copy, and only buy back the rent that their release refunds
+        first = await keep_until(network, catalog, ledger, {cid: ends_ms[cid] for cid in released})
+        spending.is_enforced = True
+        try:
+            more = await keep_until(network, catalog, ledger, rest)
+        except OverLimit as error:
+            told.warning("%s. Earlier copies stay paid; for a quote, run: dds catalog check --repair", error.message)
+            return first, set(rest)
+    rows = [*first.contents, *more.contents]
+    return RenewalResult(rows, first.rent + more.rent, first.fee + more.fee, first.reserve + more.reserve), set()

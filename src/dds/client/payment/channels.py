@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from dds.ledger_client.spending import paying_for_reads
+from dds.ledger_client.unattended import Unattended
 from dds.primitives.errors import ConfigError, DDSError, LedgerRefused, OverLimit, PaymentRequired, UnavailableError
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
@@ -90,6 +91,7 @@ class Purse:
             )
         name = grant_name(self._grant) if self._grant else b""
         self._payer, self._grant_name = (self._grant.sponsor if self._grant else key.public), name
+        self._catalog_file = catalog
         self._book = ChannelStore(catalog, network, self._payer + name)
         self._limit: ReadLimit | None = None
         self._client: PeerClient | None = None
@@ -347,7 +349,7 @@ class Purse:
             if loop.time() < self._top_up_paused_until:
                 raise PaymentRequired("a recent attempt to top up the deposit failed", hint="see: dds wallet show")
             try:
-                with paying_for_reads():
+                with paying_for_reads(Unattended(self._catalog_file, "reading")):
                     await ledger.submit(self._key, Deposit(amount))
             except OverLimit as error:
                 message = f"a deposit for reads was not made: {error.message}"

@@ -7,7 +7,7 @@ Source: docs/spec/ledger.md, "Contracts", "Segments, assignments, sponsors".
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -33,6 +33,7 @@ class Offer:
     narrowed: str = ""  # the geometry and its durability, if below the network's default
     keeps_ms: int = 0  # a put's second quote: the end of an earlier copy, which the new one replaces and must reach
     shortens_others: str = ""  # a sentence, if the put may make other objects end earlier
+    for_catalog: int = field(default=0, kw_only=True)  # the part of the total that keeps the catalog as long as the put
 
     @property
     def total(self) -> int:

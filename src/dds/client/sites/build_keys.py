@@ -36,6 +36,7 @@ from dds.client.stores.packs import anchor_ends_ms
 from dds.erasure.geometry import CUSTOM_CLASS, built_in_contracts
 from dds.ledger.records import ACCOUNTS, CONTRACTS, contract_id
 from dds.ledger_client.client import LedgerClient
+from dds.ledger_client.unattended import unattended
 from dds.primitives._forwarding import or_released_fields
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, FormatError, InputError, LedgerRefused, UnavailableError
@@ -89,7 +90,8 @@ async def create_build_key(
     await client.refresh_catalog()
     prepaid_ms, endowed_ms = await anchor_ends_ms(client.network, own.key.anchor.segment)  # the address will lead through both
     like = await asyncio.to_thread(_anchor_options, client, own)
-    await client.heads.keep(key, replace(like, until_ms_min=max(prepaid_ms, endowed_ms)))
+    with unattended(client.catalog.path, "the address of a build key"):
+        await client.heads.keep(key, replace(like, until_ms_min=max(prepaid_ms, endowed_ms)))
     history = structs.replace(own.history, parent=own.address)
     built = await write_head(client, SiteHead(key, None, History()), history, own.ttl_s)
     await write_head(client, own, structs.replace(own.history, build_salt=salt), path=f"/ipns/{key.name}")

@@ -23,6 +23,7 @@ from dds.client.results import PutOptions, PutResult
 from dds.client.write.put import Blocks
 from dds.client.write.storing import Storing
 from dds.ledger.params import EPOCHS_PER_YEAR
+from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
@@ -93,7 +94,8 @@ class InternalPacks:
         _, until_ms = await anchor_ends_ms(self._network, anchor)
         ends = await asyncio.to_thread(self._catalog.terms.ends, layers)
         if until_ms and (due := [cid for cid in layers if cid not in ends or ends[cid].ends_ms < until_ms]):
-            await self.prepay(due, until_ms + MONTH_MS, "the index is not paid for as long as the log")
+            with unattended(self._catalog.path, "keeping a bucket index as long as its endowment"):
+                await self.prepay(due, until_ms + MONTH_MS, "the index is not paid for as long as the log")
 
     async def end_ms(self, packs: Collection[CID]) -> int:
         """The latest prepaid end among the packs, or 0. Asks the ledger, because another home may have renewed them."""

@@ -35,6 +35,7 @@ from dds.client.write.storing import BytesSource
 from dds.content.block import Block, Built
 from dds.content.builder import Sink
 from dds.ledger_client.outage import surviving_outages
+from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID, RAW, cid_from_digest, cid_of
 from dds.primitives.errors import ConfigError, DDSError, InputError, RemoteError
 from dds.primitives.ids import ID_BYTES, SegmentID
@@ -381,7 +382,8 @@ class Uploads:
         )
         self._busy |= {_EVERYTHING: done} if is_overdue else {}
         try:
-            result = await purge_due(self._client, bytes_max=AFTER_REMOVAL_BYTES_MAX if is_overdue else DAEMON_BYTES_MAX)
+            with unattended(self._client.catalog.path, "purging removed data"):
+                result = await purge_due(self._client, bytes_max=AFTER_REMOVAL_BYTES_MAX if is_overdue else DAEMON_BYTES_MAX)
         finally:
             self._busy.pop(_EVERYTHING, None)
             done.set()

@@ -16,6 +16,7 @@ from typing import BinaryIO, Final, TypeVar
 
 from dds.client.discovery.network import Network
 from dds.client.links import link_text
+from dds.client.payment.dependency_offers import catalog_pricing, quoting_catalog
 from dds.client.payment.escrowed.auto_renewal import fund_renewals
 from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.offers import Confirm, accept
@@ -25,6 +26,7 @@ from dds.client.results import Progress, PutOptions, PutResult, on_network
 from dds.client.write.anchor_source import Filler, has_rooms
 from dds.client.write.class_choice import Choice, Explanation, choose_class, explain_put, fit_network, narrow, widen
 from dds.client.write.importing import CarSources, ImportedRoot, facts_of_dag, kept_source, notes_of, read_car
+from dds.client.write.inherited_term import inherited_term_notes
 from dds.client.write.origin_client import own_daemon
 from dds.client.write.partial_import import stored_already
 from dds.client.write.preview import is_small_file
@@ -261,6 +263,17 @@ class Storing:
         total_bytes: int | None,
         confirm: Confirm,
     ) -> PutResult:
+        async with quoting_catalog(self.network, self._catalog, confirm) as asking:
+            return await self._store(source, options, progress, total_bytes, asking)
+
+    async def _store(
+        self,
+        source: Source,
+        options: PutOptions,
+        progress: Callable[[Progress], None],
+        total_bytes: int | None,
+        confirm: Confirm,
+    ) -> PutResult:
         payment = self.payment(options, confirm)
         packed_bytes = None if payment is None else await dag_bytes(source, options, self._home.spool_dir)
         if options.ack == "all" or isinstance(source, KeptSource):
@@ -329,9 +342,12 @@ class Storing:
         if payment is None:
             return found
         try:
-            return replace(found, offer=await payment.offer(found.packed_bytes))
+            offer = await payment.offer(found.packed_bytes)
         except InputError as error:  # the price is above the limit, or the account has too little
             return replace(found, no_offer=error.message)
+        with_catalog = await catalog_pricing(self.network, self._catalog)
+        notes = await asyncio.to_thread(inherited_term_notes, self._catalog, source, choice.options, found, payment.terms)
+        return replace(found, offer=with_catalog(offer), notes=(*found.notes, *notes))
 
     async def import_car(
         self,

@@ -12,6 +12,7 @@ from typing import Final
 
 from dds.ledger import money
 from dds.ledger.faults import require
+from dds.ledger.params import Params
 from dds.ledger.records import TRAFFIC, Traffic
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
@@ -36,12 +37,18 @@ FREE: Final = (AcceptRules, CollectPay, HandOverHosts, Heartbeat, HostReady, Rep
 
 def price_of(state: State, tx: Tx) -> int:
     """The transaction's fee, in base units."""
-    params, used = state.params, _used(state)
-    crowded = used - params.traffic_free_bytes
-    if state.rules < Rules.V2 or crowded <= 0 or isinstance(tx.body, FREE):
+    if state.rules < Rules.V2 or isinstance(tx.body, FREE):
+        return 0
+    return fee_after(state.params, _used(state), tx.size)
+
+
+def fee_after(params: Params, used_bytes: int, size_bytes: int) -> int:
+    """The fee of `size_bytes` in an epoch that holds `used_bytes`."""
+    crowded = used_bytes - params.traffic_free_bytes
+    if crowded <= 0:
         return 0
     each = mul_div_ceil(params.traffic_price, crowded, max(1, params.traffic_free_bytes))
-    return mul_div_ceil(tx.size, each, KIB)
+    return mul_div_ceil(size_bytes, each, KIB)
 
 
 def is_covered(state: State, tx: Tx) -> bool:

@@ -7,6 +7,7 @@ import logging
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from dds.ledger_client.unattended import unattended
 from dds.node.home.rounds import ScheduledJob
 from dds.node.home.session import HomeSession
 from dds.node.part import Part
@@ -47,7 +48,8 @@ class BoostJob(Part):
         policy, posts, anchors = await asyncio.to_thread(
             lambda: (load_policy(self._session.home), notes_of_posts(catalog.posts.unpacked()), catalog.named(ANCHOR_NAME))
         )
-        done = await Booster(network, catalog, ledger, policy.rules, self._pack).run([*posts, *notes], anchors)
+        with unattended(catalog.path, "boosting"):
+            done = await Booster(network, catalog, ledger, policy.rules, self._pack).run([*posts, *notes], anchors)
         self._popular = [*done.boosted, *done.left][:PAGE_CONTENTS]
         if done.boosted:
             event(_log, logging.INFO, "boosted", contents=len(done.boosted))

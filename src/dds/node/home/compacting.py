@@ -1,4 +1,4 @@
-"""The daemon compacts segments across kept versions, debiting the account only with consent; and finishes removals."""
+"""The daemon compacts segments across kept versions, within the unattended limit; and finishes removals."""
 
 from __future__ import annotations
 
@@ -8,12 +8,11 @@ from collections.abc import Mapping
 from typing import Final
 
 from dds.client.maintenance.compaction.compaction import DAEMON_BYTES_MAX, Compaction
-from dds.client.payment.offers import Offer, accept
+from dds.ledger_client.unattended import unattended
 from dds.node.home.rounds import ScheduledJob
 from dds.node.home.session import HomeSession
 from dds.node.home.syncing import releasing
 from dds.node.part import Part
-from dds.primitives.errors import InputError
 from dds.runtime.logs import event
 from dds.runtime.workers import Worker
 
@@ -39,7 +38,8 @@ class CompactionJob(Part):
         from dds.client._erasing import purge_due, withdraw_queued
 
         async with self._session.client() as client:
-            withdrawn, purged = await withdraw_queued(client), await purge_due(client)
+            with unattended(client.catalog.path, "purging removed data"):
+                withdrawn, purged = await withdraw_queued(client), await purge_due(client)
         for problem in dict.fromkeys([*withdrawn.problems.values(), *purged.problems, *purged.notes]):
             event(_log, logging.WARNING, "removed data is still on the network", why=problem)
 
@@ -55,19 +55,14 @@ class CompactionJob(Part):
             return
         network = await self._session.network()
         compaction = Compaction(network, catalog, network.ledger(config.ledger_access), home.spool_dir, DAEMON_BYTES_MAX)
-        compaction.pay = accept if config.accept_quotes else _from_escrow
         async with releasing(self._session):
-            result = await compaction.run()
+            with unattended(catalog.path, "repacking") as spending:
+                compaction.pay = await spending.optional()
+                result = await compaction.run()
         if result.segments_before:
             event(_log, logging.INFO, "compacted", before=result.segments_before, after=result.segments_after)
         for problem in result.problems:
             event(_log, logging.WARNING, "not compacted", why=problem)
-
-
-def _from_escrow(offer: Offer) -> bool:
-    if offer.deposit:
-        raise InputError("the escrow cannot advance the rent of a repacked segment: run 'dds compact'")
-    return True
 
 
 Compacting = CompactionJob  # released name

@@ -7,11 +7,13 @@ import logging
 from collections.abc import Mapping
 from typing import Final
 
-from dds.client.maintenance.tiering.upgrade import Upgrader, upgradable_contents
+from dds.client.maintenance.tiering.upgrade import Step, Upgrader, upgradable_contents
+from dds.ledger_client.unattended import unattended
 from dds.node.home.rounds import ScheduledJob
 from dds.node.home.session import HomeSession
 from dds.node.part import Part
 from dds.primitives.cid import cid_text
+from dds.primitives.errors import OverLimit
 from dds.runtime.logs import event
 from dds.runtime.workers import Worker
 from dds.storage.client_state.upgrade_journal import UpgradeJournal
@@ -43,7 +45,17 @@ class UpgradeJob(Part):
             return
         accepts_all = (await self._session.config()).accept_quotes
         upgrader = Upgrader(network, catalog, home, ledger)
-        result = await upgrader.run(lambda plan: [step for step in plan.steps if step.is_within_limit or accepts_all])
+        with unattended(catalog.path, "upgrading") as spending:
+            confirm = await spending.optional()
+
+            def is_approved(step: Step) -> bool:
+                try:
+                    return (step.is_within_limit or accepts_all) and confirm(step)
+                except OverLimit as error:
+                    event(_log, logging.WARNING, "not upgraded", why=f"{error.message}; run: dds tier upgrade")
+                    return False
+
+            result = await upgrader.run(lambda plan: [*filter(is_approved, plan.steps)])
         if result.upgraded:
             event(_log, logging.INFO, "upgraded", contents=len(result.upgraded))
         for content, error in result.failed.items():

@@ -190,7 +190,7 @@ class OriginPacks:
             return
         network = await self.session.network()
         async with relying(network, await self.session.catalog(), self.session.ledger(network)):
-            with within_quotes(pack.jobs):
+            with within_quotes(pack.jobs, self.session.home.catalog_file):
                 await self._send(pack, whole)
 
     async def _send(self, pack: Pack, whole: Sequence[Job]) -> None:

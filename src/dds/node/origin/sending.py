@@ -6,9 +6,10 @@ Chooses the options and the paying account. puts.py and packs.py order the steps
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import fields, replace
 from functools import partial
+from pathlib import Path
 
 from dds.client.discovery.network import Network
 from dds.client.maintenance.repair.segment import repair_for_put
@@ -20,6 +21,7 @@ from dds.client.write.pack_publishing import PackObject, PackPut
 from dds.client.write.put import KeptSource, Packed, Put
 from dds.erasure.geometry import class_geometry
 from dds.ledger_client.spending import spending_limit
+from dds.ledger_client.unattended import unattended
 from dds.node.home.session import HomeSession
 from dds.node.origin.jobs import Job, source_of
 from dds.primitives.errors import DDSError, OverLimit
@@ -53,7 +55,7 @@ class Sending:
 
         put = self._new(network, await self._session.catalog(), options)
         put.on_enough, put.progress = tell, on_progress
-        with within_quotes([job]):
+        with within_quotes([job], self._session.home.catalog_file):
             return result_message(await put.run(self._source(job), None, _packed_bytes(job)), geometry.m)
 
     async def pack(self, name: str, jobs: Sequence[Job]) -> Packed:
@@ -100,13 +102,17 @@ class Sending:
 
 
 @contextmanager
-def within_quotes(jobs: Sequence[Job]) -> Iterator[None]:
-    """Limit one attempt to the remainder of these puts' accepted quotes."""
+def within_quotes(jobs: Sequence[Job], catalog: Path | None = None) -> Iterator[None]:
+    """Limit one attempt to the remainder of these puts' accepted quotes. What earlier daemons have spent, or may have, is
+    recorded in `catalog`. Paying that again counts as unattended, because an acknowledged put must still be able to finish.
+    """
     quotes = [job.saved.put.cost_max for job in jobs]
     if None in quotes:
         yield
         return
-    with spending_limit(sum(filter(None, quotes)) - sum(job.spent for job in jobs)) as limit:
+    total = sum(filter(None, quotes))
+    recording = unattended(catalog, "repeating a put", work=f"put {jobs[0].id}", quoted=total) if catalog else nullcontext()
+    with recording, spending_limit(total - sum(job.spent for job in jobs)) as limit:
         limit.in_escrow = max(0, sum(job.debited - job.spent for job in jobs))
         try:
             yield

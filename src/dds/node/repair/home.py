@@ -16,6 +16,7 @@ from typing import Final
 from dds.client.maintenance.repair.contents import Repair
 from dds.client.maintenance.repair.results import RepairResult
 from dds.client.objects.health import Seen
+from dds.ledger_client.unattended import unattended
 from dds.node.home.session import HomeSession
 from dds.node.home.watching import WATCH
 from dds.node.part import Part
@@ -104,7 +105,8 @@ class HomeRepair(Part):
         """Returns the number of fragments rebuilt."""
         result, problem = None, "interrupted"
         try:
-            result = await self._repair(segment)
+            with unattended(self._session.home.catalog_file, "repairing"):
+                result = await self._repair(segment)
             problem = next((row.problem for row in result.contents if row.problem is not None), "")
         except DDSError as error:
             problem = error.message

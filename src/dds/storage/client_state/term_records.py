@@ -133,6 +133,11 @@ class TermRecords:
         """Return None if no end was recorded."""
         return self.ends([cid]).get(cid)
 
+    def ending_after(self, after_ms: int, size_bytes: int) -> dict[CID, int]:
+        """Return the ends of the objects of this size that last longer."""
+        query = "SELECT cid, ends_ms FROM ends JOIN contents USING(cid) WHERE ends_ms > ? AND size = ?"
+        return dict(self._run("looking up terms", lambda: self._db.execute(query, (after_ms, size_bytes)).fetchall()))
+
     def ends(self, only: Iterable[CID] | None = None) -> dict[CID, End]:
         """Return the ends of all objects, or only of the given ones."""
         query = "SELECT cid, ends_ms, since_ms FROM ends"

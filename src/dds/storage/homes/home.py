@@ -39,6 +39,7 @@ import msgspec
 
 from dds import platforms
 from dds.primitives.errors import ConfigError, InputError
+from dds.primitives.money import TOKEN
 from dds.primitives.units import GIB, MIB
 from dds.storage.disk.config_file import (
     CONFIG_FILE_BYTES_MAX,
@@ -97,6 +98,7 @@ CONNECT_HINT: Final = (
 HOME_VARIABLE: Final = "DDS_HOME"
 PORTS_NAME: Final = "ports.json"
 PRIVATE_DIRECTORY_MODE: Final = 0o700
+UNATTENDED_LIMIT: Final = 5 * TOKEN  # base units in 30 days: a month's rent for 5 TiB of fragments, at the starting price
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,6 +129,7 @@ class ClientConfig:
     cache: Literal["gateway", "all", "off"] = "gateway"  # which reads use the disk cache
     cache_bytes_max: Memory = GIB
     public_gateways: Gateways = ()  # of the network; links for readers name the first
+    unattended_limit: BaseUnits = dataclasses.field(default=UNATTENDED_LIMIT, kw_only=True)  # paid unasked in 30 days
     directory: str = dataclasses.field(default="", compare=False, metadata=NOT_A_KEY)  # of the file
 
     @property

@@ -33,7 +33,7 @@ def sync(
     """Synchronize the catalog now, and keep doing so after changes.
 
     Uploads this home's changes and merges those of other homes with the same key. Storing the catalog is paid from your
-    account without a quote: about 41 KB, plus 200 bytes for each object.
+    account within unattended_limit in config.toml: about 41 KB, plus 200 bytes for each object.
     """
     from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
 

@@ -288,6 +288,9 @@ def quote_prompt(session: Session, *, accept: bool, question: str = "Store it?")
         teller = replace(session, quiet=session.quiet and not is_asked)
         for line in quote_lines(offer)[: None if session.verbose else 0 if accept else 1]:
             teller.say(line)
+        if offer.for_catalog and not accept:
+            part = "besides that," if offer.per_gib else "of that,"
+            teller.say(f"       {part} at most {short_tokens(offer.for_catalog, up=True)} for keeping your catalog as long")
         if offer.narrowed and not accept:
             teller.say(f"note: {offer.narrowed}")
         if not is_asked:

@@ -14,6 +14,7 @@ from dds.client.discovery.network import Network
 from dds.client.lifecycle import Lifecycle
 from dds.client.objects.dependencies import CATALOG_HEAD
 from dds.client.objects.renewal import RenewalResult
+from dds.client.payment.dependency_offers import CATALOG_AHEAD_MS
 from dds.client.replicated.heads.anchors import Anchors
 from dds.client.replicated.heads.keys import HeadKey
 from dds.client.results import PutOptions, PutResult
@@ -33,7 +34,7 @@ from dds.wire.rooms import Room
 
 PACK_NAME: Final = OWN_PREFIX + "pack"
 ANCHOR_NAME: Final = CATALOG_HEAD
-AHEAD_MS: Final = MONTH_MS  # paid beyond the longest object, so that not every put needs a renewal
+AHEAD_MS: Final = CATALOG_AHEAD_MS
 FORECAST_MS_MAX: Final = 120 * MONTH_MS  # at most this much of an object's renewals from escrow is matched in advance
 
 

@@ -22,13 +22,15 @@ from dds.client.discovery.network import Network
 from dds.client.objects._settling import settle, settle_unshared
 from dds.client.objects.home_terms import LIST_PATIENCE_S, needs_of_home
 from dds.client.objects.segment_lock import only_sync
+from dds.client.payment.dependency_offers import CATALOG_WORK
 from dds.client.replicated.heads.heads import NOTE_BYTES_MAX, Heads
 from dds.client.replicated.heads.holders import ledger_group
 from dds.client.stores.catalog.packs import ANCHOR_NAME, CatalogPacks
 from dds.client.write.storing import Storing
 from dds.ledger_client.spending import counting, separately
+from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError, HeadConflict, NotFoundError, RemoteError, UnavailableError
+from dds.primitives.errors import DDSError, HeadConflict, NotFoundError, OverLimit, RemoteError, UnavailableError
 from dds.primitives.money import format_tokens
 from dds.protocol.catalog import next_root, overlay, packs_kept, unread_packs
 from dds.runtime.logs import TOLD
@@ -181,7 +183,7 @@ class CatalogSync:
     # -- writing ----------------------------------------------------------------------------------------------------------
 
     async def _sync(self, *, rebuild: bool = False) -> SyncResult:
-        with separately():  # the catalog serves all objects, and its cost is reported by itself
+        with separately(), unattended(self._catalog.path, "keeping the catalog", work=CATALOG_WORK):
             return await self._push_and_pay(rebuild=rebuild)
 
     async def _push_and_pay(self, *, rebuild: bool) -> SyncResult:
@@ -198,7 +200,7 @@ class CatalogSync:
         try:
             await self._packs.keep_paid(self._key.anchor)
         except DDSError as error:
-            notes.append(f"the catalog may expire before your objects do: {error.message}; {SYNC_HINT} again")
+            notes.append(f"the catalog may expire before your objects do: {_with_remedy(error)}; {SYNC_HINT} again")
         return SyncResult(self._received, sent, self._packs.internal.spent, notes)
 
     async def _push(self, record: Record | None, *, rebuild: bool) -> int:
@@ -283,8 +285,12 @@ async def _reporting_failure() -> AsyncIterator[None]:
         async with asyncio.timeout(UNATTENDED_S_MAX):
             yield
     except (DDSError, TimeoutError) as error:
-        why = error.message if isinstance(error, DDSError) else "it took too long"
+        why = _with_remedy(error) if isinstance(error, DDSError) else "it took too long"
         told.warning("the catalog on the network may lack this change (%s); %s", why, SYNC_HINT)
+
+
+def _with_remedy(error: DDSError) -> str:
+    return f"{error.message}: {error.hint}" if isinstance(error, OverLimit) else error.message
 
 
 def report(result: SyncResult) -> None:

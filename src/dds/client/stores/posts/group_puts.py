@@ -20,6 +20,7 @@ from msgspec.structs import replace as replace_fields
 
 from dds.client.links import link_text
 from dds.client.objects.segment_lock import using_segments
+from dds.client.payment.dependency_offers import quoting_catalog
 from dds.client.payment.offers import Confirm
 from dds.client.payment.put_payment import PutPayment
 from dds.client.payment.quoter import Quoter
@@ -114,7 +115,9 @@ class GroupPuts:
         size, held = await dag_bytes(put.source, put.options), await asyncio.to_thread(self._read_if_groupable, put)
         if size is None or held is None:
             return None
-        if not confirm(offer := prices.quote(size)):
+        async with quoting_catalog(self._network, self._catalog, confirm) as asking:
+            is_accepted = asking(offer := prices.quote(size))
+        if not is_accepted:
             raise InputError("the quote was not accepted: nothing was stored", hint="accept it with --yes")
         content, name = held.tree.root.cid, listed_name(put.source)
         member = _Member(put, content, KeptSource(held, name, content + name.encode(), size), offer.total, held.is_repeated)

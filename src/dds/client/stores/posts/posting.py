@@ -20,6 +20,7 @@ from msgspec.structs import replace as replace_fields
 from dds.client.discovery.network import Network
 from dds.client.links import link_text
 from dds.client.objects.home_terms import HomeTerms
+from dds.client.payment.dependency_offers import affordable, catalog_pricing, quoting_catalog
 from dds.client.payment.offers import Confirm, Offer, accept
 from dds.client.payment.put_payment import PutPayment
 from dds.client.payment.put_terms import PutTerms
@@ -48,6 +49,7 @@ from dds.primitives.ids import NodeID
 from dds.primitives.money import format_tokens
 from dds.primitives.text import valid_name
 from dds.protocol._references import reference_of
+from dds.protocol.dependency_quote import Dependency, with_dependencies
 from dds.protocol.log_anchor import anchor_bytes
 from dds.protocol.quote import packed_bytes_max
 from dds.runtime.coalescing import Coalescer, in_one_thread
@@ -174,8 +176,10 @@ class Posting:
         offer = prices.quote(size) if is_paid else None
         if offer is not None and not confirm(offer):
             raise InputError("the quote was not accepted: nothing was stored", hint="accept it with --yes")
-        if not is_paid and not (may_pay and await self._is_worth_paying(prices, size, confirm)):
-            return None
+        if not is_paid:
+            async with quoting_catalog(self._network, self._catalog, confirm, _slack_epochs(prices.terms)) as asking:
+                if not (may_pay and await self._is_worth_paying(prices, size, asking)):
+                    return None
         term = QuotedTerm(prices.terms.epochs, (offer or prices.quote(size)).total if open_limits() else None)
         entry, notes = _entry(source.name, new, options, ends_ms, term, private), list[str]()
         try:
@@ -293,8 +297,11 @@ class Posting:
         if not await self._term.is_paid(prices.terms.until_ms):
             if not (may_pay and await self._is_worth_paying(prices, found.packed_bytes, take)):
                 return found
-            found = replace(found, offer=offers[0])
+            with_catalog = await catalog_pricing(self._network, self._catalog, _slack_epochs(prices.terms))
+            found = replace(found, offer=with_catalog(offers[0]))
             notes.append(f"the cost includes {ANCHOR_NAME}, which pays for the log of all small puts; --segment avoids it")
+        elif found.offer is not None and found.offer.for_catalog:  # a post does not change the catalog
+            found = replace(found, offer=prices.quote(found.packed_bytes))
         return replace(found, notes=(*found.notes, *notes))
 
     async def _list_anchor(self) -> None:
@@ -322,9 +329,13 @@ class Posting:
             # On a small network a post may fit class standard, where the anchor gets a geometry with more overhead.
             options = await self._storing.in_default_class(anchor_bytes(ROOM_BYTES), PutOptions())
             geometry = class_geometry(options.class_name, options.k, options.m)
-            prices = replace(prices, geometry=max(prices.geometry, geometry, key=lambda each: each.n / each.k))
-            anchor = packed_bytes_max(prices.geometry, anchor_bytes(ROOM_BYTES), ANCHOR_BLOCKS_MAX)
-            return confirm(replace(prices.quote(anchor, size, more_epochs=_slack_epochs(prices.terms) + 1), with_log=True))
+            terms = prices.terms
+            ahead = _slack_epochs(terms) + 1
+            anchor = Dependency(anchor_bytes(ROOM_BYTES), ANCHOR_BLOCKS_MAX, (prices.geometry, geometry), ahead_epochs=ahead)
+            offer = prices.quote(size)
+            quote = with_dependencies(terms.params, terms.epoch, terms.price, offer.quote, [anchor])
+            both = replace(offer, quote=quote, deposit=max(0, quote.total - offer.escrow), with_log=True)
+            return confirm(affordable(both, "the log of small objects"))
         except (InputError, NotEnoughNodes, LedgerRefused):
             return False
 

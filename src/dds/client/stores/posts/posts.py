@@ -40,6 +40,7 @@ from dds.client.write.put import KeptSource
 from dds.erasure.geometry import Geometry, class_geometry
 from dds.ledger_client.outage import surviving_outages
 from dds.ledger_client.spending import paid_jointly, separately, spending_limit
+from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import (
     DDSError,
@@ -426,7 +427,9 @@ class Posts:
                 hint = f"they stay in the log; wait, or accept the difference with: dds renew {cid_text(posts[0].content)}"
                 raise OverLimit(problem, hint=hint, needed=covered + extra, limit=covered)
         with paid_jointly(extra) as share, separately(), spending_limit(covered + extra) as limit:
-            refused = await self._store_pack(posts, blocks, options)
+            work = f"packing {posts[0].position} {cid_text(posts[0].content)} {len(posts)} {extra}"  # names these quotes
+            with unattended(self._catalog.path, "repeating a packing", work=work, quoted=covered + extra):
+                refused = await self._store_pack(posts, blocks, options)
             share.update(rent=max(0, limit.reported.total() - covered))
         return limit.reported.total(), refused
 
