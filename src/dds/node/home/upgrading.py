@@ -7,7 +7,8 @@ import logging
 from collections.abc import Mapping
 from typing import Final
 
-from dds.client.maintenance.tiering.upgrade import Step, Upgrader, upgradable_contents
+from dds.client.maintenance.tiering.upgrade import Upgrader, upgradable_contents
+from dds.client.maintenance.tiering.upgrade_plan import Step
 from dds.ledger_client.unattended import unattended
 from dds.node.home.rounds import ScheduledJob
 from dds.node.home.session import HomeSession
