@@ -42,6 +42,7 @@ MODULES: Final[dict[str, str]] = {  # old name: new name
     "dds.apps.demo_stage": "dds.harness.demo.stage",
     "dds.apps.outages": "dds.harness.outages",
     "dds.apps.simulate": "dds.harness.simulate",
+    "dds.client.buckets.outage": "dds._released.bucket_outage",
     "dds.client.class_choice": "dds.client.write.class_choice",
     "dds.client.client": "dds.client.session",
     "dds.client.find.hooks": "dds.client.discovery.fingerprints",

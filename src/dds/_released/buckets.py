@@ -26,6 +26,10 @@ def read(self: Bodies, extents: Sequence[Extent], start: int, stop: int) -> Asyn
     return self.open(extents, start, stop)(start, stop)
 
 
+async def close_packs(self: BucketPacks) -> None:
+    """Packs hold nothing that must be closed."""
+
+
 def root_of(self: Journal, note: bytes) -> Root:
     return buckets.root_of(self._secret, note)
 

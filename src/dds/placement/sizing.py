@@ -96,6 +96,17 @@ def outage_geometries(nodes: int) -> list[Geometry]:
     return found
 
 
+def last_resort(narrowest: Geometry, live: int, nodes: int) -> Geometry | None:
+    """For a put that cannot be repeated later, when only `live` of `nodes` answer: `narrowest` with fewer data fragments.
+
+    None if they are enough for `narrowest`, or too few for the parity that every put on such a network has.
+    """
+    if not min(each.m for each in (narrowest, *outage_geometries(nodes))) < live < narrowest.n:
+        return None
+    parity = min(narrowest.m, live - 1)
+    return Geometry(live - parity, parity)
+
+
 def width_of(geometry: Geometry, data_bytes: int) -> int:
     """The number of nodes that this much data is spread over; very little data is stored as m + 1 copies."""
     return stripe_shapes(geometry, min(max(data_bytes, 1), geometry.stripe_bytes))[0].k + geometry.m

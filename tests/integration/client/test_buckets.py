@@ -298,6 +298,10 @@ async def test_packs_are_narrower_while_nodes_hang_and_are_widened_afterwards(tm
         def get(self, *_key: Any) -> Any:
             return hang
 
+    def shape(pack: bytes) -> tuple[int, int]:
+        (segment,) = map(paid.segment, client.catalog.terms.needs()[pack])
+        return len(segment.assignments) - segment.loss_tolerance, segment.loss_tolerance
+
     async with paid_network(tmp_path, 5) as paid:
         async with machine(paid, "first") as (client, store):
             await store.create_bucket("media")
@@ -307,8 +311,9 @@ async def test_packs_are_narrower_while_nodes_hang_and_are_widened_afterwards(tm
                 node.lies = {} if node.node_id in anchor.holders else EveryRoute()
             try:
                 photo = await put(store, "photo", noise(1, 200_000))
-                tier = client.catalog.tier(CID(store.piece(photo.extents[0].piece).pack))
-                assert (tier.k, tier.m) == (1, 2) and await get(store, "photo") == noise(1, 200_000)
+                assert shape(store.piece(photo.extents[0].piece).pack) == (1, 2) and await get(store, "photo") == noise(
+                    1, 200_000
+                )
                 await put(store, "film", noise(2, MIB + 9))
                 await put(store, "post", noise(3))
                 await store.maintain()
@@ -324,7 +329,28 @@ async def test_packs_are_narrower_while_nodes_hang_and_are_widened_afterwards(tm
                 while store.status().warnings:  # a slow node may be taken for silent
                     await store._upkeep.round()
             await store._upkeep.round()
-            assert {note.cid for note in client.catalog.named("bucket/*") if client.catalog.tier(note.cid).k != 2} == {endowed}
+            assert {note.cid for note in client.catalog.named("bucket/*") if shape(note.cid)[1] != 3} == {endowed}
         async with machine(paid, "third", read_only=True) as (_, store):
             assert await everything(store) == {"photo": noise(1, 200_000), "film": noise(2, MIB + 9), "post": noise(3)}
             assert await get(store, "film", MIB - 20, MIB + 5) == noise(2, MIB + 9)[MIB - 20 : MIB + 5]
+
+
+async def test_a_narrow_pack_under_a_contract_of_its_own_is_widened(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Earlier releases stored such packs in class custom, through `Outage`."""
+    from dds.client.buckets.outage import Outage
+
+    async with paid_network(tmp_path, 5) as paid:
+        async with machine(paid, "old", PutOptions()) as (client, store):
+            await store.create_bucket("media")
+            monkeypatch.setattr(
+                client.storing, "in_a_hurry", lambda _name, _size, how, put: Outage(client.network, how).put(put)
+            )
+            await paid.nodes[0].stop()
+            await put(store, "photo", noise(1, 200_000))
+            assert [(each.entry.class_name, each.is_narrow) for each in store.packs().values()] == [("custom", True)]
+        await paid.nodes[0].start(paid.nodes)
+        async with machine(paid, "new", PutOptions()) as (client, store), asyncio.timeout(HANG_S):
+            while any(each.is_narrow for each in store.packs().values()):
+                await store.maintain()
+            assert {note.class_name for note in client.catalog.named("bucket/*")} == {"small"}
+            assert await everything(store) == {"photo": noise(1, 200_000)}

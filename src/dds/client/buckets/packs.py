@@ -13,12 +13,10 @@ from collections.abc import AsyncGenerator, Collection, Iterator, Mapping
 from contextlib import aclosing, contextmanager
 from dataclasses import replace
 from enum import Enum, auto
-from functools import partial
 from typing import Final, Self
 from weakref import WeakSet
 
 from dds import platforms
-from dds.client.buckets.outage import Outage
 from dds.client.objects._paid import paid_ends
 from dds.client.objects.dependencies import INDEX_MARK
 from dds.client.results import PutOptions
@@ -27,6 +25,7 @@ from dds.client.stores.packs import InternalPacks
 from dds.content.block import Block, Ref
 from dds.content.builder import FileBuilder, PostOrder, Sink
 from dds.ledger_client.outage import surviving_outages
+from dds.primitives._forwarding import forwarded
 from dds.primitives.cid import CID, RAW, codec_of
 from dds.primitives.errors import (
     InputError,
@@ -114,12 +113,10 @@ class BucketPacks:
         self.options = replace(options, ack="all", dedup="off", private=False, key_of=None)
         self.writer = Root()  # its store and turn; set before the first pack is stored
         self._internal = InternalPacks(client.network, client.catalog, client.storing)
-        self._outage = Outage(client.network, self.options)
         self._drafts: WeakSet[Draft] = WeakSet()
         self._large, self._small = asyncio.Semaphore(LARGE_PUTS_MAX), asyncio.Semaphore(SMALL_PUTS_MAX)
 
-    async def close(self) -> None:
-        await self._outage.close()
+    close = forwarded("buckets:close_packs")
 
     def draft(self) -> Draft:
         draft = Draft(self._client)
@@ -136,10 +133,14 @@ class BucketPacks:
             OutOfMoney. As `ClientSession.put`.
         """
         name = self._own_name(is_layer=is_layer)
-        put = partial(self._internal.store, name, draft, draft.size, leaves_max=draft.leaves_max)
+
+        async def put(options: PutOptions) -> bool:
+            await self._internal.store(name, draft, draft.size, replace(options, until_ms_min=until_ms), draft.leaves_max)
+            return options.usual is not None
+
         async with self._small if is_urgent or draft.size < LARGE_PACK_BYTES else self._large:
             with paying():
-                is_narrow = await self._outage.put(lambda options: put(replace(options, until_ms_min=until_ms)))
+                is_narrow = await self._client.storing.in_a_hurry(name, draft.size, self.options, put)
         catalog, content = self._client.catalog, CID(draft.content)
         if not is_layer:
             await self._client.allow_moves(content)
@@ -156,7 +157,9 @@ class BucketPacks:
         return await self._internal.endowed([*map(CID, contents)])
 
     async def can_widen(self) -> bool:
-        return await self._outage.is_over()
+        """Whether a pack would have its full width now."""
+        choice = await self._client.storing.choose_in_a_hurry(self._own_name(), LARGE_PACK_BYTES, self.options)
+        return choice.options.usual is None and not choice.lacks_nodes
 
     async def block(self, piece: Piece) -> bytes:
         with _with_repair_hint():

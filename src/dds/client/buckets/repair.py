@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable, Sequence
-from contextlib import aclosing, closing
+from contextlib import closing
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -78,12 +78,12 @@ async def repair_store(
     key = client.logs.key(name + LABEL_ENDING, room_bytes=room_bytes)
     await client.refresh_catalog()
     with closing(BucketIndex(private_directory(client.home.spool_dir))) as index:
-        async with aclosing(_Repair(client, key, index, BucketPacks(client, name, options or PutOptions()))) as repair:
-            report = await repair.examine()
-            if not report.is_damaged or not confirm(report):
-                return report
-            await repair.publish(amend)
-            return replace(report, is_repaired=True)
+        repair = _Repair(client, key, index, BucketPacks(client, name, options or PutOptions()))
+        report = await repair.examine()
+        if not report.is_damaged or not confirm(report):
+            return report
+        await repair.publish(amend)
+        return replace(report, is_repaired=True)
 
 
 class _Repair:
@@ -95,9 +95,6 @@ class _Repair:
         self._missing: list[str] = []
         self._health: dict[bytes, Health] = {}  # by pack
         self._rescued: set[bytes] = set()  # pieces that can still be read from a lost pack
-
-    async def aclose(self) -> None:
-        await self._packs.close()
 
     # -- finding what is left ---------------------------------------------------------------------------------------------
 

@@ -228,7 +228,6 @@ class Store(View):
         if self.is_writer:
             await asyncio.to_thread(self._save_progress)
         await self._journal.close()
-        await self._packs.close()
 
     def status(self) -> Status:
         totals = self.totals()

@@ -3,16 +3,30 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Final
+from collections.abc import Collection
+from math import inf
+from typing import Final, NamedTuple
 
 from dds.client.discovery.connections import PING_REPLY_BYTES_MAX, PING_TIMEOUT_S
 from dds.client.discovery.network import Network
+from dds.erasure.geometry import ARCHIVE_CLASS
 from dds.placement.policy import FALLBACK_CLASS
+from dds.placement.selection import SPARES
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID
 from dds.wire.discovery import NODE_PATH
 
 STRAGGLERS_S: Final = 3.0  # a machine that is switched off refuses nothing
+SURVEY_EVERY_S: Final = 0.5  # while hurried puts run
+SURVEY_NODES_MAX: Final = 64  # a larger network seldom selects many hung nodes, and has spares for them
+SILENCE_S_MIN: Final = 0.75  # a survey's least wait for the rest, after half of the nodes have answered
+SILENCE_FACTOR: Final = 3  # or this multiple of the time that the first half took
+
+
+class Survey(NamedTuple):
+    known: int  # storage nodes, without those that only archive
+    live: int  # those of them that answer
+    silent: frozenset[NodeID]
 
 
 async def is_reachable(network: Network, node: NodeID) -> bool:
@@ -24,18 +38,65 @@ async def is_reachable(network: Network, node: NodeID) -> bool:
     return True
 
 
-async def count_reachable(network: Network, enough: int, least: int) -> int:
-    """Count the nodes with free space that answer, up to `enough`. Once `least` have, the rest get STRAGGLERS_S each."""
-    pending, count = (
-        {asyncio.create_task(is_reachable(network, each.node_id)) for each in network.candidates(FALLBACK_CLASS)},
-        0,
-    )
-    for task in pending:
-        network.connections.detach(task)
+class Pings:
+    """One session's pings. Concurrent puts share them, and they end with the network's connections."""
+
+    def __init__(self) -> None:
+        self._running: dict[NodeID, asyncio.Task[bool]] = {}
+        self._overdue: set[asyncio.Task[bool]] = set()  # a survey has waited for these already
+        self._survey: asyncio.Task[Survey] | None = None
+        self._surveyed_s = -inf
+
+    async def count(self, network: Network, enough: int, least: int) -> int:
+        """Count the nodes with free space that answer, up to `enough`. Once `least` have, the rest get STRAGGLERS_S each."""
+        pings = [self._ping(network, each.node_id) for each in network.candidates(FALLBACK_CLASS)]
+        await _answers(pings, least)
+        return min(await _answers(pings, enough, network.connections.wait_s(STRAGGLERS_S)), enough)
+
+    async def survey(self, network: Network, age_s_max: float = 0.0) -> Survey | None:
+        """Find the silent nodes within about a second. Returns None on a large network."""
+        if network.is_sampled or len(network.storing_nodes()) > SURVEY_NODES_MAX:
+            return None
+        is_due = asyncio.get_running_loop().time() >= self._surveyed_s + age_s_max
+        if self._survey is None or (is_due and self._survey.done()):
+            self._survey = asyncio.create_task(self._find_silent(network))
+            network.connections.detach(self._survey)
+        return await asyncio.shield(self._survey)
+
+    async def _find_silent(self, network: Network) -> Survey:
+        now = asyncio.get_running_loop().time
+        began_s = now()
+        pings = {node: self._ping(network, node) for node in network.storing_nodes()}
+        fresh = {node: ping for node, ping in pings.items() if ping not in self._overdue}
+        await _answers(fresh.values(), -(-len(pings) // 2))
+        if fresh:
+            await asyncio.wait(fresh.values(), timeout=max(SILENCE_S_MIN, SILENCE_FACTOR * (now() - began_s)))
+        self._overdue = {ping for ping in pings.values() if not ping.done()}
+        self._surveyed_s = now()
+        silent = frozenset(node for node, ping in pings.items() if not (ping.done() and ping.result()))
+        if len(silent) > SPARES:  # this machine's link is the likelier cause
+            silent = frozenset()
+        for node in silent.intersection(fresh):  # so that a log's commit does not wait for it either
+            network.ranking.struck(node, now())
+        archiving, others = ({each.node_id for each in network.candidates(name)} for name in (ARCHIVE_CLASS, FALLBACK_CLASS))
+        known = pings.keys() - (archiving - others)
+        return Survey(len(known), len(known - silent), silent)
+
+    def _ping(self, network: Network, node: NodeID) -> asyncio.Task[bool]:
+        if node not in self._running:
+            self._running[node] = asyncio.create_task(is_reachable(network, node))
+            self._running[node].add_done_callback(lambda _: self._running.pop(node))
+            network.connections.detach(self._running[node])
+        return self._running[node]
+
+
+async def _answers(pings: Collection[asyncio.Task[bool]], enough: int, gap_s_max: float | None = None) -> int:
+    """Count the answers until there are `enough`, all pings have ended, or none has for `gap_s_max`."""
+    pending = {ping for ping in pings if not ping.done()}
+    count = sum(ping.result() for ping in pings if ping.done())
     while pending and count < enough:
-        timeout_s = network.connections.wait_s(STRAGGLERS_S) if count >= least else None
-        done, pending = await asyncio.wait(pending, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+        done, pending = await asyncio.wait(pending, timeout=gap_s_max, return_when=asyncio.FIRST_COMPLETED)
         if not done:
             break
-        count += sum(task.result() for task in done)
-    return min(count, enough)
+        count += sum(ping.result() for ping in done)
+    return count

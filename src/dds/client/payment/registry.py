@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from dds.client.discovery._pinging import count_reachable
+from dds.client.discovery._pinging import Pings
 from dds.client.discovery.network import Network
 from dds.erasure.geometry import STANDARD, WIDE_LADDER, Geometry
 from dds.ledger.params import Params
@@ -96,6 +96,7 @@ class NodeCounts:
 
     def __init__(self, clock_ms: Callable[[], int]) -> None:
         self._clock_ms = clock_ms
+        self.pings = Pings()
         self._counts: dict[tuple[str, int], tuple[int, int]] = {}
         self._supplies: dict[Geometry, tuple[Supply, int]] = {}
         self._width: tuple[Sequence[Geometry], int, int] | None = None  # the last `width_max`, and its time
@@ -122,18 +123,28 @@ class NodeCounts:
             cached = self._supplies[wanted] = await count_supply(ledger, wanted), self._clock_ms()
         return cached[0]
 
-    async def width_max(self, network: Network, ledger: LedgerClient, geometries: Sequence[Geometry]) -> int:
+    async def width_max(
+        self, network: Network, ledger: LedgerClient, geometries: Sequence[Geometry], live: int | None = None
+    ) -> int:
         """The most nodes that a default put should use now, given its `outage_geometries`. Call after `count`.
 
         The ledger lists a dead node for 30 days, so the default follows those that it finds online. It notices an outage only
-        after hours, so the nodes are pinged too: a stream cannot be sent again.
+        after hours, so the nodes are pinged too: a stream cannot be sent again. `live`: so many have just answered.
         """
+        usual = geometries[0]
+
+        async def online() -> int:
+            return (default_geometry((await self._supply(ledger, STANDARD)).available) or usual).n
+
+        if live is not None:
+            return self.at_most(min(await online(), live) + 1) - 1
         if self._width is None or self._width[0] != geometries or not self._is_recent(self._width[2]):
-            usual, pinging = geometries[0], asyncio.create_task(count_reachable(network, geometries[0].n, geometries[-1].n))
+            pinging = asyncio.create_task(self.pings.count(network, usual.n, geometries[-1].n))
             network.connections.detach(pinging)
-            online, reachable = default_geometry((await self._supply(ledger, STANDARD)).available) or usual, await pinging
+            width = await online()
+            reachable = await pinging
             is_own_fault = reachable < geometries[-1].n  # or no geometry would fit
-            self._width = geometries, online.n if is_own_fault else min(online.n, reachable), self._clock_ms()
+            self._width = geometries, width if is_own_fault else min(width, reachable), self._clock_ms()
         return self.at_most(self._width[1] + 1) - 1
 
     def note_too_wide(self, width: int) -> None:

@@ -21,7 +21,15 @@ from dds.client.payment.put_payment import NO_NODES
 from dds.client.results import PutOptions
 from dds.client.write.private import encrypted_dag_max, name_of
 from dds.content.chunking import FIXED
-from dds.erasure.geometry import SMALL_CLASS, WIDE_CLASS, Geometry, class_geometry, loss_probability
+from dds.erasure.geometry import (
+    CUSTOM_CLASS,
+    SMALL_CLASS,
+    SMALL_GEOMETRIES,
+    WIDE_CLASS,
+    Geometry,
+    class_geometry,
+    loss_probability,
+)
 from dds.placement.policy import AUTO, FALLBACK_CLASS, Decision, Facts, PassedOver, Policy, decide, where_archive_fits
 from dds.placement.roles import SSN, fitting_class, more_nodes, storage_role
 from dds.placement.sizing import NODES_MIN, STANDARD_NODES_MIN, class_within, default_geometry, nodes_in_outage
@@ -49,6 +57,11 @@ class Choice:
     sized: str = ""  # the durability, if the network's size determined the geometry
     is_narrowed: bool = False  # below the network's default
     has_narrower: bool = False  # a smaller network's default that may still give way to another
+    lacks_nodes: bool = False  # a survey found too few even for this geometry
+
+    @property
+    def geometry(self) -> Geometry:
+        return class_geometry(self.options.class_name, self.options.k, self.options.m)
 
     @property
     def notes(self) -> list[str]:
@@ -207,7 +220,8 @@ def narrow(choice: Choice, nodes: int, geometries: Sequence[Geometry], width_max
         geometries[0].k,
         geometries[0].m,
     )  # under another contract, reused data would be paid twice
-    options = replace(choice.options, class_name=SMALL_CLASS, k=geometry.k, m=geometry.m, usual=usual)
+    name = SMALL_CLASS if geometry in SMALL_GEOMETRIES else CUSTOM_CLASS
+    options = replace(choice.options, class_name=name, k=geometry.k, m=geometry.m, usual=usual)
     return replace(_narrowed(choice, geometry, geometries[0], nodes), options=options)
 
 

@@ -8,12 +8,13 @@ import asyncio
 import io
 import os
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
 
+from dds.client.discovery._pinging import SURVEY_EVERY_S, Survey
 from dds.client.discovery.network import Network
 from dds.client.links import link_text
 from dds.client.payment.escrowed.auto_renewal import fund_renewals
@@ -37,7 +38,16 @@ from dds.client.write.stored_segments import RepairSegment
 from dds.content.anchors import anchor_bytes, find_anchor
 from dds.content.builder import FILE_LINKS_MAX, Sink
 from dds.content.private import Keys
-from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, SMALL_CLASS, STANDARD, WIDE_CLASS, WIDE_LADDER, class_geometry
+from dds.erasure.geometry import (
+    ARCHIVE_CLASS,
+    ARCHIVES,
+    SMALL_CLASS,
+    STANDARD,
+    WIDE_CLASS,
+    WIDE_LADDER,
+    Geometry,
+    class_geometry,
+)
 from dds.ledger_client.outage import surviving_outages
 from dds.ledger_client.spending import quoted, separately
 from dds.placement.policy import AUTO, FALLBACK_CLASS, Facts
@@ -45,6 +55,7 @@ from dds.placement.roles import storage_role
 from dds.placement.sizing import (
     STANDARD_NODES_MIN,
     WIDE_BYTES_MIN,
+    last_resort,
     nodes_for_wide,
     nodes_in_outage,
     outage_geometries,
@@ -55,6 +66,7 @@ from dds.primitives.errors import DDSError, InputError, LedgerRefused, NotEnough
 from dds.primitives.ids import ID_BYTES
 from dds.primitives.money import format_tokens
 from dds.protocol.quote import packed_bytes_max
+from dds.runtime.tasks import cancel_all
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.daemon_records import Private
 from dds.storage.client_state.standing_terms import StandingTerms
@@ -73,6 +85,10 @@ WIDE_HINT: Final = "repeat the put when more nodes are online, or use fewer of t
 NARROWER_HINT: Final = "repeat the put: it then chooses a geometry for the nodes that answer"
 
 T = TypeVar("T")
+
+
+class _TooWide(Exception):
+    """A running put was cancelled, because too few nodes answer for its geometry."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,22 +184,73 @@ class Storing:
         return await self._fitted(choose, lambda choice: put(io.BytesIO(data), choice))
 
     async def _fitted(
-        self, choose: Callable[[], Awaitable[Choice]], store: Callable[[Choice], Awaitable[T]], *, is_repeatable: bool = True
+        self,
+        choose: Callable[[], Awaitable[Choice]],
+        store: Callable[[Choice], Awaitable[T]],
+        *,
+        is_repeatable: bool = True,
+        is_hurried: bool = False,
     ) -> T:
         """Choose a class and store. A default that finds too few nodes before paying anything is retried narrower."""
         for _ in WIDE_LADDER:
-            if not _may_narrow(choice := await choose()):
-                return await store(choice)
+            choice = await choose()
+            is_watched = is_hurried and choice.is_default
             try:
-                return await store(choice)
+                return await (self._watched(store(choice), choice, choose) if is_watched else store(choice))
+            except _TooWide:
+                continue
             except (NotEnoughNodes, LedgerRefused) as error:
                 if isinstance(error, LedgerRefused) and error.refusal != NO_NODES:
                     raise
-                self._counts.note_too_wide(class_geometry(choice.options.class_name, choice.options.k, choice.options.m).n)
+                if is_watched and (await choose()).geometry.n < choice.geometry.n:
+                    continue
+                if not _may_narrow(choice):
+                    raise
+                self._counts.note_too_wide(choice.geometry.n)
                 if not is_repeatable or error.fields.get("segments_paid"):
                     error.hint = NARROWER_HINT if choice.has_narrower else WIDE_HINT
                     raise
         return await store(await choose())
+
+    async def _watched(self, storing: Awaitable[T], choice: Choice, choose: Callable[[], Awaitable[Choice]]) -> T:
+        """Await `storing`. Raises _TooWide, without waiting for timeouts, once only a narrower choice has enough nodes."""
+
+        async def until_too_wide() -> None:
+            while True:
+                await asyncio.sleep(self.network.connections.wait_s(SURVEY_EVERY_S))
+                survey = await self._counts.pings.survey(self.network, SURVEY_EVERY_S)
+                with suppress(DDSError):  # the put reports its own failures
+                    if survey and (survey.live < choice.geometry.n) and (await choose()).geometry.n <= survey.live:
+                        return
+
+        put = asyncio.ensure_future(storing)
+        watch = asyncio.create_task(until_too_wide())
+        try:
+            await asyncio.wait([put, watch], return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            await cancel_all([watch, put])  # waits for the put's refund
+        if not watch.cancelled() and (put.cancelled() or put.exception()):
+            watch.result()
+            raise _TooWide
+        return put.result()
+
+    async def in_a_hurry(self, name: str, size: int, options: PutOptions, store: Callable[[PutOptions], Awaitable[T]]) -> T:
+        """Choose a class and run `store` for a caller that neither waits for hung nodes nor tries again, such as an S3 client.
+
+        Silent nodes are avoided, and the default narrows down to `last_resort`. `store` may be cancelled and run again.
+        """
+        choose = partial(self.choose_in_a_hurry, name, size, options)
+        return await self._fitted(choose, lambda choice: store(choice.options), is_hurried=True)
+
+    async def choose_in_a_hurry(self, name: str, size: int, options: PutOptions) -> Choice:
+        facts = Facts(name, "file", "application/octet-stream", size)
+        await self.network.keep_current()
+        if options.class_name == ARCHIVE_CLASS or (survey := await self._counts.pings.survey(self.network)) is None:
+            return await self.choose(facts, options)
+        choice = await self.choose(facts, replace(options, avoid=survey.silent), survey=survey)
+        if choice.geometry.n > survey.live:  # nothing fits, unless the silent nodes are only slow
+            return replace(choice, options=replace(choice.options, avoid=options.avoid), lacks_nodes=True)
+        return choice
 
     async def put_bytes(self, name: str, data: bytes, options: PutOptions) -> PutResult:
         """Put `data` as a file under any name in the catalog. The quote is accepted automatically."""
@@ -373,8 +440,11 @@ class Storing:
         with_rules: bool = True,
         data_bytes: int | None = None,
         is_one_block: bool = False,
+        survey: Survey | None = None,
     ) -> Choice:
-        """Choose the class. `data_bytes` overrides the source's size in choosing a geometry of class wide."""
+        """Choose the class. `data_bytes` overrides the source's size in choosing a geometry of class wide.
+        `survey`: of a hurried put.
+        """
         await self.network.keep_current()
         policy = load_policy(self._home)
         policy = policy if with_rules else replace(policy, rules=())
@@ -385,7 +455,7 @@ class Storing:
         data_bytes = choice.facts.size_bytes if data_bytes is None else data_bytes
         if not (config.ledger and counting):  # without a registry, a small network cannot be told from an outage
             known = len(self.network.candidates(FALLBACK_CLASS))
-            return self._widened(choice, Supply(known, known), data_bytes)
+            return await self._narrowed(self._widened(choice, Supply(known, known), data_bytes), known, [STANDARD], survey)
         name, k, m = choice.options.class_name, choice.options.k, choice.options.m
         ledger, supply = self.network.ledger(config.ledger_access), None
         with surviving_outages():
@@ -395,15 +465,20 @@ class Storing:
                 supply = await self._counts.supply(ledger, widest_geometry(data_bytes))
         with self._watching_size(choice.options):
             choice = self._widened(await fit_network(source, choice, nodes, is_one_block=is_one_block), supply, data_bytes)
-        fitted, geometries = choice.options, outage_geometries(nodes)
-        if (
-            not choice.is_default
-            or len(geometries) < 2
-            or class_geometry(fitted.class_name, fitted.k, fitted.m) != geometries[0]
-        ):
+        return await self._narrowed(choice, nodes, outage_geometries(nodes), survey)
+
+    async def _narrowed(self, choice: Choice, nodes: int, geometries: list[Geometry], survey: Survey | None) -> Choice:
+        """Fit a default to the nodes that answer. `geometries`: those that any put may take, from the usual one down."""
+        if not choice.is_default or [choice.geometry] != geometries[:1]:
             return choice
+        if survey and (last := last_resort(geometries[-1], survey.live, survey.known)):
+            return narrow(choice, nodes, [*geometries, last], survey.live)
+        if len(geometries) < 2:
+            return choice
+        ledger = self.network.ledger(self._home.client_config().ledger_access)
         with surviving_outages():
-            return narrow(choice, nodes, geometries, await self._counts.width_max(self.network, ledger, geometries))
+            width_max = await self._counts.width_max(self.network, ledger, geometries, survey.live if survey else None)
+        return narrow(choice, nodes, geometries, width_max)
 
     def _widened(self, choice: Choice, supply: Supply | None, data_bytes: int | None) -> Choice:
         if supply is None or not choice.is_default:

@@ -9,7 +9,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dds.client.buckets import outage
 from dds.client.discovery.directory import Directory
 from dds.client.discovery.network import Network
 from dds.harness.sim.virtual.system import patch
@@ -29,7 +28,6 @@ def know_only_samples() -> None:
     patch(Network, is_small=False)
     patch(Directory, is_sample=True)
     patch(known_nodes, NODES_KEPT_MAX=SAMPLE_NODES)
-    patch(outage, SURVEY_NODES_MAX=0)
     _hide_neighbours()
 
 
