@@ -16,5 +16,5 @@ def test_the_readmes_commands_store_read_and_renew(tmp_path: Path) -> None:
         shown = Page(REPOSITORY / "README.md").follow(Machine(tmp_path))
         assert (tmp_path / "copy" / "index.html").read_text() == "Hello\n"
         assert "4 nodes" in shown  # of the region that failed
-        assert "site: paid until" in shown
+        assert "site: stored until" in shown
         assert not (tmp_path / "net" / "devnet" / "nodes").exists()

@@ -106,10 +106,17 @@ def quoted(confirm: Callable[[P], bool], *, may_pay_for_reads: bool = False) -> 
 
 
 @contextmanager
-def counting() -> Iterator[Counter[str]]:
-    """Yields the block's `Limit.reported`, and limits nothing."""
+def metered() -> Iterator[Limit]:
+    """Yields a record of the block's payments, and limits nothing."""
     with spending_limit(AMOUNT_MAX) as limit:
         limit.may_pay_for_reads = True
+        yield limit
+
+
+@contextmanager
+def counting() -> Iterator[Counter[str]]:
+    """Yields the block's `Limit.reported`, and limits nothing."""
+    with metered() as limit:
         yield limit.reported
 
 

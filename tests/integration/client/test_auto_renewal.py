@@ -81,6 +81,6 @@ def test_the_first_put_offers_it_and_asks_only_a_person(
         source.write_bytes(source.read_bytes()[::-1] * 4)
         assert paid.desk.run(*put) == 0
         said = capsys.readouterr().err
-        assert "--auto" not in said and "into escrow for automatic renewal" not in said
+        assert "--auto" not in said and "aside for automatic renewal" not in said
         assert paid.desk.replica.find(RENEWAL_BUDGETS, CREATOR.public) == (None if is_script else RenewalBudget(TOKEN))
         assert len(questions) == (0 if is_script else 3)

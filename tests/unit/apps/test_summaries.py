@@ -44,7 +44,7 @@ def test_a_put_states_size_safety_cost_and_end_date_in_three_lines() -> None:
     assert summary(PUT) == [
         "stored 12 files, 3.0 MiB in 0.4 s",
         "on 16 nodes in 5 regions; survives the loss of any 6 nodes",
-        f"paid 5.136 microECHO; prepaid to {date_text(UNTIL_MS)}",
+        f"paid 5.136 microECHO; stored until {date_text(UNTIL_MS)} or later",
     ]
     assert summary(replace(PUT, payment=None)) == summary(PUT)[:2]
     assert "saved 0 B by deduplication, 1.0 MiB by compression" in summary(PUT, verbose=True)

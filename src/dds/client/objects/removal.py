@@ -70,7 +70,7 @@ class RemovalPlan:
     segments: int  # segments whose rent ends
     shared: int  # segments that stay paid because this home's other objects need them
     others_pay: int  # how many of `segments` other publishers also pay for, so that nodes keep them
-    refund: int  # the estimated refund to the contracts' escrow
+    refund: int  # estimated
     refund_ms: int | None  # when the refund is due
     contracts: list[str]  # the classes of the refunded contracts
     unread: list[str]  # objects whose manifest is unavailable; their payments run to the end of the term
@@ -79,6 +79,7 @@ class RemovalPlan:
     elsewhere: int = 0  # segments that stay paid because another home of this key relies on them
     staying: Mapping[CID, Sequence[Reference]] = field(default_factory=dict)  # objects that other references keep
     erasure: Erasure | None = None  # set afterwards, if it was asked for
+    refund_to_account: int = 0  # the rest of `refund` goes to the contracts' escrow
 
     @property
     def notes(self) -> list[str]:
@@ -271,17 +272,20 @@ class Removal:
         if books is None:
             return RemovalPlan(list(self.chosen), 0, shared, 0, 0, None, [], [])
         back = others = 0
+        to_account = 0
         for segment_id, entry in paid:
             segment = books.segments[segment_id]
             assert segment is not None
-            back += refund(books, segment, entry)
+            unused = refund(books, segment, entry)
+            back += unused
+            to_account += unused if books.contracts[entry.contract].cancelled_epoch >= 0 else min(unused, entry.account_money)
             others += any(each.contract not in books.contracts for each in segment.sponsors)
         ends = [last_epoch_end(books, entry) for _, entry in paid]
         when = epoch_begins_ms(books.params, max(ends) + 1) if ends else None  # a node settles it then, or soon after
         names = sorted({books.contracts[entry.contract].class_name for _, entry in paid})
         unread = [note.name for note in self.chosen if note.cid not in self.found.needs]
         segments = len({segment for segment, _ in paid})
-        return RemovalPlan(list(self.chosen), segments, shared, others, back, when, names, unread)
+        return RemovalPlan(list(self.chosen), segments, shared, others, back, when, names, unread, refund_to_account=to_account)
 
 
 def needed_segments(found: HomeTerms, staying: Sequence[ContentNote], now_ms: int, outcome: str) -> set[SegmentID]:

@@ -91,6 +91,10 @@ class RenewalResult:
     fee: int
     reserve: int
 
+    @property
+    def ends_ms(self) -> dict[CID, int]:
+        return {row.content: row.after_ms for row in self.contents if row.after_ms is not None}
+
 
 @dataclass(slots=True)
 class Renewal:

@@ -32,6 +32,20 @@ def until_text(item: ContentRow | ContentStat, now_ms: int) -> str:
     return f"GRACE {date_text(until_ms)}" if item.in_grace else date_text(until_ms)
 
 
+def explained_text(item: ContentRow | ContentStat, now_ms: int) -> str:
+    """Like `until_text`, and says what an estimate relies on."""
+    until = until_text(item, now_ms)
+    if item.paid_until_ms is None or not is_estimate(item):
+        return until
+    needed = ", when its address, log or catalog ends" if (item.stored_until_ms or 0) < (item.kept_until_ms or 0) else ""
+    return f"{until}{needed}, with renewals at today's price; {date_text(item.paid_until_ms)} without them"
+
+
+def at_least_text(paid_ms: int) -> str:
+    """Like `until_text`, when only the prepaid date is known."""
+    return f"{date_text(paid_ms)} or later"
+
+
 def earliest_text(item: ContentRow, now_ms: int, count: int) -> str:
     """Like `until_text`, for `count` objects of which `item` ends first."""
     text = until_text(item, now_ms)

@@ -16,7 +16,7 @@ from dds.client.discovery.resolver import Resolver
 from dds.client.objects.expiry import RECOVER, RESCUE, UNREGISTERED
 from dds.client.objects.home_terms import kept_until_ms, note_unregistered
 from dds.client.objects.listing import ContentRow
-from dds.client.objects.stored_until import is_estimate, until_text
+from dds.client.objects.stored_until import explained_text, is_estimate, until_text
 from dds.client.payment.books import read_books
 from dds.client.results import ContentStat
 from dds.ledger.records import UPGRADE, Upgrade
@@ -129,8 +129,7 @@ def term_text(stat: ContentStat, now_ms: int) -> str | None:
     if stat.paid_until_ms is None or stat.stored_until_ms is None:
         return until
     if is_estimate(stat):
-        needed = ", when its address, log or catalog ends" if stat.stored_until_ms < (stat.kept_until_ms or 0) else ""
-        return f"{until}{needed}, with renewals at today's price; prepaid to {date_text(stat.paid_until_ms)}"
+        return explained_text(stat, now_ms)
     if stat.in_grace:
         return f"{until}, paid from its repair reserve; extend it with: dds renew {cid_text(stat.content)}"
     if stat.stored_until_ms < max(stat.paid_until_ms, stat.kept_until_ms or 0):

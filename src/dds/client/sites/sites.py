@@ -44,7 +44,7 @@ from dds.client.sites.site_head import (
 )
 from dds.client.write._earlier_copy import refer_to
 from dds.content.block import Block
-from dds.ledger_client.spending import counting, quoted
+from dds.ledger_client.spending import metered, quoted
 from dds.primitives.amounts import parse_duration_ms
 from dds.primitives.cid import CID, RAW, codec_of
 from dds.primitives.errors import DDSError, InputError, InsufficientBalance, LimitError, NotFoundError
@@ -209,7 +209,7 @@ async def publish(
     replaced = CID(head.history.versions[0].content) if head.history.versions else None
     following = replace(options, previous=replaced, until_ms_min=await promised_until(client, head))
     may_be_empty = allow_empty or replaced is None or not head.history.versions[0].size_bytes
-    with counting() as spent, nullcontext(accept) if confirm is accept else quoted(confirm) as limiting:
+    with metered() as spent, nullcontext(accept) if confirm is accept else quoted(confirm) as limiting:
         with_both = await with_address(client, head, options, limiting)
         store = partial(_store, client, source, name, progress=progress, confirm=with_both, may_be_empty=may_be_empty)
         try:
@@ -225,7 +225,9 @@ async def publish(
     if stored.payment is not None:  # add the cost of the address
         ends = await asyncio.to_thread(client.catalog.terms.ends, anchors_of(head))  # shared data may be paid for longer
         until_ms = min([stored.payment.until_ms, *(each.ends_ms for each in ends.values())])
-        stored = replace(stored, payment=structs.replace(stored.payment, until_ms=until_ms, **spent))
+        deposited = None if stored.payment.deposited is None else max(0, spent.debited)
+        payment = structs.replace(stored.payment, until_ms=until_ms, deposited=deposited, **spent.reported)
+        stored = replace(stored, payment=payment)
     return replace(done, stored=stored)
 
 

@@ -92,7 +92,7 @@ class Replacement:
             self.notes.append(f"it replaces an earlier copy, and keeps that one's term to {date_text(self.until_ms)}")
         if copy.renewed_epoch > end:
             self.notes.append(
-                "the escrow or endowment that renewed the earlier copy does not renew this one; see 'dds list', and "
+                "the money or endowment that renewed the earlier copy does not renew this one; see 'dds list', and "
                 "'dds renew --auto'"
             )
 

@@ -384,7 +384,7 @@ class Storing:
                 funded = await fund_renewals(ledger, network.key, self._catalog, config.renew_limit, network.now_ms())
         except DDSError as error:
             return [f"no money was set aside for renewals: {error.message}"]
-        moved = f"moved {format_tokens(funded.deposited)} from your account into escrow for automatic renewal"
+        moved = f"set {format_tokens(funded.deposited)} of your account aside for automatic renewal"
         return [*([moved] if funded.deposited else []), *([funded.problem] if funded.problem else [])]
 
     async def explain(self, source: Path | BinaryIO, options: PutOptions) -> Explanation:

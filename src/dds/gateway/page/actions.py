@@ -10,6 +10,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from dds.client import _removing as removing
+from dds.client._receipts import refund_text, sources_text, stored_until
+from dds.client.objects.stored_until import at_least_text
 from dds.client.session import ClientSession
 from dds.client.sites import sites
 from dds.client.sites.by_address import renew_with_sites
@@ -22,7 +24,6 @@ from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.money import about_tokens, short_tokens
 from dds.primitives.text import counted
 from dds.protocol._references import Role, reference_of
-from dds.runtime.dates import date_text
 
 if TYPE_CHECKING:
     from dds.client.objects.removal import RemovalPlan
@@ -40,7 +41,9 @@ async def renew(
     result = await (
         renew_with_sites(client, contents, (), term, confirm) if adopt else client.renew(contents, term, confirm=confirm)
     )
-    lines, spent = [_term_line(row) for row in result.contents], result.rent + result.fee + result.reserve
+    dates = await stored_until(client, result.ends_ms)
+    lines = [_term_line(row, until=dates.get(row.content, "")) for row in result.contents]
+    spent = result.rent + result.fee + result.reserve
     if failed := [row for row in result.contents if row.problem is not None]:
         raise UnavailableError(" ".join(lines), hint=failed[0].hint)
     return [f"Renewed for {about_tokens(spent)}.", *lines]
@@ -120,19 +123,16 @@ def publication_lines(done: sites.Publication) -> list[str]:
 
 
 def _quote_lines(offer: RenewalOffer) -> list[str]:
-    if offer.deposit in (0, offer.total):
-        source = "your account" if offer.deposit else "your escrow"
-    else:
-        source = f"your escrow and {short_tokens(offer.deposit)} of your account"
-    return [f"Adding {duration_text(offer.term_ms)} costs at most {short_tokens(offer.total, up=True)}, paid from {source}."]
+    source = ", paid from your account" if offer.deposit >= offer.total else f": {sources_text(offer.total, offer.deposit)}"
+    return [f"Adding {duration_text(offer.term_ms)} costs at most {short_tokens(offer.total, up=True)}{source}."]
 
 
-def _term_line(row: Renewed, verb: str = "is") -> str:
+def _term_line(row: Renewed, verb: str = "is", until: str = "") -> str:
     role, owner, name = reference_of(row.name)
     name = {Role.VERSION: f"This version of {owner}", Role.ADDRESS: f"The address of {owner}"}.get(role, name)
     if row.after_ms is None:
         return f"{name} cannot be renewed: {row.problem}."
-    return f"{name} {verb} paid until {date_text(row.after_ms)}."
+    return f"{name} {verb} stored until {until or at_least_text(row.after_ms)}."
 
 
 def _data_effects(plan: RemovalPlan, *, is_paid: bool) -> list[str]:
@@ -152,6 +152,4 @@ def _data_effects(plan: RemovalPlan, *, is_paid: bool) -> list[str]:
 
 
 def _refund_lines(plan: RemovalPlan) -> list[str]:
-    if plan.refund_ms is None:
-        return []
-    return [f"About {short_tokens(plan.refund)} returns to your escrow on {date_text(plan.refund_ms)}."]
+    return [f"Refund: about {refund}."] if (refund := refund_text(plan)) else []

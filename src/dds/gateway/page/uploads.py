@@ -18,6 +18,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from dds.client._receipts import cost_text
 from dds.client.payment.offers import Confirm, Offer
 from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.session import ClientSession
@@ -137,7 +138,7 @@ class Upload:
             return
         finally:
             self.told["state"] = "quoted"
-        paid = None if result.payment is None else about_tokens(result.payment.total)
+        paid = None if result.payment is None else cost_text(result.payment, about_tokens) or about_tokens(0)
         self.told |= {"state": "stored", "link": result.link, "nodes": result.nodes, "paid": paid}
         await asyncio.to_thread(shutil.rmtree, self._directory, ignore_errors=True)
 
@@ -165,6 +166,7 @@ class Upload:
         self.told |= {
             "cost": short_tokens(self._cost, up=True),
             "term": duration_text(offer.quote.term_epochs * offer.epoch_ms),
+            "shortens_others": offer.shortens_others,
         }
         return True
 

@@ -18,7 +18,7 @@ from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.ledger_text import table
 from dds.apps.cli.common.session import Session, command, fields, group, printable, with_client
 from dds.apps.cli.content.auto_renew import parse_limit, set_limit
-from dds.apps.cli.content.publish import tell_publication
+from dds.apps.cli.content.publish import run_publication
 from dds.apps.cli.content.put import ClassName, MaxPriceOption, TermOption, parse_price_max, put_options, quote_prompt
 from dds.primitives.amounts import parse_duration_ms, parse_epochs
 from dds.primitives.errors import DDSError, InputError, RemoteError, UnavailableError
@@ -305,7 +305,7 @@ def publish(
                 confirm=confirm,
             )
 
-    tell_publication(session, with_client(session, work))
+    run_publication(session, work)
 
 
 def _confirm_private(session: Session, count: int, *, yes: bool) -> None:

@@ -36,7 +36,7 @@ def ends_text(soon: ExpirySummary, renew: str) -> str:
         )
     if soon.unsure:
         verb = "was" if soon.unsure == 1 else "were"
-        parts.append(f"{contents_text(soon.unsure)} {verb} paid until about {date_text(soon.unsure_ms)} at the last check")
+        parts.append(f"{contents_text(soon.unsure)} {verb} stored until about {date_text(soon.unsure_ms)} at the last check")
     if soon.ended:
         last = "on" if soon.ended == 1 else "the last on"
         parts.append(f"{contents_text(soon.ended)} expired, {last} {date_text(soon.ended_ms)}")

@@ -31,8 +31,8 @@ def set_auto_renewal(session: Session, amount: str) -> None:
     _write_limit(session, limit)
     if not limit:
         with_client(session, lambda client: _set_on_ledger(client, 0))
-        left = "the ledger still renews from what is in escrow"
-        session.result({"renew_limit": 0}, f"automatic renewal is off; {left}: {command_hint('contract list', session)}")
+        left = "any money that was set aside for renewals is still used"
+        session.result({"renew_limit": 0}, f"automatic renewal is off; {left}; see the dates: {command_hint('list', session)}")
         return
     try:
         funded = with_client(session, lambda client: _turn_on(client, limit))
@@ -141,15 +141,15 @@ def _lines(session: Session, limit: int, funded: Funded) -> list[str]:
 
     lines = [f"automatic renewal is on, for at most {format_tokens(limit)} per month from your account"]
     if funded.deposited:
-        lines.append(f"moved {short_tokens(funded.deposited)} into escrow")
+        lines.append(f"set {short_tokens(funded.deposited)} aside for renewals")
     if funded.covered_ms is not None and (funded.covered_ms or not funded.problem):
-        payer = "escrow" if funded.budget is None else "your balance"
+        payer = "the money set aside" if funded.budget is None else "your balance"
         lines.append(
             f"renewals cost about {short_tokens(funded.month_cost)} per month; while you are offline, {payer} pays for about "
             f"{duration_text(funded.covered_ms)} of them at today's price"
         )
     if funded.budget is None:
-        lines.append(f"each put refills the escrow, and so does the daemon: {command_hint('daemon start', session)}")
+        lines.append(f"each put sets more aside, and so does the daemon: {command_hint('daemon start', session)}")
     else:
         lines.append("the ledger keeps this limit, for all your homes; none of them needs to run")
     for name in funded.not_renewing:

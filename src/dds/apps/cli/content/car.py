@@ -15,7 +15,16 @@ from dds.apps.cli.common.links import find_link
 from dds.apps.cli.common.session import Session, command, fields, progress_on, with_client
 from dds.apps.cli.content.cid import STDIN, QuietOption, check_paths
 from dds.apps.cli.content.get import STDOUT
-from dds.apps.cli.content.put import ClassName, MaxPriceOption, TermOption, parse_price_max, put_options, quote_prompt, summary
+from dds.apps.cli.content.put import (
+    ClassName,
+    MaxPriceOption,
+    TermOption,
+    parse_price_max,
+    put_options,
+    puts_until,
+    quote_prompt,
+    summary,
+)
 from dds.content.names import default_name
 from dds.primitives.errors import StorageError
 from dds.primitives.units import human_bytes
@@ -71,6 +80,7 @@ def import_(
 
     async def work(client: ClientSession) -> None:
         sources, report = [sys.stdin.buffer if path == STDIN else Path(path) for path in paths], Reporter()
+        stored = []
         async with aclosing(client.import_car(sources, options, report, confirm=confirm, partial=partial)) as roots:
             while True:
                 with progress_on(session) as report.to:
@@ -78,8 +88,11 @@ def import_(
                 if each is None:
                     break
                 session.result({"path": paths[each.source], "root": each.root_text, **fields(each.result)}, each.content)
-                for line in summary(each.result, verbose=session.verbose):
+                stored.append(each.result)
+                for line in summary(each.result, verbose=session.verbose, until=""):
                     session.say(line)
+        if until := await puts_until(session, client, stored):
+            session.say(f"{'the first to end is ' if len(stored) > 1 else ''}stored until {until}")
 
     with_client(session, work)
 

@@ -129,7 +129,8 @@ def _cost_lines(found: Explanation) -> list[str]:
     if found.offer is not None:
         quote = found.offer.quote
         parts = f"rent {short_tokens(quote.rent)}, fee {short_tokens(quote.fee)}, reserve {short_tokens(quote.reserve)}"
-        return [f"cost         at most {short_tokens(quote.total, up=True)} for {quote.term_epochs:,} epochs: {parts}"]
+        effect = [f"note         {found.offer.shortens_others}"] if found.offer.shortens_others else []
+        return [f"cost         at most {short_tokens(quote.total, up=True)} for {quote.term_epochs:,} epochs: {parts}", *effect]
     return [f"cost         {found.no_offer or 'nothing: this network is free'}"]
 
 

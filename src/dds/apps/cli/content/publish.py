@@ -12,12 +12,23 @@ import typer
 from dds.apps.cli.common.session import Session, command, fields, progress_on, with_client
 from dds.apps.cli.content.auto_renew import is_first_put, offer_auto_renewal
 from dds.apps.cli.content.cid import ExcludeOption, FollowOption, HiddenOption, QuietOption
-from dds.apps.cli.content.put import ClassName, IndexOption, RereadOption, parse_price_max, put_options, quote_prompt, summary
+from dds.apps.cli.content.put import (
+    ClassName,
+    IndexOption,
+    RereadOption,
+    dates_to_show,
+    parse_price_max,
+    put_options,
+    quote_prompt,
+    summary,
+)
 from dds.primitives.amounts import parse_duration_ms
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.text import counted
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
     from dds.client.session import ClientSession
     from dds.client.sites.sites import Publication, Site
 
@@ -94,8 +105,7 @@ def publish(
         return replace(done, notes=[*done.notes, *await sponsorship_notes(client.network, done.removed, versions)])
 
     is_first = is_first_put(session)
-    done = with_client(session, work)
-    tell_publication(session, done)
+    done = run_publication(session, work)
     if is_first and done.stored is not None and done.stored.payment is not None:
         offer_auto_renewal(session, done.stored.payment.total, yes=yes)
 
@@ -109,12 +119,30 @@ def with_build_key(session: Session) -> Session:
     return replace(session, home=parse_secret(text).home_below(session.open_home(create=True)).root)
 
 
-def tell_publication(session: Session, done: Publication) -> None:
+def run_publication(session: Session, work: Callable[[ClientSession], Awaitable[Publication]]) -> Publication:
+    """Publish, and report the result with the site's date."""
+
+    async def dated(client: ClientSession) -> tuple[Publication, str]:
+        from dds.client.sites.sites import catalog_names
+
+        done = await work(client)
+        if done.stored is None or done.stored.payment is None:
+            return done, ""
+        address = client.catalog.named(catalog_names(done.site.name)[1])  # the same files may also be stored for longer
+        parts = dict.fromkeys([done.stored.content, *(note.cid for note in address)], done.stored.payment.until_ms)
+        return done, next(iter((await dates_to_show(session, client, parts)).values()), "")
+
+    done, until = with_client(session, dated)
+    tell_publication(session, done, until)
+    return done
+
+
+def tell_publication(session: Session, done: Publication, until: str | None = None) -> None:
     site, newest = done.site, done.site.versions[0]
     data = {**site_fields(site), "new": done.is_new, "removed": done.removed, "notes": done.notes}
     data["url"] = url = session.open_home().client_config().public_url(f"{site.path}/")
     session.result({**data, "stored": None if done.stored is None else fields(done.stored)}, site.path)
-    lines = [] if done.stored is None else summary(done.stored)
+    lines = [] if done.stored is None else summary(done.stored, until=until)
     what = f"version {newest.number} of {site.name}" + (f" (as version {newest.restores})" if newest.restores else "")
     if done.is_new:
         lines.append(f"published {what}: {cid_text(CID(newest.content))}; readers see it within {site.ttl_s} s")

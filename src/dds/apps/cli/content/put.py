@@ -31,11 +31,13 @@ from dds.primitives.text import counted
 from dds.primitives.units import K_MAX, N_MAX, human_bytes
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Sequence
 
+    from dds.client.maintenance.tiering.move import MoveResult
     from dds.client.payment.offers import Offer
     from dds.client.results import Payment, Progress, PutOptions, PutResult
     from dds.client.session import ClientSession
+    from dds.primitives.cid import CID
 
 ClassName = Literal["auto", "standard", "hot", "archive", "custom"]
 TermOption = Annotated[
@@ -172,6 +174,7 @@ def put(
         )
 
     is_first = is_first_put(session)
+    stored: list[PutResult] = []
 
     async def store(client: ClientSession, path: str, report: Callable[[Progress], None]) -> PutResult:
         source = sys.stdin.buffer if path == STDIN else Path(path)
@@ -184,7 +187,9 @@ def put(
         if index:
             await client.index(result.content)
         session.result({"path": path, **fields(result)}, result.link)
-        first, *others = summary(result, verbose=session.verbose)
+        stored.append(result)
+        until = await puts_until(session, client, stored) if len(paths) == 1 else ""
+        first, *others = summary(result, verbose=session.verbose, until=until)
         for line in [f"{path}: {first}" if len(paths) > 1 else first, *others, *older_versions(session, result.content, path)]:
             session.say(line)
         if options.private:
@@ -208,11 +213,33 @@ def put(
                     session.say(f"{path}: not stored")
             if failure := next((each for each in results if isinstance(each, BaseException)), None):
                 raise failure
+        if len(paths) > 1 and (until := await puts_until(session, client, stored)):
+            session.say(f"the first to end is stored until {until}")
         return spent
 
     spent = with_client(session, work)
     if is_first:
         offer_auto_renewal(session, spent, yes=yes)
+
+
+async def dates_to_show(session: Session, client: ClientSession, paid_ms: dict[CID, int]) -> dict[CID, str]:
+    """`_receipts.stored_until`, as the last step of a command. Empty if nothing would show it."""
+    from dds.client._receipts import stored_until
+
+    if session.json or session.quiet or not paid_ms:
+        return {}
+    await client.batching.finish()  # extends the catalog, whose date limits that of every object
+    return await stored_until(client, paid_ms)
+
+
+async def puts_until(session: Session, client: ClientSession, results: Sequence[PutResult | MoveResult]) -> str:
+    """The earliest of these objects' dates; empty if they have none."""
+    from dds.client.objects.stored_until import at_least_text
+
+    paid_ms = {each.content: each.payment.until_ms for each in results if each.payment and each.payment.until_ms}
+    if paid_ms and all(each.class_name == "log" for each in results):  # a forecast would take longer than a post
+        return at_least_text(min(paid_ms.values()))
+    return next(iter((await dates_to_show(session, client, paid_ms)).values()), "")
 
 
 def _batches(paths: list[str], options: PutOptions, *, may_group: bool) -> Iterator[list[str]]:
@@ -290,6 +317,8 @@ def quote_prompt(session: Session, *, accept: bool, question: str = "Store it?")
             teller.say(line)
         if offer.narrowed and not accept:
             teller.say(f"note: {offer.narrowed}")
+        if offer.shortens_others and not accept:  # otherwise the summary says it
+            teller.say(f"note: {offer.shortens_others}")
         if not is_asked:
             return accept
         return ask_yes(question)
@@ -300,8 +329,8 @@ def quote_prompt(session: Session, *, accept: bool, question: str = "Store it?")
 def quote_lines(offer: Offer) -> list[str]:
     """The quote in one line, followed by its breakdown."""
     from dds.apps.cli.common.ledger_text import duration_text
+    from dds.client._receipts import sources_text
     from dds.primitives.amounts import YEAR_MS
-    from dds.primitives.money import short_tokens
     from dds.protocol.quote import price_per_tib_month
 
     quote = offer.quote
@@ -323,24 +352,33 @@ def quote_lines(offer: Offer) -> list[str]:
         f"       rent {short_tokens(quote.rent)} for {quote.term_epochs:,} epochs, fee "
         f"{short_tokens(quote.fee)}, repair reserve {short_tokens(quote.reserve)} (refunded if unused)",
         f"       current price {short_tokens(price_per_tib_month(offer.price))} per TiB for 720 epochs; "
-        f"{short_tokens(quote.total - offer.deposit)} from escrow, {short_tokens(offer.deposit)} from your "
-        "account",
+        f"{sources_text(quote.total, offer.deposit)}",
     ]
 
 
-def paid(payment: Payment) -> str:
-    """The cost and the end date."""
-    from dds.runtime.dates import date_text
+def paid(payment: Payment, until: str | None = None, *, is_logged: bool = False) -> str:
+    """What left the account, and the date. `until`: from `puts_until`; by default the prepaid date, as a lower bound."""
+    from dds.client._receipts import cost_text
+    from dds.client.objects.stored_until import at_least_text
 
-    cost = f"paid {short_tokens(payment.total)}" if payment.total else "nothing more to pay"
-    return cost + (f"; prepaid to {date_text(payment.until_ms)}" if payment.until_ms else "")
+    if until is None and payment.until_ms:
+        until = at_least_text(payment.until_ms)
+    parts = []
+    if cost := cost_text(payment):
+        parts.append(f"paid {cost}")
+    elif not is_logged:
+        parts.append("nothing more to pay")
+    if until:
+        parts.append(f"stored until {until}")
+    if is_logged:
+        parts.append("it is in the append log, and pays its own rent once packed")
+    return "; ".join(parts)
 
 
-def _logged(payment: Payment) -> str:
-    from dds.runtime.dates import date_text
-
-    cost = f"paid {short_tokens(payment.total)}; " if payment.total else ""
-    return f"{cost}prepaid to {date_text(payment.until_ms)}; it is in the append log, and pays its own rent once packed"
+def payment_notes(payment: Payment | None, notes: Sequence[str]) -> list[str]:
+    """The lines of a result's notes, including the payment's effect on other objects."""
+    effect = getattr(payment, "shortens_others", "")  # a daemon's message lacks it
+    return [f"note: {note}" for note in dict.fromkeys([*notes, effect]) if note]
 
 
 def _here_only(result: PutResult) -> list[str]:
@@ -357,9 +395,9 @@ def _here_only(result: PutResult) -> list[str]:
     ]
 
 
-def summary(result: PutResult, *, verbose: bool = False) -> list[str]:
+def summary(result: PutResult, *, verbose: bool = False, until: str | None = None) -> list[str]:
     """Size, durability, and cost with the end date, one line each; then details and notes."""
-    notes = [f"note: {note}" for note in result.notes]
+    notes = payment_notes(result.payment, result.notes)
     if not result.on_network:
         return [*_here_only(result), *notes]
     files = f"{counted(result.files, 'file')}, " if result.kind == "directory" else ""
@@ -370,7 +408,7 @@ def summary(result: PutResult, *, verbose: bool = False) -> list[str]:
     if result.nodes:
         lines.append(_durability(result))
     if result.payment is not None:
-        lines.append(_logged(result.payment) if result.class_name == "log" else paid(result.payment))
+        lines.append(paid(result.payment, until, is_logged=result.class_name == "log"))
     return [*lines, *(_details(result) if verbose else ()), *notes]
 
 

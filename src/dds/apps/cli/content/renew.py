@@ -93,14 +93,16 @@ def renew(
         return
     confirm = quote_prompt(session, "Renew?", accept=yes)
 
-    async def work(client: ClientSession) -> RenewalResult:
+    async def work(client: ClientSession) -> tuple[RenewalResult, dict[CID, str]]:
+        from dds.apps.cli.content.put import dates_to_show
         from dds.client.sites.by_address import renew_with_sites
 
-        return await renew_with_sites(client, chosen, addresses, term, confirm, set(chosen if everything else ()))
+        done = await renew_with_sites(client, chosen, addresses, term, confirm, set(chosen if everything else ()))
+        return done, await dates_to_show(session, client, done.ends_ms)
 
-    result = with_client(session, work)
+    result, dates = with_client(session, work)
     failed = [row for row in result.contents if row.problem is not None]
-    session.result(fields(result), "\n".join(result_line(row) for row in result.contents))
+    session.result(fields(result), "\n".join(result_line(row, until=dates.get(row.content, "")) for row in result.contents))
     session.say(summary(result))
     if any(row.repeated for row in result.contents):
         session.say("The interrupted renewal completed and was paid once. Run the command again to extend the term further.")
@@ -162,6 +164,7 @@ def quote_prompt(session: Session, question: str, *, accept: bool) -> Callable[[
 
 def quote_lines(offer: RenewalOffer) -> list[str]:
     from dds.apps.cli.common.ledger_text import duration_text
+    from dds.client._receipts import sources_text
 
     count = sum(row.problem is None for row in offer.contents)
     shares = any(row.beside for row in offer.contents if row.problem is None)
@@ -172,14 +175,15 @@ def quote_lines(offer: RenewalOffer) -> list[str]:
         f"{duration_text(offer.term_ms)}",
         f"       rent {short_tokens(offer.rent)}, fee {short_tokens(offer.fee)}, repair reserve "
         f"{short_tokens(offer.reserve)} (refunded if unused)",
-        f"       {short_tokens(offer.total - offer.deposit)} from escrow, {short_tokens(offer.deposit)} from your account",
+        *([f"       {sources_text(offer.total, offer.deposit)}"] if offer.deposit < offer.total else []),
         *([f"       {needed}"] if offer.for_dependencies else []),
         *([f"       {SHARED}"] * shares),
         *([f"       {whole}"] if offer.sharing else []),
     ]
 
 
-def result_line(row: Renewed, done: str = "renewed") -> str:
+def result_line(row: Renewed, done: str = "renewed", until: str = "") -> str:
+    from dds.client.objects.stored_until import at_least_text
     from dds.runtime.dates import date_text
 
     name = printable(row.name)
@@ -187,9 +191,10 @@ def result_line(row: Renewed, done: str = "renewed") -> str:
         return f"{name}: NOT {done}: {row.problem}" + (f" ({row.hint})" if row.hint else "")
     assert row.after_ms is not None
     before = "" if row.before_ms is None else f" ({'others pay until' if row.beside else 'was'} {date_text(row.before_ms)})"
-    after = date_text(row.after_ms)
-    paid = f"paid by you until {after}, regardless of other payers" if row.beside else f"paid until {after}"
-    return f"{name}: {paid}{before}" + ("; it now appears in 'dds list'" if row.adopted else "")
+    alone = ", regardless of other payers" if row.beside else ""
+    return f"{name}: stored until {until or at_least_text(row.after_ms)}{alone}{before}" + (
+        "; it now appears in 'dds list'" if row.adopted else ""
+    )
 
 
 def summary(result: RenewalResult) -> str:

@@ -14,7 +14,6 @@ from dds.apps.cli.content.compact import compaction_json, show_quote, summary
 from dds.apps.cli.content.own_contents import ContentsArgument, named_sites, own_and_foreign, own_contents, with_sites
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError, UnavailableError
-from dds.primitives.money import short_tokens
 from dds.primitives.text import counted
 
 if TYPE_CHECKING:
@@ -54,7 +53,7 @@ def rm(
     def confirm(plan: RemovalPlan) -> bool:
         import sys
 
-        for line in describe(plan, erase=erase):
+        for line in describe(plan, erase=erase, verbose=session.verbose):
             session.say(line)
         return yes or (not session.json and sys.stdin.isatty() and ask_yes("Erase it?" if erase else "Remove it?"))
 
@@ -87,6 +86,7 @@ def rm(
         "kept_for": {cid_text(cid): [each.name for each in left] for cid, left in plan.staying.items()},
         "segments_of_other_homes": plan.elsewhere,
         "refund": plan.refund,
+        "refund_to_account": plan.refund_to_account,
         "refund_from": plan.refund_from,
         "unread": plan.unread,
         "readable_in_log": plan.in_log,
@@ -132,9 +132,9 @@ def _show_erasure(session: Session, data: Mapping[str, object], plan: RemovalPla
         raise UnavailableError(f"the erasure is not finished: {'; '.join(erasure.problems)}", hint=hint)
 
 
-def describe(plan: RemovalPlan, *, erase: bool = False) -> list[str]:
+def describe(plan: RemovalPlan, *, erase: bool = False, verbose: bool = False) -> list[str]:
     """What will happen, one fact per line."""
-    from dds.runtime.dates import date_text
+    from dds.client._receipts import refund_text
 
     lines = [f"{contents_text(len(plan.contents))} will be removed from this home; local files are not touched"]
     if erase:
@@ -155,13 +155,10 @@ def describe(plan: RemovalPlan, *, erase: bool = False) -> list[str]:
             f"you keep paying for {segments_text(plan.shared)} that your other objects still use; "
             "nodes keep all of that, and may serve it, until it is compacted"
         )
-    if plan.refund_ms is not None:
-        names = ", ".join(plan.contracts)
-        lines.append(
-            f"about {short_tokens(plan.refund)} returns to escrow (contract {names}) on "
-            f"{date_text(plan.refund_ms)}; to withdraw it then, run: dds contract withdraw {plan.contracts[0]} "
-            "all"
-        )
+    if refund := refund_text(plan):
+        lines.append(f"refund: about {refund}")
+    if verbose and plan.refund > plan.refund_to_account:
+        lines += [f"to take it out of escrow then, run: dds contract withdraw {name} all" for name in plan.contracts]
     if plan.unread:
         names = ", ".join(map(printable, plan.unread))
         lines.append(f"the manifest of {names} is unavailable, so its prepaid term runs to the end without a refund")

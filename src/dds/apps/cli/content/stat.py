@@ -95,7 +95,7 @@ def _again(count: int) -> list[str]:
 
 
 def describe(result: ContentStat, *, verbose: bool) -> list[str]:
-    """Format the report, one fact per line. `verbose` adds every segment's holders."""
+    """Format the report, one fact per line. `verbose` adds the contract and every segment's holders."""
     from dds.client.objects.term import term_text
     from dds.protocol.nines import nines_text
     from dds.storage.disk.clock import wall_clock_ms
@@ -127,7 +127,7 @@ def describe(result: ContentStat, *, verbose: bool) -> list[str]:
         *([f"stored until {term}"] if (term := term_text(result, wall_clock_ms())) else []),
         *(
             [f"paid from    contract {result.contracts[0]}; anyone can add funds with 'dds endow' or 'dds contract topup'"]
-            if result.contracts
+            if result.contracts and verbose
             else []
         ),
         *(f"finding      {text}" for text in result.findings),

@@ -11,7 +11,7 @@ from dds.apps.cli.common import ledger_session
 from dds.apps.cli.common.links import resolved
 from dds.apps.cli.common.session import Session, command, fields, group, printable, progress_on, with_client
 from dds.apps.cli.content.get import split_content
-from dds.apps.cli.content.put import MaxPriceOption, TermOption, paid, parse_price_max, quote_prompt
+from dds.apps.cli.content.put import MaxPriceOption, TermOption, paid, parse_price_max, payment_notes, puts_until, quote_prompt
 from dds.apps.cli.content.tier_auto import auto, log
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import DDSError, InputError
@@ -81,9 +81,9 @@ def move(
         )
     confirm = quote_prompt(session, accept=yes, question="Move it?")
 
-    async def work(client: ClientSession) -> MoveResult:
+    async def work(client: ClientSession) -> tuple[MoveResult, str]:
         with progress_on(session) as report:
-            return await client.move(
+            moved = await client.move(
                 root,
                 to,
                 k=k,
@@ -94,10 +94,11 @@ def move(
                 on_plan=lambda plan: _say_plan(session, plan),
                 progress=report,
             )
+        return moved, await puts_until(session, client, [moved])
 
-    result = with_client(session, work)
+    result, until = with_client(session, work)
     session.result(result, cid_text(result.content))
-    for line in summary(result):
+    for line in summary(result, until):
         session.say(line)
 
 
@@ -109,7 +110,7 @@ def _say_plan(session: Session, plan: MovePlan) -> None:
     )
 
 
-def summary(result: MoveResult) -> list[str]:
+def summary(result: MoveResult, until: str | None = None) -> list[str]:
     if not result.moved:
         return [f"all {result.segments} segments are already in class {result.class_name}"]
     lines = [
@@ -119,8 +120,8 @@ def summary(result: MoveResult) -> list[str]:
         f"after   {_standing(result.after)}",
     ]
     if result.payment is not None:
-        lines += [paid(result.payment), "unused rent of the old class was refunded to its contract; see: dds contract list"]
-    return lines + [f"note: {note}" for note in result.notes]
+        lines += [paid(result.payment, until), "unused rent of the old class was refunded"]
+    return lines + payment_notes(result.payment, result.notes)
 
 
 def _standing(standing: SegmentStanding) -> str:

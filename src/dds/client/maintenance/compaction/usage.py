@@ -188,7 +188,7 @@ def _obstacle(books: LedgerSnapshot, seen: Survey, segment_id: SegmentID) -> str
     size = stored_bytes(stripe_shapes(form_of(books, entry, live.class_name).geometry, live.size_bytes))
     endowed = [each.stripes for each in paying(entry) if each.contract in books.endowments]
     if any(size > rent.sponsored_bytes(entry.stripes, stripes) for stripes in endowed):
-        return "a copy would cost its contract's endowment more"
+        return "a copy would cost its endowment more"
     return ""
 
 

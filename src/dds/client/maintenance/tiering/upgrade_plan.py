@@ -161,7 +161,7 @@ def obstacle(books: LedgerSnapshot, entry: Segment) -> str:
     """Explain why the ledger would refuse to re-encode a segment, or why that would change its payers; empty if neither."""
     contract = books.contracts.get(entry.sponsors[0].contract) if len(entry.sponsors) == 1 else None
     if contract is None or contract.class_name.partition("-")[0] not in (*SIZED_CLASSES, FALLBACK_CLASS):
-        return f"another contract also relies on its data: {PUT_AGAIN}"
+        return f"its data is also paid for in another class or by someone else: {PUT_AGAIN}"
     (sponsor,) = entry.sponsors
     if entry.released or sponsor.stripes.bit_count() < rent.stripe_count(entry.stripes):
         return f"it shares a segment with removed content: {PUT_AGAIN}"
@@ -170,9 +170,9 @@ def obstacle(books: LedgerSnapshot, entry: Segment) -> str:
     if entry.tiering is not None and not entry.tiering.widens:
         return "an upgrade would end its automatic tiering"
     if sponsor.contract in books.endowments and books.rules < Rules.V10:
-        return "its contract has an endowment, which an upgrade would not carry over"
+        return "it has an endowment, which an upgrade would not carry over"
     if contract.cancelled_epoch >= 0 or sponsor.course != Course.PAID or sponsor.end_epoch <= books.epoch:
         return "renew it before an upgrade: dds renew"
     if books.chain.lane(entry.role).price > contract.price_max:
-        return "an upgrade waits until the price is within its contract's limit"
+        return "an upgrade waits until the price is within your limit for renewals"
     return "it can be upgraded in the next epoch" if entry.registered_epoch >= books.chain.epoch else ""

@@ -177,11 +177,13 @@ class GroupPuts:
         notes, outcomes = [*packed.notes, *await self._storing.fund_renewals()], list[_Outcome]()
         moved = zip(apportion(packed.encoded_bytes, sizes), apportion(packed.sent_bytes, sizes), strict=True)
         shares = _shares(payments, [each.quote for each in members])
-        for member, result, share, (encoded, sent) in zip(members, results, shares, moved, strict=True):
+        deposits = apportion(sum(each.debited for each in payments), [each.quote for each in members])
+        is_escrowed = payments[0].deposited is not None
+        for member, result, share, deposit, (encoded, sent) in zip(members, results, shares, deposits, moved, strict=True):
             if isinstance(result, PutResult):
                 if result.parity is None:  # it was published with the pack
                     result = self._with_pack_terms(result, desk, packed.bends)
-                paid = replace_fields(result.payment or payments[0], **share, deposited=None)
+                paid = replace_fields(result.payment or payments[0], **share, deposited=deposit if is_escrowed else None)
                 result = replace(result, encoded_bytes=encoded, sent_bytes=sent, link=link_text(result.content))
                 result = await self._storing.finish(member.put, replace(result, payment=paid, notes=[*notes, *result.notes]))
             outcomes.append(result)

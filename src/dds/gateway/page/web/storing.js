@@ -145,7 +145,8 @@ class Upload {
     this.siteChoice.hidden = told.private;
     this.site.value = told.site;
     this.show(`${bytesText(told.size)}: ${told.cost ? `at most ${told.cost} for ${told.term}` : "free on this network"}.`,
-      sentences(told.extra), told.error && problem(told.error), sentences(told.effects), told.notes.map((note) => quiet(note)), el("div", { class: "row" }, store, this.cancel));
+      sentences(told.extra), sentences(told.shortens_others ? [`Note: ${told.shortens_others}.`] : []),
+      told.error && problem(told.error), sentences(told.effects), told.notes.map((note) => quiet(note)), el("div", { class: "row" }, store, this.cancel));
   }
 
   async store(quote) {
@@ -169,7 +170,7 @@ class Upload {
   }
 
   stored(told, words = "") {
-    this.show(`${words}Stored on ${count(told.nodes, "node")}${told.paid ? ` for ${told.paid}${told.address ? ", not counting the address" : ""}` : ""}.`,
+    this.show(`${words}Stored on ${count(told.nodes, "node")}${told.paid ? ` for ${told.paid}` : ""}.`,
       told.address ? [sentences(told.lines), shareRow(`${told.address}/`)] : shareRow(`/ipfs/${told.link}`),
       told.private && quiet("Anyone with this link can read the content. Access cannot be revoked."));
     const dismiss = button("Dismiss", () => (this.card.remove(), main.focus({ preventScroll: true })));
