@@ -36,7 +36,7 @@ ONLY ?=
 STORY ?=
 unexport PYTHONDONTWRITEBYTECODE # a network of twenty processes would compile the program twenty times
 
-.PHONY: help venv demo lab outages soak decade test test-fast mutants lowest conda windows wheels dist docs fuzz clients lint lint-style lint-types lint-layers compile-tests bench compare compare-gateways minio tahoe kubo cometbft abci-proto sim reference lock clean
+.PHONY: help venv demo lab outages soak decade test test-fast release-check mutants lowest conda windows wheels dist docs fuzz clients lint lint-style lint-types lint-layers compile-tests bench compare compare-gateways minio tahoe kubo cometbft abci-proto sim reference lock clean
 
 help: ## show this
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -98,13 +98,20 @@ compile-tests:
 test: ## lint, then every test
 	@$(MAKE) --no-print-directory -j 2 venv
 	@$(MAKE) --no-print-directory -j 4 lint-style lint-types lint-layers compile-tests
-	$(BIN)/pytest -n 4 --dist loadgroup --no-loadscope-reorder --durations 10
+	$(BIN)/pytest -n 4 --dist loadgroup --no-loadscope-reorder --durations 10 $(ARGS)
 
 test-fast: $(STAMP) ## unit, property and vector tests only
 	$(BIN)/pytest -n 2 tests/unit tests/property tests/vectors
 
 mutants: $(STAMP) ## plant bugs: a test or the fault tester must notice each (make mutants ONLY=market)
-	$(BIN)/python -m tests.mutants $(if $(ONLY),--only "$(ONLY)")
+	$(BIN)/python -m tests.mutants $(if $(ONLY),--only "$(ONLY)") $(ARGS)
+
+RELEASE_CHECKS := docs wheels dist conda windows clients fuzz 'sim SEED=4 RUNS=7' \
+	'sim RUNS=2 ARGS="--sampled --nodes 38 --feature objects --feature posts"' mutants
+
+release-check: ## the checks that .ci/run leaves out; installs missing programs with apt-get
+	@.ci/steps ".ci/install release" "make -j 2 venv"
+	@for check in $(RELEASE_CHECKS); do set -- "$$@" "make $$check"; done; .ci/steps "$$@"
 
 $(LOWEST)/.ready $(DIST)/.ready $(DOCS)/.ready: .tools/%/.ready: requirements/%.txt requirements/build.txt
 	$(PYTHON) -m venv --clear $(@D)

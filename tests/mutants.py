@@ -7,7 +7,9 @@ does not occur exactly once is stale and fails the run, so that the list follows
 Each mutant's tests run in a process of their own, forked from one that has imported everything but `dds`: they take a fraction
 of the time that pytest and its plugins take to be imported.
 
-    python -m tests.mutants [--only WORDS] [--jobs 2]
+With a budget, a mutant that runs out of time has no verdict: it is named, and neither counts as noticed nor fails the run.
+
+    python -m tests.mutants [--only WORDS] [--recent COMMITS] [--budget SECONDS] [--jobs 2]
 """
 
 from __future__ import annotations
@@ -25,20 +27,25 @@ import tomllib
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from functools import cache
+from itertools import zip_longest
+from math import inf
 from pathlib import Path
 from queue import SimpleQueue
+from random import Random
 from time import monotonic
 from typing import Final
 
+import psutil
 import pytest
 
 HERE: Final = Path(__file__).resolve().parent
 PACKAGE: Final = HERE.parent / "src" / "dds"
 LIST: Final = HERE / "mutants.toml"
-TIMEOUT_S: Final = 120
+TIMEOUT_S: Final = 120  # of one run of pytest
+MUTANT_S_MAX: Final = 1800  # of all that is run for one mutant
+BUDGETED_MUTANT_S_MAX: Final = 90  # so that one slow mutant does not take the whole budget
 IMPORTED_BEFORE: Final = ("pytest", "pytest_asyncio.plugin", "hypothesis", "hypothesis.stateful", "msgspec", "nacl.signing")
 ALL_TESTS: Final = (
     "tests/*/*/test_ledger_*.py",
@@ -63,6 +70,10 @@ ALL_TESTS: Final = (
 _forks = multiprocessing.get_context("forkserver")
 
 KILLED, HUNG, SURVIVED, STALE, BROKEN = "killed", "hung", "SURVIVED", "STALE", "BROKEN"
+UNFINISHED: Final = "unfinished"
+NOT_RUN: Final = "not run"
+
+_passing: set[str] = set()  # arguments with which the fault tester passes while nothing is planted
 
 
 # -- in the tests' process --------------------------------------------------------------------------------------------------
@@ -128,7 +139,7 @@ class Verdict:
     seconds: float
 
     def __str__(self) -> str:
-        return f"{self.outcome:8} {self.mutant.name}: {self.by} ({self.seconds:.1f} s)"
+        return f"{self.outcome:10} {self.mutant.name}: {self.by} ({self.seconds:.1f} s)"
 
 
 def read_list(path: Path = LIST) -> list[Mutant]:
@@ -165,16 +176,19 @@ class Workspace:
         for compiled in (path.parent / "__pycache__").glob(f"{path.stem}.*.pyc"):
             compiled.unlink()
 
-    def test(self, tests: Sequence[str], timeout_s: float) -> tuple[str, str]:
+    def test(self, tests: Sequence[str], timeout_s: float, deadline: float = inf) -> tuple[str, str]:
         """The outcome, and the test that noticed or what is wrong."""
         noticed, log = self.root / "noticed", self.root / "log"
         noticed.unlink(missing_ok=True)
         process = _forks.Process(target=run_tests, args=(self.root, tests))
         process.start()
-        process.join(timeout_s)
+        left_s = max(0, deadline - monotonic())
+        process.join(min(timeout_s, left_s))
         if process.exitcode is None:
-            process.kill()
+            kill_tree(process.pid)
             process.join()
+            if left_s < timeout_s:  # a test that was cut short has noticed nothing
+                raise TimeoutError
             return HUNG, f"a test did not end within {timeout_s} s"
         if process.exitcode == pytest.ExitCode.OK:
             return SURVIVED, "no test noticed"
@@ -182,26 +196,80 @@ class Workspace:
             return KILLED, noticed.read_text(encoding="utf-8")
         return BROKEN, f"the tests did not run: {log.read_text(encoding='utf-8')[-1000:] if log.exists() else process.exitcode}"
 
-    def simulate(self, mutant: Mutant) -> tuple[str, str]:
-        done = run_tester(self.root, mutant.tester)
+    def simulate(self, mutant: Mutant, deadline: float) -> tuple[str, str]:
+        done = run_tester(self.root, mutant.tester, deadline)
         if done.returncode == 0:
             return SURVIVED, "every seed passed"
         if violation := re.search(rf"^seed (\d+): .*({mutant.found}).*", done.stdout, re.MULTILINE):
-            if not passes_unchanged(f"{mutant.tester} --seed {violation[1]} --runs 1"):
+            if not passes_unchanged(f"{mutant.tester} --seed {violation[1]} --runs 1", deadline):
                 return BROKEN, f"it also fails without the mutant: {violation[0]}"
             return KILLED, violation[0]
         return BROKEN, f"something else went wrong: {(done.stdout + done.stderr)[-1000:]}"
 
 
-def run_tester(root: Path, arguments: str) -> subprocess.CompletedProcess[str]:
+def kill_tree(pid: int) -> None:
+    with suppress(psutil.NoSuchProcess):
+        parent = psutil.Process(pid)
+        for process in (parent, *parent.children(recursive=True)):
+            with suppress(psutil.NoSuchProcess):
+                process.kill()
+
+
+def run_tester(root: Path, arguments: str, deadline: float) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", "dds.harness.simulate", "--stop", "--jobs", "1", *arguments.split()]
     environment = {**os.environ, "PYTHONPATH": str(root), "PYTHONHASHSEED": "0"}  # or it would start twice
-    return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            out, errors = process.communicate(timeout=deadline - monotonic())
+        except subprocess.TimeoutExpired:
+            kill_tree(process.pid)
+            raise TimeoutError from None
+    return subprocess.CompletedProcess(command, process.returncode, out, errors)
 
 
-@cache
-def passes_unchanged(arguments: str) -> bool:
-    return run_tester(PACKAGE.parent, arguments).returncode == 0
+def passes_unchanged(arguments: str, deadline: float) -> bool:
+    if arguments not in _passing and run_tester(PACKAGE.parent, arguments, deadline).returncode == 0:
+        _passing.add(arguments)
+    return arguments in _passing
+
+
+def changed_files(package: Path, commits: int) -> list[str] | None:
+    """Those of the working tree and the last commits, newest first. None if there is no history."""
+
+    def git(*words: str) -> list[str]:
+        return subprocess.check_output(["git", *words], cwd=package, text=True, stderr=subprocess.DEVNULL).splitlines()
+
+    try:
+        git("ls-files", "--error-unmatch", ".")  # it may be unpacked inside another repository
+        git("rev-parse", "--verify", "HEAD^")
+        names = git("diff", "--name-only", "--relative", "HEAD")
+        # The oldest commit of a shallow clone has no parent, and seems to add every file.
+        names += git("log", f"-{commits}", "--min-parents=1", "--format=", "--name-only", "--relative")
+    except (OSError, subprocess.CalledProcessError):
+        return None
+    return list(dict.fromkeys(filter(None, names)))
+
+
+def of_files(mutants: Sequence[Mutant], files: Sequence[str]) -> list[Mutant]:
+    """The files take turns, so that a budget reaches many. Each change of a file brings others of its mutants to the front."""
+    queues = []
+    for file in files:
+        if queue := [mutant for mutant in mutants if any(edit[0] == file for edit in mutant.edits)]:
+            Random((PACKAGE / file).read_bytes()).shuffle(queue)
+            queues.append(queue)
+    return list({mutant.name: mutant for turn in zip_longest(*queues) for mutant in turn if mutant}.values())
+
+
+def recent(mutants: Sequence[Mutant], commits: int) -> list[Mutant]:
+    """Stale mutants of any file are included: finding them takes no time."""
+    files = changed_files(PACKAGE, commits)
+    if files is None:
+        print("there is no Git history here, so every file counts as changed")
+        files = list(dict.fromkeys(mutant.file for mutant in mutants))
+    outdated = [mutant for mutant in mutants if stale(mutant)]
+    chosen = outdated + of_files([mutant for mutant in mutants if mutant not in outdated], files)
+    print(f"{len(mutants) - len(chosen)} of {len(mutants)} mutants are not run: their files have no recent change", flush=True)
+    return chosen
 
 
 def all_tests() -> list[str]:
@@ -217,18 +285,21 @@ def stale(mutant: Mutant) -> str:
     return "" if mutant.new != mutant.old else "stale mutant: it changes nothing"
 
 
-def judge(mutant: Mutant, workspace: Workspace) -> Verdict:
+def judge(mutant: Mutant, workspace: Workspace, deadline: float) -> Verdict:
     began = monotonic()
     problem = stale(mutant)
     if problem:
         return Verdict(mutant, STALE, problem, 0)
-    with workspace.planted(mutant):
+    if began >= deadline:
+        return Verdict(mutant, NOT_RUN, "the budget is spent", 0)
+    with workspace.planted(mutant), suppress(TimeoutError):
         if mutant.tester:
-            return Verdict(mutant, *workspace.simulate(mutant), monotonic() - began)
-        outcome, by = workspace.test(mutant.tests, TIMEOUT_S)
+            return Verdict(mutant, *workspace.simulate(mutant, deadline), monotonic() - began)
+        outcome, by = workspace.test(mutant.tests, TIMEOUT_S, deadline)
         if outcome in (SURVIVED, BROKEN):  # or the tests named are gone: then they are no hint any more
-            outcome, by = workspace.test(all_tests(), TIMEOUT_S)
-    return Verdict(mutant, outcome, by, monotonic() - began)
+            outcome, by = workspace.test(all_tests(), TIMEOUT_S, deadline)
+        return Verdict(mutant, outcome, by, monotonic() - began)
+    return Verdict(mutant, UNFINISHED, "its time ran out", monotonic() - began)
 
 
 def sound(workspaces: Sequence[Workspace], pool: ThreadPoolExecutor) -> bool:
@@ -243,12 +314,16 @@ def sound(workspaces: Sequence[Workspace], pool: ThreadPoolExecutor) -> bool:
     return all(outcome == SURVIVED for outcome, _ in found)
 
 
-def run(mutants: Sequence[Mutant], jobs: int) -> int:
-    """The exit code: 0 when every mutant was noticed."""
+def run(mutants: Sequence[Mutant], jobs: int, budget_s: float = inf) -> int:
+    """The exit code: 0 when every mutant was noticed, except for those that a budget left without a verdict."""
+    has_budget = budget_s < inf
+    deadline = monotonic() + budget_s
+    mutant_s = BUDGETED_MUTANT_S_MAX if has_budget else MUTANT_S_MAX
+    accepted = {KILLED, HUNG, UNFINISHED, NOT_RUN} if has_budget else {KILLED, HUNG}
     outcomes: Counter[str] = Counter()
     with tempfile.TemporaryDirectory(prefix="dds-mutants-") as directory, ThreadPoolExecutor(jobs) as pool:
         workspaces = [Workspace(Path(directory) / str(number)) for number in range(jobs)]
-        if any(mutant.tests for mutant in mutants) and not sound(workspaces, pool):
+        if not has_budget and any(mutant.tests for mutant in mutants) and not sound(workspaces, pool):
             return 1
         idle: SimpleQueue[Workspace] = SimpleQueue()
         for workspace in workspaces:
@@ -257,7 +332,7 @@ def run(mutants: Sequence[Mutant], jobs: int) -> int:
         def work(mutant: Mutant) -> Verdict:
             workspace = idle.get()
             try:
-                return judge(mutant, workspace)
+                return judge(mutant, workspace, min(deadline, monotonic() + mutant_s))
             finally:
                 idle.put(workspace)
 
@@ -265,19 +340,25 @@ def run(mutants: Sequence[Mutant], jobs: int) -> int:
             print(verdict, flush=True)
             outcomes[verdict.outcome] += 1
     print(f"{len(mutants)} mutants: " + ", ".join(f"{count} {outcome}" for outcome, count in sorted(outcomes.items())))
-    return 0 if outcomes[KILLED] + outcomes[HUNG] == len(mutants) else 1
+    return 0 if outcomes.keys() <= accepted else 1
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.mutants", description="Plant mistakes; every one must be noticed.")
     parser.add_argument("--only", default="", help="mutants whose name or file contains these words")
     parser.add_argument("--jobs", type=int, default=2, help="mutants at a time")
+    parser.add_argument("--recent", type=int, metavar="COMMITS", help="mutants of the files that the last commits changed")
+    parser.add_argument(
+        "--budget", type=float, default=inf, metavar="SECONDS", help="stop after this long; assumes that `make test` passes"
+    )
     options = parser.parse_args()
     mutants = [mutant for mutant in read_list() if options.only in f"{mutant.name} {mutant.file} {mutant.tester}"]
     if not mutants:
         parser.error(f"no mutant has {options.only!r} in its name or file")
+    if options.recent is not None:
+        mutants = recent(mutants, options.recent)
     _forks.set_forkserver_preload(list(IMPORTED_BEFORE))
-    return run(mutants, options.jobs)
+    return run(mutants, options.jobs, options.budget) if mutants else 0
 
 
 if __name__ == "__main__":
