@@ -257,7 +257,8 @@ def of_files(mutants: Sequence[Mutant], files: Sequence[str]) -> list[Mutant]:
         if queue := [mutant for mutant in mutants if any(edit[0] == file for edit in mutant.edits)]:
             Random((PACKAGE / file).read_bytes()).shuffle(queue)
             queues.append(queue)
-    return list({mutant.name: mutant for turn in zip_longest(*queues) for mutant in turn if mutant}.values())
+    chosen = {mutant.name: mutant for turn in zip_longest(*queues) for mutant in turn if mutant}
+    return sorted(chosen.values(), key=lambda mutant: bool(mutant.tester))  # the fault tester takes much longer
 
 
 def recent(mutants: Sequence[Mutant], commits: int) -> list[Mutant]:
