@@ -23,7 +23,7 @@ def run(*command, **how):
 def test_ci_installs_every_program_that_a_test_looks_for():
     rows = [line.split() for line in (CI / "programs").read_text().splitlines() if line.startswith("test")]
     sources = "".join(path.read_text() for path in (REPOSITORY / "tests").rglob("*.py"))
-    wanted = {*PROGRAMS, *re.findall(r'\bwhich\("([\w-]+)"', sources)}
+    wanted = {*PROGRAMS, *re.findall(r'\bwhich\("([\w.-]+)"', sources)}
     assert wanted - {Path(row[1]).name for row in rows} == set(), "add them to .ci/programs"
 
 
