@@ -184,4 +184,71 @@ def test_patterns_that_miss_are_reported_and_stop_a_publication_of_what_they_aim
         with pytest.raises(InputError, match=why):
             told(pattern, path=path)
     (tree / ".ddsignore").write_text("build\\a")
-    assert "backslash" in told()
+    assert "backslash" in told(is_public=False)
+
+
+@pytest.mark.parametrize("level", ["", "deep"])
+@pytest.mark.parametrize(
+    "line",
+    [
+        *(
+            "{name}/a.txt",
+            "{here}/a.txt",
+            "../{name}/a.txt",
+            "~/a.txt",
+            "./a.txt",
+            ".\\a.txt",
+            "A.TXT",
+            "*.TXT",
+            "{name}\\A.txt",
+        ),
+        *('"C:\\Users\\me\\{name}\\a.txt"', "/moved/{name}/a.txt", "$HOME/{name}/a.txt", "'a.txt'", "  a.txt", "a.txt\t"),
+        *("a.txt\u00a0", "\ufeffa.txt", "a.txt\x1a", "a.txt # wages", "--exclude=a.txt", "- a.txt", "*.{{doc,txt}}"),
+        *("x.doc, a.txt", "*.doc *.txt", "a.txt;"),
+    ],
+)
+def test_a_line_that_misses_its_file_stops_a_publication(
+    tree: Path, level: str, line: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    here = tree / level
+    monkeypatch.setenv("HOME", str(here))
+    line = line.format(name=here.name, here=here)
+    (here / ".ddsignore").write_text(f"*.tmp\r\n{line}\r\n")
+    with pytest.raises(InputError, match=f"does not leave out {Path(level, 'a.txt')}") as refusal:
+        check_patterns(tree, SourceOptions(), is_public=True)
+    assert refusal.value.message in check_patterns(tree, SourceOptions(), is_public=False)
+    (here / ".ddsignore").write_text(f"{line}\n!a.txt")
+    check_patterns(tree, SourceOptions(), is_public=True)
+    if "letter case" not in refusal.value.message:
+        (here / ".ddsignore").write_text(refusal.value.message.partition("takes the pattern ")[2])
+        assert str(Path(level, "a.txt")) not in taken(tree)
+
+
+@pytest.mark.parametrize("pattern", ["*.{doc,txt}", "*.doc,*.txt", "A.txt"])
+def test_an_option_is_checked_like_a_line_even_after_a_wider_exception(tree: Path, pattern: str) -> None:
+    with pytest.raises(InputError, match=r"does not leave out a\.txt"):
+        check_patterns(tree, SourceOptions(exclude=("!*.txt", pattern)), is_public=True)
+
+
+def test_a_right_file_is_not_mentioned_and_a_mistyped_name_is(tree: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (tree / "löhne").touch()
+    (tree / ".ddsignore").write_text("# keep\n*.tmp\n*.py[cod]\n.git/\nnode_modules/\nlöhne\nkeep\n!gone\n", "cp1252")
+    (tree / "build/.ddsignore").write_text("!keep\n/deep/a\n")
+    assert check_patterns(tree, SourceOptions(), is_public=True) == []
+    (tree / "build/.ddsignore").write_text("kepe\n../a.txt\nKeep Out\n")
+    assert run(["cid", str(tree)]) == exits.OK
+    assert capsys.readouterr().err == f"note: {tree}/build/.ddsignore: nothing to store matches kepe, ../a.txt, Keep Out\n"
+
+
+@pytest.mark.parametrize(
+    ("file", "path", "said"),
+    [
+        *((f"build/{name}", "build", "name the file .ddsignore") for name in (".ddsignore.txt", "ddsignore", ".DDSignore")),
+        *((".ddsignore", path, "only when its own directory is put") for path in ("build", "keep")),
+    ],
+)
+def test_a_file_of_patterns_that_does_not_apply_is_reported(tree: Path, file: str, path: str, said: str) -> None:
+    (tree / file).write_text("keep\n")
+    (line,) = check_patterns(tree / path, SourceOptions(), is_public=True)
+    assert said in line
+    assert check_patterns(tree / "deep", SourceOptions(), is_public=True) == []

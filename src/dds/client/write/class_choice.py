@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import os
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -31,7 +30,7 @@ from dds.protocol.quote import packed_bytes_max, segments_of, sizes_by_index
 from dds.runtime.logs import TOLD
 from dds.storage.homes.policy_file import is_built_in
 from dds.storage.trees.source import SourceOptions, measure_dag
-from dds.storage.trees.source_facts import STREAM, check_patterns, look_at
+from dds.storage.trees.source_facts import STREAM, check_patterns, look_at, may_have_patterns
 
 NODE_LOSSES: Final = (0.01, 0.05, 0.10)  # node failure rates for which `--explain` shows the chance of data loss
 ASSUMPTION: Final = "nodes fail independently with this probability, and nothing is repaired"
@@ -114,7 +113,7 @@ class Explanation:
 
 async def check_exclusions(source: Path | BinaryIO, options: PutOptions) -> None:
     """Warn of patterns that miss. Raises InputError if that would publish what one was aimed at."""
-    if isinstance(source, Path) and (options.exclude or os.path.isdir(source)):
+    if isinstance(source, Path) and may_have_patterns(source, SourceOptions.of(options)):
         is_public = not options.private and options.key_of is None
         for line in await asyncio.to_thread(check_patterns, source, SourceOptions.of(options), is_public=is_public):
             logging.getLogger(TOLD).warning("%s", line)

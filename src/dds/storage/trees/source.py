@@ -15,7 +15,7 @@ import errno
 import os
 import stat
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -40,7 +40,7 @@ from dds.primitives.cid import CID, RAW
 from dds.primitives.errors import DDSError, InputError, SourceChangedError
 from dds.primitives.units import CHUNK_BYTES
 from dds.storage.homes.keyfile import is_key
-from dds.storage.trees._typed_patterns import PatternUse, as_meant
+from dds.storage.trees._typed_patterns import as_meant
 from dds.storage.trees.caveats import HEADERS_FILE, WELL_KNOWN, Caveats, leaves_content
 from dds.storage.trees.ignoring import IGNORE_FILE, IGNORE_FILE_BYTES_MAX, Ignoring, Judge, patterns_text, unusable_lines
 from dds.storage.trees.large_file import LARGE_FILE_BYTES_MIN, build_large_file
@@ -48,6 +48,7 @@ from dds.storage.trees.named_path import kind_text, status_of
 
 if TYPE_CHECKING:
     from dds.storage.trees._file_cache import FileCache
+    from dds.storage.trees._pattern_check import PatternUse
 
 FOLLOWED_DEPTH_MAX: Final = 40  # symbolic links to directories on the way to one entry, as in the kernel's own limit
 _ANY_MAY_RUN: Final = stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH
@@ -181,6 +182,11 @@ def measure_dag(
     return MeasuredTree(
         tree.root, tree.files, tree.directories, tree.symlinks, tree.content_bytes, tree.not_kept, out.blocks + more
     )
+
+
+def list_tree(path: Path, options: SourceOptions, use: PatternUse) -> Caveats:
+    """Show `use` the entries and patterns of a source, without opening the files in it. Raises what `build_dag` raises."""
+    return _Listing(path, replace(options, chunker=FIXED), SizeOnly(), use=use).run().not_kept.caveats
 
 
 class _Frame:
@@ -407,6 +413,8 @@ class _Walk:
         text = patterns_text(raw, self._where(path)) if raw else ""
         if text:
             self._caveats.add_problems(self._inside(path), unusable_lines(text))
+            if self._use is not None:
+                self._use.add_file(self._inside(name) if self._frames else b"", text)
         return self._ignoring.enter(os.fsdecode(name), text)
 
     def _way_back(self, directory_fd: int | None, name: bytes, entered: os.stat_result) -> int | None:
@@ -486,6 +494,13 @@ class _Walk:
         if self._cwd >= 0:
             os.close(self._cwd)
         self._frames, self._cwd = [], -1
+
+
+class _Listing(_Walk):
+    """Visits directories only."""
+
+    def _list(self, fd: int, name: bytes) -> dict[bytes, int]:
+        return {each: mode for each, mode in super()._list(fd, name).items() if stat.S_ISDIR(mode)}
 
 
 def _mode_of(entry: os.DirEntry[str], follow: bool) -> int:

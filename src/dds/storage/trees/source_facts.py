@@ -15,10 +15,10 @@ from dds.content.chunking import FIXED
 from dds.placement.content_type import UNKNOWN, content_type, dominant_type
 from dds.placement.policy import Facts
 from dds.primitives.errors import InputError
-from dds.storage.trees._typed_patterns import PatternUse
-from dds.storage.trees.ignoring import IGNORE_FILE
+from dds.storage.trees._pattern_check import IGNORE_NAME, PatternUse
+from dds.storage.trees.caveats import EXAMPLES_MAX
 from dds.storage.trees.named_path import is_stream
-from dds.storage.trees.source import BuiltTree, SourceOptions, measure_dag
+from dds.storage.trees.source import BuiltTree, SourceOptions, list_tree, measure_dag
 
 STREAM = Facts("-", "stream", UNKNOWN, None)
 
@@ -52,17 +52,20 @@ def check_patterns(path: Path, options: SourceOptions, *, is_public: bool) -> li
     Raises:
         InputError: a pattern misses what it was plainly aimed at, and that would be published. As `facts_of`.
     """
-    ignore_file = os.fsdecode(IGNORE_FILE)
-    if not (options.exclude or os.path.lexists(path / ignore_file)) or is_stream(path):
+    if not may_have_patterns(path, options) or is_stream(path):
         return []
     use = PatternUse(options.exclude, path)
-    problems = measure_dag(path, replace(options, chunker=FIXED), use=use).not_kept.caveats.problems
-    lines = [f"{file}: {problem}" for file in problems if file.endswith(ignore_file) for problem in problems[file]]
-    for miss in use.misses():
-        if miss.remedy and is_public:
-            raise InputError(miss.message, hint=miss.remedy)
-        lines.append(miss.message)
-    return lines
+    problems = list_tree(path, options, use).problems
+    lines = [f"{file}: {problem}" for file in problems if file.endswith(IGNORE_NAME) for problem in problems[file]]
+    misses = list(use.misses())
+    if is_public and (grave := [miss for miss in misses if miss.remedy]):
+        raise InputError("; ".join(miss.message for miss in grave[:EXAMPLES_MAX]), hint=grave[0].remedy)
+    return [*lines, *(miss.message for miss in misses)]
+
+
+def may_have_patterns(path: Path, options: SourceOptions) -> bool:
+    """Whether `check_patterns` has work. A file beside a .ddsignore counts, because a shell expands `site/*` to such files."""
+    return bool(options.exclude) or os.path.isdir(path) or os.path.lexists(path.parent / IGNORE_NAME)
 
 
 def notes_on(tree: BuiltTree) -> list[str]:
@@ -78,7 +81,7 @@ def notes_on(tree: BuiltTree) -> list[str]:
         lines.append(".well-known was left out; to include only that, add: --hidden --exclude '.*' --exclude '!.well-known'")
     if ignored:
         what = "1 entry was" if ignored == 1 else f"{ignored:,} entries were"
-        lines.append(f"{what} left out by --exclude or {os.fsdecode(IGNORE_FILE)}")
+        lines.append(f"{what} left out by --exclude or {IGNORE_NAME}")
     if executables:
         what = "1 file is" if executables == 1 else f"{executables:,} files are"
         lines.append(f"{what} executable, but permissions are not stored; run chmod +x after a get, or put a tar archive")

@@ -61,7 +61,7 @@ def cid(
     options = SourceOptions(chunker, hidden, follow_symlinks, tuple(exclude or ()))
     session = replace(session, quiet=quiet)
     for path in paths:
-        if exclude and path != STDIN:
+        if path != STDIN and (exclude or Path(path).is_dir()):
             from dds.storage.trees.source_facts import check_patterns
 
             for line in check_patterns(Path(path), options, is_public=False):
