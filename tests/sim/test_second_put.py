@@ -35,11 +35,14 @@ async def again(world, command, *options, later=(), bytes_max=MIB):
     it = await village(world, 4, with_content=False)
     site = it.users.write({"film": FILM, "index.html": b"one"}, "site")
     reads = watch(site / "film")
+    page_reads = watch(site / "index.html")
 
     async def read_bytes(*more):
         reads.clear()
+        page_reads.clear()
         done = await it.dds(it.home, command, site, *options, *more, "--yes")
         total, out = sum(reads), it.users.write({}, "out")
+        assert done.get("stored", done)["unread_files"] == (total < len(FILM)) + (not page_reads)
         await it.dds(it.home, "get", done.get("link") or done["content"], "-o", out)
         assert compute_cid(out) == compute_cid(site)
         return total

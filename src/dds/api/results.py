@@ -55,6 +55,7 @@ class Stored:
     notes: list[str] = field(default_factory=list)
     link: str = field(default="", repr=False)  # to share: the ContentID, followed by "#KEY" for private content
     nines: float | None = None  # durability over a year; None while the daemon is still sending
+    unread_files: int = 0  # taken as unchanged since an earlier put; reread=True reads them
 
 
 @dataclass(frozen=True, slots=True)
@@ -265,6 +266,7 @@ def stored_of(result: core.PutResult) -> Stored:
         notes=list(result.notes),
         link=result.link,
         nines=result.nines,
+        unread_files=result.unread_files,
     )
 
 

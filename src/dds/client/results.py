@@ -98,6 +98,7 @@ class PutResult:
     origin_reachable: bool | None = None  # with ack "local": whether other machines are known to reach the daemon
     parity: int | None = None  # with ack "all": every segment survives the loss of this many nodes
     nines: float | None = None  # with ack "all": durability over a year (protocol/nines.py)
+    unread_files: int = 0  # taken as unchanged since an earlier put, and not read in full
 
 
 @dataclass(frozen=True, slots=True)

@@ -60,6 +60,7 @@ _NAME_SURROGATE: Final = 1 << 29  # in a reparse tag: it stands for another path
 _VOLUME_NAME_NT, _FILE_NAME_OPENED = 2, 8  # RAM disks and user-mode file systems have no drive letter or normalized name
 _PATH_FORMS: Final = ((0, ""), (_FILE_NAME_OPENED, ""), (_FILE_NAME_OPENED | _VOLUME_NAME_NT, r"\\?\GLOBALROOT"))
 _FILE_BASIC_INFO, _UNIX_EPOCH_TICKS = 0, 116_444_736 * 10**9  # a tick is 100 ns
+_DRIVE_REMOTE: Final = 4
 _LOCK_AT: Final = 1 << 30  # times 4 GiB. Locks are mandatory, so they cover a byte that no file has
 _LOCK_FAIL_IMMEDIATELY, _LOCK_EXCLUSIVE = 1, 2
 _ERROR_LOCK_VIOLATION, _ERROR_PRIVILEGE_NOT_HELD = 33, 1314
@@ -346,6 +347,18 @@ def free_space(where: StrOrBytesPath | int) -> tuple[int | None, int | None]:
     path, free = _path_of(where) if isinstance(where, int) else os.fsdecode(where), ctypes.c_uint64()
     _check(_kernel.GetDiskFreeSpaceExW(os.path.join(path, ""), byref(free), None, None))
     return free.value, None
+
+
+def volume_of(where: StrOrBytesPath | int) -> tuple[str, str]:
+    """The kind of a file system and its mount point, for _mounts.py."""
+    path = _path_of(where) if isinstance(where, int) else os.path.realpath(os.fsdecode(where))
+    root = ctypes.create_unicode_buffer(PATH_CHARACTERS_MAX)
+    kind = ctypes.create_unicode_buffer(wintypes.MAX_PATH + 1)
+    _check(_kernel.GetVolumePathNameW(path, root, len(root)))
+    if _kernel.GetDriveTypeW(root) == _DRIVE_REMOTE:  # a server says NTFS, whatever it has
+        return "smb", root.value
+    _check(_kernel.GetVolumeInformationW(root, None, 0, None, None, None, kind, len(kind)))
+    return kind.value.lower(), root.value
 
 
 def wait_readable(fd: int, timeout_ms: int | None) -> bool:

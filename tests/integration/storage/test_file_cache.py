@@ -90,7 +90,7 @@ def test_times_that_are_young_coarse_in_the_future_or_made_up_prove_nothing(ages
 
 @pytest.mark.parametrize("remedy", ["reread", "needed"])
 def test_a_change_that_a_file_system_hides_never_gives_bytes_under_a_wrong_cid(site, monkeypatch, remedy):
-    monkeypatch.setattr(platforms, "changed_ns", lambda fd, status: 1)  # as on FAT
+    monkeypatch.setattr(platforms, "changed_ns", lambda fd, status: 1)  # as through a memory map
     build(site)
     overwrite(site / "a/photo")
     if remedy == "reread":

@@ -34,7 +34,7 @@ from dds.primitives.errors import SourceChangedError, UnavailableError
 from dds.protocol.quote import packed_bytes_max
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.disk.scratch import make_scratch
-from dds.storage.trees._file_cache import FileCache
+from dds.storage.trees._file_cache import FileCache, Unread
 from dds.storage.trees.source import BuiltTree, SourceOptions, build_dag, build_stream
 
 LINK_BYTES_MAX: Final = 64  # what one chunk adds to the DAG nodes above it
@@ -63,6 +63,7 @@ class PrivateSource:
         self, source: Path | BinaryIO, options: PutOptions, keys: Keys, salt: bytes, progress: Callable[[Progress], None]
     ) -> None:
         self.salt = salt
+        self.unread = Unread()
         # Content-defined chunks hide file boundaries, and still deduplicate when data is inserted before them.
         self.options = replace(options, chunker=FASTCDC, exclude=(), private=False, key_of=None)
         self._source, self._how, self._keys, self._progress = source, SourceOptions.of(options), keys, progress
@@ -74,7 +75,7 @@ class PrivateSource:
         Raises:
             InputError, SourceChangedError, LimitError: from the source. DiskFullError, StorageError: from the spool.
         """
-        scratch, self._cache = None, partial(file_cache, spool, self._source, self.options)
+        scratch, self._cache = None, partial(file_cache, spool, self._source, self.options, self.unread)
         try:
             what = secrets.token_bytes(32)
             if isinstance(self._source, Path):

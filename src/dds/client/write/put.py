@@ -64,6 +64,7 @@ from dds.protocol._reuse import weakness_notes
 from dds.protocol.nines import bent_subnets, stated_nines
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
 from dds.storage.fragments.manifest_order import parse_stored
+from dds.storage.trees._file_cache import Unread
 from dds.storage.trees.source import BuiltTree, SourceOptions
 from dds.transport.heap import return_freed
 from dds.transport.link import Operation
@@ -101,6 +102,7 @@ class Put:
     _reused: dict[SegmentID, Geometry] = field(default_factory=dict)
     _notes: list[str] = field(default_factory=list)
     _read_bytes: int = 0
+    _unread: Unread = field(default_factory=Unread, init=False)
     _built: BuiltTree | None = None
     _packer: Packer = field(init=False)
     _segments: NewSegments = field(init=False)
@@ -327,7 +329,7 @@ class Put:
         if isinstance(source, KeptSource) and source.room is not None:
             packer.room(source.room)
             return anchor_tree(source.room)
-        with file_cache(self.spool_dir, source, self.options) as cache:
+        with file_cache(self.spool_dir, source, self.options, self._unread) as cache:
             reader = SourceReader(source, SourceOptions.of(self.options), lambda: self._stop, cache=cache)
             built = reader.read(sink)
             ahead.finish(packer)
@@ -488,5 +490,6 @@ class Put:
             class_name=self.options.class_name,
             reused_stored_bytes=packer.reused_stored_bytes,
             parity=losses,
+            unread_files=self._unread.files,
             nines=stated_nines(health, params, len(self.network.storing_nodes()), subnets, held_bytes),
         )

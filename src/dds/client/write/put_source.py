@@ -23,7 +23,7 @@ from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import SegmentID
 from dds.primitives.text import valid_name
 from dds.primitives.units import MIB
-from dds.storage.trees._file_cache import CACHE_NAME, FileCache
+from dds.storage.trees._file_cache import CACHE_NAME, FileCache, Unread
 from dds.storage.trees.source import BuiltTree, SourceOptions, build_dag, build_stream
 from dds.wire.rooms import Room
 
@@ -109,10 +109,10 @@ def _shifted(sink: Sink, start: int, block: Block, position: int) -> None:
     sink(block, start + position)
 
 
-def file_cache(spool_dir: Path, source: object, options: PutOptions) -> FileCache:
+def file_cache(spool_dir: Path, source: object, options: PutOptions, unread: Unread | None = None) -> FileCache:
     """The cache for one reading. One small file is read faster than it is looked up."""
     path = spool_dir.with_name(CACHE_NAME) if isinstance(source, Path) and not is_small_file(source) else None
-    return FileCache(path, reread=options.reread or options.dedup == OFF)
+    return FileCache(path, reread=options.reread or options.dedup == OFF, unread=unread)
 
 
 def listed_name(source: Source) -> str:

@@ -251,6 +251,7 @@ class Storing:
             await asyncio.to_thread(self._catalog.care.note_private, result.content, note)
             await asyncio.to_thread(self._catalog.care.guard, cid_text(result.content))  # a get may use this as the file name
             result = replace(result, kind=plain.kind, files=plain.files, content_bytes=plain.content_bytes, link=link)
+            result = replace(result, unread_files=put.private.unread.files)
         return replace(result, notes=[*put.choice.notes, *result.notes])
 
     async def store(

@@ -14,8 +14,10 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 
+from dds.platforms._mounts import file_system
 from dds.primitives.cid import CID
 from dds.primitives.errors import CorruptError, DiskFullError, InputError, IntegrityError, LimitError, StorageError
 from dds.primitives.hashing import Buffer
@@ -114,6 +116,7 @@ class FragmentStore(FragmentReader):
         self.recovery = Recovery()
         self._reserve_lock = threading.Lock()
         self._reserved = 0
+        self._disk_of = cache(lambda directory: file_system(directory).disk)  # every write asks; a remount stops the node
         self._has_failed = False  # a write has, and `check_writable` has not succeeded since
         with disk_errors(f"opening the store {path}"):
             self.home = StoreHome(path, self.ops)
@@ -465,8 +468,11 @@ class FragmentStore(FragmentReader):
         first = self.ops.free_bytes(home.path) - reserve
         if not home.disks or first <= 0:
             return first
-        devices = {path.stat().st_dev: path for path in (home.path, *home.disks)}
-        return sum(max(0, self.ops.free_bytes(path) - reserve) for path in devices.values())
+        free: dict[str, int] = {}
+        for path in (home.path, *home.disks):
+            disk = self._disk_of(path)
+            free[disk] = max(free.get(disk, 0), self.ops.free_bytes(path) - reserve)  # quotas may differ within a pool
+        return sum(free.values())
 
     def check_writable(self) -> None:
         """Raise StorageError if writes fail. It writes only after a failure, so that idle disks can sleep."""

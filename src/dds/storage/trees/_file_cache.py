@@ -1,8 +1,9 @@
 """The file cache: the chunks of files that puts have read, so that an unchanged file is not read again.
 
-A file counts as unchanged while its path, size, inode, modification time and change time are. The cache says nothing about what
-is stored: if a put needs a chunk's bytes after all, they are read then, and checked against their CID. No put fails for want
-of the cache. Source: docs/spec/deduplication.md, "Unchanged files".
+A file counts as unchanged while its path, size, inode, modification time and change time are, on a file system where
+those show every change. The cache says nothing about what is stored: if a put needs a chunk's bytes after all, they are read
+then, and checked against their CID. No put fails for want of the cache.
+Source: docs/spec/deduplication.md, "Unchanged files".
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from typing import Final, Self, TypeVar
 from dds import platforms
 from dds.content.block import Block, Built, Output, UnreadBlock
 from dds.content.builder import FileBuilder, PostOrder
+from dds.platforms._mounts import file_system
 from dds.primitives.cid import CID, RAW, codec_of
 from dds.primitives.errors import DDSError, SourceChangedError
 from dds.primitives.hashing import tagged_hash
@@ -61,11 +63,24 @@ def is_settled(times_ns: tuple[int, int], now_ns: int) -> bool:
     return REAL_TIME_NS_MIN < max(times_ns) < now_ns - racy_ns
 
 
+class Unread:
+    """What a put took from the cache on trust, over all its readings of the source."""
+
+    def __init__(self) -> None:
+        self.bytes_by_file: dict[bytes, int] = {}
+
+    @property
+    def files(self) -> int:
+        return sum(left > 0 for left in self.bytes_by_file.values())
+
+
 class FileCache:
     """For one reading of a source. Without a `path` it is empty and stays so; with `reread` it only learns."""
 
-    def __init__(self, path: Path | None, *, reread: bool = False) -> None:
+    def __init__(self, path: Path | None, *, reread: bool = False, unread: Unread | None = None) -> None:
         self._path, self._reread = path, reread
+        self._unread_bytes = (unread or Unread()).bytes_by_file
+        self._is_sound: dict[int, bool] = {}  # by device: a tree may span several file systems
         self._db: Database | None = None
         self._day = time.time_ns() // (86_400 * SECOND_NS)
         self._pending: dict[bytes, tuple[bytes, bytes, bytes, int]] = {}
@@ -85,13 +100,17 @@ class FileCache:
         if self._path is None or len(path) > PATH_BYTES_MAX:
             return read(out)
         now_ns, status = time.time_ns(), os.fstat(fd)
+        if not self._shows_changes(path, status.st_dev):  # before any lookup: earlier releases recorded such files
+            return read(out)
         times_ns = status.st_mtime_ns, platforms.changed_ns(fd, status)
         directory, _, name = path.replace(os.sep.encode(), b"/").rpartition(b"/")
         prefix, rows = self._directory(directory + b"/")
         key = prefix + tagged_hash(b"dds/file-cache-name/v1", chunker.encode(), b"/", name)[:HALF_KEY_BYTES]
         state = b"%d %d %d %d;" % (status.st_size, status.st_ino, *times_ns)
         if chunks := self._checked(key, state, rows.get(key)):
+            self._unread_bytes.setdefault(key, status.st_size)
             return _replay(self._blocks(key, path, chunks, status.st_size), out)
+        self._unread_bytes[key] = 0
         is_generated = getattr(status, "st_blocks", None) == 0  # as in /sys
         if is_generated or not (isinstance(out, PostOrder) and status.st_size and is_settled(times_ns, now_ns)):
             return read(out)
@@ -105,6 +124,14 @@ class FileCache:
         if built.filesize == status.st_size:  # if it has changed meanwhile, `state` never matches again
             self.note(key, state, bytes(seen))
         return built
+
+    def _shows_changes(self, path: bytes, device: int) -> bool:
+        if device not in self._is_sound:
+            try:
+                self._is_sound[device] = file_system(Path(os.fsdecode(path))).shows_changes
+            except OSError:  # the open file cannot be reached by its whole path
+                return False
+        return self._is_sound[device]
 
     def find(self, key: bytes, state: bytes) -> bytes:
         """The chunks that were noted with this state, or nothing."""
@@ -148,6 +175,7 @@ class FileCache:
 
     def _load(self, key: bytes, path: bytes, offset: int, size_bytes: int, cid: CID) -> bytes:
         """May be called in any thread, also after the reading has ended."""
+        self._unread_bytes[key] -= size_bytes
         try:
             return reread_chunk(path, path.decode("utf-8", "backslashreplace"), offset, size_bytes, cid)
         except SourceChangedError:

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dds import platforms
+from dds.platforms._mounts import file_system
 from dds.primitives.errors import InputError
 from dds.storage.trees.named_path import kind_text
 
@@ -122,13 +123,17 @@ class ConflictChecker:
         if self._new or mode_at(name, self._steps.fd) is None:
             self._new += 1
             return
-        device = os.fstat(self._steps.fd).st_dev
+        mount = self._mount()
         self._steps.down(name)
         where = path_text(self._where, *self._steps.names)
         if not platforms.access(".", os.W_OK | os.X_OK, dir_fd=self._steps.fd):
             raise InputError(f"cannot write to {where}: Permission denied", path=where)
-        if os.fstat(self._steps.fd).st_dev != device:
+        if self._mount() != mount:
             raise InputError(f"{where} is on a different file system", hint="get that part separately with --path", path=where)
+
+    def _mount(self) -> tuple[int, str]:
+        """A rename crosses neither into a subvolume, which has its own device, nor into a bind mount, which has not."""
+        return os.fstat(self._steps.fd).st_dev, file_system(self._steps.fd).mount_point
 
     def leave(self) -> None:
         if self._new:

@@ -17,6 +17,7 @@ from dds.apps.cli.common import exits
 from dds.apps.cli.common.checks import Check, Grade, exit_code_of
 from dds.apps.cli.common.session import Session, command, printable, run_async
 from dds.apps.cli.ledgers.ledger_hosts import check_ledger_hosts
+from dds.platforms._mounts import file_system
 from dds.primitives.errors import DDSError
 from dds.primitives.text import counted
 from dds.primitives.units import GIB, human_bytes
@@ -144,6 +145,8 @@ def check_keys(home: Home) -> Iterator[Check]:
 def check_disk(home: Home) -> Check:
     free = shutil.disk_usage(home.root).free
     found = f"{human_bytes(free)} free in {home.root}"
+    if hazard := file_system(home.root).hazard:
+        return Check("disk", "warn", f"{found}, which is {hazard}", "move the home to a local disk")
     if free < DISK_FREE_BYTES_MIN:
         return Check("disk", "warn", found, f"uploads need temporary space; keep {human_bytes(DISK_FREE_BYTES_MIN)} free")
     return Check("disk", "ok", found)

@@ -24,6 +24,7 @@ from dds.apps.cli.nodes.node_standing import NodeStanding, read_standing
 from dds.apps.cli.nodes.node_status import SHOWN_APART
 from dds.apps.cli.nodes.requirements import Requirements, requirements_of
 from dds.placement.roles import STORAGE_ROLES
+from dds.platforms._mounts import file_system
 from dds.primitives.errors import ConfigError, DDSError
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.units import human_bytes
@@ -143,7 +144,13 @@ def check_disk_of(files: NodeHome, config: NodeConfig, health: dict[str, object]
     used, unused = (health or {}).get("used_bytes"), (health or {}).get("free_bytes")  # older releases report only the second
     if not isinstance(used, int):
         used = max(0, config.capacity_bytes - unused) if isinstance(unused, int) else 0
-    disks = {each.stat().st_dev: each for each in (files.store_dir, *added_disks(files.store_dir)) if each.exists()}
+    systems = {each.resolve(): file_system(each) for each in (files.store_dir, *added_disks(files.store_dir)) if each.exists()}
+    for path, system in systems.items():
+        if system.hazard:
+            which = "" if path == files.store_dir.resolve() else f" --disk {path}"
+            remedy = f"move it to a local disk: dds node move DIR{which}"
+            yield Check("file system", "warn", f"the store {path} is {system.hazard}", remedy)
+    disks = {system.disk: path for path, system in systems.items()}
     promised, free = config.capacity_bytes - used, sum(shutil.disk_usage(each).free for each in disks.values() or [files.root])
     text = (
         f"{human_bytes(free)} free on the disk; the node uses {human_bytes(used)} of its {human_bytes(config.capacity_bytes)}"

@@ -16,6 +16,7 @@ from typing import Final
 from dds.apps.cli.admin.doctor_node import check_port
 from dds.apps.cli.common.ledger_session import with_ledger
 from dds.apps.cli.common.linux_only import require_linux
+from dds.apps.cli.common.node_home import warn_of_hazard
 from dds.apps.cli.common.session import Session, command_hint, run_async
 from dds.apps.cli.nodes.node_init import dialled_host, local_address
 from dds.apps.cli.nodes.node_join import Terms, join_ledger
@@ -102,6 +103,8 @@ def plan_node(session: Session, home: Home, network: str, options: NodeOptions) 
     )
     if before is None or before.port != config.port:
         require_free_port(config.host, config.port, "--port", ("TCP", "UDP"))
+    if is_new:
+        warn_of_hazard(session, home.root)
     if is_new and (free := shutil.disk_usage(home.root).free) < config.capacity_bytes:
         session.say(
             f"warning: the node offers {human_bytes(config.capacity_bytes)}, but its disk has only {human_bytes(free)} free"

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import shlex
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dds.apps.cli.common.session import Session, command_hint
+from dds.platforms._mounts import file_system
 from dds.primitives.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -43,3 +45,8 @@ def load(session: Session) -> tuple[NodeHome, NodeConfig]:
 
     node = node_home(session)
     return node, load_node_config(node.config_file)
+
+
+def warn_of_hazard(session: Session, place: Path) -> None:
+    if hazard := file_system(place).hazard:
+        session.say(f"warning: {place} is {hazard}; a node belongs on a local disk")

@@ -372,6 +372,8 @@ def summary(result: PutResult, *, verbose: bool = False) -> list[str]:
         lines.append(_durability(result))
     if result.payment is not None:
         lines.append(_logged(result.payment) if result.class_name == "log" else paid(result.payment))
+    if result.unread_files:
+        lines.append(f"did not read {counted(result.unread_files, 'file')} with unchanged size and times; --reread reads all")
     return [*lines, *(_details(result) if verbose else ()), *notes]
 
 

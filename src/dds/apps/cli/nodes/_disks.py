@@ -11,11 +11,12 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, YesOption, with_ledger
-from dds.apps.cli.common.node_home import load, start_hint
+from dds.apps.cli.common.node_home import load, start_hint, warn_of_hazard
 from dds.apps.cli.common.session import Session, command_hint, progress_on
 from dds.apps.cli.nodes.node_join import stake_for
 from dds.apps.cli.nodes.node_set import set_node
 from dds.placement.roles import STORAGE_ROLES
+from dds.platforms._mounts import file_system
 from dds.primitives.errors import ConfigError, InputError
 from dds.primitives.units import GIB, human_bytes
 
@@ -43,7 +44,7 @@ def move(
 
     files, _ = load(session)
     with changing_disks(files):
-        plan = Move.plan(files, _existing(directory), disk and disk.expanduser().resolve())
+        plan = Move.plan(files, _existing(session, directory), disk and disk.expanduser().resolve())
         if plan.is_remounted:
             plan.switch(lambda size: None)
             session.say(f"the data was there already; start the node with: {start_hint(session, files)}")
@@ -116,7 +117,7 @@ def add_disk(
     from dds.storage.fragments.store_identity import check_store, own_salt
     from dds.storage.homes.keyfile import load_key
 
-    (files, config), place = load(session), _existing(directory)
+    (files, config), place = load(session), _existing(session, directory)
     check_store(files)
     if STORAGE_ROLES.isdisjoint(config.roles) or (salt := own_salt(files)) is None:
         raise ConfigError("the node has no store of shares yet", hint="give it a storage role, and start it once")
@@ -147,13 +148,13 @@ def _offered(place: Path, used: list[Path]) -> int:
 
     if any(each.parent == place for each in used[1:]):
         return 0  # it was added before
-    if any(each.stat().st_dev == place.stat().st_dev for each in used):
+    if any(file_system(each).disk == file_system(place).disk for each in used):
         hint = "check that the new disk is mounted; to go on anyway, give the new total with --capacity SIZE"
         raise InputError(f"the node already uses the disk of {place}", hint=hint)
     return FileOps().free_bytes(place) * OFFERED_PERCENT // 100 // GIB * GIB
 
 
-def _existing(text: str) -> Path:
+def _existing(session: Session, text: str) -> Path:
     """It is not created: a missing directory usually means that the disk is not mounted."""
     if not text.strip():
         raise InputError("the directory's name is empty")
@@ -162,4 +163,5 @@ def _existing(text: str) -> Path:
         raise InputError(f"{place} is not a directory", hint="mount the disk, and create the directory")
     if not os.access(place, os.W_OK | os.X_OK):
         raise InputError(f"cannot write to {place}", hint="make it writable for the user that runs the node")
+    warn_of_hazard(session, place)
     return place

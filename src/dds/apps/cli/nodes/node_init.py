@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal, cast
 
 import typer
 
+from dds.apps.cli.common.node_home import warn_of_hazard
 from dds.apps.cli.common.session import Session, command_hint
 from dds.primitives.amounts import parse_limit
 from dds.primitives.errors import InputError
@@ -126,6 +127,7 @@ def init(
         iroh_relays=tuple(relay or ()),
     )
     private_directory(node.root)
+    warn_of_hazard(session, node.root)
     write_node_config(node.config_file, config, chosen={_KEYS.get(name, name) for name in session.given})
     key = load_or_create_key(node.key_file, node.store_dir)
     is_connected = connect_home(home, config, key.public)
