@@ -24,6 +24,7 @@ from dds.apps.cli.common import exits
 from dds.content.block import Ref, UnreadBlock
 from dds.content.events import CLOSE, Data, OpenDirectory, OpenFile, Symlink
 from dds.platforms import windows
+from dds.platforms._mounts import file_system
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, FormatError, InputError
 from dds.storage.disk.removal import remove
@@ -106,6 +107,13 @@ class Files(unittest.TestCase):
                 self.refused(InputError, "Windows cannot use", write, {name: {b"f": b"x"}}, "there", overwrite=True)
                 self.refused(InputError, "Windows cannot use", write, b"x", "there", name=platforms.fsdecode(name))
                 assert (os.listdir(), os.listdir("there")) == (["there"], [])
+
+    def test_a_directory_is_on_the_same_volume_by_name_and_when_open(self):
+        fd = platforms.open(".", os.O_RDONLY | platforms.O_DIRECTORY)
+        try:
+            assert file_system(fd).kind == file_system(Path()).kind == "ntfs"
+        finally:
+            os.close(fd)
 
     def test_the_file_cache_skips_a_file_until_it_changes(self):
         def first_block():

@@ -232,7 +232,8 @@ def test_an_option_is_checked_like_a_line_even_after_a_wider_exception(tree: Pat
 
 def test_a_right_file_is_not_mentioned_and_a_mistyped_name_is(tree: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tree / "löhne").touch()
-    (tree / ".ddsignore").write_text("# keep\n*.tmp\n*.py[cod]\n.git/\nnode_modules/\nlöhne\nkeep\n!gone\n", "cp1252")
+    (tree / "b\udcfcro").touch()
+    (tree / ".ddsignore").write_text("# keep\n*.tmp\n*.py[cod]\n.git/\nnode_modules/\nlöhne\nbüro\nkeep\n!gone\n", "cp1252")
     (tree / "build/.ddsignore").write_text("!keep\n/deep/a\n")
     assert check_patterns(tree, SourceOptions(), is_public=True) == []
     (tree / "build/.ddsignore").write_text("kepe\n../a.txt\nKeep Out\n")

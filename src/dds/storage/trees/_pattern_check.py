@@ -9,9 +9,10 @@ from __future__ import annotations
 import os
 import re
 import unicodedata
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
@@ -47,7 +48,7 @@ class Miss:
     remedy: str = ""  # set if it matches nothing, and was plainly aimed at something that would be stored
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class _Use:
     pattern: str
     rules: Sequence[Rule]
@@ -65,20 +66,39 @@ class _Use:
                 return
 
 
+class _Source:
+    """The patterns of the command line, or of one file."""
+
+    def __init__(self, uses: list[_Use]) -> None:
+        self.uses = uses
+        self._tests = [
+            (rule.matches, rule.is_for_names, is_folded, use)
+            for use in reversed(uses)
+            for rule, is_folded in (*((rule, False) for rule in use.rules), *(aim[1:] for aim in use.aims))
+        ]
+
+    def concerned(self, path: str) -> Iterable[_Use]:
+        """The few that may match or aim at a path, the strongest first. This loop is most of the check's time."""
+        name = path.rpartition("/")[2]
+        forms = (path, path.lower()), (name, name.lower())
+        return {use: None for matches, is_for_names, is_folded, use in self._tests if matches(forms[is_for_names][is_folded])}
+
+
 class PatternUse:
     """Watches the entries of one walk."""
 
     def __init__(self, patterns: Sequence[str], root: Path) -> None:
         self._root = root
-        self._typed = [_use(each, _rules(readings(each, root)), root) for each in patterns]
-        self._files: dict[bytes, list[_Use]] = {}  # by their directory's path from the root
+        self._typed = _Source([_use(each, _rules(readings(each, root)), root) for each in patterns])
+        self._files: dict[bytes, _Source] = {}  # by their directory's path from the root
         self._above = [(*each, Tally()) for each in _files_above(root)]
         self._misnamed = Tally()
 
     def add_file(self, directory: bytes, text: str) -> None:
         """Take a directory's .ddsignore, before its entries are seen."""
         lines = [line.removesuffix("\r") for line in text.split("\n") if line.strip() and not line.lstrip().startswith("#")]
-        self._files[directory] = [_use(line, parse_rules([line]), self._root / os.fsdecode(directory)) for line in lines]
+        place = self._root / os.fsdecode(directory)
+        self._files[directory] = _Source([_use(line, parse_rules([line]), place) for line in lines])
 
     def see(self, entry: bytes, is_directory: bool, is_stored: bool) -> None:
         """`entry` is a path from the root."""
@@ -86,8 +106,8 @@ class PatternUse:
         if name != IGNORE_FILE and _MISNAMED.fullmatch(name) and entry.rpartition(b"/")[0] not in self._files:
             self._misnamed.add(entry)
         may_be_missed = is_stored  # until a pattern includes it on purpose, which overrides all later ones here
-        for uses, path in self._in_force(entry):
-            for use in reversed(uses):
+        for source, path in self._in_force(entry):
+            for use in source.concerned(path):
                 if _match(use.rules, path, is_directory):
                     use.has_matched = True
                     may_be_missed = False
@@ -97,9 +117,9 @@ class PatternUse:
             if _leaves_out(rules, f"{way}/{_text(entry)}", is_directory):
                 missed.add(entry)
 
-    def _in_force(self, entry: bytes) -> Iterator[tuple[list[_Use], str]]:
+    def _in_force(self, entry: bytes) -> Iterator[tuple[_Source, str]]:
         """Each source of patterns, the strongest first, with the path as it sees it."""
-        if self._typed:
+        if self._typed.uses:
             yield self._typed, _text(entry)
         directory = entry
         while directory and self._files:
@@ -110,8 +130,8 @@ class PatternUse:
     def misses(self) -> Iterator[Miss]:
         root = printable(str(self._root))
         yield from self._typed_misses(root)
-        for directory, uses in sorted(self._files.items()):
-            yield from _file_misses(printable(str(self._root / os.fsdecode(directory) / IGNORE_NAME)), uses, root)
+        for directory, source in sorted(self._files.items()):
+            yield from _file_misses(printable(str(self._root / os.fsdecode(directory) / IGNORE_NAME)), source.uses, root)
         for file, way, rules, missed in self._above:
             if missed.count or _leaves_out(rules, way, self._root.is_dir()):
                 what = f"{missed} in {root}" if missed.count else root
@@ -121,9 +141,9 @@ class PatternUse:
 
     def _typed_misses(self, root: str) -> Iterator[Miss]:
         own = _text(self._root.as_posix()).lstrip("/")
-        rules = [rule for use in self._typed for rule in use.rules]
+        rules = [rule for use in self._typed.uses for rule in use.rules]
         on_root = _match(rules, own, self._root.is_dir()) if self._root.name not in ("", "..") else None
-        for use in self._typed:
+        for use in self._typed.uses:
             what = f"--exclude {_shown(use.pattern)}"
             if use.missed.count:
                 yield _near_miss(what, use, root, "--exclude '!NAME'")
@@ -137,12 +157,14 @@ class PatternUse:
 
 def _file_misses(file: str, uses: Sequence[_Use], root: str) -> Iterator[Miss]:
     unused = []
+    # A line that could not be decoded is followed by its reading in the code page, which speaks for both.
+    twins = {raw: decoded for raw, decoded in pairwise(uses) if re.search("[\udc80-\udcff]", raw.pattern)}
+    for raw, decoded in twins.items():
+        decoded.has_matched |= raw.has_matched
     for use in uses:
-        # A line that is not UTF-8 is there twice, and its reading in the code page speaks for both.
-        is_twin = re.search("[\udc80-\udcff]", use.pattern)
         if use.missed.count:
             yield _near_miss(f"{file}: '{_shown(use.pattern)}'", use, root, "the line !NAME below it")
-        elif not (use.has_matched or is_twin or _PRECAUTION.fullmatch(use.pattern) or unusable_lines(use.pattern)):
+        elif not (use.has_matched or use in twins or _PRECAUTION.fullmatch(use.pattern) or unusable_lines(use.pattern)):
             unused.append(_shown(use.pattern))
     if unused:
         more = f" and {len(unused) - UNUSED_SHOWN_MAX:,} earlier lines" if len(unused) > UNUSED_SHOWN_MAX else ""
