@@ -412,6 +412,8 @@ def summary(result: PutResult, *, verbose: bool = False, until: str | None = Non
         lines.append(_durability(result))
     if result.payment is not None:
         lines.append(paid(result.payment, until, is_logged=result.class_name == "log"))
+    if result.unread_files:
+        lines.append(f"did not read {counted(result.unread_files, 'file')} with unchanged size and times; --reread reads all")
     return [*lines, *(_details(result) if verbose else ()), *notes]
 
 
