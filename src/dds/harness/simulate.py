@@ -64,6 +64,7 @@ def run(seeds: range, options: Options, workers: int, *, stop_early: bool) -> bo
         words += [f"--steps {options.steps}"] * bool(options.steps) + [f"--story {options.story}"] * bool(options.story)
         words += {None: [], True: ["--backup"], False: ["--no-backup"]}[options.is_backed_up]
         words += ["--no-python"] * (not options.uses_python) + ["--earlier-rules"] * options.has_earlier_rules
+        words += ["--dates"] * options.watches_dates
         print(f"to replay the first one: make sim SEED={min(failed)}" + (f' ARGS="{" ".join(words)}"' if words else ""))
     return not (failed or rare)
 
@@ -86,6 +87,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--backup", action=argparse.BooleanOptionalAction, help="whether users back up keys and share catalogs")
     parser.add_argument("--no-python", action="store_true", help="users run only commands, which show their quotes")
     parser.add_argument("--earlier-rules", action="store_true", help="begin every run under the previous ledger rules")
+    parser.add_argument("--dates", action="store_true", help="begin every run with a round in which all dates are watched")
     parser.add_argument("--sampled", action="store_true", help="clients know only a few nodes, as on a large network")
     parser.add_argument("--log", choices=("debug", "info", "warning"), help="add the product's log to the history")
     arguments = parser.parse_args(argv)
@@ -107,6 +109,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         arguments.backup,
         not arguments.no_python,
         arguments.earlier_rules,
+        arguments.dates,
     )
     end_like_ctrl_c()
     try:

@@ -12,6 +12,7 @@ from typing import Any, Final
 from dds.api.client import Client
 from dds.api.results import Stored
 from dds.apps.cli.common import exits
+from dds.harness.sim.tester.oracle import OWN_NAMES
 from dds.harness.sim.tester.world import Host, Program, World
 from dds.primitives.errors import DDSError
 
@@ -35,6 +36,8 @@ class Library:
             "put": self._put, "publish": _publish, "renew": _renew, "rm": _remove, "compact": _compact,
         }  # fmt: skip
         if command not in calls or (parsed := _parse(words)) is None:
+            return None
+        if command == "rm" and str(words[0]).startswith(OWN_NAMES):
             return None
 
         async def call() -> None:

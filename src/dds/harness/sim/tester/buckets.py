@@ -57,7 +57,7 @@ class Buckets:
         """Start a server that clients use from now on. An earlier one must notice this by itself."""
         async with self._starting:
             began, began_ms = instant(), self._world.now_ms()
-            program = self._world.launch(home, "s3 run", "--term", self.term, "--hide-keys")
+            program = self._world.launch(home, "s3 run", "--term", self.term, "--hide-keys", *self._users.options("s3 run"))
             hosted = self._hosted[program.process] = self._world.kernel.create_future()
             await asyncio.wait([hosted, program.exited], timeout=COMMAND_S_MAX, return_when=asyncio.FIRST_COMPLETED)
             self._bucket.until_ms = self._bucket.until_ms or began_ms + parse_duration_ms(self.term)
@@ -181,7 +181,14 @@ class Buckets:
         is_valid = any(all(each.allowed()) for each in self._bucket.keys.values())
         write, now_ms = site.shows.begin(files), self._world.now_ms()
         answer = await self._users.dds(
-            self._random.choice(self._user.homes), "s3 publish", BUCKET, "--term", "2y", "--yes", is_valid=is_valid
+            self._random.choice(self._user.homes),
+            "s3 publish",
+            BUCKET,
+            *self._users.any_class(),
+            "--term",
+            "2y",
+            "--yes",
+            is_valid=is_valid,
         )
         if answer.ok and self._bucket.is_promised(now_ms):
             values = {key: register.allowed(began) for key, register in self._bucket.keys.items()}

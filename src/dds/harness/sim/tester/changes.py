@@ -90,7 +90,7 @@ class Changes:
     async def empty_wallet(self) -> None:
         """Empty a wallet, and in half the cases its escrow too."""
         world, (user, home) = self._world, self._users.pick()
-        for contract in await self._contracts(home) if self._random.random() < 1 / 2 else ():
+        for contract in await self.contracts(home) if self._random.random() < 1 / 2 else ():
             await world.dds(home, "contract withdraw", contract, "all")
         if (shown := await world.dds(home, "wallet show")).ok and (balance := shown.results[0]["balance"]):
             amount = f"{balance // 10**12}.{balance % 10**12:012}"
@@ -103,8 +103,9 @@ class Changes:
             await users.dds(home, "wallet deposit", 1, "--yes")
             await users.dds(home, "wallet withdraw")
         elif choice == 1:
-            await users.dds(home, "contract open", "--deposit", 1, "--term", self._users.term(), "--yes")
-        elif contracts := await self._contracts(home):
+            geometry = ("custom", "-k", 1, "-m", 2) if users.varies() else ()
+            await users.dds(home, "contract open", *geometry, "--deposit", 1, "--term", self._users.term(), "--yes")
+        elif contracts := await self.contracts(home):
             if choice == 2:
                 await users.dds(home, "contract topup", self._random.choice(contracts), 1, "--yes")
             else:
@@ -132,7 +133,7 @@ class Changes:
             if is_approved:
                 return
 
-    async def _contracts(self, home: Host) -> list[str]:
+    async def contracts(self, home: Host) -> list[str]:
         return [
             each["contract"]
             for result in (await self._world.dds(home, "contract list")).results

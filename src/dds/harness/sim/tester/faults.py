@@ -181,7 +181,8 @@ class Faults:
             user.lose_records()
             user.give_up_unlisted()
             for home in user.homes:
-                if "insufficient balance" in (answer := await world.dds(home, "recover", "--yes")).stderr:
+                answer = await world.dds(home, "recover", *self._users.options("recover"), "--yes")
+                if "insufficient balance" in answer.stderr:
                     await world.pay(user.account)  # the ledger has lost the transfer that refilled an empty account
                     answer = await world.dds(home, "recover", "--yes")
                 if "recover --upload" in answer.stderr:

@@ -19,6 +19,7 @@ AGAIN_OPTIONS: Final = ((), (), ("--append-log",), ("--dedup", "off"))
 SLOW_UPLINK: Final = ("--limit-rate", "200kB")
 RACE_S_MAX: Final = 2.0  # about as long as a put takes on that uplink
 ERASE_CHANCE: Final = 0.3
+BY_NAME_CHANCE: Final = 0.5
 CLASS_NODES_MIN: Final = {"standard": 16, "hot": 20}
 
 
@@ -67,6 +68,22 @@ class Objects:
             term = ("--term", users.term()) if random.random() < 1 / 2 and "--append-log" not in options else ()
             await self._put(*users.pick(), random.choice(known), *options, *term)
 
+    async def put_copy(self) -> None:
+        """Put an object under a second name with its own term, and remove one of the two names."""
+        user = self._users.pick()[0]
+        if (original := await self._of(user)) is not None:
+            home = self._home_of(user, original)
+            copy = await self._put(user, home, original.files, "--term", self._users.term())
+            if (chosen := self._random.choice((copy, copy, original))).has_own_name:
+                await self._remove(user, home, chosen, by_name=True)
+
+    async def put_with_key(self) -> None:
+        """Put a private object, and its next version with the same key."""
+        user, home = self._users.pick()
+        old = await self._put(user, home, self._users.tree(), "--private")
+        if old.content and _is_listed(old, home):
+            await self._put(user, home, {**old.files, "new": self._users.data(SMALL_BYTES)}, "--key-of", old.content)
+
     async def rotate(self) -> None:
         """Put the next version of an object, while any home removes the previous one."""
         users, (user, home) = self._users, self._users.pick()
@@ -93,7 +110,7 @@ class Objects:
     async def _put(self, user: User, home: Host, files: Files, *options: object) -> Object:
         path = self._users.write(files, "file")
         stored, write = self._begin(user, path, files)
-        answer = await self._users.dds(home, "put", path, *options, "--yes")
+        answer = await self._users.dds(home, "put", path, *options, *self._users.disguise(path), "--yes")
         if answer.ok:
             self._stored(user, stored, write, home, answer)
         return stored
@@ -126,7 +143,7 @@ class Objects:
         (user, home), car = self._users.pick(), self._users.write({}, "car")
         if (await self._world.dds(home, "export", source.content, "--out", car)).ok:
             stored, write = self._begin(user, car, source.files)
-            if (answer := await self._users.dds(home, "import", car, "--yes")).ok:
+            if (answer := await self._users.dds(home, "import", car, *self._users.any_class(), "--yes")).ok:
                 self._stored(user, stored, write, home, answer)
 
     # -- the daemon ---------------------------------------------------------------------------------------------------------
@@ -202,7 +219,10 @@ class Objects:
     async def sponsor(self) -> None:
         if chosen := await self._of_anybody():
             user, home = self._users.pick()
-            await self._users.dds(home, "sponsor", chosen.content, "0.01", "--yes", is_valid=_is_payable(chosen, user))
+            is_valid = _is_payable(chosen, user)
+            answer = await self._users.dds(home, "sponsor", chosen.content, "0.01", "--yes", is_valid=is_valid)
+            if answer.ok and self._users.varies():
+                await self._users.dds(home, "sponsor", chosen.content, "--stop", "--yes", is_valid=is_valid)
 
     async def index(self) -> None:
         user = self._users.pick()[0]
@@ -246,6 +266,8 @@ class Objects:
         _, home = self._users.pick()
         if self._random.random() < 1 / 2:
             await self._users.dds(home, "tier auto", "--budget", "0.1", "--after", "2d", "--yes")
+            if self._users.varies():
+                await self._users.dds(home, "tier auto", "--off", "--yes")
         else:
             await self._users.dds(home, "tier run", "--yes")
 
@@ -265,20 +287,25 @@ class Objects:
     async def remove(self) -> None:
         user = self._users.pick()[0]
         if (chosen := await self._of(user)) is not None:
-            await self._remove(user, self._home_of(user, chosen), chosen, erases=self._users.aside(ERASE_CHANCE))
+            by_name = chosen.has_own_name and self._users.varies(BY_NAME_CHANCE)
+            home = self._home_of(user, chosen)
+            await self._remove(user, home, chosen, erases=self._users.aside(ERASE_CHANCE), by_name=by_name)
 
-    async def _remove(self, user: User, home: Host, chosen: Object, *, erases: bool = False) -> None:
-        """It removes every put of that ContentID that the home knows of."""
+    async def _remove(self, user: User, home: Host, chosen: Object, *, erases: bool = False, by_name: bool = False) -> None:
+        """A ContentID stands for every put of it that the home knows of, and a name only for its own."""
         promises, is_valid = user.promises, _is_listed(chosen, home)
         same = [
             each for each in promises.objects.values() if each.files == chosen.files and each.content in ("", chosen.content)
         ]
+        if by_name:
+            same = [chosen]
         unknown = [each for each in same if each.only_listed_in not in (None, home.disk)]
         if not (user.is_backed_up or promises.bucket.until_ms or promises.uploads.until_ms):  # homes share only their posts
             others = [each.disk for each in user.homes if each is not home]  # a disk that is gone may be this one's original
             same = [each for each in same if each.only_listed_in not in others or each.may_be_in_log]
         writes = [each.is_stored.begin(False) for each in same]
-        answer = await self._users.dds(home, "rm", chosen.content, *["--erase"] * erases, "--yes", is_valid=is_valid)
+        target = chosen.name if by_name else chosen.content
+        answer = await self._users.dds(home, "rm", target, *["--erase"] * erases, "--yes", is_valid=is_valid)
         for each, write in zip(same, writes, strict=True):
             if answer.status == exits.BAD_INPUT:
                 write.withdraw()

@@ -1,7 +1,7 @@
 """The oracle: what users were promised, and so what they may find. It sees only the commands' output and the time.
 
-Everything that users name is a register: an object is there or removed, a site shows a version, a bucket's key has a body. A
-write that was not acknowledged may take effect at any time, or never. A date only ever moves later.
+Everything that users name is a register: the name of an object is there or removed, a site shows a version, a bucket's key
+has a body. A write that was not acknowledged may take effect at any time, or never. A date only ever moves later.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from typing import Any, Final, Generic, TypeVar
 V = TypeVar("V")
 Files = Mapping[str, bytes]  # by path; a single file has the path ""
 SLACK_MS: Final = 2 * 3_600_000  # dates are whole epochs, and checking takes time
+OWN_NAMES: Final = ("file-", "photo-")  # begin the names that only one put has
 RECOVERED_MS: Final = 9 * 24 * 3_600_000  # less than any term that the tester pays for
 
 _order = count(1)  # orders the starts and ends of all operations
@@ -22,6 +23,11 @@ _order = count(1)  # orders the starts and ends of all operations
 
 def instant() -> int:
     return next(_order)
+
+
+def row_of(rows: Iterable[Mapping[str, Any]], content: str, name: str) -> Mapping[str, Any] | None:
+    """Return the row of `dds list` for one name of this content, or else a row that stands for all its names."""
+    return max((row for row in rows if row["content"] == content), key=lambda row: row.get("name") == name, default=None)
 
 
 @dataclass(slots=True)
@@ -87,6 +93,15 @@ class Object(Dated):
     def is_certain(self) -> bool:
         return all(self.is_stored.allowed())
 
+    @property
+    def listed_name(self) -> str:
+        return self.name.rpartition("/")[2]
+
+    @property
+    def has_own_name(self) -> bool:
+        """Names from the pool have several versions, and imported or adopted objects are not named by their user."""
+        return bool(self.content) and self.listed_name.startswith(OWN_NAMES)
+
 
 @dataclass(eq=False)
 class Site(Dated):
@@ -135,9 +150,9 @@ class Promises:
 
     def listed(self, rows: Iterable[Mapping[str, Any]], *, with_renewals: bool = False) -> None:
         """The rows of `dds list`."""
-        paid = {row["content"]: row for row in rows if row["term"] == "paid" and row["stored_until_ms"]}
+        paid = [row for row in rows if row["term"] == "paid" and row["stored_until_ms"]]
         for each in self.objects.values():
-            if (row := paid.get(each.content)) and not row["in_grace"]:
+            if (row := row_of(paid, each.content, each.listed_name)) and not row["in_grace"]:
                 each.extend(min(row["paid_until_ms"], row["stored_until_ms"]))
                 if with_renewals and self.is_funded:
                     each.renewed_ms = max(each.renewed_ms, row["stored_until_ms"])

@@ -24,6 +24,7 @@ from dds.harness.sim.tester._leaps import count_skipped_epochs
 from dds.harness.sim.tester._payments import Payments
 from dds.harness.sim.tester._stories import STORIES, Stories
 from dds.harness.sim.tester._volunteers import CHORES, Volunteers
+from dds.harness.sim.tester._watching import Watching
 from dds.harness.sim.tester.buckets import Buckets
 from dds.harness.sim.tester.changes import Changes
 from dds.harness.sim.tester.crowds import Crowds
@@ -64,6 +65,8 @@ OPERATORS: Final = (1, 2, 3, 0, 0)  # of the first nodes; 0: one each
 ERASURES_CHANCE: Final = 0.25  # that a run has their stories; the month that follows costs as much as a run
 CHORES_CHANCE: Final = 0.15  # that a run on a small network ends with one; each costs as much as a run
 CHORE_WEIGHTS: Final = (5, 5, 5, 5, 4, 1)
+WATCHED_CHANCE: Final = 0.5  # that a run on a small network begins with a watched round, in place of half of its steps
+WATCHED_NODES_MAX: Final = 6
 LAST_LOSSES_CHANCE: Final = 0.3
 DISTANCES_S: Final = (0.001, 0.02, 0.1, 0.25)  # between regions, one way
 STEPS: Final = (8, 16)
@@ -101,6 +104,7 @@ class Options:
     is_backed_up: bool | None = None  # for every user
     uses_python: bool = True
     has_earlier_rules: bool = False  # in every run
+    watches_dates: bool = False  # in every run that has the newest rules
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,6 +167,8 @@ class Run:
             )
         is_drawn = not (story or self._options.steps or self._options.features or self._options.faults)
         self._has_chores = story in CHORES["objects"] or (is_drawn and users.aside(CHORES_CHANCE))
+        if is_drawn or self._options.watches_dates:
+            users.variety = users.stream("options")
         self._payments = Payments(users)
         await self._found()
         buckets = Buckets(users, users.all[0], random.choice(("30d", "2y")))
@@ -177,10 +183,12 @@ class Run:
             await (Expiry if random.random() < 1 / 2 else Unattended)(users, buckets).play()
             if "uploads" in self._features:  # a gateway takes none while the budget is off
                 require(await world.dds(users.all[0].homes[0], "renew", "--auto", "1", "--yes"))
-        users.python_chance, users.pool_chance, users.calm = (
+        users.calm = self._calm
+        if self._is_watched:
+            await Watching(users, self._changes, invariants, self._reading).play(self._serverless)
+        users.python_chance, users.pool_chance = (
             random.choice(PYTHON_CHANCES) * self._options.uses_python,
             random.choice(POOL_CHANCES),
-            self._calm,
         )
         is_long = (
             len(world.nodes) <= LONG_NODES_MAX
@@ -188,6 +196,8 @@ class Run:
             and random.random() < LONG_CHANCE
         )
         steps = self._options.steps or random.randint(*(LONG_STEPS if is_long else STEPS))
+        if self._is_watched and not (is_long or self._options.steps):
+            steps //= 2
         world.history.counts["long runs"] += steps >= LONG_STEPS[0]
         if {"bucket", "growth", "ledger-restore"} <= {*self._features, *self._kinds} and random.random() < 2 / 3:
             events.remove(self._faults.ledger_restored)
@@ -267,7 +277,11 @@ class Run:
         world.operators = random.choice(OPERATORS) * ("hosts" not in self._kinds)  # there a minority tries first
         world.history.note(f"{nodes} nodes, {world.network.distance_s} s between regions, rules {rules}")
         world.history.note(f"operators: {world.operators or nodes}")
-        await world.found(nodes, rules, **({"capacity_bytes_min": 1} if self._has_chores else {}))  # runs store megabytes
+        may_watch = users.variety is not None and nodes <= WATCHED_NODES_MAX and "expiry" not in self._kinds
+        is_wanted = self._options.watches_dates or (may_watch and users.stream("dates").random() < WATCHED_CHANCE)
+        self._is_watched = is_wanted and rules == NEWEST
+        has_small_nodes = self._has_chores or self._is_watched
+        await world.found(nodes, rules, **({"capacity_bytes_min": 1} if has_small_nodes else {}))  # runs store megabytes
         for name in ("owner", "stranger")[: random.choice((1, 1, 2))]:
             world.connect(home := world.new_host(name))
             if (is_backed_up := self._options.is_backed_up) is None:
@@ -329,6 +343,10 @@ class Run:
             "uploads": {uploads.upload: 10, uploads.publish: 6, uploads.delete: 4, uploads.sweep: 4, uploads.restart: 3}
             | {uploads.block_stranger: 1, repair_owners: 1, objects.put_again: 2, objects.remove: 2},
         }
+        if self._users.variety is not None:
+            by_feature["objects"] = {**by_feature["objects"], objects.put_copy: 3, objects.put_with_key: 1}
+            by_feature["posts"] = {**by_feature["posts"], objects.put_copy: 2}
+        self._serverless = [*upkeep, *by_feature["objects"], *by_feature["posts"], *by_feature["sites"], objects.upgrade]
         features, kinds = self._features, self._kinds
         has_bucket = "bucket" in features
         growth = partial(self._growth, objects, buckets if has_bucket else None)

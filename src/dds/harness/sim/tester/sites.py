@@ -38,7 +38,8 @@ class Sites:
         site.tried.append(files)
         write, began_ms = site.shows.begin(files), self._world.now_ms()
         with self._users.rebuilt(files) as directory:
-            answer = await self._users.dds(home, "publish", directory, *options, "--yes")
+            drawn = *self._users.any_class(), *self._users.disguise(directory)
+            answer = await self._users.dds(home, "publish", directory, *options, *drawn, "--yes")
         if answer.ok:
             result = answer.results[0]
             site.versions[result["content"]] = files

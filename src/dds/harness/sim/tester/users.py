@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from copy import copy
 from dataclasses import dataclass
@@ -15,6 +15,7 @@ from typing import Final
 
 from dds.apps.cli.common import exits
 from dds.harness.sim.tester._library import Library
+from dds.harness.sim.tester._options import OPTION_CHANCE, draw_options
 from dds.harness.sim.tester._outcomes import check_refusal
 from dds.harness.sim.tester.history import Violation
 from dds.harness.sim.tester.oracle import Files, Promises
@@ -22,6 +23,7 @@ from dds.harness.sim.tester.world import Answer, Host, World
 from dds.primitives.ids import id_text
 from dds.primitives.units import KIB
 
+Watch = Callable[[Host, str, Sequence[object], Callable[[], Awaitable[Answer]]], Awaitable[Answer]]
 SMALL_BYTES: Final = (0, 1, 700, 2 * KIB, 2 * KIB, 30 * KIB, 60 * KIB)
 LARGE_BYTES: Final = (70 * KIB, 200 * KIB, 256 * KIB, 600 * KIB, 1100 * KIB)
 TERMS: Final[tuple[str, ...]] = ("10d", "45d", "1y", "2y")
@@ -65,6 +67,8 @@ class Users:
         self.all: list[User] = []
         self.kill_chance, self.terms = 0.0, TERMS
         self.python_chance = self.pool_chance = 0.0
+        self.variety: Random | None = None  # draws further options, and removals by name
+        self.watch: Watch | None = None  # runs each modifying command
         self.library = Library(world)
         self.calm: Callable[[], object] = lambda: None  # the same true value for as long as nothing is broken or overlaps
         self.losses_survived = 0  # the fewest that any command has stated
@@ -118,12 +122,22 @@ class Users:
         """Draw without advancing the generator, so that a seed's other choices do not depend on this one being made."""
         return Random(copy(self.random).getrandbits(64)).random() < chance  # noqa: S311 - seeded
 
+    def stream(self, purpose: str) -> Random:
+        """Return a separate generator, without advancing the run's."""
+        return Random(f"{purpose} {copy(self.random).getrandbits(64)}")  # noqa: S311 - seeded
+
     def pick(self) -> tuple[User, Host]:
         user = self.random.choice(self.all[:1] * 2 + self.all)
         return user, self.random.choice(user.homes)
 
     async def dds(self, home: Host, command: str, *words: object, is_valid: bool = True) -> Answer:
         """Run a modifying command. `is_valid`: what it names certainly exists, so a healthy network must not refuse it."""
+        words = (*words, *self.options(command, *words))
+        if self.watch is None:
+            return await self._run(home, command, words, is_valid)
+        return await self.watch(home, command, words, lambda: self._run(home, command, words, is_valid))
+
+    async def _run(self, home: Host, command: str, words: Sequence[object], is_valid: bool) -> Answer:
         random, calm = self.random, self.calm()
         kill_after_s = random.uniform(0, KILL_S_MAX) if random.random() < self.kill_chance else None
         program = self.library.start(home, command, words) if random.random() < self.python_chance else None
@@ -155,6 +169,26 @@ class Users:
 
     def term(self) -> str:
         return self.random.choice(self.terms)
+
+    def options(self, command: str, *words: object) -> list[str]:
+        return [] if self.variety is None else draw_options(self.variety, command, words)
+
+    def varies(self, chance: float = OPTION_CHANCE) -> bool:
+        return self.variety is not None and self.variety.random() < chance
+
+    def disguise(self, root: Path) -> tuple[str, ...]:
+        """Sometimes change a written tree, and return the options with which a command still stores the same files."""
+        if not ((page := root / "index.html").is_file() and self.varies()):
+            return ()
+        page.symlink_to(page.rename(self.write({}, "linked")))
+        (root / ".draft").write_bytes(b"not to be stored")
+        return "--follow-symlinks", "--hidden", "--exclude", ".draft"
+
+    def any_class(self) -> tuple[object, ...]:
+        """Sometimes name a class. Not while dates are watched: an escrow does not follow a site into a chosen class."""
+        if self.watch is not None or not self.varies():
+            return ()
+        return "--class", "custom", "-k", 1, "-m", max(2, self.losses_survived)
 
     def data(self, sizes: tuple[int, ...]) -> bytes:
         """Generate file contents. Some are from the pool, and some start like earlier ones, so that they share blocks."""
@@ -192,7 +226,7 @@ class Users:
         root = self.write({}, "site")
         root = self._builds.pop() if self._builds else root
         for old in sorted(root.rglob("*"), reverse=True):
-            if old.is_file() and old.relative_to(root).as_posix() not in files:
+            if old.is_symlink() or (old.is_file() and old.relative_to(root).as_posix() not in files):
                 old.unlink()
             elif old.is_dir() and not any(old.iterdir()):
                 old.rmdir()
