@@ -52,7 +52,7 @@ class Bill:
     """In base units."""
 
     quoted: int = 0
-    debited: int = 0  # from the account, less what was withdrawn again
+    debited: int = 0  # from the account, less what was withdrawn again or only held for a reservation
     costs: Counter[str] = field(default_factory=Counter)
     met_empty_escrow: bool = False  # another program spent its deposit, which it may then replace
 
@@ -70,7 +70,8 @@ class Bill:
                 continue
             for event in outcome.events:
                 if event.name != "sent":  # `site revoke` empties the build key's account, which is not the home's
-                    self.debited -= event.delta if event.delta < 0 or event.detail == "withdrawn from escrow" else 0
+                    is_returned = event.name == "unheld" or event.detail == "withdrawn from escrow"
+                    self.debited -= event.delta if event.delta < 0 or is_returned else 0
                 self.costs[event.name] += event.amount if event.name in COSTS else 0
 
 
