@@ -138,7 +138,7 @@ def attempt(network: Network, case: Case, seed: int, scratch: Path) -> Outcome:
         times.append(time.monotonic())
         content = json.loads(network.run("--json", "put", source))["content"]
         times.append(time.monotonic())
-        network.run("get", content, "-o", copy)
+        network.run("get", content, "-o", copy, "--yes")
         times.append(time.monotonic())
         problem = "" if is_same(source, copy) else "other bytes came back"
     except RuntimeError as error:

@@ -86,7 +86,7 @@ class Dds(Spread):
         return self._dds(self._writer, "put", "--quiet", source)
 
     def get(self, name: str, out: Path) -> None:
-        self._dds(self._reader, "get", name, "--out", out)
+        self._dds(self._reader, "get", name, "--out", out, "--yes")
 
     @asynccontextmanager
     async def session(self) -> AsyncIterator[Session]:

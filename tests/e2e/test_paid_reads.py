@@ -44,6 +44,15 @@ def dds(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Program]:
     home = tmp_path_factory.mktemp("paid") / "home"
     shape = ("--nodes", "6", "--regions", "3", "--operators", "6", "--ecn", "2", "--latency", "80", "--epoch", "4")
     with running_devnet(home, *shape, "--ledger", "embedded") as program:
+        own = load_client_config(Home(home).config_file)
+        assert own.reading_deposit == 0
+        write_client_config(Home(home).config_file, dataclasses.replace(own, reading_deposit=TOKEN))
+        program.run("devnet", "kill", EDGE)
+        path = NodeHome(home / "devnet" / "nodes" / EDGE).config_file
+        write_node_config(
+            path, dataclasses.replace(load_node_config(path), free_read_bytes_per_day=EDGE_FREE_READ_BYTES_PER_DAY)
+        )
+        program.run("devnet", "start", EDGE)
         yield program
 
 
@@ -254,7 +263,7 @@ def test_a_sponsor_pays_for_strangers_up_to_its_cap_and_takes_the_rest_back(dds:
     stingy = stranger(dds, tmp_path / "stingy")
     exhaust(stingy, other, tmp_path)
     told = stingy.error("get", other, "-o", tmp_path / "none", code=4)
-    assert "1,862 base units per KiB" in told["message"] and "reading_deposit" in told["hint"]
+    assert format_tokens(told["cost"]) in told["message"] and "--yes" in told["hint"]
     assert not (tmp_path / "none").exists()
 
     cap = 3 * SIZE_BYTES * PRICE // KIB  # each holder's share lasts for two reads

@@ -21,7 +21,7 @@ from typing import Any, Final, Self, Unpack
 from dds.api import patrons
 from dds.api.arguments import Options as Options
 from dds.api.arguments import checked_term, content_id, put_options, site_or_content
-from dds.api.costs import accepting
+from dds.api.costs import accepting, read_consent
 from dds.api.file import File
 from dds.api.incoming import Source, as_path, file_name, local_path
 from dds.api.results import (
@@ -303,25 +303,36 @@ class Client:
 
     # -- maintenance ------------------------------------------------------------------------------------------------------
 
-    async def audit(self, content: str, *, read: bool = False, progress: Callable[[Progress], None] = _silent) -> Audited:
+    async def audit(
+        self,
+        content: str,
+        *,
+        read: bool = False,
+        max_cost: str | int | None = None,
+        progress: Callable[[Progress], None] = _silent,
+    ) -> Audited:
         """Ask every node that holds the content to prove that it has every byte. With `read`, download and verify all
-        fragments instead. Missing or damaged data is reported in the result.
+        fragments instead. Missing or damaged data is reported in the result. `max_cost` is as in `get`.
 
         Raises:
             UnavailableError: the content cannot be found.
             RemoteError: the ledger is unreachable.
         """
         client, _ = self._opened()
-        return audited_of(await client.audit(content_id(content), read=read, progress=progress))
+        return audited_of(await client.audit(content_id(content), read=read, progress=progress, consent=read_consent(max_cost)))
 
-    async def repair(self, *contents: str, progress: Callable[[Progress], None] = _silent) -> list[Repaired]:
+    async def repair(
+        self, *contents: str, max_cost: str | int | None = None, progress: Callable[[Progress], None] = _silent
+    ) -> list[Repaired]:
         """Rebuild lost fragments on other nodes. Anyone may repair any content. Each result says what is still wrong.
+        `max_cost` is as in `get`.
 
         Raises:
             RemoteError: the ledger is unreachable.
         """
         client, _ = self._opened()
-        return [repaired_of(row) for row in (await client.repair([content_id(text) for text in contents], progress)).contents]
+        result = await client.repair([content_id(text) for text in contents], progress, consent=read_consent(max_cost))
+        return [repaired_of(row) for row in result.contents]
 
     async def move(
         self,
@@ -343,7 +354,8 @@ class Client:
         """
         (client, home), cid, term = self._opened(), content_id(content), checked_term(term)
         with accepting(home, max_cost, "moving") as confirm:
-            return moved_of(await client.move(cid, class_name, k=k, m=m, term=term, confirm=confirm, progress=progress))
+            async with client.read_quoter([cid], read_consent(max_cost, is_open_ended=True), all_shares=True).paying():
+                return moved_of(await client.move(cid, class_name, k=k, m=m, term=term, confirm=confirm, progress=progress))
 
     # -- reading ----------------------------------------------------------------------------------------------------------
 
@@ -374,18 +386,26 @@ class Client:
         named = find_name(content)
         return content if named is None else await client.heads.names.follow(named)
 
-    def open(self, content: str, *, follow_symlinks: bool = True) -> Opening:
-        """Open a file for random access: `async with client.open(...) as file`, or `await` it.
+    def open(self, content: str, *, follow_symlinks: bool = True, max_cost: str | int | None = None) -> Opening:
+        """Open a file for random access: `async with client.open(...) as file`, or `await` it. `max_cost`: the most to
+        pay for all its reads beyond the free allowance.
 
         Raises (when awaited):
             InputError: not a ContentID. NoEntryError: the path does not exist.
             UnavailableError: the content cannot be fetched now; NotFoundError if no node has it.
         """
-        return Opening(self, content, follow_symlinks=follow_symlinks)
+        return Opening(self, content, follow_symlinks=follow_symlinks, max_cost=max_cost)
 
-    async def read(self, content: str, start: int = 0, stop: int | None = None) -> bytes:
-        """A file's bytes, or the range [start, stop). `start=-500` gives the last 500. Raises as `open`."""
-        return await (await self._open(content, follow_symlinks=True)).read(start, stop)
+    async def read(self, content: str, start: int = 0, stop: int | None = None, *, max_cost: str | int | None = None) -> bytes:
+        """A file's bytes, or the range [start, stop). `start=-500` gives the last 500. Pays and raises as `get`."""
+        client, _ = self._opened()
+        cid, path, key = await self._find(content)
+        quoter = client.read_quoter([cid], read_consent(max_cost))
+        async with quoter.paying():
+            opened = await client.open(cid, path, key, follow_symlinks=True)
+            if opened.kind == "file":
+                await quoter.expect(len(range(opened.size)[start:stop]))
+            return await opened.read(start, stop)
 
     async def get(
         self,
@@ -394,23 +414,29 @@ class Client:
         *,
         overwrite: bool = False,
         follow_symlinks: bool = False,
+        max_cost: str | int | None = None,
         progress: Callable[[Progress], None] = _silent,
     ) -> Path:
         """Download a file or directory to `out` (default: its own name) and return its path. If `out` is an existing
         directory, the file or the directory's entries go into it. `follow_symlinks` applies to the path in `content`; symbolic
-        links below it are always written as links.
+        links below it are always written as links. `max_cost`: the most to pay beyond the free allowance, as in `put`.
 
         Raises:
-            InputError: a file exists and `overwrite` is not set. Otherwise as `open`.
+            InputError: a file exists and `overwrite` is not set, or the quote is above `max_cost`.
+            PaymentRequired: it is not free, and `max_cost` is missing or the account cannot pay. Otherwise as `open`.
         """
         client, _ = self._opened()
         cid, path, key = await self._find(content)
-        name = (await client.name_inside(cid, key) if key and not path else "") or default_name(cid, path)
-        if follow_symlinks:
-            path = (await client.open(cid, path, key, follow_symlinks=True)).path
+        quoter = client.read_quoter([cid], read_consent(max_cost))
+        async with quoter.paying(settle=False):
+            name = (await client.name_inside(cid, key) if key and not path else "") or default_name(cid, path)
+            if follow_symlinks:
+                path = (await client.open(cid, path, key, follow_symlinks=True)).path
         target = Path(name) if out is None else local_path(out)
         is_into = target.is_dir()
-        result = await client.get(cid, target, path=path, name=name, overwrite=overwrite, progress=progress, key=key)
+        result = await client.get(
+            cid, target, path=path, name=name, overwrite=overwrite, progress=progress, key=key, quoter=quoter
+        )
         return target / name if is_into and result.kind != "directory" else target
 
     async def ls(self, content: str) -> AsyncGenerator[Entry, None]:
@@ -476,12 +502,21 @@ class Client:
 class Opening:
     """The result of `Client.open`: await it, or use it with `async with`."""
 
-    def __init__(self, client: Client, content: str, *, follow_symlinks: bool = True) -> None:
+    def __init__(
+        self, client: Client, content: str, *, follow_symlinks: bool = True, max_cost: str | int | None = None
+    ) -> None:
+        self._consent = read_consent(max_cost, is_open_ended=True)
         self._client, self._content, self._follow_symlinks = client, content, follow_symlinks
         self._file: File | None = None
 
     async def _open(self) -> File:
-        return File(await self._client._open(self._content, follow_symlinks=self._follow_symlinks))
+        client, _ = self._client._opened()
+        cid, path, key = await self._client._find(self._content)
+        quoter = client.read_quoter([cid], self._consent)
+        async with quoter.paying(settle=False):
+            opened = await client.open(cid, path, key, follow_symlinks=self._follow_symlinks)
+        await quoter.expect(opened.size)
+        return File(opened, quoter)
 
     def __await__(self) -> Generator[Any, None, File]:
         return self._open().__await__()

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import io
 from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing
+from contextlib import aclosing, nullcontext
 from typing import Final
 
 from dds.api.results import Entry, entry_of
+from dds.client.payment.read_quoter import ReadQuoter
 from dds.client.read.opened import OpenedContent
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError
@@ -25,10 +26,11 @@ class File:
         path: its path inside the content that was opened.
     """
 
-    def __init__(self, opened: OpenedContent) -> None:
+    def __init__(self, opened: OpenedContent, quoter: ReadQuoter | None = None) -> None:
         self.kind, self.size, self.path = opened.kind, opened.size, opened.path
         self.content = cid_text(opened.cid)
         self._opened = opened
+        self._quoter = quoter
         self._at = 0
         self._rest = memoryview(b"")  # the unread part of the current piece
         self._pieces: AsyncGenerator[bytes, None] | None = None
@@ -41,8 +43,13 @@ class File:
             UnavailableError: the next block cannot be fetched.
         """
         async with aclosing(self._opened.read_range(start, stop)) as pieces:
-            async for piece in pieces:
+            while piece := await self._next_of(pieces):
                 yield piece
+
+    async def _next_of(self, pieces: AsyncIterator[bytes]) -> bytes:
+        """The budget applies piece by piece, so that it does not cover what the consumer reads in between."""
+        async with nullcontext() if self._quoter is None else self._quoter.paying(settle=False):
+            return await anext(pieces, b"")
 
     async def entries(self) -> AsyncGenerator[Entry, None]:
         """A directory's entries; anything else is listed as itself."""
@@ -77,7 +84,7 @@ class File:
     async def _next_piece(self, size: int) -> bool:
         if self._pieces is None:
             self._pieces = self._opened.read_range(self._at, sure=size)
-        piece = await anext(self._pieces, b"")
+        piece = await self._next_of(self._pieces)
         self._rest = memoryview(piece)
         return bool(piece)
 

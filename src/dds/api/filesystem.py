@@ -44,7 +44,8 @@ TYPES: Final = {"file": "file", "directory": "directory", "symlink": "link"}
 class _Session:
     """One client, connected on first use. Every method runs on `loop`."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Client, max_cost: str | int | None) -> None:
+        self._max_cost = max_cost
         self.loop: asyncio.AbstractEventLoop = get_loop()
         self._client = client
         self._connected: asyncio.Task[Client] | None = None
@@ -72,7 +73,7 @@ class _Session:
         if not path:
             raise FileNotFoundError(errno.ENOENT, "a path must start with a ContentID", path)
         try:
-            return await (await self._connect()).open(path)
+            return await (await self._connect()).open(path, max_cost=self._max_cost)
         except NoEntryError as error:
             raise FileNotFoundError(errno.ENOENT, error.message, path) from error
 
@@ -128,12 +129,17 @@ class _Session:
             callback.absolute_update(file.size)
         else:
             await self._client.get(
-                path, out, overwrite=True, follow_symlinks=True, progress=lambda now: callback.absolute_update(now.done_bytes)
+                path,
+                out,
+                overwrite=True,
+                follow_symlinks=True,
+                max_cost=self._max_cost,
+                progress=lambda now: callback.absolute_update(now.done_bytes),
             )
 
 
 class DDSFileSystem(AsyncFileSystem):  # type: ignore[misc]  # fsspec has no types
-    """Takes the options of `Client`, and connects on first use."""
+    """Takes the options of `Client`, and connects on first use. `max_cost` applies to each file, as in `Client.open`."""
 
     protocol = "dds"
     root_marker = ""
@@ -145,11 +151,12 @@ class DDSFileSystem(AsyncFileSystem):  # type: ignore[misc]  # fsspec has no typ
         *,
         grant: bytes = b"",
         limit_rate: str | float = 0,
+        max_cost: str | int | None = None,
         **options: Any,
     ) -> None:
         super().__init__(**options)
         self._process = os.getpid()
-        self._session = _Session(Client(home, region=region, grant=grant, limit_rate=limit_rate))
+        self._session = _Session(Client(home, region=region, grant=grant, limit_rate=limit_rate), max_cost)
 
     async def _run(self, work: Coroutine[Any, Any, T]) -> T:
         """Await `work` on the session's loop, from any loop."""

@@ -290,13 +290,22 @@ class SyncClient:
 
     # -- maintenance ------------------------------------------------------------------------------------------------------
 
-    def audit(self, content: str, *, read: bool = False, progress: Callable[[Progress], None] = lambda _: None) -> Audited:
+    def audit(
+        self,
+        content: str,
+        *,
+        read: bool = False,
+        max_cost: str | int | None = None,
+        progress: Callable[[Progress], None] = lambda _: None,
+    ) -> Audited:
         """As `Client.audit`; `progress` is called in another thread."""
-        return self._run(self._client.audit(content, read=read, progress=progress))
+        return self._run(self._client.audit(content, read=read, max_cost=max_cost, progress=progress))
 
-    def repair(self, *contents: str, progress: Callable[[Progress], None] = lambda _: None) -> list[Repaired]:
+    def repair(
+        self, *contents: str, max_cost: str | int | None = None, progress: Callable[[Progress], None] = lambda _: None
+    ) -> list[Repaired]:
         """As `Client.repair`; `progress` is called in another thread."""
-        return self._run(self._client.repair(*contents, progress=progress))
+        return self._run(self._client.repair(*contents, max_cost=max_cost, progress=progress))
 
     def move(
         self,
@@ -318,20 +327,20 @@ class SyncClient:
         """As `Client.resolve`."""
         return self._run(self._client.resolve(content))
 
-    def open(self, content: str) -> SyncFile:
+    def open(self, content: str, *, max_cost: str | int | None = None) -> SyncFile:
         """A buffered binary file, like the one from Python's `open(path, "rb")`. Symbolic links are followed.
 
         Raises:
             InputError: it is not a file. Otherwise as `Client.open`.
         """
-        file = self._run(_opened(self._client, content))
+        file = self._run(_opened(self._client, content, max_cost))
         if file.kind != "file":
             raise InputError(f"{file.path or file.content} is a {file.kind}, not a file", hint="use ls() to list a directory")
         return SyncFile(RawFile(file, self._thread))
 
-    def read(self, content: str, start: int = 0, stop: int | None = None) -> bytes:
+    def read(self, content: str, start: int = 0, stop: int | None = None, *, max_cost: str | int | None = None) -> bytes:
         """As `Client.read`."""
-        return self._run(self._client.read(content, start, stop))
+        return self._run(self._client.read(content, start, stop, max_cost=max_cost))
 
     def get(
         self,
@@ -340,10 +349,13 @@ class SyncClient:
         *,
         overwrite: bool = False,
         follow_symlinks: bool = False,
+        max_cost: str | int | None = None,
         progress: Callable[[Progress], None] = lambda progress: None,
     ) -> Path:
         """As `Client.get`; `progress` is called in another thread."""
-        work = self._client.get(content, out, overwrite=overwrite, follow_symlinks=follow_symlinks, progress=progress)
+        work = self._client.get(
+            content, out, overwrite=overwrite, follow_symlinks=follow_symlinks, max_cost=max_cost, progress=progress
+        )
         return self._run(work)
 
     def ls(self, content: str) -> Iterator[Entry]:
@@ -413,8 +425,8 @@ class SyncFile(io.BufferedReader):
         self.size, self.content = raw.file.size, raw.file.content
 
 
-async def _opened(client: Client, content: str) -> File:
-    return await client.open(content)
+async def _opened(client: Client, content: str, max_cost: str | int | None) -> File:
+    return await client.open(content, max_cost=max_cost)
 
 
 async def _next(entries: AsyncGenerator[Entry, None]) -> Entry | None:

@@ -14,11 +14,12 @@ from typing import TYPE_CHECKING, BinaryIO
 
 from dds.client.discovery.network import Network
 from dds.client.discovery.upkeep import upkeep
+from dds.client.payment.read_quoter import ReadConsent, ReadQuoter
 from dds.client.read.disk_cache import DiskCache
 from dds.client.read.get import Reading
 from dds.client.read.handles import ContentHandle, ContentHandles
 from dds.client.read.opened import OpenedContent, open_content
-from dds.client.read.paths import check_kept
+from dds.client.read.paths import check_kept, find_path, split_path
 from dds.client.read.private import Key, PlainContents
 from dds.client.read.single_blocks import SingleBlocks
 from dds.client.read.symlinks import open_following
@@ -72,6 +73,10 @@ class Reader:
         async with self.telling_its_end(content):
             return await self._plain.name_of(self._contents.of(content), key)
 
+    def read_quoter(self, contents: Sequence[CID], consent: ReadConsent | None, *, all_shares: bool = False) -> ReadQuoter:
+        """Return the quote and budget for one operation that reads these objects."""
+        return ReadQuoter(self.network, contents, self._holders, consent, all_shares=all_shares)
+
     async def get(
         self,
         content: CID,
@@ -85,29 +90,34 @@ class Reader:
         size_max: int | None = None,
         progress: Callable[[Progress], None] = silent,
         key: Key = b"",
+        quoter: ReadQuoter | None = None,
     ) -> GetResult:
         """Download an object, or `path` in it, or bytes [a, b) of one file; (-n, None) selects the last n bytes.
 
         If `out` is a directory, a directory's entries go into it, and a file goes there under `name` or its own name. With
         `into`, `out` must be a directory and is created if missing. Existing files are replaced only with `overwrite`. Content
-        over `size_max` bytes is refused before anything is written. `key`: for private content.
+        over `size_max` bytes is refused before anything is written. `key`: for private content. `quoter`: from `read_quoter`,
+        to pay for a read beyond the free allowance.
 
         Raises:
             InputError: the path does not exist, the output does, or the range is of a directory or past the end.
             DiskFullError, LimitError: it does not fit on the disk, or exceeds `size_max`.
             NotFoundError: no node has it. NotEnoughFragments: too many holders are unavailable.
             FormatError, IntegrityError: no manifest matches the ContentID.
+            PaymentRequired: the quote was not accepted, or cannot be paid.
         """
         if byte_range is not None and byte_range[1] is not None and byte_range[1] <= byte_range[0]:
             raise InputError(f"invalid range: {byte_range[0]}-{byte_range[1] - 1}")
         reading = self._reading(content, progress, size_max, key)
         reading.disk = self._contents.disk
-        async with self.telling_its_end(content):
+        quoter = quoter or self.read_quoter([content], None)
+        reading.expect = quoter.expect
+        async with quoter.paying(), self.telling_its_end(content):
             if isinstance(out, Path):
                 result = await reading.to_path(out, path, byte_range, overwrite=overwrite, into=into, name=name)
             else:
                 result = await reading.to_stream(out, path, byte_range)
-        return replace(result, paid=0 if self.network.purse is None else await self.network.purse.settle())
+            return replace(result, paid=0 if self.network.purse is None else await self.network.purse.settle())
 
     async def export(
         self,
@@ -119,6 +129,7 @@ class Reader:
         overwrite: bool = False,
         partial: bool = False,
         progress: Callable[[Progress], None] = silent,
+        consent: ReadConsent | None = None,
     ) -> ExportResult:
         """Write an object, or `path` in it, with all its blocks to a CAR file. A file at `out` appears atomically. `spelled`:
         the ContentID as the requester wrote it. With `partial`, blocks that were never stored are omitted.
@@ -130,9 +141,11 @@ class Reader:
         from dds.client.read.completeness import StoredBlocks
         from dds.client.read.exporting import export_car
 
-        async with self.telling_its_end(content):
+        quoter = self.read_quoter([content], consent)
+        async with quoter.paying(), self.telling_its_end(content):
             with closing(StoredBlocks(self.network, content, self._holders(content))) as stored:
                 held = self._contents.of(content)
+                await quoter.expect((await find_path(held.root, split_path(path), held.fetch)).tsize)
                 return await export_car(held, out, path, spelled, progress, overwrite=overwrite, stored=stored, partial=partial)
 
     async def open(self, content: CID, path: str = "", key: Key = b"", *, follow_symlinks: bool = False) -> OpenedContent:
@@ -230,7 +243,14 @@ class Reader:
         return None
 
     @upkeep
-    async def audit(self, content: CID, *, read: bool = False, progress: Callable[[Progress], None] = silent) -> AuditResult:
+    async def audit(
+        self,
+        content: CID,
+        *,
+        read: bool = False,
+        progress: Callable[[Progress], None] = silent,
+        consent: ReadConsent | None = None,
+    ) -> AuditResult:
         """Have every holder prove that it has every byte; with `read`, fetch and verify all fragments.
 
         Raises:
@@ -238,9 +258,15 @@ class Reader:
         """
         from dds.client.maintenance.audit.content import audit_content
 
-        async with self.telling_its_end(content):
+        quoter = self.read_quoter([content], consent, all_shares=True)
+        async with quoter.paying(), self.telling_its_end(content):
+            if read:
+                await quoter.expect(None)
             hints = self._holders(content)
-            return await audit_content(self.network, self._paying_ledger(), content, hints, read=read, progress=progress)
+            result = await audit_content(self.network, self._paying_ledger(), content, hints, read=read, progress=progress)
+            if {problem.found for problem in result.problems} == {"silent"}:  # an unpaid holder has not lost its share
+                await quoter.require_paid()
+            return result
 
     def _payers(self) -> Payers | None:
         from dds.ledger.records import SEGMENTS

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 from dds.client.discovery.upkeep import upkeep
 from dds.client.payment.offers import Confirm, accept
+from dds.client.payment.read_quoter import ReadConsent
 from dds.client.reader import silent
 from dds.client.resources import open_purse as open_purse
 from dds.client.resources import open_session
@@ -197,7 +198,9 @@ class ClientSession(ContentWriter):
         await self._pack_own(content)
         return await super().audit(content, read=read, progress=progress)
 
-    async def repair(self, contents: Sequence[CID], progress: Callable[[Progress], None] = silent) -> RepairResult:
+    async def repair(
+        self, contents: Sequence[CID], progress: Callable[[Progress], None] = silent, *, consent: ReadConsent | None = None
+    ) -> RepairResult:
         """Rebuild lost fragments on other nodes, uploading only those. Anyone may repair any content.
 
         Raises:
@@ -206,7 +209,13 @@ class ClientSession(ContentWriter):
         from dds.client.maintenance.repair.contents import Repair
 
         contents = await self._log.with_anchor(contents)
-        return await self._log.repair(await Repair(self.network, self._catalog, self._paying_ledger(), progress).run(contents))
+        quoter = self.read_quoter(contents, consent, all_shares=True)
+        async with quoter.paying():
+            result = await Repair(self.network, self._catalog, self._paying_ledger(), progress).run(contents)
+        result = await self._log.repair(result)
+        if any(row.state not in ("whole", "repaired") for row in result.contents):
+            await quoter.require_paid()
+        return result
 
     @upkeep
     async def explain_repair(self, contents: Sequence[CID], segments: Sequence[SegmentID] = ()) -> list[ExplainedSegment]:

@@ -23,9 +23,10 @@ TRASH_WINDOW_S: Final = 10
 SCRUB_ROUND_S: Final = 60  # so that damage is found soon
 SCALED: Final = ("trash_window_s", "edge_ttl_s", "scrub_period_s", "scrub_round_s", "probe_period_s")  # durations in node.toml
 SETTLE_EPOCHS: Final = 2  # so that pay is seen soon
-READING_DEPOSIT: Final = TOKEN  # added to the home's deposit when reads must be paid
-EDGE_FREE_READ_BYTES_PER_DAY: Final = 64 * KIB  # so that payments to an edge are seen soon
 ARCHIVE: Final = "6+6"  # class archive: twelve archive nodes are enough
+# Released names, which no preset uses: settings under which payments to an edge are seen soon.
+READING_DEPOSIT: Final = TOKEN
+EDGE_FREE_READ_BYTES_PER_DAY: Final = 64 * KIB
 
 # A member's identity and location. Every network has its own, so these are not differences.
 IDENTITY: Final = frozenset({
@@ -58,7 +59,7 @@ def node_config(shape: Shape, defaults: NodeConfig) -> NodeConfig:
     if shape.production:
         durations: dict[str, Any] = {name: _scaled(getattr(defaults, name), shape.epoch_ms) for name in SCALED}
         return replace(defaults, **durations)
-    config = replace(
+    return replace(
         defaults,
         settle_epochs=SETTLE_EPOCHS,
         trash_window_s=TRASH_WINDOW_S,
@@ -66,14 +67,13 @@ def node_config(shape: Shape, defaults: NodeConfig) -> NodeConfig:
         repair_after_losses=1,
         repair_brake_periods=0,  # six of twenty nodes would be an outage
     )
-    return replace(config, free_read_bytes_per_day=EDGE_FREE_READ_BYTES_PER_DAY) if "ecn" in config.roles else config
 
 
 def home_config(shape: Shape, defaults: ClientConfig) -> ClientConfig:
     """`defaults` with the shape's preset applied."""
     if shape.production:
         return defaults
-    return replace(defaults, accept_quotes=True, archive=ARCHIVE, reading_deposit=READING_DEPOSIT if defaults.ledger else 0)
+    return replace(defaults, accept_quotes=True, archive=ARCHIVE)
 
 
 def _scaled(duration: int, epoch_ms: int) -> int:

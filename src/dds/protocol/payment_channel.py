@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dds.primitives.errors import PaymentRequired
-from dds.primitives.money import AMOUNT_MAX
+from dds.primitives.money import AMOUNT_MAX, short_tokens
 from dds.primitives.units import KIB, MIB
 from dds.wire.retrieval import ReadingTerms
 
@@ -45,7 +45,7 @@ def next_promise(tab: NodeBalance, terms: ReadingTerms, *, price_max: int, at_ha
     """
     if terms.price > price_max:
         raise PaymentRequired(
-            f"charges {terms.price:,} base units per KiB, but this home pays at most {price_max:,}",
+            f"charges {short_tokens(terms.price * MIB)} per GiB, but this home pays at most {short_tokens(price_max * MIB)}",
             hint="raise reading_price_max in config.toml, or read elsewhere",
         )
     asked = max(0, min(terms.owed, AMOUNT_MAX) - by_others - tab.promised)

@@ -48,6 +48,7 @@ from dds.wire.codec import Message, decode, encode
 Reply = TypeVar("Reply", bound=Message)
 
 PAYMENT_REQUIRED: Final = 402
+PAYMENTS_MAX: Final = 16  # for one request: parallel ones may use up the credit that a payment has freed
 # Nearby, a handshake costs as much CPU time as moving 2 MB, so large transfers get another connection only as bytes add up.
 NEARBY_ROUND_TRIP_S: Final = 0.005
 ONE_CONNECTION_BYTES: Final = 12 * MIB
@@ -295,11 +296,14 @@ class PeerClient:
         if payer is None:
             return await self._attempt(peer, method, path, headers, body, max_bytes, timeout_s, flow, cuts)
         try:
-            try:
-                reply = await self._attempt(peer, method, path, headers, body, max_bytes, timeout_s, flow, cuts)
-            except PeerRefused as error:
-                if error.status != PAYMENT_REQUIRED or not await payer.pay(peer.node_id, path):
-                    raise
+            for _ in range(PAYMENTS_MAX):
+                try:
+                    reply = await self._attempt(peer, method, path, headers, body, max_bytes, timeout_s, flow, cuts)
+                    break
+                except PeerRefused as error:
+                    if error.status != PAYMENT_REQUIRED or not await payer.pay(peer.node_id, path):
+                        raise
+            else:
                 reply = await self._attempt(peer, method, path, headers, body, max_bytes, timeout_s, flow, cuts)
         except (PeerTimeout, PeerUnreachable):
             if flow is not None and flow.partial_body:  # the caller uses it

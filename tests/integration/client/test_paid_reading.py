@@ -91,8 +91,8 @@ def test_an_unwilling_reader_is_stopped_politely_and_told_how_to_go_on(desk: Led
         ):
             refusal = await read_on_credit(site, client)
             assert (refusal.status, refusal.remote_code) == (402, "payment-required")
-            assert f"{PRICE:,} base units per KiB" in refusal.message and "unpaid" in refusal.message
-            assert "reading_deposit" in str(refusal.hint) and "reading_deposit" in str(purse.hint())
+            assert "0.001952 ECHO per GiB" in refusal.message and "unpaid" in refusal.message
+            assert "--yes" in str(refusal.hint) and 'reading_deposit = "0.01 ECHO"' in str(purse.hint())
             assert desk.replica.find(DEPOSITS, CREATOR.public) is None
 
     run(work())

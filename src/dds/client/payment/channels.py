@@ -1,12 +1,12 @@
-"""Payment channels for reads: pays nodes with vouchers backed by a deposit, if the home is configured to pay.
+"""Payment channels for reads: pays nodes with vouchers backed by a deposit.
 
-A node that requires payment responds with 402. The transport then calls `pay` and, if that succeeds, retries once. `settle`
+A node that requires payment responds with 402. The transport then calls `pay` and, if that succeeds, retries. `settle`
 pays all but negligible debts at the end of a session, and periodically in a daemon. Storage nodes, origins and edges are paid
 alike, but never a node that sent corrupt data. The ledger is not contacted for reads within a node's allowance, or for a
 voucher that the deposit is known to cover.
 
-Decides when to pay and when to top up the deposit: by `reading_deposit` at a time, and only if config.toml sets it or
-the program has set a read limit.
+Decides when to pay and when to top up the deposit. Under an accepted quote (read_budget.py) it deposits what the vouchers need.
+Otherwise it deposits `reading_deposit` at a time, and only if config.toml sets it or the program has set a read limit.
 protocol/payment_channel.py computes voucher amounts, and storage/client_state/payment_channels.py stores them.
 Source: docs/spec/retrieval.md, "Paying for reads".
 """
@@ -16,25 +16,36 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from dds.client.payment.read_budget import ReadBudget, current_budget
 from dds.ledger_client.spending import paying_for_reads
-from dds.primitives.errors import ConfigError, DDSError, LedgerRefused, OverLimit, PaymentRequired, UnavailableError
+from dds.primitives.errors import (
+    ConfigError,
+    DDSError,
+    LedgerRefused,
+    OverLimit,
+    PaymentRequired,
+    RemoteError,
+    UnavailableError,
+)
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN, format_tokens
 from dds.primitives.units import KIB, MIB
 from dds.protocol.payment_channel import SETTLED_BYTES_MIN, NodeBalance, Step, is_worth_settling, next_promise
+from dds.protocol.read_quote import debt_bytes
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.payment_channels import ChannelStore, ReadLimit
 from dds.storage.homes.addresses import LedgerAccess
 from dds.transport.client import PeerClient
 from dds.wire.codec import decode
 from dds.wire.ledger import Deposit
-from dds.wire.retrieval import ReadingTerms, VoucherRequest
-from dds.wire.vouchers import VOUCHER_VERSION, Voucher, grant_name, open_grant, sign_voucher, stated_networks
+from dds.wire.retrieval import VOUCHER_REQUEST_BYTES_MAX, ReadingTerms, VoucherRequest
+from dds.wire.vouchers import VOUCHER_VERSION, Voucher, grant_name, open_grant, open_voucher, sign_voucher, stated_networks
 
 if TYPE_CHECKING:  # most reads are free and import no ledger code
     from dds.ledger_client.watch import LedgerPort
@@ -52,6 +63,11 @@ NOTED_BYTES: Final = 8 * MIB  # usage is saved after this much from one node, so
 TOP_UP_PAUSE_S: Final = 10.0  # pause after the ledger refused a deposit
 LIMITED_DEPOSIT: Final = TOKEN // 100  # one top-up under a read limit without reading_deposit: about 5 GiB of reads
 ROUNDS_MAX: Final = 3  # voucher attempts: a voucher that the deposit did not cover is sent again after a top-up
+ROUND_PAUSE_S: Final = 0.6  # under a quote: a node looks at a deposit twice a second, and charges for replies still in flight
+QUOTED_ROUNDS_MAX: Final = 8
+_FUNDS_HINT: Final = (
+    "ask a member to send tokens to the account in 'dds wallet show', or read a part each day with --path or --range"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +114,9 @@ class Purse:
         self._received: dict[NodeID, int] = {}  # bytes received in this session, minus the abandoned bytes counted against them
         self._abandoned: dict[NodeID, int] = {}  # bytes of requests that we abandoned, not counted as read yet
         self._to_settle: dict[NodeID, int] = {}  # bytes read since the node was last asked for its balance
-        self._paying: dict[NodeID, asyncio.Task[bool]] = {}
+        self._paying: dict[tuple[NodeID, ReadBudget | None], asyncio.Task[bool]] = {}
+        self._overdrawn = 0  # base units of unredeemed vouchers beyond the deposit, when it was last checked
+        self._deposit_error: PaymentRequired | None = None  # why deposits under a quote are paused
         self._topping_up = asyncio.Lock()
         self._top_up_paused_until = 0.0  # event loop time
         self._corrupt: set[NodeID] = set()
@@ -126,6 +144,25 @@ class Purse:
     def is_willing(self) -> bool:
         """Whether this home pays for reads at all."""
         return not self._book.refusal and (self._grant is not None or (self._terms.deposit > 0 and bool(self._ledger)))
+
+    @property
+    def can_deposit(self) -> bool:
+        """Whether this home could pay from its own account."""
+        return not self._book.refusal and self._grant is None and bool(self._ledger)
+
+    @property
+    def price_max(self) -> int:
+        return self._terms.price_max
+
+    async def require_funds(self, amount: int) -> None:
+        """Raises PaymentRequired if the account and its deposit together have less than `amount` base units."""
+        from dds.ledger.records import ACCOUNTS, DEPOSITS
+
+        account, deposit = await self._ledger_client().find_many([(ACCOUNTS, self._payer), (DEPOSITS, self._payer)])
+        funds = (account.balance if account else 0) + (deposit.amount if deposit else 0)
+        if funds < amount:
+            message = f"this read exceeds today's free allowance, and the account has too few tokens: {format_tokens(funds)}"
+            raise PaymentRequired(message, hint=_FUNDS_HINT)
 
     # ---- Payer
 
@@ -157,8 +194,14 @@ class Purse:
             self._abandoned[node] -= counted
             self._count(node, counted)
 
+    def _unsettled(self) -> dict[NodeID, int]:
+        """Reads under a budget are settled only within it, not at the end of the session."""
+        budget = current_budget.get()
+        return self._to_settle if budget is None else budget.to_settle
+
     def _count(self, node: NodeID, byte_count: int) -> None:
-        self._to_settle[node] = self._to_settle.get(node, 0) + byte_count
+        unsettled = self._unsettled()
+        unsettled[node] = unsettled.get(node, 0) + byte_count
         noted = self._read[node] = self._read.get(node, 0) + byte_count
         if noted >= NOTED_BYTES:
             self._save_usage()
@@ -167,10 +210,11 @@ class Purse:
         """Pay the node; return whether the request can be retried. Concurrent callers share one payment per node."""
         if not path.startswith(PAID_PATHS):
             return False
-        task = self._paying.get(node)
+        key = node, current_budget.get()
+        task = self._paying.get(key)
         if task is None:
-            task = self._paying[node] = asyncio.create_task(self._try_pay(node))
-            task.add_done_callback(lambda _: self._paying.pop(node, None))
+            task = self._paying[key] = asyncio.create_task(self._try_pay(node))
+            task.add_done_callback(lambda _: self._paying.pop(key, None))
         return await asyncio.shield(task)  # a voucher is sent even if the reader is cancelled
 
     def lied(self, node: NodeID) -> None:
@@ -181,10 +225,13 @@ class Purse:
 
     async def settle(self) -> int:
         """Pay all but negligible debts. Returns the base units promised in this session."""
-        if self.is_willing:
+        budget = current_budget.get()
+        if self.is_willing if budget is None else budget.left:
             self._save_usage()
             tabs = await asyncio.to_thread(self._book.tabs)
-            asked = [node for node, count in self._to_settle.items() if count and _is_due(tabs.get(node, NodeBalance()), count)]
+            asked = [
+                node for node, count in self._unsettled().items() if count and _is_due(tabs.get(node, NodeBalance()), count)
+            ]
             now = asyncio.get_running_loop().time()
             await self._settle_all([node for node in asked if self._unsettled_until.get(node, now) <= now])
         return self.paid
@@ -230,7 +277,7 @@ class Purse:
             return
         try:
             terms = await self._ask_terms(node)
-            self._to_settle[node] = 0
+            self._unsettled()[node] = 0
             self._hung.discard(node)
             answered()
             if is_worth_settling(terms):
@@ -246,8 +293,11 @@ class Purse:
     # ---- one payment
 
     async def _try_pay(self, node: NodeID) -> bool:
+        budget = current_budget.get()
         try:
-            if not self.is_willing:
+            if budget is not None:
+                await budget.approve(node)
+            elif not self.is_willing:
                 raise PaymentRequired("this home is not configured to pay for reads", hint=self._how_to_pay())
             if node in self._corrupt:
                 raise PaymentRequired("the node sent corrupt data and will not be paid")
@@ -256,18 +306,22 @@ class Purse:
         except DDSError as error:
             self.unpaid[node] = error.message + (f" ({error.hint})" if error.hint else "")
             log.info("cannot pay node %s: %s", id_text(node), error.message)
+            if budget is not None:
+                budget.unpaid[node] = error
             return False
         self.unpaid.pop(node, None)
+        if budget is not None:
+            budget.unpaid.pop(node, None)
         return True
 
     def _how_to_pay(self) -> str:
         if self._book.refusal:
             return f"cannot record vouchers because the home is not writable: {self._book.refusal}"
         if not self._ledger:
-            return "set ledger and reading_deposit in config.toml"
+            return "it knows no ledger; connect it with: dds network join INVITATION"
         if self._limit is not None:
             return "start the server with a higher --read-limit"
-        return "set reading_deposit in config.toml to the number of base units to deposit for paid reads"
+        return f'to pay for all reads without asking, set reading_deposit = "{format_tokens(LIMITED_DEPOSIT)}" in config.toml'
 
     async def _pay(self, node: NodeID, terms: ReadingTerms) -> None:
         """
@@ -275,21 +329,85 @@ class Purse:
             PaymentRequired: the price is too high, the node charges for more than was read, or funds are insufficient.
             DDSError: the node or the ledger is unreachable.
         """
+        budget = current_budget.get()
+        is_served = await (self._pay_standing(node, terms) if budget is None else self._pay_quoted(node, terms, budget))
+        if not is_served:
+            raise PaymentRequired(
+                "charges more than is due for the data read",
+                hint="this node will not be paid; reading continues from other nodes",
+            )
+
+    async def _pay_standing(self, node: NodeID, terms: ReadingTerms) -> bool:
+        await self._adopt_voucher(node, terms)
         for round_ in range(ROUNDS_MAX):
             step = await asyncio.to_thread(self._book.promise, node, self._decide(terms), self._limit)
             self.paid += step.amount
             if step.amount or (step.tab.promised and not step.short):
                 before, terms = terms, await self._send(node, step.tab.promised)
                 if _serves_again(terms):
-                    return
+                    return True
                 if step.amount and terms.owed > before.owed:
                     continue  # the node added an older debt
             if round_ + 1 < ROUNDS_MAX:
                 await self._top_up(node, max(step.short, 1))
-        raise PaymentRequired(
-            f"charges {format_tokens(terms.owed - terms.paid)} more than is due for the data read",
-            hint="this node will not be paid; reading continues from other nodes",
-        )
+        return False
+
+    async def _pay_quoted(self, node: NodeID, terms: ReadingTerms, budget: ReadBudget) -> bool:
+        async with self._topping_up:
+            quoted = list(budget.quoted.items())
+            budget.quoted.clear()
+            await gather_all([self._catch_up(*each) for each in quoted])
+        await self._adopt_voucher(node, terms)
+        for _ in range(QUOTED_ROUNDS_MAX):
+            if cumulative := await self._promise_quoted(node, terms, budget):
+                terms = await self._send(node, cumulative)
+            if _serves_again(terms):
+                return True
+            await asyncio.sleep(ROUND_PAUSE_S)
+            self._save_usage()
+        return False
+
+    async def _promise_quoted(self, node: NodeID, terms: ReadingTerms, budget: ReadBudget) -> int:
+        """Deposit what the next voucher needs, record it, and return its cumulative amount."""
+        decide = self._decide(terms)
+        due = (await asyncio.to_thread(self._book.promise, node, lambda tab, _, others: decide(tab, 0, others))).short
+        budget.waiting[node] = due
+        try:
+            async with self._topping_up:  # until the promise is recorded, so that no other voucher takes its money
+                if due and not budget.left:
+                    message = f"the accepted {format_tokens(budget.amount)} is spent"
+                    raise PaymentRequired(message, hint="run it again for a new quote")
+                due = min(due, budget.left)
+                if self._book.cover()[0] < due:
+                    await self._deposit_quoted(node, due, budget)
+                budget.promised += due  # first, because the thread goes on if this task is cancelled
+                step = await asyncio.to_thread(
+                    self._book.promise, node, lambda tab, cover, others: decide(tab, min(cover, due), others), self._limit
+                )
+                budget.promised -= due - step.amount
+                self.paid += step.amount
+                return step.tab.promised
+        finally:
+            budget.waiting.pop(node, None)
+
+    async def _catch_up(self, node: NodeID, terms: ReadingTerms) -> None:
+        """A restored home has no record of its key's earlier reads. Accept the debt in the quote, once for each node."""
+        tab = await asyncio.to_thread(self._book.tab, node)
+        if not tab.promised and tab.bytes < debt_bytes(terms):
+            await asyncio.to_thread(self._book.add_bytes, {node: debt_bytes(terms)})
+        await self._adopt_voucher(node, terms)
+
+    async def _adopt_voucher(self, node: NodeID, terms: ReadingTerms) -> None:
+        """Continue from a voucher that another home of this key has sent. Only our own signature proves its amount."""
+        assert self._client is not None, "started"
+        if self._grant is not None or terms.paid <= (await asyncio.to_thread(self._book.tab, node)).promised:
+            return
+        with suppress(DDSError):  # an older node cannot show it; the ledger does, once it is redeemed
+            path = READING_PREFIX + "last-voucher"
+            raw = await self._client.get(node, path, max_bytes=VOUCHER_REQUEST_BYTES_MAX, timeout_s=ASK_TIMEOUT_S)
+            voucher, _ = open_voucher(raw, await self._signed_for(node), {})
+            if (voucher.payer, voucher.node_id) == (self._payer, node):
+                await asyncio.to_thread(self._book.adopt, node, voucher.cumulative)
 
     def _decide(self, terms: ReadingTerms) -> Callable[[NodeBalance, int, int], Step]:
         return lambda tab, at_hand, others: next_promise(
@@ -298,8 +416,7 @@ class Purse:
 
     async def _ask_terms(self, node: NodeID) -> ReadingTerms:
         assert self._client is not None, "started"
-        raw = await self._client.get(node, READING_PREFIX + "terms", max_bytes=TERMS_BYTES_MAX, timeout_s=ASK_TIMEOUT_S)
-        return decode(raw, ReadingTerms, max_bytes=TERMS_BYTES_MAX)
+        return await ask_terms(self._client, node)
 
     async def _send(self, node: NodeID, cumulative: int) -> ReadingTerms:
         assert self._client is not None, "started"
@@ -363,6 +480,27 @@ class Purse:
                     hint="raise it, or run: dds wallet deposit AMOUNT",
                 )
 
+    async def _deposit_quoted(self, node: NodeID, due: int, budget: ReadBudget) -> None:
+        now = asyncio.get_running_loop().time
+        if self._deposit_error is not None and now() < self._top_up_paused_until:
+            raise self._deposit_error
+        ledger = self._ledger_client()
+        try:
+            cover = await self._count_cover(ledger, node)
+            if cover < due and (amount := budget.next_deposit(cover - self._overdrawn)) > 0:
+                budget.deposited += amount  # first, because a transaction that is not answered may still succeed
+                with paying_for_reads():
+                    await ledger.submit(self._key, Deposit(amount))
+                await self._count_cover(ledger, node)
+            return
+        except LedgerRefused as refusal:
+            self._deposit_error = PaymentRequired(f"the account cannot pay: {refusal.message}", hint=_FUNDS_HINT)
+        except (RemoteError, UnavailableError):
+            hint = "only paid reads need it; try again when 'dds ledger status' shows that it is back"
+            self._deposit_error = PaymentRequired("the ledger is unreachable", hint=hint)
+        self._top_up_paused_until = now() + TOP_UP_PAUSE_S
+        raise self._deposit_error
+
     def _ledger_client(self) -> LedgerPort:
         from dds.ledger_client.client import ledger_at
 
@@ -392,7 +530,14 @@ class Purse:
                 self._grant.amount - (found[-1].amount if found[-1] else 0) if chain.epoch <= self._grant.expires_epoch else 0
             )
             available = min(available, left)
+        unredeemed = sum(max(0, tab.promised - paid.get(each, 0)) for each, tab in tabs.items())
+        self._overdrawn = max(0, unredeemed - available)
         return await asyncio.to_thread(self._book.set_cover, available, chain.epoch, paid, chain.network)
+
+
+async def ask_terms(client: PeerClient, node: NodeID) -> ReadingTerms:
+    raw = await client.get(node, READING_PREFIX + "terms", max_bytes=TERMS_BYTES_MAX, timeout_s=ASK_TIMEOUT_S)
+    return decode(raw, ReadingTerms, max_bytes=TERMS_BYTES_MAX)
 
 
 def _is_due(tab: NodeBalance, count: int) -> bool:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field, replace
@@ -69,6 +70,8 @@ class Reading:
     journals: Path | None = None  # the directory that lets an interrupted get resume
     own: OwnParts | None = None  # finds parts of this home's content by their own CIDs
     disk: DiskCache | None = None
+    # Told the size of a download before it starts, its likely nodes, and the bytes that may be on this machine. It may refuse.
+    expect: Callable[[int, Sequence[NodeID], int], Awaitable[None]] | None = field(default=None, kw_only=True)
     fetcher: Fetcher = field(init=False)
     resolver: Resolver = field(init=False)
     _started: float = field(default_factory=time.monotonic)
@@ -111,7 +114,7 @@ class Reading:
             blocks, root = as_file(blocks, root)
             with TreeWriter(out, name=name, overwrite=overwrite, into=into) as writer:
                 guard = SizeGuard(writer.room(), self.size_max, blocks.content_bytes, not path, byte_range)
-                await self._write(blocks, self._reader(root, byte_range), writer, guard)
+                await self._write(blocks, root, self._reader(root, byte_range), writer, guard)
                 await finished(asyncio.to_thread(writer.commit))
 
         return await self._resumably(path, byte_range, attempt)
@@ -127,7 +130,7 @@ class Reading:
                 start = (start if start >= 0 else max(0, self._file_bytes + start)) + self._written
             reader = read_file(root, start, stop, READ_WINDOW)
             guard = SizeGuard(NO_ROOM_NEEDED, self.size_max, blocks.content_bytes, not path, byte_range)
-            await self._write(blocks, reader, StreamWriter(stream), guard)
+            await self._write(blocks, root, reader, StreamWriter(stream), guard)
 
         return await self._resumably(path, byte_range, attempt)
 
@@ -250,7 +253,19 @@ class Reading:
             return read_tree(root, READ_WINDOW)
         return read_file(root, byte_range[0], byte_range[1], READ_WINDOW)
 
-    async def _write(self, blocks: BlockSource, reader: DagReader, writer: Writer, guard: SizeGuard) -> None:
+    async def _announce(self, root: Ref, size: int, byte_range: tuple[int, int | None] | None) -> None:
+        if self.expect is None:
+            return
+        size = len(range(min(size, sys.maxsize))[slice(*byte_range or (0, None))])
+        journal = self.fetcher.downloader.journal
+        local_bytes = 0 if journal is None else journal.size_bytes
+        if self.disk is not None and os.path.exists(self.disk.files.path_of(root.cid)):
+            local_bytes = size
+        await self.expect(size, self._sources.likely_nodes, local_bytes)
+
+    async def _write(self, blocks: BlockSource, root: Ref, reader: DagReader, writer: Writer, guard: SizeGuard) -> None:
+        if root.tsize:
+            await self._announce(root, root.tsize, guard.byte_range)
         total = None if isinstance(writer, StreamWriter) else blocks.content_bytes
         if not isinstance(writer, StreamWriter):
             self._written = self._files = 0
@@ -265,6 +280,10 @@ class Reading:
             async for event in drive(reader, blocks.fetch, downloader.is_bulk, lambda: self.fetcher.stripe_bytes):
                 self._kind = self._kind or _kind_of(event)
                 guard.see(event)
+                if not (root.tsize or where) and isinstance(event, OpenDirectory | OpenFile):  # an edge names no size
+                    await self._announce(
+                        root, event.size if isinstance(event, OpenFile) else event.below_bytes, guard.byte_range
+                    )
                 if isinstance(event, Unreadable):
                     path = platforms.fsdecode(b"/".join([*where[1:], event.name]))
                     self._left_out.append(LeftOut(path, event.what))

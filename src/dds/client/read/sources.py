@@ -55,6 +55,7 @@ class Sources:
         self._network, self._content, self._hints = network, content, hints
         self._fetcher, self._resolver, self._kept = fetcher, resolver, kept
         self.asks_nodes = False  # first, so that no edge or known pack stands in for a withdrawn manifest
+        self.likely_nodes: Sequence[NodeID] = ()  # some nodes behind the latest source
         self._origin_tried = False
         self._origin: OriginBlocks | None = None
         self._edges: Edges | None = None  # nearby edges, if the network has any
@@ -83,6 +84,7 @@ class Sources:
                 try:
                     if self.asks_nodes:
                         await asyncio.shield(upcoming.look_up())
+                    self.likely_nodes = list(filter(None, [self._edges.current()]))
                     yield EdgeFirst(self._edges, upcoming)
                 finally:
                     await upcoming.close()
@@ -114,6 +116,7 @@ class Sources:
                 if found is None:
                     break
                 tried += 1
+                self.likely_nodes = [node for row in found.manifest.body.segments[:1] for node in row.holders]
                 yield HedgedSource(
                     ContentBlocks(found, self._resolver, self._fetcher, self._kept),
                     self._origin_if_any,

@@ -2,6 +2,7 @@
 
     GET  /v1/reading/terms    the node's price and the reader's balance
     POST /v1/reading/voucher  a voucher, accepted if it is genuine, the sender's own, and for this node
+    GET  /v1/reading/last-voucher  the reader's best voucher, for a home that has no record of it
 
 A voucher must be signed by the key that reads, so one copied from the ledger is worthless. Its backing is checked on the ledger
 at most once per second per payer. While the ledger is unreachable, vouchers of known payers are kept and count up to the last
@@ -26,11 +27,11 @@ from dds.node.reads.backing import Backings
 from dds.node.reads.port import Charge, OwedRead, Wanted
 from dds.node.reads.redeemer import Redeemer
 from dds.node.reads.sponsored import SponsoredReads
-from dds.primitives.errors import FormatError, IntegrityError, PaymentRequired, UnavailableError
+from dds.primitives.errors import FormatError, IntegrityError, NotFoundError, PaymentRequired, UnavailableError
 from dds.primitives.ids import ID_BYTES, NodeID
 from dds.primitives.keys import SigningKey
-from dds.primitives.money import format_tokens, mul_div_ceil
-from dds.primitives.units import KIB, human_bytes
+from dds.primitives.money import format_tokens, mul_div_ceil, short_tokens
+from dds.primitives.units import KIB, MIB, human_bytes
 from dds.protocol.reading_account import DAY_MS, ReaderAccount, ReaderAccounts, ReadingPolicy
 from dds.runtime.workers import Wait, Worker
 from dds.storage.node_state.reader_accounts import HeldVoucher, ReaderAccountStore
@@ -117,7 +118,7 @@ class PaidMeter(Part):
         self._has_changes.set()
 
     def _refusal(self, reader: bytes, *, anonymous: bool) -> PaymentRequired:
-        price = f"{self._policy.price:,} base units per KiB"
+        price = f"{short_tokens(self._policy.price * MIB)} per GiB"
         if anonymous:
             return PaymentRequired(
                 f"the free allowance for anonymous readers at this address is used up; reading costs {price}",
@@ -129,7 +130,7 @@ class PaidMeter(Part):
         wait = f"; {human_bytes(per_day)} per day is free" if per_day else ""
         return PaymentRequired(
             f"reading from this node costs {price}{wait}: {format_tokens(unpaid)} are unpaid",
-            hint="pay with a voucher (POST /v1/reading/voucher; for dds: set reading_deposit in config.toml)"
+            hint="pay with a voucher (POST /v1/reading/voucher; for dds: get --yes)"
             + (f", or try again in {self._retry_after_s(account):,} s" if per_day else ""),
         )
 
@@ -143,6 +144,7 @@ class PaidMeter(Part):
     def routes(self) -> list[Route]:
         return [
             Route("GET", "/v1/reading/terms", self._get_terms, max_reply_bytes=KIB, peer_required=True),
+            Route("GET", "/v1/reading/last-voucher", self._last_voucher, max_reply_bytes=KIB, peer_required=True),
             rpc_route(
                 "/v1/reading/voucher",
                 VoucherRequest,
@@ -156,6 +158,13 @@ class PaidMeter(Part):
     async def _get_terms(self, request: Request) -> Response:
         assert request.peer is not None  # the route requires it
         return message_response(self._terms(request.peer))
+
+    async def _last_voucher(self, request: Request) -> Response:
+        assert request.peer is not None  # the route requires it
+        voucher = await self._run(self._book.own_voucher, request.peer)
+        if voucher is None:
+            raise NotFoundError("this node has no voucher of this reader")
+        return Response(body=voucher)
 
     def _terms(self, reader: NodeID) -> ReadingTerms:
         account = self._accounts.of(reader, self._now_ms())

@@ -50,6 +50,10 @@ class DownloadJournal:
                     other.unlink()
             self._open(0)
 
+    @property
+    def size_bytes(self) -> int:
+        return self._end
+
     def has(self, source: bytes) -> bool:
         """`source` is a NodeID followed by a fragment root. A node is only ever blamed for bytes that it sent."""
         return source in self._ranges

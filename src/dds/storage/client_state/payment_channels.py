@@ -117,6 +117,18 @@ class ChannelStore:
 
         return self._db.write("recording a voucher", act)
 
+    def adopt(self, node: bytes, cumulative: int) -> None:
+        """Record a voucher that another home has sent. The deposit must then be checked again."""
+
+        def act() -> None:
+            tab = self._tab(node)
+            if cumulative > tab.promised:
+                row = (self._network, self._payer, node, cumulative, tab.bytes)
+                self._db.execute("INSERT OR REPLACE INTO reading_tabs VALUES (?, ?, ?, ?, ?)", row)
+                self._db.execute("UPDATE reading_cover SET cover = 0 WHERE network = ? AND payer = ?", row[:2])
+
+        self._db.write("recording a voucher", act)
+
     def left(self, limit: ReadLimit) -> int:
         """Return the amount that may still be promised."""
         return self._db.run("reading the payment channels", lambda: self._left(limit))

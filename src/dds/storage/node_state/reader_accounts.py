@@ -160,6 +160,12 @@ class ReaderAccountStore:
         rows = self._db.run("reading vouchers", lambda: self._db.execute(query + " ORDER BY reader, payer").fetchall())
         return [HeldVoucher(*row) for row in rows]
 
+    def own_voucher(self, reader: bytes) -> bytes | None:
+        """Return the best voucher that a reader has signed for its own deposit."""
+        query = "SELECT voucher FROM vouchers WHERE reader = ? AND payer = reader"
+        row = self._db.run("reading vouchers", lambda: self._db.execute(query, (reader,)).fetchone())
+        return row[0] if row else None
+
     def earnings(self) -> Earnings:
         """
         Raises:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dds.apps.cli.common import exits
+from dds.apps.cli.common.read_prompt import read_prompt
 from dds.apps.cli.common.session import Session, command, command_hint, progress_on, with_client
 from dds.apps.cli.content.own_contents import any_contents
 from dds.primitives.cid import cid_text
@@ -31,6 +32,7 @@ def audit(
     read: Annotated[
         bool, typer.Option("--read", help="Download and verify all fragments instead of relying on proofs.")
     ] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Pay for reads beyond the free allowance without asking.")] = False,
 ) -> None:
     """Make the nodes prove that they hold every byte of an object.
 
@@ -40,7 +42,9 @@ def audit(
 
     async def work(client: ClientSession) -> list[AuditResult]:
         with progress_on(session) as report:
-            return [await client.audit(cid, read=read, progress=report) for cid in chosen]
+            return [
+                await client.audit(cid, read=read, progress=report, consent=read_prompt(session, yes=yes)) for cid in chosen
+            ]
 
     results = with_client(session, work)
     for result in results:

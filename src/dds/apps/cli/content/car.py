@@ -12,6 +12,7 @@ import typer
 
 from dds.apps.cli.common import exits
 from dds.apps.cli.common.links import find_link
+from dds.apps.cli.common.read_prompt import read_prompt
 from dds.apps.cli.common.session import Session, command, fields, progress_on, with_client
 from dds.apps.cli.content.cid import STDIN, QuietOption, check_paths
 from dds.apps.cli.content.get import STDOUT
@@ -93,6 +94,7 @@ def export(
     ] = None,
     force: Annotated[bool, typer.Option("--force", "-f", help="Overwrite the output file if it exists.")] = False,
     partial: Annotated[bool, typer.Option("--partial", help="Leave out blocks that were never stored.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Pay for reads beyond the free allowance without asking.")] = False,
 ) -> None:
     """Write content to an IPFS CAR file.
 
@@ -112,7 +114,14 @@ def export(
         with progress_on(session) as report:
             to = target or sys.stdout.buffer
             return await client.export(
-                link.cid, to, path=link.path, spelled=link.spelled, overwrite=force, partial=partial, progress=report
+                link.cid,
+                to,
+                path=link.path,
+                spelled=link.spelled,
+                overwrite=force,
+                partial=partial,
+                progress=report,
+                consent=read_prompt(session, yes=yes),
             )
 
     try:

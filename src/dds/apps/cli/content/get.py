@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 from dds.apps.cli.common import exits
 from dds.apps.cli.common.links import find_link
 from dds.apps.cli.common.links import split_content as split_content
+from dds.apps.cli.common.read_prompt import read_prompt
 from dds.apps.cli.common.session import Session, command, fields, progress_on, with_client
 from dds.content.names import default_name as default_name
 from dds.primitives.errors import InputError, StorageError
@@ -23,6 +24,7 @@ from dds.primitives.units import human_bytes
 if TYPE_CHECKING:
     import typer  # loaded only for help and mistakes: it takes a tenth of the time of reading a post
 
+    from dds.client.payment.read_quoter import ReadQuoter
     from dds.client.results import GetResult
     from dds.client.session import ClientSession
 
@@ -82,11 +84,15 @@ def get(
         typer.Option("--grant", metavar="FILE", help="Pay for the download with a sponsor's grant (see 'dds wallet grant')."),
     ] = None,
     quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Print only the output path and errors.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Pay for reads beyond the free allowance without asking.")] = False,
+    no_quote: Annotated[
+        bool, typer.Option("--no-quote", help="Start without a quote, and read as far as the free allowance lasts.")
+    ] = False,
 ) -> None:
     """Download content and verify every byte.
 
     If OUT is a directory, the content is written into it. A download that fails leaves the output unchanged; run it again to
-    resume.
+    resume. A download beyond the free allowance shows its price first, and asks.
     """
     session = replace(session, quiet=quiet)
     link = find_link(session, content, path)
@@ -95,8 +101,16 @@ def get(
     size_max = session.size(max_size) if max_size is not None else None
     name = link.filename
     is_directory = (out or "").endswith(("/", os.sep))  # Path drops a trailing slash
+
+    def quoter_of(client: ClientSession) -> ReadQuoter:
+        return client.read_quoter([root], None if no_quote else read_prompt(session, yes=yes))
+
+    async def find_name(client: ClientSession) -> str:
+        async with quoter_of(client).paying():
+            return await client.name_inside(root, link.key)
+
     if link.key and not (name or inner) and (out is None or is_directory or Path(out).is_dir()):
-        name = with_client(session, lambda client: client.name_inside(root, link.key))
+        name = with_client(session, find_name)
     name = name or default_name(root, inner)
     target = None
     if out != STDOUT:
@@ -122,6 +136,7 @@ def get(
                 size_max=size_max,
                 progress=report,
                 key=link.key or client.keys.key_of,
+                quoter=quoter_of(client),
             )
 
     sponsor = read_grant(grant) if grant is not None else b""
@@ -203,7 +218,7 @@ def summary(result: GetResult) -> list[str]:
     if result.decoded_stripes:
         lines.append(f"{counted(result.decoded_stripes, 'stripe')} rebuilt from the remaining fragments")
     if result.paid:
-        lines.append(f"download cost: {short_tokens(result.paid)}, promised to the nodes in vouchers")
+        lines.append(f"download cost: {short_tokens(result.paid)}")
     lines += _left_out(result)
     lines += [f"warning: node {id_text(culprit.node)} sent corrupt data: {culprit.reason}" for culprit in result.culprits]
     if result.culprits:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dds.apps.cli.common import exits
+from dds.apps.cli.common.read_prompt import read_prompt
 from dds.apps.cli.common.session import Session, command, printable, progress_on, with_client
 from dds.apps.cli.content.own_contents import any_contents, own_contents
 from dds.apps.cli.content.repair_views import show_reasons, show_status
@@ -36,6 +37,7 @@ def repair(
         ),
     ] = None,
     everything: Annotated[bool, typer.Option("--all", help="Select every object stored from this home.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Pay for reads beyond the free allowance without asking.")] = False,
 ) -> None:
     """Rebuild lost fragments on other nodes.
 
@@ -66,7 +68,7 @@ def repair(
 
     async def work(client: ClientSession) -> RepairResult:
         with progress_on(session) as report:
-            return await client.repair(chosen, progress=report)
+            return await client.repair(chosen, progress=report, consent=read_prompt(session, yes=yes))
 
     result = with_client(session, work)
     session.result(result, [line for row in result.contents for line in lines(row)])

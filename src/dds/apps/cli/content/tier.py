@@ -9,6 +9,7 @@ import typer
 
 from dds.apps.cli.common import ledger_session
 from dds.apps.cli.common.links import resolved
+from dds.apps.cli.common.read_prompt import read_prompt
 from dds.apps.cli.common.session import Session, command, fields, group, printable, progress_on, with_client
 from dds.apps.cli.content.get import split_content
 from dds.apps.cli.content.put import MaxPriceOption, TermOption, paid, parse_price_max, quote_prompt
@@ -83,17 +84,18 @@ def move(
 
     async def work(client: ClientSession) -> MoveResult:
         with progress_on(session) as report:
-            return await client.move(
-                root,
-                to,
-                k=k,
-                m=m,
-                term=term,
-                price_max=parse_price_max(max_price),
-                confirm=confirm,
-                on_plan=lambda plan: _say_plan(session, plan),
-                progress=report,
-            )
+            async with client.read_quoter([root], read_prompt(session, yes=yes), all_shares=True).paying():
+                return await client.move(
+                    root,
+                    to,
+                    k=k,
+                    m=m,
+                    term=term,
+                    price_max=parse_price_max(max_price),
+                    confirm=confirm,
+                    on_plan=lambda plan: _say_plan(session, plan),
+                    progress=report,
+                )
 
     result = with_client(session, work)
     session.result(result, cid_text(result.content))
@@ -144,15 +146,16 @@ def run(session: Session, term: TermOption = "", max_price: MaxPriceOption = "",
                 continue
             session.say(f"{cid_text(row.content)}: to {row.recommendation.to}: {row.recommendation.reason}")
             try:
-                done = await client.move(
-                    row.content,
-                    row.recommendation.to,
-                    k=row.recommendation.k,
-                    m=row.recommendation.m,
-                    term=term,
-                    price_max=parse_price_max(max_price),
-                    confirm=confirm,
-                )
+                async with client.read_quoter([row.content], read_prompt(session, yes=yes), all_shares=True).paying():
+                    done = await client.move(
+                        row.content,
+                        row.recommendation.to,
+                        k=row.recommendation.k,
+                        m=row.recommendation.m,
+                        term=term,
+                        price_max=parse_price_max(max_price),
+                        confirm=confirm,
+                    )
             except DDSError as error:
                 failed.append({"content": cid_text(row.content), "error": error.to_dict()})
                 session.say(f"not moved: {error.message}")
