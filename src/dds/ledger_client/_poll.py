@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from dds.primitives.ids import id_text, short_id
+from dds.primitives.ids import account_text, id_text, short_id
 from dds.primitives.money import format_tokens
 from dds.primitives.text import printable
 from dds.protocol._verdict import Check
@@ -89,7 +89,7 @@ def _subject(proposal: Proposal | Payout) -> str:
 
     if isinstance(proposal, Payout):
         purpose = f" ({printable(proposal.purpose)})" if proposal.purpose else ""
-        return f"pay {format_tokens(proposal.amount)} to {id_text(proposal.to)}{purpose}"
+        return f"pay {format_tokens(proposal.amount)} to {account_text(proposal.to)}{purpose}"
     return f"host the ledger on {printable(', '.join(each.address for each in proposal.hosts.hosts))}"
 
 

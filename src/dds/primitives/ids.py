@@ -7,6 +7,8 @@ RFC 4648 base32 without padding (52 characters), which also fits a DNS label.
 from __future__ import annotations
 
 import base64
+import binascii
+from contextlib import suppress
 from typing import NewType
 
 from dds.primitives.errors import InputError
@@ -45,6 +47,29 @@ def parse_id(text: str, what: str = "identifier") -> bytes:
     if id_text(value) != text:
         raise bad
     return value
+
+
+def account_text(account: bytes) -> str:
+    """An account for people: its identifier, a dash, and its CRC-32 as seven check digits."""
+    return f"{id_text(account)}-{id_text(binascii.crc32(account).to_bytes(4, 'big'))}"
+
+
+def parse_account(text: str) -> bytes:
+    """Parse an account with check digits, in either case, or its bare identifier.
+
+    Raises:
+        InputError: it is neither, or the check digits do not match.
+    """
+    if len(text) == ID_TEXT_CHARS:
+        return parse_id(text, "account")
+    with suppress(InputError):
+        account = parse_id(text[:ID_TEXT_CHARS].lower())
+        if account_text(account) == text.lower():
+            return account
+    raise InputError(
+        f"the account {text[:64]!r} is mistyped: its check digits do not match",
+        hint="copy it again; its owner sees it with: dds wallet show",
+    )
 
 
 def short_id(raw: bytes) -> str:

@@ -12,7 +12,7 @@ from dds.apps.cli.common.ledger_session import WalletOption, YesOption, with_led
 from dds.apps.cli.common.session import Session, command, command_hint, group, run_async
 from dds.apps.cli.money.wallet import positive_tokens
 from dds.primitives.errors import InputError, UnavailableError
-from dds.primitives.ids import id_text
+from dds.primitives.ids import account_text
 from dds.primitives.money import TOKEN, format_tokens, parse_tokens
 
 if TYPE_CHECKING:
@@ -211,7 +211,7 @@ def _tokens(session: Session, home: Home, found: Survey, *, is_needed: bool) -> 
     """Claim the gift and report the balance. A reader needs no ledger."""
     from dds.apps.cli.money.gifts import balance_of, claim_gift
 
-    seed, account = found.invitation.gift, id_text(home.identity().public)
+    seed, account = found.invitation.gift, account_text(home.identity().public)
     if not found.ledger_hosts:
         problem = "the ledger is not responding: this home can read, but cannot store or stake"
         if found.invitation.ledger_hosts and (seed or is_needed):

@@ -11,7 +11,7 @@ from dds.ledger.genesis import GenesisAccount, hash_of, new_genesis
 from dds.ledger.host_records import FUND
 from dds.ledger.params import Params
 from dds.primitives.errors import ConfigError, InputError
-from dds.primitives.ids import id_text
+from dds.primitives.ids import account_text, id_text
 from dds.primitives.money import format_tokens
 from dds.primitives.units import human_bytes
 from dds.runtime.services import ledger_service
@@ -40,7 +40,9 @@ def run_ledger(session: Session, home: Home, node: NodeConfig, port: int, supply
         )
     if is_new:
         _create(files, node, port, GenesisAccount(home.identity().public, supply - fund), fund)
-        session.say(f"created network {name} with {format_tokens(supply - fund)} in account {id_text(home.identity().public)}")
+        session.say(
+            f"created network {name} with {format_tokens(supply - fund)} in account {account_text(home.identity().public)}"
+        )
         if fund:
             session.say(f"its fund has {format_tokens(fund)}, which the operators spend by a vote; see: dds fund --help")
     elif session.given & {"supply", "fund", "ledger_port"}:

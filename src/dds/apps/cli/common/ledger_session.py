@@ -19,7 +19,7 @@ import typer
 from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.session import Session, command_hint, fields, plain, run_async
 from dds.primitives.errors import ConfigError, DDSError, InputError, LedgerRefused, NotFoundError
-from dds.primitives.ids import ID_TEXT_CHARS, SHORT_ID_CHARS, id_text, parse_id
+from dds.primitives.ids import ID_TEXT_CHARS, SHORT_ID_CHARS, account_text, id_text, parse_account, parse_id
 
 if TYPE_CHECKING:
     from dds.ledger.events import Event
@@ -139,7 +139,7 @@ class LedgerSession:
         return account_named(self.home, text)
 
     async def is_unseen(self, text: str, account: bytes) -> bool:
-        """Return whether `text` is an account that the ledger has never seen: a new one, or a typo."""
+        """Return whether `text` has no check digits, and the ledger has never seen it: it is new, or a typo."""
         from dds.ledger.records import ACCOUNTS
 
         return len(text) == ID_TEXT_CHARS and await self.client.find(ACCOUNTS, account) is None
@@ -150,7 +150,7 @@ class LedgerSession:
             return self.key.public
         account = self.account(text)
         if await self.is_unseen(text, account):
-            self.session.say(f"warning: the ledger has never seen the account {id_text(account)}: {UNSEEN}")
+            self.session.say(f"warning: the ledger has never seen the account {account_text(account)}: {UNSEEN}")
         return account
 
     async def node(self, text: str) -> Node:
@@ -285,12 +285,13 @@ def account_named(home: Home, text: str) -> bytes:
     Raises:
         InputError: none of these.
     """
-    if len(text) == ID_TEXT_CHARS:
-        return parse_id(text, "account")
+    if len(text) == ID_TEXT_CHARS or (len(text) > ID_TEXT_CHARS and not has_wallet(home, text)):
+        return parse_account(text)
     if text == IDENTITY or has_wallet(home, text):
         return wallet_key(home, None if text == IDENTITY else text).public
     raise InputError(
-        f"not an account or a wallet of this home: {text[:64]!r}", hint="an account has 52 characters; see: dds wallet list"
+        f"not an account or a wallet of this home: {text[:64]!r}",
+        hint="an account has 60 characters, or 52 without check digits; see: dds wallet list",
     )
 
 

@@ -13,7 +13,7 @@ from dds.apps.cli.content.publish import dnslink_line, site_fields, tell_publica
 from dds.apps.cli.content.renew import quote_prompt
 from dds.apps.cli.content.renew import renew as renew_contents
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.ids import id_text
+from dds.primitives.ids import account_text
 from dds.primitives.money import format_tokens, parse_tokens
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
@@ -151,7 +151,7 @@ def key(
     home, secret = (None, made.secret.text()) if out is None else (str(out), None)
     data = {**site_fields(made.site), "home": home, "key": secret, "account": made.account, "budget": units}
     session.result(data, home or secret or "")
-    spending = f" and spend {format_tokens(units)} from the account {id_text(made.account)}" if units else ""
+    spending = f" and spend {format_tokens(units)} from the account {account_text(made.account)}" if units else ""
     session.say(f"{home or 'this key'} can publish {name}{spending}; keep it secret")
     if out is None:
         session.say(f"save it on the build server as the secret DDS_BUILD_KEY, and run there: dds publish DIR --name {name}")

@@ -12,7 +12,7 @@ from dds.apps.cli.ledgers._poll import tell_outcome
 from dds.apps.cli.money.wallet import positive_tokens
 from dds.ledger_client._poll import SHORT_CHARS, Poll, read_poll
 from dds.primitives.errors import InputError, UnavailableError
-from dds.primitives.ids import id_text
+from dds.primitives.ids import account_text, id_text
 from dds.primitives.money import format_tokens
 
 AmountArgument = Annotated[str, typer.Argument(metavar="AMOUNT", help="Amount in ECHO, for example 12 or 0.25.")]
@@ -45,7 +45,7 @@ def give(session: Session, amount: AmountArgument, wallet: WalletOption = None, 
 
     async def work(desk: LedgerSession) -> None:
         await _with_fund(desk)
-        confirm(session, f"Give {format_tokens(units)} from {id_text(desk.key.public)} to the network's fund?", yes=yes)
+        confirm(session, f"Give {format_tokens(units)} from {account_text(desk.key.public)} to the network's fund?", yes=yes)
         told(session, await desk.send(Transfer(FUND, units)), f"gave {format_tokens(units)} to the fund", amount=units)
 
     with_ledger(session, work, wallet=wallet)
@@ -74,8 +74,10 @@ def propose(
     async def work(desk: LedgerSession) -> None:
         await _with_fund(desk)
         if await desk.is_unseen(to, target := desk.account(to)):
-            session.say(f"warning: the ledger has never seen the account {id_text(target)}; check that it is typed correctly")
-        confirm(session, f"Vote to pay {format_tokens(units)} from the fund to {id_text(target)}?", yes=yes)
+            session.say(
+                f"warning: the ledger has never seen the account {account_text(target)}; check that it is typed correctly"
+            )
+        confirm(session, f"Vote to pay {format_tokens(units)} from the fund to {account_text(target)}?", yes=yes)
         done, identifier = (
             await desk.send(ProposePayout(target, units, purpose)),
             Payout(target, units, purpose, 0, 0).identifier,

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, with_ledger
 from dds.apps.cli.common.session import Session, command_hint
 from dds.ledger_client._poll import SHORT_CHARS, Poll, read_poll
-from dds.primitives.ids import id_text
+from dds.primitives.ids import account_text, id_text
 from dds.primitives.money import format_tokens
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ async def tell_outcome(desk: LedgerSession, identifier: bytes, done: TxDone) -> 
         say(poll.text(found))
         say(f"other operators vote with: dds ledger vote {id_text(identifier)[:SHORT_CHARS]} [--against]")
     elif paid := next((each for each in done.events if each.name == "received"), None):
-        say(f"approved: the fund has paid {format_tokens(paid.delta)} to {id_text(paid.account)}")
+        say(f"approved: the fund has paid {format_tokens(paid.delta)} to {account_text(paid.account)}")
     else:
         say("the proposal is closed")
 
@@ -37,7 +37,7 @@ def votes(session: Session, wallet: WalletOption = None) -> None:
 
     poll, own = with_ledger(session, work, wallet=wallet)
     weights, total = sorted(poll.voters.bonds, key=lambda each: -each[1]), poll.voters.total
-    rows = [(id_text(each), f"{100 * weight / total:.1f} %", "you" if each == own else "") for each, weight in weights]
+    rows = [(account_text(each), f"{100 * weight / total:.1f} %", "you" if each == own else "") for each, weight in weights]
     voters = [{"operator": each, "weight": weight} for each, weight in weights]
     session.result(
         {"voters": voters, "total_weight": total, "proposals": list(map(poll.row, poll.proposals))},

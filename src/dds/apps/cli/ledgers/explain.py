@@ -26,7 +26,7 @@ from dds.apps.cli.common.ledger_text import Tokens, facts, signed_tokens, table
 from dds.apps.cli.common.session import Session, command, fields, plain
 from dds.ledger_client._standing_text import serving_text, vetting_text
 from dds.primitives.errors import InputError, IntegrityError, NotFoundError
-from dds.primitives.ids import ID_TEXT_CHARS, id_text, parse_id
+from dds.primitives.ids import ID_TEXT_CHARS, account_text, id_text, parse_id
 from dds.primitives.money import format_tokens
 from dds.primitives.text import counted
 
@@ -121,7 +121,7 @@ def explain(
     session.result(document(story, limit), describe(story, limit, verbose=session.verbose))
     if story.check is not None and not story.check.holds:
         raise IntegrityError(
-            f"the events of {id_text(story.check.account)} do not add up to its balance",
+            f"the events of {account_text(story.check.account)} do not add up to its balance",
             hint="do not trust this ledger host; verify the whole ledger with: dds ledger verify",
         )
 
@@ -164,8 +164,8 @@ async def resolve(desk: LedgerSession, text: str) -> Subject:
     from dds.ledger.records import ACCOUNTS, CONTRACTS, NODES, NUMBERS, SEGMENTS, STANDINGS, number_key
 
     is_id = len(text) == ID_TEXT_CHARS
-    if not is_id and (text == IDENTITY or has_wallet(desk.home, text)):
-        return Subject("account", account_named(desk.home, text), text)
+    if not is_id and (len(text) > ID_TEXT_CHARS or text == IDENTITY or has_wallet(desk.home, text)):
+        return Subject("account", account_named(desk.home, text), text if len(text) < ID_TEXT_CHARS else "")
     if (operator := await desk.operator(text)) is not None:
         return Subject("account", operator)
     identifier = parse_id(text, "id") if is_id else (await desk.node(text)).node_id
@@ -311,7 +311,8 @@ def describe(story: Story, limit: int, *, verbose: bool = False) -> str:
     subject, shown, count = story.subject, story.lines[-limit:], len(story.lines)
     name = f"{subject.name} " if subject.name else ""
     number = f"number {subject.number}, " if subject.kind == "node" else ""
-    pairs = [(subject.kind, f"{name}{number}{id_text(subject.identifier)}"), ("events", f"{count:,}")]
+    shown = account_text(subject.identifier) if subject.kind == "account" else id_text(subject.identifier)
+    pairs = [(subject.kind, f"{name}{number}{shown}"), ("events", f"{count:,}")]
     parts = [facts([*pairs, *([("vetting", subject.vetting), ("serving", subject.serving)] if subject.vetting else [])])]
     if count:
         parts += [_total_table(story.explanation, verbose=verbose), _event_table(shown, verbose=verbose)]
@@ -336,7 +337,7 @@ def check_line(story: Story) -> str:
     verdict = "sum of events = balance change, checked" if check.holds else "WRONG: sum of events is not the balance change"
     whose = ""
     if story.subject.kind == "node":
-        whose = f" (payout account {id_text(check.account)}; this node contributed {signed_tokens(story.brought)})"
+        whose = f" (payout account {account_text(check.account)}; this node contributed {signed_tokens(story.brought)})"
     return f"{verdict}: {said}{whose}"
 
 

@@ -15,7 +15,7 @@ from dds.apps.cli.common.session import Session, command_hint
 from dds.apps.cli.ledgers.ledger_blocks import block_progress
 from dds.ledger_client._poll import bond_share
 from dds.primitives.errors import ConfigError, InputError, IntegrityError, RemoteError, UnavailableError
-from dds.primitives.ids import id_text, short_id
+from dds.primitives.ids import account_text, id_text, short_id
 from dds.runtime.services import ledger_service
 
 if TYPE_CHECKING:
@@ -181,7 +181,8 @@ async def _sign(desk: LedgerSession, address: str, *, is_own: bool, force: bool)
         elif not is_own:
             hint = "if a wallet of this home is the operator, pass --wallet NAME"
             raise InputError(
-                f"account {id_text(desk.key.public)} is not a bonded operator with a node that has earned a vote", hint=hint
+                f"account {account_text(desk.key.public)} is not a bonded operator with a node that has earned a vote",
+                hint=hint,
             )
     signers = endorsers(found.changes[-1], desk.client.network)
     bond, total, is_done = base.voters.bond_of(signers), base.voters.total, base.voters.are_majority(signers)

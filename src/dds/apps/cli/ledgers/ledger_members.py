@@ -13,7 +13,7 @@ import typer
 
 from dds.apps.cli.common.session import Session, command_hint
 from dds.primitives.errors import ConfigError
-from dds.primitives.ids import id_text
+from dds.primitives.ids import account_text, id_text
 from dds.primitives.money import format_tokens
 
 if TYPE_CHECKING:
@@ -166,7 +166,7 @@ def _join(session: Session, home: Home, config: LedgerConfig, ticket: Ticket, *,
         session.say(f"  host {member}")
     if not config.members:
         for account in genesis.accounts:
-            session.say(f"  account {id_text(account.account)} starts with {format_tokens(account.balance)}")
+            session.say(f"  account {account_text(account.account)} starts with {format_tokens(account.balance)}")
         session.say(f"back up {files.key_file}, and open TCP ports {own.port} and {own.port + 1}")
         session.say(f"start this host with: {command_hint('ledger run', session)}")
     elif config.members != ticket.members:

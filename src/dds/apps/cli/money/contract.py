@@ -25,7 +25,7 @@ from dds.apps.cli.common.session import Session, command, command_hint, fields, 
 from dds.apps.cli.money.contract_standing import ContractStanding, standings_of
 from dds.apps.cli.money.wallet import positive_tokens
 from dds.primitives.errors import InputError
-from dds.primitives.ids import id_text
+from dds.primitives.ids import account_text, id_text
 from dds.primitives.money import format_tokens, parse_tokens, short_tokens
 from dds.primitives.units import human_bytes
 
@@ -218,7 +218,9 @@ def topup(
     async def work(desk: LedgerSession) -> None:
         identifier, record = await desk.contract(contract)
         if record.publisher != desk.key.public:
-            session.say(f"note: this contract belongs to {id_text(record.publisher)}; only that account can withdraw from it")
+            session.say(
+                f"note: this contract belongs to {account_text(record.publisher)}; only that account can withdraw from it"
+            )
         elif not session.json:
             await _tell_of_others(session, desk, identifier)
         confirm(session, f"Move {format_tokens(units)} into contract {id_text(identifier)}?", yes=yes)
@@ -357,7 +359,7 @@ def describe(found: ContractStanding, params: Params, name: str) -> str:
     size = record.rent_bytes if found.unnamed else sum(item.fragment_bytes for item in found.paying)
     pairs = [
         ("contract", id_text(found.contract)),
-        ("publisher", id_text(record.publisher)),
+        ("publisher", account_text(record.publisher)),
         ("class", f"{record.class_name}, any {record.k} of {record.k + record.m}"),
         ("escrow", format_tokens(record.escrow) + _reserved(record)),
         ("term", span_text(record.term_epochs, params)),

@@ -18,7 +18,7 @@ from dds.apps.cli.money.wallet import positive_tokens
 from dds.ledger_client._node_standing import price_now as price_now
 from dds.ledger_client._standing_text import HAND_OVER, vetting_text
 from dds.primitives.errors import InputError, NotFoundError
-from dds.primitives.ids import id_text
+from dds.primitives.ids import account_text, id_text
 from dds.primitives.money import format_tokens, parse_tokens, short_tokens
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
@@ -151,7 +151,7 @@ def show(
         found = await desk.client.find(OPERATORS, account)
         if found is None:
             raise NotFoundError(
-                f"{id_text(account)} is not an operator", hint="become one with: dds stake bond AMOUNT --region NAME"
+                f"{account_text(account)} is not an operator", hint="become one with: dds stake bond AMOUNT --region NAME"
             )
         params, epoch = await desk.params(), (await desk.client.head()).epoch
         keys = [number_key(number) for number in found.nodes]
@@ -326,7 +326,7 @@ def retire(session: Session, node: NodeArgument, wallet: WalletOption = None, ye
 
 def describe(account: bytes, found: Operator, params: Params, epoch: int) -> str:
     """The operator, one fact per line."""
-    pairs = [("operator", id_text(account)), ("bond", format_tokens(found.bond))]
+    pairs = [("operator", account_text(account)), ("bond", format_tokens(found.bond))]
     for part in found.unbonding:
         left = part.release_epoch - epoch
         when = f"in {span_text(left, params)}" if left > 0 else "now: dds stake release"

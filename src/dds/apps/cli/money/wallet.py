@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -25,7 +26,7 @@ from dds.apps.cli.common.ledger_session import (
 from dds.apps.cli.common.ledger_text import facts, table
 from dds.apps.cli.common.session import Session, command, command_hint, fields, group, plain
 from dds.primitives.errors import InputError, LedgerRefused
-from dds.primitives.ids import id_text
+from dds.primitives.ids import account_text, id_text
 from dds.primitives.money import SYMBOL, format_tokens, parse_tokens
 
 if TYPE_CHECKING:
@@ -78,7 +79,13 @@ def new(session: Session, wallet: WalletOption = None) -> None:
         raise InputError(f"{name} already exists: {path}", hint="choose another name with --wallet NAME")
     private_directory(path.parent)
     key = create_key(path)
-    session.result({"account": key.public, "file": str(path)}, id_text(key.public))
+    checked = account_text(key.public)
+    data = {"account": key.public, "account_checked": checked, "file": str(path)}
+    if sys.stdout.isatty():
+        session.result(data, checked)
+    else:  # a script may pass it to an older release, or compare it with JSON
+        session.result(data, id_text(key.public))
+        session.say(f"the account with check digits: {checked}")
     session.say(f"back up {path}: anyone with this file can spend the tokens, and without it they are lost")
 
 
@@ -93,9 +100,16 @@ def list_wallets(session: Session) -> None:
     from dds.apps.cli.money.gifts import gift_balances, gift_name, gift_text
 
     gifts = gift_balances(session, {name: account for name, account in found if name == gift_name(account)})
-    rows = [(name, id_text(account), gift_text(gifts[name]) if name in gifts else "") for name, account in found]
+    rows = [(name, account_text(account), gift_text(gifts[name]) if name in gifts else "") for name, account in found]
     listed = [
-        {"name": name, "account": account, "gift": name in gifts, "unclaimed": gifts.get(name)} for name, account in found
+        {
+            "name": name,
+            "account": account,
+            "account_checked": account_text(account),
+            "gift": name in gifts,
+            "unclaimed": gifts.get(name),
+        }
+        for name, account in found
     ]
     session.result(
         {"wallets": listed}, table(("wallet", "account", "gift" if gifts else ""), rows) if rows else "no wallet yet"
@@ -127,7 +141,7 @@ def show(
         return replace(found, tiering_budget=budget.pool if budget else 0, sponsorships=tuple(sponsored))
 
     found = with_ledger(session, work, wallet=wallet)
-    session.result({**fields(found), "total": found.total}, describe(found))
+    session.result({**fields(found), "total": found.total, "account_checked": account_text(found.account)}, describe(found))
     if found.tiering_budget:
         session.say(f"the tiering budget is not in the total; to take it back, run: {command_hint('tier auto --off', session)}")
     if found.sponsorships:
@@ -157,15 +171,17 @@ def send(
         if target == desk.key.public:
             raise InputError("the sender and the recipient are the same account")
         is_unseen = await desk.is_unseen(to, target)
-        question = f"Send {format_tokens(units)} from {id_text(desk.key.public)} to {id_text(target)}?"
+        question = f"Send {format_tokens(units)} from {account_text(desk.key.public)} to {account_text(target)}?"
         if is_unseen:
-            question = f"The ledger has never seen the account {id_text(target)}: {UNSEEN}. Send {format_tokens(units)} to it?"
+            question = (
+                f"The ledger has never seen the account {account_text(target)}: {UNSEEN}. Send {format_tokens(units)} to it?"
+            )
         confirm(session, question, yes=yes)
         if is_unseen and yes:
-            session.say(f"warning: the ledger has never seen the account {id_text(target)}: {UNSEEN}")
+            session.say(f"warning: the ledger has never seen the account {account_text(target)}: {UNSEEN}")
         done = await desk.send(Transfer(target, units))
         data = {"to": id_text(target), "amount": units, "to_unseen": is_unseen}
-        told(session, done, f"sent {format_tokens(units)} to {id_text(target)}", **data)
+        told(session, done, f"sent {format_tokens(units)} to {account_text(target)}", **data)
 
     with_ledger(session, work, wallet=wallet)
 
@@ -185,7 +201,7 @@ def deposit(
     units = positive_tokens(amount)
 
     async def work(desk: LedgerSession) -> None:
-        confirm(session, f"Move {format_tokens(units)} from {id_text(desk.key.public)} into its deposit?", yes=yes)
+        confirm(session, f"Move {format_tokens(units)} from {account_text(desk.key.public)} into its deposit?", yes=yes)
         done = await desk.send(Deposit(units))
         told(session, done, f"deposited {format_tokens(units)}", amount=units)
 
@@ -284,7 +300,9 @@ def grant(
         "amount": units,
         "expires_epoch": made.expires_epoch,
     }
-    session.result(plain(data), f"{out}: {format_tokens(units)} for {id_text(made.grantee)}, until epoch {made.expires_epoch}")
+    session.result(
+        plain(data), f"{out}: {format_tokens(units)} for {account_text(made.grantee)}, until epoch {made.expires_epoch}"
+    )
     session.say(f"the reader uses it with: dds get CONTENTID --grant {out}")
 
 
@@ -336,7 +354,7 @@ def describe(found: Holdings) -> str:
         ("collateral", found.pools),
     )
     elsewhere = [(name, format_tokens(amount)) for name, amount in purses if amount]
-    pairs = [("account", id_text(found.account)), ("balance", format_tokens(found.balance)), *elsewhere]
+    pairs = [("account", account_text(found.account)), ("balance", format_tokens(found.balance)), *elsewhere]
     if elsewhere:
         pairs.append(("total", format_tokens(found.total)))
     if found.tiering_budget:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from dds.apps.cli.common.ledger_session import LedgerSession, with_ledger
 from dds.apps.cli.common.ledger_text import facts, span_text
 from dds.apps.cli.common.session import Session, command_hint
+from dds.primitives.ids import account_text
 from dds.primitives.money import short_tokens
 from dds.primitives.units import human_bytes
 
@@ -184,7 +185,6 @@ def _typed_by(desk: LedgerSession, operator: bytes) -> Callable[[str], str]:
     """Return a formatter for the operator's commands: with the right wallet, or for another machine if this home lacks it."""
     from dds.apps.cli.common.ledger_session import wallet_file, wallets
     from dds.primitives.errors import DDSError
-    from dds.primitives.ids import id_text
     from dds.storage.homes.keyfile import load_key
 
     keys = {"": desk.home.identity_file} | {f" --wallet {name}": wallet_file(desk.home, name) for name in wallets(desk.home)}
@@ -192,7 +192,7 @@ def _typed_by(desk: LedgerSession, operator: bytes) -> Callable[[str], str]:
         with suppress(DDSError):
             if path.exists() and load_key(path).public == operator:
                 return partial(_with_option, desk.session, option)
-    return lambda words: f"dds {words}, with the wallet of {id_text(operator)}"
+    return lambda words: f"dds {words}, with the wallet of {account_text(operator)}"
 
 
 def _with_option(session: Session, option: str, words: str) -> str:

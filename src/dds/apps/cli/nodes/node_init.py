@@ -11,7 +11,7 @@ import typer
 from dds.apps.cli.common.session import Session, command_hint
 from dds.primitives.amounts import parse_limit
 from dds.primitives.errors import InputError
-from dds.primitives.ids import id_text
+from dds.primitives.ids import account_text, id_text
 
 if TYPE_CHECKING:
     from dds.storage.homes.home import Home, NodeConfig, Role
@@ -139,7 +139,7 @@ def init(
     if not config.ledger:
         session.say(f"start it with: {command_hint('service start', session)}")
         return
-    session.say(f"the stake is paid from account {id_text(home.identity().public)}, unless you pass --wallet")
+    session.say(f"the stake is paid from account {account_text(home.identity().public)}, unless you pass --wallet")
     session.say(f"start and register it with: {command_hint('node run --join', session)}")
 
 

@@ -21,7 +21,7 @@ from dds.apps.cli.nodes.node_init import connect_home
 from dds.apps.cli.nodes.node_standing import NodeStanding, offered_bytes, read_standing, tell_missing
 from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.errors import ConfigError, LedgerRefused
-from dds.primitives.ids import id_text, short_id
+from dds.primitives.ids import account_text, short_id
 from dds.primitives.money import TOKEN, format_tokens, mul_div_ceil, parse_tokens
 from dds.primitives.units import GIB, human_bytes
 from dds.protocol._ledger_words import ask_text, node_text, roles_text
@@ -217,7 +217,7 @@ async def _require_money(desk: LedgerSession, bond: int, pool: int, what: str = 
     account = await desk.client.find(ACCOUNTS, desk.key.public)
     has, needed = (account.balance if account else 0), bond + pool
     if has < needed:
-        who = id_text(desk.key.public)
+        who = account_text(desk.key.public)
         raise LedgerRefused(
             "insufficient-balance",
             f"{what} requires {format_tokens(needed)}: {format_tokens(bond)} of bond, {format_tokens(pool)} "

@@ -32,10 +32,10 @@ def usage(
     Also counts manifests that have no segment on this node. The node must be stopped.
     """
     from dds.node.keep.own_store import open_own_store
-    from dds.primitives.ids import id_text, parse_id
+    from dds.primitives.ids import id_text, parse_account, parse_id
     from dds.storage.fragments import strangers
 
-    keys = [parse_id(text, "key") for text in release or []]
+    keys = [parse_account(text) if "-" in text else parse_id(text, "key") for text in release or []]
     node, config = load(session)
     with open_own_store(config, node) as store:
         released = sum(strangers.release(store, key) for key in keys)
