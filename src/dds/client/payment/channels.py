@@ -200,6 +200,8 @@ class Purse:
         return self._to_settle if budget is None else budget.to_settle
 
     def _count(self, node: NodeID, byte_count: int) -> None:
+        if (budget := current_budget.get()) is not None:
+            budget.own_bytes[node] += byte_count
         unsettled = self._unsettled()
         unsettled[node] = unsettled.get(node, 0) + byte_count
         noted = self._read[node] = self._read.get(node, 0) + byte_count
@@ -356,10 +358,13 @@ class Purse:
         async with self._topping_up:
             quoted = list(budget.quoted.items())
             budget.quoted.clear()
+            budget.own_bytes.update({holder: debt_bytes(each) for holder, each in quoted})
             await gather_all([self._catch_up(*each) for each in quoted])
         await self._adopt_voucher(node, terms)
-        for _ in range(QUOTED_ROUNDS_MAX):
-            if cumulative := await self._promise_quoted(node, terms, budget):
+        for round_ in range(QUOTED_ROUNDS_MAX):
+            # Parallel reads share one debt. Each first pays for its own part, so that a large one does not drain a small one.
+            share = max(0, budget.own_bytes[node]) * terms.price // KIB if 2 * round_ < QUOTED_ROUNDS_MAX else terms.owed
+            if cumulative := await self._promise_quoted(node, terms, budget, share):
                 terms = await self._send(node, cumulative)
             if _serves_again(terms):
                 return True
@@ -367,10 +372,11 @@ class Purse:
             self._save_usage()
         return False
 
-    async def _promise_quoted(self, node: NodeID, terms: ReadingTerms, budget: ReadBudget) -> int:
+    async def _promise_quoted(self, node: NodeID, terms: ReadingTerms, budget: ReadBudget, share: int) -> int:
         """Deposit what the next voucher needs, record it, and return its cumulative amount."""
         decide = self._decide(terms)
         due = (await asyncio.to_thread(self._book.promise, node, lambda tab, _, others: decide(tab, 0, others))).short
+        due = min(due, share)
         budget.waiting[node] = due
         try:
             async with self._topping_up:  # until the promise is recorded, so that no other voucher takes its money
@@ -385,6 +391,7 @@ class Purse:
                     self._book.promise, node, lambda tab, cover, others: decide(tab, min(cover, due), others), self._limit
                 )
                 budget.promised -= due - step.amount
+                budget.own_bytes[node] -= step.amount * KIB // max(1, terms.price)
                 self.paid += step.amount
                 return step.tab.promised
         finally:

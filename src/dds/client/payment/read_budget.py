@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -25,6 +26,7 @@ class ReadBudget:
     deposited: int = 0
     quoted: dict[NodeID, ReadingTerms] = field(default_factory=dict)  # terms that the home's records may be behind of
     to_settle: dict[NodeID, int] = field(default_factory=dict)  # bytes read since the node was asked for its balance
+    own_bytes: Counter[NodeID] = field(default_factory=Counter)  # read or quoted as debt, and not paid for
     waiting: dict[NodeID, int] = field(default_factory=dict)  # vouchers that the next deposit should cover
     unpaid: dict[NodeID, DDSError] = field(default_factory=dict)  # nodes that stopped serving, and why each was not paid
 
