@@ -61,6 +61,7 @@ from dds.primitives.amounts import parse_rate
 from dds.primitives.cid import CID
 from dds.primitives.errors import ConfigError, InputError, PrivateError, UnavailableError
 from dds.primitives.money import AMOUNT_MAX
+from dds.primitives.text import valid_name
 from dds.storage.client_state._selection import Selection
 from dds.storage.homes.home import Home, home_path, setup_hint
 
@@ -218,13 +219,18 @@ class Client:
         return [renewed_of(row) for row in result.contents]
 
     async def remove(
-        self, *contents: str, force: bool = False, max_cost: str | int | None = None, erase: bool = False
+        self,
+        *contents: str,
+        force: bool = False,
+        max_cost: str | int | None = None,
+        erase: bool = False,
+        name: str | None = None,
     ) -> Erased | None:
         """Stop paying for content and remove it from this home's list. Local files are not touched. Nodes then delete it,
         unless it shares a segment with other objects: see `compact`. Content that is also a version of a site or a user's
         upload stays stored for them, unless `force` is set. What it shared is repacked if that saves more than it costs,
         and costs at most `max_cost`. With `erase`, nodes stop serving it now, also if it was removed earlier, and the result
-        says by when its bytes leave their disks.
+        says by when its bytes leave their disks. Content that was put under several names loses all, or only `name`.
 
         Raises:
             InputError: this home did not store it; or it is kept for a site, a bucket or an upload, and `force` is not set.
@@ -243,6 +249,7 @@ class Client:
                 force=list(Role) if force else (),
                 confirm_repack=confirm,
                 erase=erase,
+                names=None if name is None else {each: [valid_name(name)] for each in chosen},
             )
         if plan.erasure is not None and plan.erasure.problems:
             raise UnavailableError(f"the erasure is not finished: {'; '.join(plan.erasure.problems)}", hint="try again")

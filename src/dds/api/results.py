@@ -111,6 +111,7 @@ class HomeContent:
     private: bool = False
     stored_until: datetime | None = None  # with renewals and dependencies; an estimate if it is after `paid_until`
     stored_at: datetime | None = None  # when this version was last put
+    names: tuple[str, ...] = ()  # all that it was put under
 
 
 @dataclass(frozen=True, slots=True)
@@ -300,6 +301,7 @@ def home_content_of(row: ContentRow) -> HomeContent:
         row.private,
         moment(row.stored_until_ms),
         moment(row.put_ms),
+        row.names,
     )
 
 

@@ -248,10 +248,15 @@ class SyncClient:
         return self._run(self._client.renew(*contents, term=term, max_cost=max_cost))
 
     def remove(
-        self, *contents: str, force: bool = False, max_cost: str | int | None = None, erase: bool = False
+        self,
+        *contents: str,
+        force: bool = False,
+        max_cost: str | int | None = None,
+        erase: bool = False,
+        name: str | None = None,
     ) -> Erased | None:
         """As `Client.remove`."""
-        return self._run(self._client.remove(*contents, force=force, max_cost=max_cost, erase=erase))
+        return self._run(self._client.remove(*contents, force=force, max_cost=max_cost, erase=erase, name=name))
 
     def compact(
         self, *, purge: bool = False, max_cost: str | int | None = None, progress: Callable[[Progress], None] = lambda _: None

@@ -26,14 +26,22 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import FormatError, InputError, NotFoundError
 from dds.primitives.ipns_names import ed25519_key, key_text
 from dds.protocol._keeping import running
-from dds.protocol._references import ADDRESS_PREFIX, HEAD_ENDING, SITE_PREFIX, STORE_ENDING, Role, reference_of
+from dds.protocol._references import (
+    ADDRESS_PREFIX,
+    STORE_ENDING,
+    Reference,
+    Role,
+    address_of,
+    stated,
+    version_of,
+)
 from dds.protocol.log_anchor import anchor_of
 from dds.protocol.uploads import STORE_NAME, Owners
 from dds.storage.client_state.catalog import Catalog
 from dds.wire.buckets import LABEL_ENDING
 from dds.wire.rooms import Room
 
-Named = list[tuple[CID, str]]  # objects, each with the name of a reference
+Named = list[tuple[CID, Reference]]  # objects, each with the name of a reference
 
 
 @upkeep
@@ -78,8 +86,8 @@ async def _list_bucket_packs(client: ClientSession, paid: list[Room]) -> Named:
     """A store acknowledges writes before the catalog lists their packs, so after its home is lost only its log knows them.
     Returns the stores' logs.
     """
-    logs = await asyncio.to_thread(client.catalog.named, f"*{STORE_ENDING}")
-    names = {DEFAULT_STORE, *(each.name.removesuffix(STORE_ENDING) for each in logs if each.role == Role.STORE_LOG)}
+    logs = await asyncio.to_thread(client.catalog.referred, Role.STORE_LOG)
+    names = {DEFAULT_STORE, *(each.references[0].owner for each in logs)}
     stores, named = {(name, ROOM_BYTES) for name in names - {STORE_NAME}}, Named()
 
     def is_labelled(room: Room, label: str) -> bool:
@@ -88,7 +96,8 @@ async def _list_bucket_packs(client: ClientSession, paid: list[Room]) -> Named:
     for room in paid:
         if name := next((each for each in (*names, STORE_NAME) if is_labelled(room, each + LABEL_ENDING)), ""):
             stores.add((name, room.log_bytes))
-            named.append(((await asyncio.to_thread(anchor_of, room.key, room.log_bytes)).content, name + STORE_ENDING))
+            anchor = await asyncio.to_thread(anchor_of, room.key, room.log_bytes)
+            named.append((anchor.content, Reference(Role.STORE_LOG, name, name + STORE_ENDING)))
         elif not is_labelled(room, POSTS_LABEL):
             await asyncio.to_thread(_require_listed, client.catalog, room)
     for name, room_bytes in sorted(stores - {(STORE_NAME, uploads.ROOM_BYTES)}):
@@ -110,7 +119,7 @@ async def _uploads(client: ClientSession) -> Named:
     async with open_store(client, STORE_NAME, read_only=True, room_bytes=uploads.ROOM_BYTES) as store:
         await store.list_in_catalog()
         prefix = (owners := Owners(store)).name_prefix(store.id)
-        return [(content, prefix + subject) for content, subject in owners.needed()]
+        return [(content, stated(Role.UPLOAD, prefix + subject)) for content, subject in owners.needed()]
 
 
 async def _sites(client: ClientSession, paid: list[Room]) -> Named:
@@ -119,14 +128,14 @@ async def _sites(client: ClientSession, paid: list[Room]) -> Named:
     for name in await site_names(client):
         with suppress(NotFoundError, FormatError):
             head = await find_site(client, name)
-            named += [(CID(each.content), SITE_PREFIX + name) for each in head.history.versions]
+            named += [(CID(each.content), version_of(name)) for each in head.history.versions]
             seen |= {head.address, head.key.name}
     for address in sorted({key_text(ed25519_key(room.key)) for room in paid} - seen):
         with suppress(NotFoundError, FormatError):
             version, *anchors = await contents_at(client, address)
             named += [
-                (version, ADDRESS_PREFIX + address),
-                *((each, ADDRESS_PREFIX + address + HEAD_ENDING) for each in anchors),
+                (version, version_of(ADDRESS_PREFIX + address)),
+                *((each, address_of(ADDRESS_PREFIX + address)) for each in anchors),
             ]
     return named
 
@@ -143,7 +152,7 @@ async def _list_lost(client: ClientSession, named: Named) -> None:
     books = await read_books(client.ledger(), network.key.public, sorted(segments), network.now_ms)
     lost = {at for at in segments if running(books, at)} - await asyncio.to_thread(catalog.terms.needed, segments)
     adopted = {
-        each.note.cid: replace(each, note=replace(each.note, name=names[each.note.cid]))
+        each.note.cid: replace(each, note=each.note.stating([names[each.note.cid]]))
         for each in found
         if lost & each.needs.keys()
     }
@@ -151,6 +160,6 @@ async def _list_lost(client: ClientSession, named: Named) -> None:
         adoption = Adoption(network, catalog, client.ledger(), [*adopted.values()])
         await adoption.beside(HomeTerms([], {}, books, {}))
         await adoption.begin()
-    for content, name in named:
-        if content in adopted and name != names[content]:
-            await asyncio.to_thread(catalog.add_reference, content, reference_of(name))
+    for content, reference in named:
+        if content in adopted and reference != names[content]:
+            await asyncio.to_thread(catalog.add_reference, content, reference)

@@ -1,13 +1,14 @@
 """Removes what a user asks to remove, for the command line, Python and the page alike.
 
-Decides which references that means: the user's own puts, and old versions of sites. What a site, a bucket or a gateway's user
-still needs stays, unless the removal is forced. Source: docs/spec/catalog.md, "References".
+Decides which references that means: the names that the user gave, and old versions of sites. What a site, a bucket or a
+gateway's user still needs stays, unless the removal is forced. Source: docs/spec/catalog.md, "References".
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Sequence
+import os
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from dds.client._erasing import purge_due, recording, withdraw_queued
@@ -18,14 +19,15 @@ from dds.client.results import Progress
 from dds.client.session import ClientSession
 from dds.client.sites.site_parts import harm_to_buckets, harm_to_sites, site_parts
 from dds.client.uploads.removal import harm_to_owners, record_uploads
-from dds.client.write.local_puts import held_here
+from dds.client.write.local_puts import held_here, notes_of
 from dds.ledger.records import PARAMS
 from dds.primitives.cid import CID, RAW, cid_text, codec_of
 from dds.primitives.errors import InputError
-from dds.primitives.text import counted
+from dds.primitives.text import counted, valid_name
 from dds.protocol._erasure import gone_by_ms
-from dds.protocol._references import SITE_PREFIX, Reference, Role, reference_of
+from dds.protocol._references import SHARED_PREFIX, Reference, Role, puts, united, version_of
 from dds.protocol.compaction import CompactionResult
+from dds.runtime.dates import date_text
 from dds.storage.client_state.catalog import Catalog
 
 
@@ -36,6 +38,7 @@ async def remove(
     how_to_force: str,
     force: Collection[Role] = (),
     sites: Collection[str] = (),
+    names: Mapping[CID, Collection[str]] | None = None,
     warn: Callable[[str], None] = lambda harm: None,
     confirm: Callable[[RemovalPlan], bool] = lambda plan: True,
     confirm_repack: Callable[[CompactionResult], bool] = lambda plan: True,
@@ -43,20 +46,24 @@ async def remove(
     erase: bool = False,
 ) -> RemovalPlan:
     """`force`: the roles whose owners may lose the object. `sites`: these are removed as a whole, so that of their versions
-    only their own references go. `erase`: also withdraw and purge them, even if they were removed earlier.
+    only their own references go. `erase`: also withdraw and purge them, even if they were removed earlier. `names`: these
+    objects keep their other names.
 
     Raises:
         InputError: an object has no reference that may be removed. As `ClientSession.remove`.
     """
-    if erase:  # an object that only another home lists must not count as removed
+    if erase or names:  # an object that only another home lists must not count as removed
         await client.refresh_catalog(to_list=True)
     catalog, parts = client.catalog, [each for each in await site_parts(client) if each.content in contents]
     for part in parts:  # an older release recorded only one reference
         if part.role != "address":
-            await asyncio.to_thread(catalog.add_reference, part.content, reference_of(SITE_PREFIX + part.site))
+            await asyncio.to_thread(catalog.add_reference, part.content, version_of(part.site))
     doubts = await record_uploads(client, contents)
-    references = await asyncio.to_thread(lambda: {cid: catalog.references(cid) for cid in contents})
-    going = {cid: _chosen(cid, each, force, sites) for cid, each in references.items()}
+    queued = {note.cid: note.references for note in notes_of(await asyncio.to_thread(held_here, client.home, contents))}
+    references = await asyncio.to_thread(
+        lambda: {cid: united([*queued.get(cid, ()), *catalog.references(cid)]) for cid in contents}
+    )
+    going = {cid: _chosen(cid, each, force, sites, (names or {}).get(cid)) for cid, each in references.items()}
     gone = [cid for cid in contents if len(going[cid]) == len(references[cid])]
     losing = [each for each in parts if each.content in gone or each.site in {ref.owner for ref in going[each.content]}]
     harms = {
@@ -70,20 +77,28 @@ async def remove(
         warn(harm)
 
     def which(content: CID, reference: Reference) -> bool:
-        is_queued = content in gone and reference.role == Role.PUT  # in the daemon
-        return is_queued or reference.key in {each.key for each in going[content]}
+        if not references[content]:  # only another home has listed it so far
+            return reference.role == Role.PUT
+        return reference.key in {each.key for each in going[content]}
 
-    queued = {each.content for each in await asyncio.to_thread(held_here, client.home, contents)} if erase else set()
+    warnings = await asyncio.to_thread(lambda: [*_several_names(going, names or {}), *_last_versions(catalog, going, gone)])
+
+    def explained(plan: RemovalPlan) -> RemovalPlan:
+        return replace(plan, names={cid: [one.name for one in each] for cid, each in going.items()}, warnings=warnings)
+
     listed, plan = (
-        [cid for cid in contents if not erase or references[cid] or cid in queued],
+        [cid for cid in contents if not erase or references[cid]],
         RemovalPlan([], 0, 0, 0, 0, None, [], []),
     )
     async with recording(client, contents, erase=erase, wait_ms=0):
         if listed or not erase:
             repack = (lambda plan: False) if erase else confirm_repack  # the purge does it
-            plan = await client.remove(listed, confirm=confirm, progress=progress, which=which, confirm_repack=repack)
+            plan = await client.remove(
+                listed, confirm=lambda plan: confirm(explained(plan)), progress=progress, which=which, confirm_repack=repack
+            )
         elif not confirm(plan):
             raise InputError("nothing was erased", hint="pass --yes to confirm")
+    plan = explained(plan)
     return await _erase(client, contents, plan, confirm_repack, progress) if erase else plan
 
 
@@ -130,10 +145,44 @@ def _container(catalog: Catalog, cid: CID) -> str:
 
 
 def _chosen(
-    content: CID, references: Sequence[Reference], force: Collection[Role], sites: Collection[str]
+    content: CID,
+    references: Sequence[Reference],
+    force: Collection[Role],
+    sites: Collection[str],
+    names: Collection[str] | None,
 ) -> Sequence[Reference]:
+    """Raises InputError if the object does not have one of the `names`."""
+    if missing := {each.removeprefix(SHARED_PREFIX) for each in names or ()} - {each.name for each in references}:
+        raise InputError(f"{cid_text(content)} is not stored as {min(missing)}", hint="list its names with: dds list")
+    named = [each for each in references if each.name in (names or ())]
     if of_sites := [each for each in references if each.owner in sites]:
-        return [*of_sites, *(each for each in references if each.name == cid_text(content))]  # a build server's, adopted
-    if any(each.role == Role.PUT for each in references):
-        return [each for each in references if each.role == Role.PUT or each.role in force]
+        adopted = [each for each in references if each.name == cid_text(content)]  # a build server's
+        return united([*of_sites, *adopted, *named])
+    if own := puts(references):
+        forced = [each for each in references if each.role != Role.PUT and each.role in force]
+        return united([*(own if names is None else named), *forced])
     return references
+
+
+def _several_names(going: Mapping[CID, Sequence[Reference]], by_name: Collection[CID]) -> Iterator[str]:
+    for content, references in going.items():
+        if content not in by_name and len(named := puts(references)) > 1:
+            shown = [each.name + (f" (put until {date_text(each.until_ms)})" if each.until_ms else "") for each in named]
+            yield (
+                f"{cid_text(content)} has {len(named):,} names, and this removes all of them: {', '.join(shown)}; "
+                "to remove only one, give that name"
+            )
+
+
+def _last_versions(catalog: Catalog, going: Mapping[CID, Sequence[Reference]], gone: Collection[CID]) -> Iterator[str]:
+    """An unchanged path has its old ContentID when it is put again, so "the old version" may be the only one."""
+    for name in sorted({each.name for content in gone for each in puts(going[content])}):
+        sources = catalog.sources.of(note.cid for note in catalog.called(name))
+        losing = {content for content in sources if any(each.name == name for each in going.get(content, ()))}
+        kept = {path for content in sources.keys() - losing for path in sources[content]}
+        lost = {path for content in losing.intersection(gone) for path in sources[content]} - kept
+        if losing == sources.keys():
+            yield f"this is the last stored version of {name}"
+        elif all(sources.values()):  # an object of unknown source may be a version of any path
+            paths = sorted(path for path in map(valid_name, lost) if os.path.basename(path) == name)
+            yield from (f"this is the last stored version of {path}" for path in paths)

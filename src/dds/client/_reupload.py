@@ -25,7 +25,7 @@ from dds.erasure.geometry import CUSTOM_CLASS, SIZED_CLASSES
 from dds.ledger_client.spending import counting
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, UnavailableError
-from dds.protocol._references import ADDRESS_PREFIX, Role
+from dds.protocol._references import ADDRESS_PREFIX, Role, foremost
 from dds.storage.client_state.catalog import ContentNote
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.homes.home import private_directory
@@ -67,9 +67,9 @@ async def _store(client: ClientSession, note: ContentNote, term: str, confirm: C
     end, tier, is_partial = await asyncio.to_thread(
         lambda: (catalog.terms.end(note.cid), catalog.tier(note.cid), note.cid in catalog.care.partials())
     )
-    options = PutOptions(
-        term=term, until_ms_min=0 if end is None else end.ends_ms, version_name=note.references[0].name, dedup="home"
-    )
+    listed = foremost(note.references, note.name)
+    options = PutOptions(term=term, until_ms_min=0 if end is None else end.ends_ms, dedup="home")
+    options = replace(options, version_name=listed.name, role=listed.role, owner=listed.owner)
     if note.class_name == CUSTOM_CLASS:
         options = replace(options, class_name=CUSTOM_CLASS, k=tier.k, m=tier.m)
     elif note.class_name not in SIZED_CLASSES:

@@ -19,13 +19,12 @@ from dds.client.objects.renewal import Renewal, RenewalOffer, RenewalResult
 from dds.client.objects.segment_lock import using_segments
 from dds.client.objects.term import explain_expiry, explain_unpaid
 from dds.client.results import Progress
-from dds.client.write.local_puts import give_up, held_here, hint_of, removal_of_held
+from dds.client.write.local_puts import give_up, held_here, hint_of, reference_of_held, removal_of_held
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.spending import quoted
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, NotEnoughFragments, NotFoundError
 from dds.primitives.ids import SegmentID
-from dds.protocol._references import reference_of
 from dds.protocol.compaction import CompactionResult
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.homes.catalog_mode import catalog_mode
@@ -110,7 +109,13 @@ class Lifecycle:
         confirm_repack: Callable[[CompactionResult], bool] = lambda plan: True,
     ) -> RemovalPlan:
         """`releasing` wraps the part that needs the network."""
-        held = await asyncio.to_thread(held_here, self._home, [cid for cid in contents if which(cid, reference_of(""))])
+        queued = await asyncio.to_thread(held_here, self._home, contents)
+        held = [each for each in queued if which(each.content, reference_of_held(each))]
+        going = {each.content for each in held}
+        if other := next((each for each in queued if each.content in going and each not in held), None):
+            # The daemon cancels all puts of an object together.
+            problem = f"the same content is waiting for its upload as {other.name}; nothing was removed"
+            raise InputError(problem, hint="upload it first with 'dds daemon send', or remove all its names by its ContentID")
         stored = set(await self._stored(contents))
         only_here = [each for each in held if each.content not in stored]
         here = removal_of_held(only_here)

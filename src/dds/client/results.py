@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, STANDARD
 from dds.primitives.cid import CID
 from dds.primitives.ids import NodeID, PublisherID, SegmentID
+from dds.protocol._references import Role
 from dds.storage.homes.home import ClientConfig
 from dds.wire.origin import Payment as Payment
 
@@ -37,6 +38,8 @@ class PutOptions:
     version_name: str = ""  # names the put's reference, if that is a site's version; only with ack "all"
     usual: tuple[str, int, int] | None = None  # class, k and m before an outage narrowed them: that contract pays
     reread: bool = False  # read even the files whose size, times and inode are as at an earlier put
+    role: Role | None = None  # of the put's reference; None: a user's put. Only with ack "all"
+    owner: str = ""  # with `role`: the site or store
 
 
 def noted_class(options: PutOptions, stored_as: str) -> str:

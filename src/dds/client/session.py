@@ -243,7 +243,7 @@ class ClientSession(ContentWriter):
         seen.terms.notes = [note for note in seen.terms.notes if not note.holds_catalog]
         if only is None and not seen.terms.alike:  # it reads the manifest of every object
             found = await with_sizes(self.network, self._catalog, seen.terms, found)
-        found = narrowed(await asyncio.to_thread(with_posts, found, self._catalog, self.network.now_ms()), only)
+        found = narrowed(await asyncio.to_thread(with_posts, found, self._catalog, self.network.now_ms()), only, selection)
         if catalog_mode(self._home).is_on and (pending := await self.catalog_sync.pending()):
             notes.append(f"the catalog on the network lacks {counted(pending, 'change')} of this home; run: dds catalog sync")
         if health and seen.terms.books is not None and (ledger := self._paying_ledger()) is not None:

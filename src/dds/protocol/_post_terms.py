@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from dds.protocol._references import Role, reference_of
+from dds.protocol._references import Reference, Role, reference_of, stated
 
 if TYPE_CHECKING:
     from dds.wire.posts import Entry
@@ -25,11 +25,16 @@ def post_end_ms(put_ms: int, ends_ms: int, *, anchor_ms: int, now_ms: int, has_o
     return min(anchor_ms, ends_ms + max(0, (now_ms - ends_ms) // term_ms + 1) * term_ms)
 
 
+def reference_in(entry: Entry) -> Reference:
+    """Return the reference that one record of the log states."""
+    found = reference_of(entry.name, 0) if entry.role is None else stated(Role(entry.role[0]), entry.name, entry.role[1])
+    return found._replace(put_ms=entry.put_ms, until_ms=entry.ends_ms)
+
+
 def put_again(earlier: Entry, later: Entry) -> Entry:
-    """Return the later entry of a post, with the stronger of the two promises. No upload replaces the reference of a put."""
-    name = next((each.name for each in (later, earlier) if reference_of(each.name, 0).role == Role.PUT), later.name)
+    """Return the later entry of a post, with the stronger of the two promises."""
     longer = max(later, earlier, key=lambda each: each.ends_ms)
-    return replace(later, name=name, ends_ms=longer.ends_ms, term=longer.term if earlier.term and later.term else None)
+    return replace(later, ends_ms=longer.ends_ms, term=longer.term if earlier.term and later.term else None)
 
 
 def pack_epochs(needed: int, quoted: int, cost: Callable[[int], int], cost_max: int) -> int:

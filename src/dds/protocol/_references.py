@@ -1,7 +1,7 @@
 """References: why a publisher keeps an object. The same bytes may have several, and stay until the last one is removed.
 
-Decides which references depend on which, and how they appear as the one name that listings and older releases know an object
-by. This is the only decoder of those names. No I/O. Source: docs/spec/catalog.md, "References".
+Whoever writes states the role and the promise. Decides which references depend on which, and how they are stored so that older
+releases, which take the role from the name, can read them. No I/O. Source: docs/spec/catalog.md, "References".
 """
 
 from __future__ import annotations
@@ -9,7 +9,10 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Sequence
 from enum import StrEnum
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from dds.wire.catalog import Promises, Several
 
 CATALOG_PREFIX: Final = "catalog/"  # a file's name has no slash, so it never begins like these
 SITE_PREFIX: Final = "site/"
@@ -22,13 +25,14 @@ LOG_ENDING: Final = ".log"
 SITE_ENDING: Final = ".site" + HEAD_ENDING
 STORE_ENDING: Final = ".buckets" + LOG_ENDING
 POSTS_NAME: Final = "posts" + LOG_ENDING
+ROUNDING_MS: Final = 86_400_000  # an end that is later than a promise by less than this is not a renewal
 _UPLOAD: Final = re.compile(r"upload\.[0-9a-f]{16}\.\w+")
 
 
 class Role(StrEnum):
     """The comments name the owner."""
 
-    PUT = "put"  # none: an object has one, under its latest name
+    PUT = "put"  # none: each name is a reference
     VERSION = "version"  # the site
     UPLOAD = "upload"  # the gateway's store, and the blob or record
     ADDRESS = "address"  # the site
@@ -43,6 +47,10 @@ class Role(StrEnum):
         """Whether its segments hold nothing else, so that its owner alone decides when they are released."""
         return self not in (Role.PUT, Role.VERSION, Role.UPLOAD)
 
+    @property
+    def is_of_buckets(self) -> bool:
+        return self in (Role.PACK, Role.INDEX, Role.STORE_LOG)
+
 
 Owner = tuple[Role, str]
 
@@ -51,23 +59,52 @@ class Reference(NamedTuple):
     role: Role
     owner: str
     name: str  # in a listing
+    put_ms: int = 0  # when a name was last put; 0: with the object, or another role
+    until_ms: int = 0  # its promise; 0: the object's
 
     @property
     def key(self) -> Owner:
-        return self.role, self.owner
+        return self.role, self.name if self.role == Role.PUT else self.owner
+
+
+class Encoded(NamedTuple):
+    """References as a catalog stores them (wire/catalog.py)."""
+
+    name: str
+    several: Several = ()
+    promises: Promises = ()
+
+
+def stated(role: Role, name: str, owner: str = "") -> Reference:
+    """An upload is its own owner."""
+    return Reference(role, name if role == Role.UPLOAD else owner, name)
+
+
+def version_of(site: str) -> Reference:
+    """`site`: its name, or ADDRESS_PREFIX and its address."""
+    return Reference(Role.VERSION, site, site if site.startswith(ADDRESS_PREFIX) else SITE_PREFIX + site)
+
+
+def address_of(site: str) -> Reference:
+    return Reference(Role.ADDRESS, site, site + (HEAD_ENDING if site.startswith(ADDRESS_PREFIX) else SITE_ENDING))
+
+
+def anchor_reference(name: str) -> Reference:
+    """For what is known to be an anchor. Its key derives from the label in `name`, so the label says whose it is."""
+    return Reference(*_owner_of(name, is_anchor=True), name)
 
 
 def reference_of(name: str, size_bytes: int | None = None) -> Reference:
-    """Decode a name. The size tells an anchor from a file that is only named like one."""
-    is_anchor = name.endswith((HEAD_ENDING, LOG_ENDING)) and (size_bytes is None or _fits_anchor(size_bytes))
+    """Decode a name that was recorded without a role."""
+    is_anchor = name.endswith((HEAD_ENDING, LOG_ENDING)) and (size_bytes is None or _fits_anchor(name, size_bytes))
     return Reference(*_owner_of(name, is_anchor), name)
 
 
-def _fits_anchor(size_bytes: int) -> bool:
+def _fits_anchor(name: str, size_bytes: int) -> bool:
     from dds.protocol.log_anchor import is_anchor_size  # a read does not need these modules
     from dds.wire.heads import ANCHOR_BYTES
 
-    return size_bytes == ANCHOR_BYTES or is_anchor_size(size_bytes)
+    return size_bytes == ANCHOR_BYTES if name.endswith(HEAD_ENDING) else is_anchor_size(size_bytes)
 
 
 def _owner_of(name: str, is_anchor: bool) -> Owner:
@@ -120,22 +157,66 @@ def needed_by(reference: Reference) -> Sequence[Owner]:
 
 
 def united(references: Iterable[Reference]) -> tuple[Reference, ...]:
-    """A later reference replaces an earlier one of the same owner, and an exclusive one replaces all."""
-    found = {each.key: each for each in references}.values()
-    return tuple([each for each in found if each.role.is_exclusive][-1:] or sorted(found))
+    """A reference that is stated twice keeps the stronger promise. The last exclusive one replaces all."""
+    found: dict[Owner, Reference] = {}
+    for each in references:
+        earlier = found.pop(each.key, each)
+        found[each.key] = each._replace(put_ms=max(each.put_ms, earlier.put_ms), until_ms=max(each.until_ms, earlier.until_ms))
+    return tuple([each for each in found.values() if each.role.is_exclusive][-1:] or sorted(found.values()))
 
 
-def decode_references(name: str, size_bytes: int, several: Iterable[tuple[str, str, str]] = ()) -> tuple[Reference, ...]:
-    """`several` is empty for an object with one reference. An older release adds one by changing only `name`."""
-    known = [Reference(Role(role), owner, text) for role, owner, text in several]
-    if not known:
-        return (reference_of(name, size_bytes),)
-    return united(known if name.startswith(SHARED_PREFIX) else [*known, reference_of(name, size_bytes)])
+def puts(references: Iterable[Reference]) -> list[Reference]:
+    """The names that users have given."""
+    return [each for each in references if each.role == Role.PUT]
 
 
-def encode_references(references: Sequence[Reference]) -> tuple[str, tuple[Reference, ...]]:
-    """The name and `several` for `decode_references`."""
-    if len(references) == 1:
-        return references[0].name, ()
-    put = next((each for each in references if each.role == Role.PUT), None)
-    return put.name if put else SHARED_PREFIX + references[-1].name, tuple(references)
+def foremost(references: Sequence[Reference], name: str = "") -> Reference:
+    """The one that an object is listed by: its latest put, and of simultaneous ones that with this name."""
+    return max(puts(references), key=lambda each: (each.put_ms, each.name == name), default=references[-1])
+
+
+def promising(references: Iterable[Reference], until_ms: int | None) -> list[Reference]:
+    """Give those without a promise this one."""
+    return [each._replace(until_ms=each.until_ms or until_ms or 0) for each in references]
+
+
+def with_promises(references: Sequence[Reference], promised_ms: int) -> tuple[Reference, ...]:
+    """Give each its date, in an object that is promised until `promised_ms`. Renewing or shortening that applies to all."""
+    if not promised_ms:
+        return tuple(references)
+    dates = [min(each.until_ms or promised_ms, promised_ms) for each in references]
+    if max(dates) + ROUNDING_MS < promised_ms:
+        dates = [promised_ms] * len(dates)
+    return tuple(each._replace(until_ms=date) for each, date in zip(references, dates, strict=True))
+
+
+def decode_references(
+    name: str, size_bytes: int, several: Several = (), promises: Promises = (), put_ms: int = 0
+) -> tuple[Reference, ...]:
+    """`put_ms`: the object's. An older release adds a reference by changing only `name`."""
+    if not several:
+        return (_dated(reference_of(name, size_bytes), put_ms, 0),)
+    known = [Reference(Role(role), "" if role == Role.PUT else owner, text) for role, owner, text in several]
+    if not name.startswith(SHARED_PREFIX) and all(each.name != name for each in known):
+        known.append(reference_of(name, size_bytes))
+    dates = {each[0]: each[1:] for each in promises}
+    return united(_dated(each, *dates.get(each.name, (put_ms, 0))) for each in known)
+
+
+def _dated(reference: Reference, put_ms: int, until_ms: int) -> Reference:
+    return Reference(reference.role, reference.owner, reference.name, put_ms if reference.role == Role.PUT else 0, until_ms)
+
+
+def encode_references(references: Sequence[Reference], size_bytes: int, put_ms: int, name: str = "") -> Encoded:
+    """The inverse of `decode_references`. The lists are left out only if decoding gives the same without them."""
+    first = foremost(references, name)
+    is_alone = len(references) == 1
+    has_own_time = first.role == Role.PUT and first.put_ms not in (0, put_ms)
+    if is_alone and not has_own_time and reference_of(first.name, size_bytes).key == first.key:
+        return Encoded(first.name)
+    has_names = len(puts(references)) > 1  # an older release keeps one reference for each owner
+    return Encoded(
+        first.name if is_alone or first.role == Role.PUT else SHARED_PREFIX + first.name,
+        tuple((each.role.value, each.key[1] if has_names else each.owner, each.name) for each in references),
+        tuple((each.name, (each.put_ms or put_ms) if each.role == Role.PUT else 0, each.until_ms) for each in references),
+    )

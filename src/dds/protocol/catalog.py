@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from dds.protocol._references import Reference, Role, decode_references, encode_references, united
+from dds.protocol._references import Reference, Role, decode_references, encode_references, puts, united, with_promises
 from dds.wire._pins import join_pins, split_pins
 from dds.wire.catalog import Changes, Entry, Pack, Root
 
@@ -24,7 +24,9 @@ PACK_GROWTH: Final = 2  # a pack holds more than this multiple of the next pack'
 def is_changed(base: Entry, ours: Entry) -> bool:
     """Whether the difference is worth an upload."""
     same = replace(ours, holders=base.holders, ends_ms=base.ends_ms, promised_ms=base.promised_ms, references=base.references)
-    if same != base or (ours.references or ()) != (base.references or ()):
+    if replace(same, promises=base.promises) != base or (ours.references or ()) != (base.references or ()):
+        return True
+    if ours.promises and ours.promises != base.promises:
         return True
     if promised_ms(ours) - promised_ms(base) > END_DRIFT_MS_MAX:
         return True
@@ -46,9 +48,11 @@ def merge(base: Entry | None, ours: Entry | None, theirs: Entry | None) -> Entry
     """
     if ours is None or theirs is None:
         left = ours or theirs
-        return left if left is not None and (base is None or is_stored_again(base, left)) else None
+        if left is None or base is None:
+            return left
+        return _after_removal(base, left) if is_stored_again(base, left) else None
     if base is not None and not is_changed(base, ours):
-        if theirs.references is not None:
+        if theirs.promises is not None:
             return theirs
         merged = theirs
     else:
@@ -57,24 +61,71 @@ def merge(base: Entry | None, ours: Entry | None, theirs: Entry | None) -> Entry
             keep_term=_pick(base and base.keep_term, ours.keep_term, theirs.keep_term, ours.keep_term or theirs.keep_term),
             private=ours.private or theirs.private,
         )
-    name, several = encode_references(_references(base, ours, theirs))
-    until_ms = max(promised_ms(ours), promised_ms(theirs))
-    return replace(merged, name=name, references=several, promised_ms=until_ms if until_ms > (merged.ends_ms or 0) else 0)
+    if merged is not theirs or theirs.references is None:
+        until_ms = max(promised_ms(ours), promised_ms(theirs))
+        merged = replace(merged, promised_ms=until_ms if until_ms > (merged.ends_ms or 0) else 0)
+    merged = _with_references(merged, _references(base, ours, theirs))
+    return replace(merged, promises=None) if ours.promises is None and theirs.promises is None else merged
+
+
+def references_of(entry: Entry) -> tuple[Reference, ...]:
+    found = decode_references(entry.name, entry.size_bytes, entry.references or (), entry.promises or (), entry.put_ms)
+    return with_promises(found, promised_ms(entry))
+
+
+def _with_references(entry: Entry, references: Sequence[Reference]) -> Entry:
+    name, several, promises = encode_references(references, entry.size_bytes, entry.put_ms, entry.name)
+    return replace(entry, name=name, references=several, promises=promises)
+
+
+def _stated_since(base: Entry, entry: Entry, references: Sequence[Reference]) -> list[Reference]:
+    """Those of the entry's `references` that outlast another home's removal: the new ones, and those that were put again."""
+    before = {each.key: each.put_ms for each in references_of(base)}
+    return [
+        each
+        for each in references
+        if each.key not in before
+        or (
+            entry.put_ms != base.put_ms
+            and (each.role != Role.PUT or each.put_ms != before[each.key] or each.name == entry.name)
+        )
+    ]
+
+
+def _after_removal(base: Entry, entry: Entry) -> Entry:
+    """A put under a new name keeps the object, but does not bring back the names that were removed."""
+    references = references_of(entry)
+    left = _stated_since(base, entry, references)
+    return _with_references(entry, left) if 0 < len(left) < len(references) else entry
 
 
 def _references(base: Entry | None, ours: Entry, theirs: Entry) -> tuple[Reference, ...]:
-    """One side's removal of a reference holds, unless the other side has put the object again. Neither side
-    has removed the object, so if none is left, those of sites and gateways stay for their owners to remove.
+    """One side's removal of a reference holds, unless the other side has put it again. Neither side has removed the object,
+    so if none is left, those of sites and gateways stay for their owners to remove, or else the name with the longest promise.
     """
+    here = references_of(ours)
+    there = references_of(theirs) if theirs.promises is not None else _of_older_release(base, ours, theirs)
+    both = [*there, *here]
+    if base is None:
+        return united(both)
+    keys = {each.key for each in here} & {each.key for each in there}
+    left = [each for each in both if each.key in keys] + _stated_since(base, theirs, there) + _stated_since(base, ours, here)
+    longest = max(both, key=lambda each: (each.until_ms, each.name))
+    return united(left or [each for each in both if each.role != Role.PUT] or [longest])
 
-    def of(entry: Entry) -> set[Reference]:
-        several = ours.references if entry.references is None and entry is theirs else entry.references
-        return set(decode_references(entry.name, entry.size_bytes, several or ()))
 
-    before, here, there = of(base) if base else set(), of(ours), of(theirs)
-    kept = (here & there).union(*(of(side) for side in (ours, theirs) if base is None or side.put_ms != base.put_ms))
-    left = [*sorted(kept), *sorted(there - before), *sorted(here - before)]
-    return united(left or (each for each in here | there if each.role != Role.PUT))
+def _of_older_release(base: Entry | None, ours: Entry, theirs: Entry) -> tuple[Reference, ...]:
+    """Their references, with the roles, dates and names that their release drops."""
+    known = {each.name: each for entry in (ours, base) if entry is not None for each in references_of(entry)}
+    is_put_again = base is None or theirs.put_ms != base.put_ms
+    found = []
+    for each in references_of(replace(theirs, references=ours.references) if theirs.references is None else theirs):
+        same = known.get(each.name, each)
+        is_their_put = is_put_again and (each.name == theirs.name or each.role != Role.PUT)
+        found.append(each._replace(role=same.role, owner=same.owner) if is_their_put else same)
+    if base is not None and puts(found):  # it removes all names or none, so a missing one was only replaced
+        found += puts(references_of(base))
+    return with_promises(united(found), promised_ms(theirs))
 
 
 def merge_pins(base: bytes | None, ours: bytes | None, theirs: bytes | None) -> bytes:

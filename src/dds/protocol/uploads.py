@@ -135,7 +135,7 @@ class Upload:
     uploaded_s: int
 
 
-def is_upload(catalog_name: str) -> bool:
+def is_upload(catalog_name: str) -> bool:  # released name
     return reference_of(catalog_name).role == Role.UPLOAD
 
 

@@ -30,6 +30,7 @@ _NONCE: Final = bytes(12)  # every message has its own key
 
 Changes = dict[bytes, bytes | None]
 Several = tuple[tuple[str, str, str], ...]  # role, owner and name of each reference; empty if the name is the only one
+Promises = tuple[tuple[str, int, int], ...]  # for each of those: its name, when it was put, and until when it is promised
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -50,6 +51,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     move: tuple[str, int] | None = None
     references: Several | None = None  # None: written by a release that drops this field and the next
     promised_ms: int = 0  # if that is later than `ends_ms`
+    promises: Promises | None = None  # None: written by a release in which a put replaces the name of an earlier one
 
 
 class Pack(msgspec.Struct, frozen=True, array_like=True):
@@ -71,11 +73,12 @@ class Root(msgspec.Struct, frozen=True, array_like=True):
 with building_lock:
     _ENTRY: Final = msgspec.msgpack.Decoder(Entry)
     _SEVERAL: Final = msgspec.msgpack.Decoder(Several)
+    _PROMISES: Final = msgspec.msgpack.Decoder(Promises)
     _ROOT: Final = msgspec.msgpack.Decoder(Root)
     _CHANGES: Final = msgspec.msgpack.Decoder(Changes)
 
 
-def encode(value: Entry | Root | Changes | Several) -> bytes:
+def encode(value: Entry | Root | Changes | Several | Promises) -> bytes:
     return msgspec.msgpack.encode(value)
 
 
@@ -85,6 +88,10 @@ def decode_entry(raw: bytes) -> Entry:
 
 def decode_several(raw: bytes | None) -> Several:
     return _decode(_SEVERAL, raw) if raw else ()
+
+
+def decode_promises(raw: bytes | None) -> Promises:
+    return _decode(_PROMISES, raw) if raw else ()
 
 
 def decode_root(raw: bytes) -> Root:

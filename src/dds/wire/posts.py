@@ -50,11 +50,13 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
     archive_after_days: int | None
     private: tuple[bytes, str, int] | None  # salt, and kind and size of the plaintext
     term: QuotedTerm | None = None  # None: from an older release, which promised the anchor's term
+    role: tuple[str, str] | None = None  # and owner. None: from an older release, where the name implies them
 
 
 class Note(msgspec.Struct, frozen=True, array_like=True):
     content: bytes
     entry: Entry | None = None  # None: it is removed
+    removed: tuple[str, ...] = ()  # only these names are; an entry then repeats the post for older releases
 
 
 def seal_note(secret: bytes, salt: bytes, note: Note) -> bytes:

@@ -391,13 +391,13 @@ def test_commands_say_what_they_do_with_the_log(
         paid = json.loads(dds(*put, "-y", "--json"))["payment"]
         assert 0 < paid["rent"] <= quote["rent"] + quote["reserve"]
         (copy := tmp_path / "copy").write_bytes(data_of("latin"))
-        assert "already stored as caf\\xe9; 'dds list' shows it once, now as copy" in dds("put", str(copy), "-y")
-        assert "already stored as copy" in dds(*put, "-y") and "already stored as" not in dds(*put, "-y")
+        assert "already stored as caf\\xe9, and now as copy too" in dds("put", str(copy), "-y")
+        assert "already stored as" not in dds(*put, "-y")
         assert "copies in the append log" in dds("stat", name)
         post, anchor = (json.loads(dds("stat", each, "--json")) for each in (name, "posts.log"))
         assert post["nines"] <= anchor["nines"] and wait(here.stranger.stat(parse_cid(post["content"]))).nines is None
         assert "packed 1 small object from the append log" in dds("compact", "-y")
-        assert "now as copy" in dds("put", str(copy), "-y") and "copy" in wait(classes(here.client))
+        assert "already stored as" not in dds("put", str(copy), "-y") and "copy" in wait(classes(here.client))
         assert "--append-log was not used" in dds(*put, "-y")
         assert "in the append log" in dds(*put, "-y", "--private")
         assert "was private" in dds(*put, "-y", status=2)

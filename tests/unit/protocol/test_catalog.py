@@ -7,8 +7,10 @@ from msgspec.structs import replace
 
 from dds.client.replicated.heads.heads import NOTE_BYTES_MAX
 from dds.primitives.errors import IntegrityError, UnsupportedVersion
-from dds.protocol.catalog import WRITERS_MAX, descends, is_changed, merge, next_root, packs_kept, unread_packs
+from dds.protocol._references import Reference, Role, encode_references
+from dds.protocol.catalog import WRITERS_MAX, descends, is_changed, merge, next_root, packs_kept, references_of, unread_packs
 from dds.wire.catalog import Entry, Pack, Root, decode_entry, encode, open_pack, open_root, seal
+from dds.wire.heads import ANCHOR_BYTES
 
 DAY_MS = 86_400_000
 BASE = Entry("album", 10, "standard", "directory", 1000, needs=b"old", ends_ms=30 * DAY_MS, references=())
@@ -46,6 +48,55 @@ def test_an_older_release_neither_drops_a_reference_nor_shortens_a_promise() -> 
     merged = merge(SHARED, SHARED, shorter)
     assert merged == replace(shorter, references=BOTH, promised_ms=BASE.ends_ms) and is_changed(shorter, merged)
     assert not is_changed(OLD, BASE)
+
+
+def named(*names: tuple[str, int, int], size_bytes: int = 10) -> Entry:
+    """Each name has the time of its put, and its promise in days."""
+    references = sorted(Reference(Role.PUT, "", name, put_ms, days * DAY_MS) for name, put_ms, days in names)
+    put_ms = max(each.put_ms for each in references)
+    name, several, promises = encode_references(references, size_bytes, put_ms)
+    entry = replace(BASE, name=name, size_bytes=size_bytes, put_ms=put_ms, references=several, promises=promises)
+    return replace(entry, ends_ms=max(each.until_ms for each in references))
+
+
+def names_of(entry: Entry | None) -> set[tuple[str, int, int]]:
+    assert entry is not None and entry == decode_entry(encode(entry))
+    return {(each.name, each.put_ms, each.until_ms // DAY_MS) for each in references_of(entry) if each.role == Role.PUT}
+
+
+WEDDING, COPY, THIRD, COPY_AGAIN = ("wedding", 1, 3650), ("copy", 2, 7), ("third", 3, 30), ("copy", 4, 9)
+
+
+@pytest.mark.parametrize(
+    ("base", "one", "other", "names"),
+    [
+        (None, named(WEDDING), named(COPY), {WEDDING, COPY}),
+        (named(WEDDING), named(WEDDING, COPY), named(WEDDING, THIRD), {WEDDING, COPY, THIRD}),
+        (named(WEDDING, COPY), named(WEDDING), named(WEDDING, COPY, THIRD), {WEDDING, THIRD}),
+        (named(WEDDING, COPY), named(WEDDING), named(WEDDING, COPY_AGAIN), {WEDDING, COPY_AGAIN}),
+        (named(COPY), None, named(COPY, THIRD), {THIRD}),
+    ],
+)
+def test_each_name_merges_with_its_own_promise(base: Entry | None, one: Entry | None, other: Entry, names: set[object]) -> None:
+    assert names_of(merge(base, one, other)) == names_of(merge(base, other, one)) == names
+
+
+def test_if_each_home_removes_one_of_two_names_the_longer_promise_stays() -> None:
+    base = named(WEDDING, COPY)
+    one, other = (replace(base, name=name, references=(("put", "", name),)) for name in ("wedding", "copy"))
+    assert names_of(merge(base, one, other)) == names_of(merge(base, other, one)) == {WEDDING}
+
+
+def test_an_older_releases_put_under_another_name_adds_that_name() -> None:
+    base = named(WEDDING)
+    renamed = replace(base, name="copy", put_ms=2, promises=None)
+    assert names_of(merge(base, base, renamed)) == {WEDDING, ("copy", 2, 3650)}
+
+
+@pytest.mark.parametrize("name", ["a.head", "blog.site.head", "access.log", "upload.0123456789abcdef.txt"])
+def test_a_file_stays_a_put_whatever_its_name_also_if_an_older_release_rewrites_it(name: str) -> None:
+    base = named((name, 1, 30), size_bytes=ANCHOR_BYTES)
+    assert names_of(base) == names_of(merge(base, base, replace(base, references=(), promises=None))) == {(name, 1, 30)}
 
 
 def test_hints_and_small_corrections_are_not_uploaded() -> None:

@@ -13,7 +13,6 @@ from collections.abc import AsyncGenerator, Collection, Iterator, Mapping
 from contextlib import aclosing, contextmanager
 from dataclasses import replace
 from enum import Enum, auto
-from functools import partial
 from typing import Final, Self
 from weakref import WeakSet
 
@@ -21,7 +20,7 @@ from dds import platforms
 from dds.client.buckets.outage import Outage
 from dds.client.objects._paid import paid_ends
 from dds.client.objects.dependencies import INDEX_MARK
-from dds.client.results import PutOptions
+from dds.client.results import PutOptions, PutResult
 from dds.client.session import ClientSession
 from dds.client.stores.packs import InternalPacks
 from dds.content.block import Block, Ref
@@ -37,6 +36,7 @@ from dds.primitives.errors import (
     UnavailableError,
 )
 from dds.primitives.units import CHUNK_BYTES, MIB
+from dds.protocol._references import Reference, Role
 from dds.protocol.buckets.errors import REPAIR_HINT, OutOfMoney
 from dds.storage.client_state.catalog import ContentNote
 from dds.storage.client_state.sync_state import SyncState
@@ -136,7 +136,12 @@ class BucketPacks:
             OutOfMoney. As `ClientSession.put`.
         """
         name = self._own_name(is_layer=is_layer)
-        put = partial(self._internal.store, name, draft, draft.size, leaves_max=draft.leaves_max)
+        role = Role.INDEX if is_layer else Role.PACK
+
+        async def put(options: PutOptions) -> PutResult:
+            options = replace(options, role=role, owner=self._name)
+            return await self._internal.store(name, draft, draft.size, options, leaves_max=draft.leaves_max)
+
         async with self._small if is_urgent or draft.size < LARGE_PACK_BYTES else self._large:
             with paying():
                 is_narrow = await self._outage.put(lambda options: put(replace(options, until_ms_min=until_ms)))
@@ -191,7 +196,8 @@ class BucketPacks:
         await asyncio.to_thread(SyncState(self._client.catalog.database).adopt, entries)
         for layer in self.writer.layers:  # an older release named them like other packs
             if (name := layer.entry.name).count("/") == self._prefix().count("/"):
-                await asyncio.to_thread(self._client.catalog.rename, CID(layer.content), _layer_name(name))
+                reference = Reference(Role.INDEX, self._name, _layer_name(name))
+                await asyncio.to_thread(self._client.catalog.add_reference, CID(layer.content), reference)
 
     async def revive(self, contents: Collection[bytes]) -> None:
         """Revive the expired packs. Sends nothing if all are known to be paid.

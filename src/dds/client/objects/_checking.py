@@ -247,7 +247,8 @@ def _shortfalls(found: HomeTerms, promised: dict[CID, int]) -> list[Shortfall]:
     for note, dependents in Dependencies(found.notes).dependents(found.notes).items():
         until_ms = max(promised.get(each, 0) for each in dependents)
         if note.role == Role.ADDRESS:  # a version may share data that is paid for longer than its site
-            until_ms = min(until_ms, max(promised.get(each.cid, 0) for each in found.notes if each.name == note.name))
+            heads = [each for each in found.notes if each.name == note.name and each.role == Role.ADDRESS]
+            until_ms = min(until_ms, max(promised.get(each.cid, 0) for each in heads))
         if until_ms > (found.terms[note.cid].last_ms or 0):
             promised[note.cid] = max(until_ms, promised.get(note.cid, 0))
     for note in found.notes:

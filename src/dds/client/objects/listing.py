@@ -29,12 +29,12 @@ from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.money import format_tokens
-from dds.protocol._references import POSTS_NAME
+from dds.protocol._references import POSTS_NAME, Role, puts
 from dds.protocol.repair.policy import live_count
 from dds.protocol.terms import LedgerSnapshot, month_rents
 from dds.runtime.dates import date_text, iso_text
 from dds.runtime.tasks import gather_all
-from dds.storage.client_state._selection import sharers, sum_up
+from dds.storage.client_state._selection import EVERYTHING, Selection, sharers, sum_up
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.daemon_records import HealthRecord
 from dds.storage.client_state.daemon_records import look_of as look_of
@@ -84,6 +84,9 @@ class ContentRow:
     stored_until: str | None = None  # with its renewals and its dependencies; an estimate if it is after `paid_until`
     stored_until_ms: int | None = None
     posts: int = 0  # in a summary: the posts that this one stands for; `size_bytes` and `rent_month` are their totals
+    role: Role = Role.PUT  # and owner, of its first reference
+    owner: str = ""
+    names: tuple[str, ...] = ()  # all that it was put under; each keeps it until that name is removed
 
     @property
     def count(self) -> int:
@@ -107,7 +110,7 @@ def scope(catalog: Catalog, only: Collection[CID] | None = None, *, summed: bool
     """Return the objects to load for a listing: `only` these and their dependencies, or all, or all with posts `summed` up."""
     if only is not None:
         notes = catalog.contents_of(only)
-        log = catalog.named(POSTS_NAME) if len(notes) < len(only) else []  # the others are posts in it
+        log = catalog.referred(Role.ANCHOR, POSTS_NAME) if len(notes) < len(only) else []  # the others are posts in it
         notes = list(dict.fromkeys([*notes, *log, *Dependencies.read(catalog).dependents(notes)]))
         others = sharers(catalog, chain(*catalog.terms.needs(only).values()), [note.cid for note in notes])
         return HomeTerms(notes, {}, None, sharers=others, funded=catalog.terms.segments())
@@ -128,7 +131,7 @@ def list_rows(found: HomeTerms, live: Mapping[SegmentID, int] | None, now_ms: in
         stripes = [{segment: need.stripes for segment, need in needs.items()} for needs, _ in payers]
         rents = dict(zip(known, month_rents(found.books, stripes, [size for _, size in payers]), strict=False))
     rows = [_row(note, found, live, rents.get(note.cid), until.get(note.cid), now_ms, is_paid=is_paid) for note in found.notes]
-    names = Counter(row.name for row in rows)  # commands reject an ambiguous name
+    names = Counter(name for row in rows for name in row.names or [row.name])  # commands reject an ambiguous name
     rows = [
         replace(row, todo=f"dds renew {cid_text(row.content)}") if row.renews is False and names[row.name] > 1 else row
         for row in rows
@@ -150,15 +153,21 @@ def list_rows(found: HomeTerms, live: Mapping[SegmentID, int] | None, now_ms: in
     )
 
 
-def narrowed(found: HomeList, only: Collection[CID] | None) -> HomeList:
+def narrowed(found: HomeList, only: Collection[CID] | None, selection: Selection = EVERYTHING) -> HomeList:
     """Keep only the rows of these objects, in their order. Advice names them by ContentID, since a namesake may be hidden."""
     if only is None:
         return found
     listed = {row.content: row for row in found.contents}
-    rows = [listed[cid] for cid in only if cid in listed]
+    rows = [_as_selected(listed[cid], selection) for cid in only if cid in listed]
     rows = [replace(row, todo=f"dds renew {cid_text(row.content)}") if row.renews is False else row for row in rows]
     month = None if found.rent_month is None else sum(row.rent_month or 0 for row in rows)
     return replace(found, contents=rows, size_bytes=sum(row.size_bytes for row in rows), rent_month=month)
+
+
+def _as_selected(row: ContentRow, selection: Selection) -> ContentRow:
+    """Show an object under the name that was asked for."""
+    name = next((each for each in (row.name, *row.names) if selection.matches(each, row.kind)), row.name)
+    return row if name == row.name else replace(row, name=name)
 
 
 def end_order(row: ContentRow) -> tuple[bool, int, int]:
@@ -184,6 +193,7 @@ def _row(
     look = found.looks.get(note.cid) if live is None else look_of(found.needs.get(note.cid), live, now_ms)
     inside = found.privates.get(note.cid) or note
     log_bytes = _room_bytes(note, found) if is_paid else None
+    references = note.references
     return ContentRow(
         content=note.cid,
         name=note.name,
@@ -215,17 +225,20 @@ def _row(
         stored_until=iso_text(until_ms) if until_ms else None,
         stored_until_ms=until_ms or None,
         posts=found.count(note.cid) if note.cid in found.alike else 0,
+        role=references[0].role,
+        owner=references[0].owner,
+        names=tuple(each.name for each in puts(references)),
     )
 
 
 def _room_bytes(note: ContentNote, found: HomeTerms) -> int | None:
-    """Return a log's capacity, 0 for a head, or None for content and filler. Without ledger data, use the name and size."""
+    """Return a log's capacity, 0 for a head, or None for content and filler. Without ledger data, use the role."""
     segments = {} if found.books is None else found.books.segments
     if entries := [entry for each in found.needs.get(note.cid, ()) if (entry := segments.get(each)) is not None]:
         room = room_of(entries[0]) if len(entries) == 1 else None
         return None if room is None else room.log_bytes
     log_bytes = max(0, note.size_bytes - ROOT_DATA_BYTES) // ANCHOR_ROOMS
-    is_anchor = note.size_bytes == anchor_bytes(log_bytes) and note.name.endswith(".log" if log_bytes else ".head")
+    is_anchor = note.size_bytes == anchor_bytes(log_bytes) and note.role in (Role.ADDRESS, Role.STORE_LOG, Role.ANCHOR)
     return log_bytes if is_anchor else None
 
 

@@ -79,6 +79,8 @@ class RemovalPlan:
     elsewhere: int = 0  # segments that stay paid because another home of this key relies on them
     staying: Mapping[CID, Sequence[Reference]] = field(default_factory=dict)  # objects that other references keep
     erasure: Erasure | None = None  # set afterwards, if it was asked for
+    names: Mapping[CID, Sequence[str]] = field(default_factory=dict)  # those that a user's removal takes from each object
+    warnings: Sequence[str] = ()  # what that user may not expect to lose, one sentence each
 
     @property
     def notes(self) -> list[str]:

@@ -10,15 +10,15 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from dds.client.objects.adoption import find_foreign
-from dds.client.objects.dependencies import ADDRESS_PREFIX, HEAD_ENDING
+from dds.client.objects.dependencies import ADDRESS_PREFIX
 from dds.client.replicated.heads.names import STEPS_MAX
 from dds.client.session import ClientSession
 from dds.client.sites.site_head import anchors_of, find_site
-from dds.client.sites.sites import catalog_names, promised_until
+from dds.client.sites.sites import promised_until
 from dds.primitives.cid import CID, cid_text, parse_cid
 from dds.primitives.errors import DDSError, FormatError, NotFoundError
 from dds.primitives.ipns_names import ed25519_public
-from dds.protocol._references import Role, reference_of
+from dds.protocol._references import Reference, Role, address_of, version_of
 from dds.runtime.logs import TOLD
 from dds.wire.heads import anchor_of
 
@@ -60,11 +60,11 @@ async def outdated_sites(client: ClientSession) -> list[str]:
 
 async def _built_sites(
     client: ClientSession, chosen: Collection[CID], listed: Collection[CID]
-) -> tuple[dict[CID, str], dict[CID, int]]:
-    """Find this home's chosen sites that have a build key, which may have paid for the live version. Returns the catalog name
+) -> tuple[dict[CID, Reference], dict[CID, int]]:
+    """Find this home's chosen sites that have a build key, which may have paid for the live version. Returns the reference
     of each of their objects, and its site's date. An address among `listed` stands for its site.
     """
-    names, since_ms = dict[CID, str](), dict[CID, int]()
+    names, since_ms = dict[CID, Reference](), dict[CID, int]()
     anchors = await asyncio.to_thread(client.catalog.referred, Role.ADDRESS)
     owners = {each.references[0].owner for each in anchors if each.cid in chosen}
     for name in sorted(each for each in owners if not each.startswith(ADDRESS_PREFIX)):
@@ -83,8 +83,7 @@ async def _built_sites(
                 "the live version of %s may not be renewed: %s; later, run: dds site renew %s", name, error.message, name
             )
             continue
-        version_name, address_name = catalog_names(name)
-        parts = {live: version_name, **dict.fromkeys(anchors_of(head), address_name)}
+        parts = {live: version_of(name), **dict.fromkeys(anchors_of(head), address_of(name))}
         names |= parts
         since_ms |= {each: max(until_ms, since_ms.get(each, 0)) for each in parts}
     return names, since_ms
@@ -103,25 +102,25 @@ async def renew_with_sites(
     Raises:
         As `contents_at` and `ClientSession.renew`.
     """
-    names: dict[CID, str] = {}
+    names: dict[CID, Reference] = {}
     for address in addresses:
         version, *anchors = await contents_at(client, address)
-        names |= {version: ADDRESS_PREFIX + address, **dict.fromkeys(anchors, ADDRESS_PREFIX + address + HEAD_ENDING)}
+        names |= {version: version_of(ADDRESS_PREFIX + address), **dict.fromkeys(anchors, address_of(ADDRESS_PREFIX + address))}
 
     built, since_ms = await _built_sites(client, {*contents, *names}, listed)
     names |= built
 
     def name_adopted() -> None:
-        for cid, name in names.items():
+        for cid, reference in names.items():
             if (note := client.catalog.content(cid)) is not None and note.name == cid_text(cid):
-                client.catalog.rename(cid, name)
+                client.catalog.add_reference(cid, reference, instead_of=note.name)
             elif note is not None and all(each.role in (Role.PUT, Role.UPLOAD) for each in note.references):
-                client.catalog.add_reference(cid, reference_of(name))
+                client.catalog.add_reference(cid, reference)
 
     try:
         wanted = list(dict.fromkeys([*contents, *names]))
         result = await client.renew(wanted, term, confirm=confirm, adopt=True, listed=listed, since_ms=since_ms)
     finally:
         await asyncio.to_thread(name_adopted)
-    rows = [replace(row, name=names.get(row.content, row.name)) if row.adopted else row for row in result.contents]
+    rows = [replace(row, name=names.get(row.content, row).name) if row.adopted else row for row in result.contents]
     return replace(result, contents=rows)

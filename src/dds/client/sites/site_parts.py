@@ -75,10 +75,9 @@ def harm_to_buckets(client: ClientSession, contents: Sequence[CID]) -> list[str]
     return [
         f"{cid_text(note.cid)} holds data of your buckets, which are damaged without it (delete objects through S3 instead)"
         for note in filter(None, map(client.catalog.content, contents))
-        if is_of_buckets(note.name)
+        if note.role.is_of_buckets
     ]
 
 
-def is_of_buckets(name: str) -> bool:
-    """Whether this catalog name belongs to a pack or the log of a bucket store."""
-    return reference_of(name).role in (Role.PACK, Role.INDEX, Role.STORE_LOG)
+def is_of_buckets(name: str) -> bool:  # released name
+    return reference_of(name).role.is_of_buckets

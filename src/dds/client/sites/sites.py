@@ -46,11 +46,11 @@ from dds.client.write._earlier_copy import refer_to
 from dds.content.block import Block
 from dds.ledger_client.spending import counting, quoted
 from dds.primitives.amounts import parse_duration_ms
-from dds.primitives.cid import CID, RAW, codec_of
+from dds.primitives.cid import CID, RAW, cid_text, codec_of
 from dds.primitives.errors import DDSError, InputError, InsufficientBalance, LimitError, NotFoundError
 from dds.primitives.ids import SegmentID
 from dds.primitives.ipns_names import ed25519_public
-from dds.protocol._references import ADDRESS_PREFIX, Reference, Role, reference_of
+from dds.protocol._references import ADDRESS_PREFIX, Reference, Role, address_of, version_of
 from dds.protocol._replacement import paying
 from dds.protocol.terms import LedgerSnapshot, paid_until_ms
 from dds.runtime.dates import date_text
@@ -254,7 +254,7 @@ async def _make_live(
     async def change(head: SiteHead) -> History:
         if head.history != first:  # the other publication may have dropped this content, and be about to remove it
             network = client.network
-            await refer_to(network, client.catalog, network.configured_ledger(), stored.content, CATALOG_PREFIX + name)
+            await refer_to(network, client.catalog, network.configured_ledger(), stored.content, [version_of(name)])
         await keep_anchors(client, head, like, None if paid is None else await address_until_ms(client, paid))
         history = structs.replace(head.history, keep=keep or head.history.keep)
         return history.with_version(stored.content, stored.content_bytes, client.network.now_ms())
@@ -348,7 +348,8 @@ async def _store(
         )
     with suppress(NotFoundError):  # the log has expired
         await client.pack([] if tree is None else [tree.root.cid])  # a post that was put by hand may not be in the catalog yet
-    return await client.put(source, replace(options, version_name=CATALOG_PREFIX + name), progress, confirm=confirm)
+    options = replace(options, version_name=CATALOG_PREFIX + name, role=Role.VERSION, owner=name)
+    return await client.put(source, options, progress, confirm=confirm)
 
 
 def _small_tree(source: Path, options: SourceOptions) -> BuiltTree | None:
@@ -382,7 +383,7 @@ async def pay_for(
         lambda: {each: catalog.terms.end(each) for each in (content, *anchors) if catalog.content(each)}
     )
     ends = {each: end.ends_ms for each, end in known.items() if end is not None}
-    await asyncio.to_thread(catalog.add_reference, content, reference_of(CATALOG_PREFIX + name))
+    await asyncio.to_thread(catalog.add_reference, content, version_of(name))
     if (paid_ms := min(ends.get(each, 0) for each in (content, *anchors))) >= max(until_ms, now_ms):
         return paid_ms
     new_end_ms = max(until_ms, max(ends.get(content, 0), now_ms) + usual_ms)
@@ -394,10 +395,10 @@ async def pay_for(
         raise NotFoundError(
             f"that version of {name} cannot be renewed: {rows[content].problem}", hint="publish its files again"
         )
-    version_name, address_name = catalog_names(name)
     for each, row in rows.items():
-        if each not in known and row.after_ms is not None:
-            await asyncio.to_thread(catalog.rename, each, version_name if each == content else address_name)
+        if each in (content, *anchors) and each not in known and row.after_ms is not None:
+            reference = version_of(name) if each == content else address_of(name)
+            await asyncio.to_thread(catalog.add_reference, each, reference, instead_of=cid_text(each))
     unchanged = [ends[each] for each in anchors if ends.get(each, 0) >= new_end_ms and each not in rows]
     return min([*unchanged, *(row.after_ms for row in rows.values() if row.after_ms is not None)])
 

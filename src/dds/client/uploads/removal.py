@@ -10,22 +10,25 @@ from dds.client.replicated.log.logs import ANCHOR_ENDING
 from dds.client.session import ClientSession
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError
-from dds.protocol._references import Role, reference_of
+from dds.protocol._references import Role, reference_of, stated
 from dds.protocol.uploads import STORE_NAME, TAG_BYTES
 from dds.wire.buckets import LABEL_ENDING
 
 LOG_NAME: Final = STORE_NAME + LABEL_ENDING + ANCHOR_ENDING  # in the catalog
 
 
-def is_of_uploads(catalog_name: str) -> bool:
+def is_of_uploads(catalog_name: str) -> bool:  # released name
+    return serves_uploads(*reference_of(catalog_name).key)
+
+
+def serves_uploads(role: Role, owner: str) -> bool:
     """Whether this is an upload, or a pack or the log of the store of owners."""
-    role, owner, _ = reference_of(catalog_name)
-    return role == Role.UPLOAD or (owner == STORE_NAME and role in (Role.PACK, Role.INDEX, Role.STORE_LOG))
+    return role == Role.UPLOAD or (owner == STORE_NAME and role.is_of_buckets)
 
 
 async def record_uploads(client: ClientSession, contents: Sequence[CID]) -> list[str]:
     """Add the reference of an upload where only the store of owners has it: an older release recorded one reference for each
-    object, and so does the log of posts. Returns a sentence if the store cannot be read.
+    object. Returns a sentence if the store cannot be read.
     """
     catalog = client.catalog
 
@@ -49,7 +52,7 @@ async def record_uploads(client: ClientSession, contents: Sequence[CID]) -> list
     except DDSError as error:
         return [f"a user of your gateway may have uploaded the same file, which cannot be checked: {error.message}"]
     for content, name in names.items():
-        await asyncio.to_thread(catalog.add_reference, content, reference_of(name))
+        await asyncio.to_thread(catalog.add_reference, content, stated(Role.UPLOAD, name))
     return harm_to_owners(await asyncio.to_thread(lambda: [each for each in names if catalog.content(each) is None]))
 
 

@@ -41,7 +41,7 @@ from dds.primitives.ids import ID_BYTES, SegmentID
 from dds.primitives.ipns_names import key_text
 from dds.primitives.units import CHUNK_BYTES, MIB, human_bytes
 from dds.protocol._erasure import BATCH_MS
-from dds.protocol._references import Role
+from dds.protocol._references import Role, stated
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.terms import MONTH_MS
 from dds.protocol.uploads import (
@@ -59,7 +59,6 @@ from dds.protocol.uploads import (
     Upload,
     charged_bytes,
     is_forgettable,
-    is_upload,
     record_growth,
     subject_of,
 )
@@ -73,7 +72,7 @@ from dds.wire.labels import blob_label, labelled_id, record_id
 
 T = TypeVar("T")
 ROOM_BYTES: Final = 2 * MIB  # of the store's log, and part of its identity
-OPTIONS: Final = PutOptions(log=True, dedup="home", private=False)
+OPTIONS: Final = PutOptions(log=True, dedup="home", private=False, role=Role.UPLOAD)
 PHOTO_PUTS_MAX: Final = 32  # at once, which bounds memory; they share packs
 LARGE_PUTS_MAX: Final = 2
 ROWS_AT_ONCE: Final = 500  # in one commit, or between yields to the event loop
@@ -251,8 +250,9 @@ class Uploads:
         if ((is_owned and is_referred) or isinstance(listed, ContentNote)) and await self._is_stored(content):
             if not (is_owned and is_referred):
                 network = self._client.network
+                added = [stated(Role.UPLOAD, name)]
                 await refer_to(
-                    network, self._client.catalog, network.configured_ledger(), content, name, network.now_ms() + MONTH_MS
+                    network, self._client.catalog, network.configured_ledger(), content, added, network.now_ms() + MONTH_MS
                 )
                 self._client.batching.changed()
         elif isinstance(body, bytes):
@@ -308,13 +308,14 @@ class Uploads:
     async def _unused(self) -> dict[CID, str]:
         """Return the listed uploads that may be released, each with its name in the catalog."""
         catalog, unused = self._client.catalog, dict[CID, str]()
-        page = [(row.cid, row.name) for row in await asyncio.to_thread(catalog.posts.unpacked)]
+        page = [(row.cid, each) for row in await asyncio.to_thread(catalog.posts.unpacked) for each in row.references]
         last: ContentNote | None = None
         while len(unused) < RELEASED_MAX:
-            unused |= {each: name for each, name in page if is_upload(name) and self.owners.is_unused(each, name, self._prefix)}
+            uploads = [(content, each.name) for content, each in page if each.role == Role.UPLOAD]
+            unused |= {each: name for each, name in uploads if self.owners.is_unused(each, name, self._prefix)}
             if not (notes := await asyncio.to_thread(catalog.contents, after=last, limit=ROWS_AT_ONCE)):
                 return unused
-            page, last = [(note.cid, each.name) for note in notes for each in note.references], notes[-1]
+            page, last = [(note.cid, each) for note in notes for each in note.references], notes[-1]
         self.needs_sweep = True
         return unused
 

@@ -7,7 +7,7 @@ second quote, or leaves the earlier copy in place and adds its reference to that
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from dds.client.discovery.network import Network
@@ -22,13 +22,15 @@ from dds.client.write.dedup import OFF
 from dds.client.write.packer import Packer
 from dds.client.write.reuse_paid import packed_bytes, reused_shapes
 from dds.client.write.stored_segments import Stored, StoredSegments
-from dds.erasure.geometry import SIZED_CLASSES
+from dds.erasure.geometry import SIZED_CLASSES, class_geometry
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID
 from dds.primitives.errors import InputError, NotFoundError, UnavailableError
 from dds.primitives.ids import SegmentID
+from dds.primitives.text import and_more
 from dds.protocol._keeping import is_leaving, renewed_apart
+from dds.protocol._references import Reference, promising
 from dds.protocol.terms import own_end, paid_until_ms
 from dds.runtime.dates import date_text
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
@@ -59,8 +61,10 @@ class Replacement:
     catalog: Catalog
     desk: PutPayment | None
     notes: list[str]
+    references: Sequence[Reference]  # those that the put adds
     until_ms: int = 0  # what the new copy must reach, if the put's term does not
     _seen: ContentNote | None = None
+    _weakening: str = ""  # the note, if the new copy does replace the earlier one
     _is_same: bool = False  # the put reuses exactly the listed copy
 
     async def decide(self, content: CID, options: PutOptions, packer: Packer, stored: StoredSegments) -> None:
@@ -76,6 +80,8 @@ class Replacement:
             return
         copy = await _find_earlier(self.network, catalog, desk, self._seen)
         params, end = desk.terms.params, desk.terms.end_epoch + 1  # a new term starts with the next epoch
+        if segments != copy.needs.keys():
+            await self._keep_redundancy(copy, options, stored)
         if max(copy.end_epoch, copy.renewed_epoch) <= end or segments == copy.needs.keys():
             return
         is_default = (options.by_default or options.class_name in SIZED_CLASSES) and options.dedup != OFF and not options.sealed
@@ -104,7 +110,7 @@ class Replacement:
         is_overtaken = before is not None and (self._seen is None or before.put_ms != self._seen.put_ms)  # by another put
         if is_overtaken or (self._is_same and manifest.sections):
             promised_ms = max(promised_ms, keeping.promised([cid]).get(cid, 0))
-        catalog.add_content(note, tier)
+        catalog.add_content(note, tier, promising(self.references, self._own_end_ms()))
         catalog.care.note_manifest(cid, manifest.sign(self.network.key, self.network.name))
         note_put(catalog, self.network.name, manifest, ends_ms)
         if before is not None and ends_ms is not None:
@@ -115,14 +121,36 @@ class Replacement:
                 keeping.doubt(cid)
 
     async def finish(self, content: CID) -> None:
+        if self._weakening:
+            self.notes.append(self._weakening)
         if self.desk is not None and self.until_ms:
             self._count(await _extend(self.network, self.catalog, self.desk.ledger, content, self.until_ms))
 
-    async def keep(self, copy: EarlierCopy, name: str) -> None:
+    async def keep(self, copy: EarlierCopy) -> None:
         assert self.desk is not None
         until_ms = paid_until_ms(self.desk.terms.params, copy.end_epoch)  # its renewals outlast the put's term
-        self._count(await refer_to(self.network, self.catalog, self.desk.ledger, copy.note.cid, name, until_ms))
+        added = promising(self.references, self._own_end_ms())
+        self._count(await refer_to(self.network, self.catalog, self.desk.ledger, copy.note.cid, added, until_ms))
         self.notes.append(f"it is already stored for longer, in class {copy.note.class_name}, and that copy stays")
+
+    def _own_end_ms(self) -> int:
+        return 0 if self.desk is None else self.desk.terms.until_ms
+
+    async def _keep_redundancy(self, copy: EarlierCopy, options: PutOptions, stored: StoredSegments) -> None:
+        """The object's other references were promised the earlier copy's redundancy. Raises EarlierCopyStays."""
+        assert self.desk is not None
+        own = {each.key for each in self.references}
+        others = [each.name for each in copy.note.references if each.key not in own]
+        before = min((need.n - need.k for need in copy.needs.values()), default=0)
+        after = class_geometry(options.class_name, options.k, options.m).m
+        if not others or after >= before:
+            return
+        if copy.end_epoch >= self.desk.terms.end_epoch and not options.sealed:
+            await _stay_if_sound(self.catalog, stored, copy)
+        self._weakening = (
+            f"this copy replaces that of {and_more(others[0], len(others))}, and survives the loss of {after} nodes "
+            f"instead of {before}; to change that, see 'dds tier move'"
+        )
 
     def _count(self, paid: RenewalResult) -> None:
         assert self.desk is not None
@@ -160,9 +188,14 @@ async def _stay_if_sound(catalog: Catalog, stored: StoredSegments, copy: Earlier
 
 
 async def refer_to(
-    network: Network, catalog: Catalog, ledger: LedgerClient | None, content: CID, name: str, until_ms: int = 0
+    network: Network,
+    catalog: Catalog,
+    ledger: LedgerClient | None,
+    content: CID,
+    references: Sequence[Reference],
+    until_ms: int = 0,
 ) -> RenewalResult:
-    """Give a listed object another reference, as a put under this name would, and keep it at least until `until_ms`.
+    """Give a listed object these references too, as a put would, and keep it at least until `until_ms`.
 
     Raises:
         UnavailableError: it was removed or replaced meanwhile, or cannot be extended. As `Renewal.run`.
@@ -174,8 +207,8 @@ async def refer_to(
         note, now = catalog.content(content), catalog.terms.needs([content])
         if note is None or now.get(content, {}).keys() != needs.get(content, {}).keys():
             raise UnavailableError("the same content was removed or stored again meanwhile", hint="try again")
-        again = replace(note, name=name, several=(), put_ms=max(network.now_ms(), note.put_ms + 1))
-        catalog.add_content(again, catalog.tier(content))
+        again = replace(note, put_ms=max(network.now_ms(), note.put_ms + 1))
+        catalog.add_content(again, catalog.tier(content), promising(references, until_ms))
         for each in now.items():
             catalog.terms.set_needs(*each)
 

@@ -16,6 +16,7 @@ from dds.client.results import Progress
 from dds.client.write.origin_client import POLL_S, OriginClient, own_daemon
 from dds.primitives.cid import CID
 from dds.primitives.errors import InputError, UnavailableError
+from dds.protocol._references import Reference, Role, united
 from dds.storage.client_state.catalog import ContentNote
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.home import Home
@@ -39,12 +40,17 @@ def hint_of(home: Home, content: CID) -> str | None:
     return LOST_HINT if all(each.problem for each in held) else SEND_HINT
 
 
+def reference_of_held(held: HeldPut) -> Reference:
+    return Reference(Role.PUT, "", held.name, held.created_ms)
+
+
 def notes_of(held: Iterable[HeldPut]) -> list[ContentNote]:
     """Convert queued puts to catalog entries, one per object."""
-    found = {
-        each.content: ContentNote(each.content, each.name, each.size_bytes, each.class_name, each.kind, each.created_ms)
-        for each in held
-    }
+    found: dict[CID, ContentNote] = {}
+    for each in held:
+        earlier = found[each.content].references if each.content in found else ()
+        note = ContentNote(each.content, each.name, each.size_bytes, each.class_name, each.kind, each.created_ms)
+        found[each.content] = note.stating(united([*earlier, reference_of_held(each)]))
     return list(found.values())
 
 

@@ -22,11 +22,12 @@ from dds.client.transfer.manifest import takes_manifest
 from dds.client.write.anchor_source import has_rooms
 from dds.client.write.dedup import HOME
 from dds.client.write.put import Put
-from dds.client.write.put_source import KeptPack, KeptSource, Packed, listed_name
+from dds.client.write.put_source import KeptPack, KeptSource, Packed, listed_name, stated_references
 from dds.content.block import Block
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, PublisherID
+from dds.protocol._references import promising
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
 from dds.wire.manifest import Body, Manifest, Run, SegmentRow
@@ -159,7 +160,8 @@ class PackPublishing:
             note = ContentNote(
                 content, listed_name(source), size, noted_class(options, manifest.class_name), manifest.kind, put_ms, holders
             )
-            catalog.add_content(note, TierNote(*noted_geometry(options), options.archive_after_days))
+            references = promising(stated_references(source, options), until_ms)
+            catalog.add_content(note, TierNote(*noted_geometry(options), options.archive_after_days), references)
             catalog.care.note_manifest(content, raw)
             rows = sum((1 << run.count) - 1 << run.first for run in manifest.body.runs)
             catalog.terms.set_needs(content, {segment.segment_id: need_of(segment, rows)})

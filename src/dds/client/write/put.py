@@ -43,7 +43,7 @@ from dds.client.write.put_source import KeptPack as KeptPack
 from dds.client.write.put_source import KeptSource as KeptSource
 from dds.client.write.put_source import Packed as Packed
 from dds.client.write.put_source import Source as Source
-from dds.client.write.put_source import SourceReader, file_cache, resume_key
+from dds.client.write.put_source import SourceReader, file_cache, resume_key, stated_references
 from dds.client.write.put_source import listed_name as listed_name
 from dds.client.write.renaming import renaming_notes
 from dds.client.write.reuse_cost import Copies
@@ -59,7 +59,7 @@ from dds.primitives.errors import SourceChangedError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import valid_name
 from dds.primitives.units import MIB, human_bytes
-from dds.protocol._references import reference_of
+from dds.protocol._references import puts
 from dds.protocol._reuse import weakness_notes
 from dds.protocol.nines import bent_subnets, stated_nines
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
@@ -118,17 +118,18 @@ class Put:
             NotEnoughNodes: fewer nodes than the geometry needs accepted their fragments. Running it again resumes.
         """
         name, ledger = self.options.version_name or listed_name(source), None if self.desk is None else self.desk.ledger
-        self._replacement = Replacement(self.network, self.catalog, self.desk, self._notes)
+        references = stated_references(source, self.options)
+        self._replacement = Replacement(self.network, self.catalog, self.desk, self._notes, references)
         async with using_segments(self.catalog), relying(self.network, self.catalog, ledger) as hold:
             with surviving_outages():
                 try:
                     manifest = await self._store(source, total_bytes, block_bytes, partial(self._publish, name))
                 except EarlierCopyStays as earlier:
-                    return await self._keep(earlier, name)
+                    return await self._keep(earlier)
                 record = partial(self._remember, source, name, manifest)
                 await asyncio.to_thread(self.catalog.database.batch, "recording content", record)
                 await self._replacement.finish(manifest.content)
-            if reference_of(name, manifest.content_bytes).role.is_exclusive:  # its pins do not count, so none is recorded
+            if references[0].role.is_exclusive:  # its pins do not count, so none is recorded
                 await hold.disown(self._rows)
         await self.network.announce(manifest.content, self.manifest_holders)
         await self._announce_hooks()
@@ -231,7 +232,8 @@ class Put:
         return await asyncio.to_thread(preview_segment, source, self.options)
 
     async def _publish(self, name: str, built: BuiltTree) -> Manifest:
-        self._notes += await asyncio.to_thread(renaming_notes, self.catalog, built.root.cid, name)
+        if puts(self._replacement.references):
+            self._notes += await asyncio.to_thread(renaming_notes, self.catalog, built.root.cid, name)
         if self._origin is not None:
             self._origin.start_soon(built.root.cid, built.content_bytes)
         self._built = built
@@ -432,9 +434,9 @@ class Put:
             ends_ms = self.packed.until_ms
         self._replacement.record(note, tier, manifest, ends_ms)
 
-    async def _keep(self, earlier: EarlierCopyStays, name: str) -> PutResult:
+    async def _keep(self, earlier: EarlierCopyStays) -> PutResult:
         """Finish with the earlier copy, which the result then describes."""
-        await self._replacement.keep(earlier.copy, name)
+        await self._replacement.keep(earlier.copy)
         self._rows, self.manifest_holders = {}, list(earlier.copy.note.holders)
         for at, stored in earlier.segments.items():
             need = earlier.copy.needs[at]

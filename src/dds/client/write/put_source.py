@@ -23,6 +23,7 @@ from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import SegmentID
 from dds.primitives.text import valid_name
 from dds.primitives.units import MIB
+from dds.protocol._references import Reference, Role, reference_of, stated
 from dds.storage.trees._file_cache import CACHE_NAME, FileCache
 from dds.storage.trees.source import BuiltTree, SourceOptions, build_dag, build_stream
 from dds.wire.rooms import Room
@@ -47,6 +48,7 @@ class KeptSource:
     packed_bytes: int | None = None  # the maximum size in segments, for the quote
     is_partial: bool = False  # some linked blocks are missing
     room: Room | None = None  # if set, the blocks are its filler and are not stored
+    references: tuple[Reference, ...] = ()  # if it has them already, as a post or an anchor does
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,6 +120,16 @@ def file_cache(spool_dir: Path, source: object, options: PutOptions) -> FileCach
 def listed_name(source: Source) -> str:
     """Return the object's name in the catalog."""
     return valid_name(source.name) if isinstance(source, Path | KeptSource) else "-"
+
+
+def stated_references(source: Source, options: PutOptions) -> tuple[Reference, ...]:
+    """Return the references that a put adds."""
+    if isinstance(source, KeptSource) and source.references:
+        return source.references
+    name = options.version_name or listed_name(source)
+    if options.role is None and "/" in name:  # no file has such a name: released callers state a role this way
+        return (reference_of(name),)
+    return (stated(options.role or Role.PUT, name, options.owner),)
 
 
 def resume_key(source: Source | KeptPack, options: PutOptions, publisher: bytes) -> bytes:

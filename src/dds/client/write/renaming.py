@@ -1,11 +1,12 @@
-"""Warns when an object is put again under another name. A home lists each object once."""
+"""Tells the user when a put gives an object another name."""
 
 from __future__ import annotations
 
 from typing import Final
 
 from dds.primitives.cid import CID
-from dds.protocol._references import Role, reference_of
+from dds.primitives.text import and_more
+from dds.protocol._references import puts
 from dds.storage.client_state.catalog import Catalog
 
 RENAMED: Final = "the same content is already stored as"  # the start of the note
@@ -13,10 +14,11 @@ RENAMED: Final = "the same content is already stored as"  # the start of the not
 
 def renaming_notes(catalog: Catalog, content: CID, name: str, *, is_held: bool = False) -> list[str]:
     """Call this before the put is recorded. `is_held`: it is recorded only when the daemon has uploaded it."""
-    before = next((each for each in catalog.references(content) if each.role == Role.PUT), None)
-    if before is None or before.name == name or reference_of(name, 0).role != Role.PUT:
+    before = [each.name for each in puts(catalog.references(content))]
+    if not before or name in before:
         return []
-    return [f"{RENAMED} {before.name}; 'dds list' shows it once, {'after the upload' if is_held else 'now'} as {name}"]
+    when = "after the upload" if is_held else "now"
+    return [f"{RENAMED} {and_more(before[0], len(before))}, and {when} as {name} too; it stays until each name is removed"]
 
 
 def name_to_list(catalog: Catalog, content: CID, name: str, version_name: str) -> str:

@@ -54,6 +54,7 @@ from dds.primitives.cid import cid_text
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, NotEnoughNodes
 from dds.primitives.ids import ID_BYTES
 from dds.primitives.money import format_tokens
+from dds.protocol._references import anchor_reference
 from dds.protocol.quote import packed_bytes_max
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.daemon_records import Private
@@ -213,6 +214,7 @@ class Storing:
             geometry = class_geometry(choice.options.class_name, choice.options.k, choice.options.m)
             packed_bytes = packed_bytes_max(geometry, anchor.block_bytes, len(anchor.entries))
             source = KeptSource(Filler(room), name, os.urandom(ID_BYTES), packed_bytes, room=room if is_room else None)
+            source = replace(source, references=(anchor_reference(name),))
             return await self.store(source, choice.options, lambda progress: None, size, confirm)
 
         facts = Facts(name, "file", "application/octet-stream", size)

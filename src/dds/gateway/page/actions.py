@@ -21,7 +21,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.money import about_tokens, short_tokens
 from dds.primitives.text import counted
-from dds.protocol._references import Role, reference_of
+from dds.protocol._references import Role, foremost
 from dds.runtime.dates import date_text
 
 if TYPE_CHECKING:
@@ -33,14 +33,14 @@ async def renew(
     client: ClientSession, contents: Sequence[CID], term: str, consent: Consent, *, adopt: bool = False
 ) -> list[str]:
     def confirm(offer: RenewalOffer) -> bool:
-        failing = [_term_line(row) for row in offer.contents if row.problem is not None]
-        ends = [_term_line(row, "will be") for row in offer.contents if row.problem is None]
+        failing = [_term_line(client, row) for row in offer.contents if row.problem is not None]
+        ends = [_term_line(client, row, "will be") for row in offer.contents if row.problem is None]
         return consent.require(Proposal(offer.total, failing, [*_quote_lines(offer), *ends]))
 
     result = await (
         renew_with_sites(client, contents, (), term, confirm) if adopt else client.renew(contents, term, confirm=confirm)
     )
-    lines, spent = [_term_line(row) for row in result.contents], result.rent + result.fee + result.reserve
+    lines, spent = [_term_line(client, row) for row in result.contents], result.rent + result.fee + result.reserve
     if failed := [row for row in result.contents if row.problem is not None]:
         raise UnavailableError(" ".join(lines), hint=failed[0].hint)
     return [f"Renewed for {about_tokens(spent)}.", *lines]
@@ -81,7 +81,11 @@ async def _remove(
         return consent.require(
             Proposal(
                 0,
-                [*effects, *_data_effects(plan, is_paid=is_paid), *(f"Note: {each}." for each in plan.notes)],
+                [
+                    *effects,
+                    *_data_effects(plan, is_paid=is_paid),
+                    *(f"Note: {each}." for each in (*plan.notes, *plan.warnings)),
+                ],
                 _refund_lines(plan),
             )
         )
@@ -101,7 +105,7 @@ async def roll_back(client: ClientSession, name: str, number: int, consent: Cons
 
     def confirm(offer: RenewalOffer) -> bool:
         why = f"Version {number} would expire before the present one, so it is renewed."
-        ends = [_term_line(row, "will be") for row in offer.contents]
+        ends = [_term_line(client, row, "will be") for row in offer.contents]
         return consent.require(Proposal(offer.total, effects, [why, *_quote_lines(offer), *ends, *address]))
 
     def on_ready() -> None:
@@ -127,9 +131,11 @@ def _quote_lines(offer: RenewalOffer) -> list[str]:
     return [f"Adding {duration_text(offer.term_ms)} costs at most {short_tokens(offer.total, up=True)}, paid from {source}."]
 
 
-def _term_line(row: Renewed, verb: str = "is") -> str:
-    role, owner, name = reference_of(row.name)
-    name = {Role.VERSION: f"This version of {owner}", Role.ADDRESS: f"The address of {owner}"}.get(role, name)
+def _term_line(client: ClientSession, row: Renewed, verb: str = "is") -> str:
+    name = row.name
+    if references := client.catalog.references(row.content):
+        role, owner = foremost(references).key
+        name = {Role.VERSION: f"This version of {owner}", Role.ADDRESS: f"The address of {owner}"}.get(role, name)
     if row.after_ms is None:
         return f"{name} cannot be renewed: {row.problem}."
     return f"{name} {verb} paid until {date_text(row.after_ms)}."

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from dds.client.replicated.heads.anchors import ANCHOR_ENDING, is_anchor
+from dds.client.replicated.heads.anchors import ANCHOR_ENDING
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
 from dds.client.sites.site_head import label_of
@@ -42,14 +42,14 @@ class OwnSite:
 
 async def own_site(client: ClientSession, name: str) -> OwnSite:
     """Look up one of the home's sites. Raises InputError if the name is invalid."""
-    anchors = await asyncio.to_thread(client.catalog.named, label_of(name) + ANCHOR_ENDING)
+    anchors = await asyncio.to_thread(client.catalog.referred, Role.ADDRESS, name)
     stored = await asyncio.to_thread(client.catalog.referred, Role.VERSION, name)
     found: Site | DDSError
     try:
         found = await show_site(client, name)
     except DDSError as error:
         found = error
-    return OwnSite(name, [note.cid for note in anchors if is_anchor(note)], [note.cid for note in stored], found)
+    return OwnSite(name, [note.cid for note in anchors], [note.cid for note in stored], found)
 
 
 async def own_sites(client: ClientSession, limit: int | None = None) -> list[OwnSite]:

@@ -11,6 +11,7 @@ from dds.node.home.rounds import ScheduledJob
 from dds.node.home.session import HomeSession
 from dds.node.part import Part
 from dds.primitives.cid import CID, cid_text
+from dds.protocol._references import Role
 from dds.runtime.logs import event
 from dds.runtime.workers import Worker
 from dds.storage.client_state.catalog import Catalog, ContentNote
@@ -45,7 +46,11 @@ class BoostJob(Part):
         if (ledger := self._session.ledger(network)) is None:
             return
         policy, posts, anchors = await asyncio.to_thread(
-            lambda: (load_policy(self._session.home), notes_of_posts(catalog.posts.unpacked()), catalog.named(ANCHOR_NAME))
+            lambda: (
+                load_policy(self._session.home),
+                notes_of_posts(catalog.posts.unpacked()),
+                catalog.referred(Role.ANCHOR, ANCHOR_NAME),
+            )
         )
         done = await Booster(network, catalog, ledger, policy.rules, self._pack).run([*posts, *notes], anchors)
         self._popular = [*done.boosted, *done.left][:PAGE_CONTENTS]

@@ -1,6 +1,7 @@
 """What a home has promised, what its running operations rely on, and what it may release.
 
-    refs       per object with several references: all of them (protocol/_references.py)
+    refs       per object whose name does not say all: its references (protocol/_references.py)
+    ref_dates  per such object: when each reference was put, and its promise
     promises   per object whose recorded end has become earlier: the latest end that it had
     holds      per running operation and segment that it relies on: the pins that it may have set, if it pays for the segment
     pins       per segment: the pins whose objects this catalog has listed, newest first (ledger/_pins.py)
@@ -23,11 +24,12 @@ from dds.storage.client_state.term_records import DAY_MS, TermRecords
 from dds.storage.disk.database import Database
 from dds.storage.disk.fileops import disk_errors
 from dds.wire._pins import UNRECORDED, join_pins, split_pins
-from dds.wire.catalog import CONTENT_KEY, PINS_KEY, Several, decode_entry, decode_several, encode
+from dds.wire.catalog import CONTENT_KEY, PINS_KEY, Promises, Several, decode_entry, decode_promises, decode_several, encode
 
 RESUMABLE_MS: Final = 7 * DAY_MS  # what a failed put has stored stays paid this long, so that a repetition reuses it
 TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS refs(cid BLOB PRIMARY KEY, several BLOB) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS ref_dates(cid BLOB PRIMARY KEY, promises BLOB) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS promises(cid BLOB PRIMARY KEY, until_ms INT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS holds(holder TEXT, segment BLOB, pins BLOB, PRIMARY KEY(holder, segment)) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS pins(segment BLOB PRIMARY KEY, pins BLOB) WITHOUT ROWID",
@@ -39,6 +41,7 @@ TRIGGERS: Final = (  # they also see what an older release writes
     f"BEGIN {_RAISE.format('old.cid, old.ends_ms')}; END",
     "CREATE TRIGGER IF NOT EXISTS object_removed AFTER DELETE ON contents "
     "BEGIN DELETE FROM promises WHERE cid = old.cid; DELETE FROM refs WHERE cid = old.cid; END",
+    "CREATE TRIGGER IF NOT EXISTS refs_removed AFTER DELETE ON refs BEGIN DELETE FROM ref_dates WHERE cid = old.cid; END",
 )
 AFTER_SALVAGE: Final = ("DELETE FROM pins", "DELETE FROM holds", "DELETE FROM unused")  # a lost object may need the segments
 
@@ -54,9 +57,14 @@ class KeepingRecords:
         rows = self._rows("SELECT several FROM refs WHERE cid = ?", cid)
         return decode_several(rows[0][0]) if rows else self._several_on_network(cid)
 
-    def set_several(self, cid: CID, several: Several) -> None:
+    def promises(self, cid: CID) -> Promises:
+        rows = self._rows("SELECT promises FROM ref_dates WHERE cid = ?", cid)
+        return decode_promises(rows[0][0]) if rows else ()
+
+    def set_several(self, cid: CID, several: Several, promises: Promises) -> None:
         if several or self._several_on_network(cid):
             self._write("REPLACE INTO refs SELECT cid, ? FROM contents WHERE cid = ?", [(encode(several), cid)])
+            self._write("REPLACE INTO ref_dates SELECT cid, ? FROM contents WHERE cid = ?", [(encode(promises), cid)])
         else:
             self._write("DELETE FROM refs WHERE cid = ?", [(cid,)])
 
@@ -74,6 +82,10 @@ class KeepingRecords:
 
     def promise(self, cid: CID, until_ms: int) -> None:
         self._write(_RAISE.format("?, ?"), [(cid, until_ms)])
+
+    def limit_promise(self, cid: CID, until_ms: int) -> None:
+        """What is already paid stays promised."""
+        self._write("UPDATE promises SET until_ms = ?2 WHERE cid = ?1 AND until_ms > ?2", [(cid, until_ms)])
 
     def withdraw_promise(self, cid: CID) -> None:
         """From now on, the recorded end is the promise."""

@@ -42,7 +42,7 @@ SELECT contents.cid, max(contents.put_ms), sum(coalesce(p.size, contents.size)),
 FROM needs CROSS JOIN contents ON {IS_CURRENT}
 LEFT JOIN ends e ON e.cid = needs.cid LEFT JOIN aheads a ON a.cid = e.cid AND a.ends_ms = e.ends_ms
 LEFT JOIN keeps k ON k.cid = needs.cid LEFT JOIN looks l ON l.cid = needs.cid LEFT JOIN privates p ON p.cid = needs.cid
-GROUP BY pack, class, name GLOB 'upload.*',
+GROUP BY pack, class, name GLOB 'upload.{"[0-9a-f]" * 16}.*',
     e.ends_ms, a.kept_ms, a.state, k.term, k.problem, l.live, needs.cid IN unregistered
 """
 
@@ -63,10 +63,10 @@ class Selection:
         if max(len(self.name or ""), len(self.pattern or "")) > PATTERN_CHARS_MAX:
             raise InputError("the name or pattern is too long", hint=f"use at most {PATTERN_CHARS_MAX:,} characters")
 
-    def matches(self, name: str) -> bool:
-        """For objects that the catalog does not list yet."""
+    def matches(self, name: str, kind: str = "file") -> bool:
         is_named = self.name is None or valid_name(self.name).rstrip("/") == name
-        return is_named and (self.pattern is None or fnmatchcase(name, valid_name(self.pattern)))
+        slash = "/" if kind == "directory" and (self.pattern or "").endswith("/") else ""
+        return is_named and (self.pattern is None or fnmatchcase(name + slash, valid_name(self.pattern)))
 
 
 EVERYTHING: Final = Selection()
@@ -91,7 +91,9 @@ def select(catalog: Catalog, selection: Selection) -> list[CID] | None:
     """Return the matching objects, newest first, including posts that are still in the log. None stands for all."""
     if selection == EVERYTHING:
         return None
-    where, values = f"name NOT GLOB '{OWN_PREFIX}*'", dict[str, object](limit=min(selection.limit or -1, _ROWS_MAX))
+    others = _by_other_names(catalog, selection)
+    where = f"name NOT GLOB '{OWN_PREFIX}*'"
+    values = dict[str, object](limit=min(selection.limit + len(others), _ROWS_MAX) if selection.limit else -1)
     if selection.name is not None:
         values["name"] = name = valid_name(selection.name).rstrip("/")
         versions = [f"x'{note.cid.hex()}'" for note in catalog.referred(Role.VERSION, glob.escape(name))]
@@ -110,7 +112,17 @@ def select(catalog: Catalog, selection: Selection) -> list[CID] | None:
     UNION ALL SELECT cid, put_ms FROM posts WHERE {where} AND cid NOT IN (SELECT cid FROM contents)
     ORDER BY put_ms DESC, cid LIMIT :limit
     """
-    return catalog.database.run("listing content", lambda: [cid for cid, _ in catalog.database.execute(query, values)])
+    found = dict(catalog.database.run("listing content", lambda: catalog.database.execute(query, values).fetchall())) | others
+    return sorted(found, key=lambda cid: (-found[cid], cid))[: selection.limit]
+
+
+def _by_other_names(catalog: Catalog, selection: Selection) -> dict[CID, int]:
+    """Return the matches among `Catalog.other_names`, each with the time of its latest put under a matching name."""
+    if selection.name is None and selection.pattern is None:
+        return {}
+    notes = sorted(catalog.other_names(valid_name(selection.name or "").rstrip("/")), key=lambda note: note.put_ms)
+    privates = catalog.care.privates([note.cid for note in notes])
+    return {note.cid: note.put_ms for note in notes if selection.matches(note.name, (privates.get(note.cid) or note).kind)}
 
 
 def sum_up(catalog: Catalog) -> tuple[list[CID], dict[CID, Alike]]:

@@ -14,13 +14,22 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import NamedTuple
 
 from dds.primitives.cid import CID
 from dds.primitives.ids import ID_BYTES, FragmentRoot, NodeID, SegmentID, UploadID
-from dds.protocol._references import Reference, Role, decode_references, encode_references, name_pattern, reference_of, united
+from dds.protocol._references import (
+    Reference,
+    Role,
+    decode_references,
+    encode_references,
+    name_pattern,
+    puts,
+    united,
+    with_promises,
+)
 from dds.protocol.tiering import Tier
 from dds.storage.client_state import _keeping_records as keeping_records
 from dds.storage.client_state import _needs_index as needs_index
@@ -32,14 +41,14 @@ from dds.storage.client_state.compaction_journal import CompactionJournal
 from dds.storage.client_state.daemon_records import TABLES as CARE_TABLES
 from dds.storage.client_state.daemon_records import DaemonRecords
 from dds.storage.client_state.post_index import TABLES as POST_TABLES
-from dds.storage.client_state.post_index import PostIndex
+from dds.storage.client_state.post_index import PostIndex, PostRow
 from dds.storage.client_state.term_records import OWN_PREFIX, Need, TermRecords
 from dds.storage.client_state.term_records import TABLES as TERM_TABLES
 from dds.storage.disk.database import Database, Layout
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.disk.read_only import add_table, not_writable, open_read_only, refusal
 from dds.storage.disk.sqlite_file import SMALL_PAGE_BYTES, Durability
-from dds.wire.catalog import Several, decode_several
+from dds.wire.catalog import Promises, Several, decode_promises, decode_several
 from dds.wire.segment import decode_index
 
 CATALOG_VERSION = 1
@@ -164,10 +173,25 @@ class ContentNote:
     put_ms: int
     holders: tuple[NodeID, ...] = ()  # the manifest's holders at put time; asked first
     several: Several = ()  # see `references`
+    promises: Promises = field(default=(), compare=False)
+
+    @classmethod
+    def of_post(cls, row: PostRow) -> ContentNote:
+        return cls(row.cid, row.name, row.size_bytes, row.class_name, row.kind, row.put_ms).stating(row.references)
+
+    def stating(self, references: Sequence[Reference]) -> ContentNote:
+        """The same object with exactly these references."""
+        name, several, promises = encode_references(references, self.size_bytes, self.put_ms, self.name)
+        return replace(self, name=name, several=several, promises=promises)
+
+    def by_name(self) -> list[ContentNote]:
+        """The object once for each name that it was put under, with the time of that put."""
+        named = puts(self.references) if self.several else []
+        return [replace(self, name=each.name, put_ms=each.put_ms) for each in named] or [self]
 
     @property
     def references(self) -> tuple[Reference, ...]:
-        return decode_references(self.name, self.size_bytes, self.several)
+        return decode_references(self.name, self.size_bytes, self.several, self.promises, self.put_ms)
 
     @property
     def role(self) -> Role:
@@ -409,41 +433,49 @@ class Catalog:
 
     # Objects
 
-    def add_content(self, note: ContentNote, tier: TierNote | None = None) -> None:
-        """Record an object put from this home. A second put replaces the record, but keeps the other references."""
+    def add_content(self, note: ContentNote, tier: TierNote | None = None, references: Sequence[Reference] = ()) -> None:
+        """Record an object with these references, or else the note's. A second put keeps the earlier references."""
         row = (note.cid, note.name, note.size_bytes, note.class_name, note.kind, note.put_ms, b"".join(note.holders))
 
         def add() -> None:
             self._db.check_intact()
             before = self.references(note.cid)
+            is_listed = bool(before) and self.content(note.cid) is not None
+            added = [each if is_listed and each.put_ms else each._replace(put_ms=note.put_ms) for each in references]
             self._db.execute("INSERT OR REPLACE INTO contents VALUES (?, ?, ?, ?, ?, ?, ?)", row)
-            if before:
-                self._set_references(note.cid, united([*before, *note.references]))
+            after = note.stating(united([*before, *(added or note.references)]))
+            if before or after.several or after.name != note.name:
+                self._set_references(after)
             self._put_tier(note.cid, tier or TierNote())
 
         self._db.batch("recording content", add)
 
     def references(self, cid: CID) -> tuple[Reference, ...]:
-        """Return an object's references, including that of its post in the log."""
+        """Return an object's references with their promises, including those of its post in the log."""
         note, post = self.content(cid), self.posts.get(cid)
-        listed = decode_references(note.name, note.size_bytes, self.keeping.several(cid)) if note else ()
-        return united([*([reference_of(post.name, post.size_bytes)] if post else ()), *listed])
+        found = post.references if post else ()
+        if note is not None:
+            listed = replace(note, several=self.keeping.several(cid)).references
+            found += with_promises(listed, self.keeping.promised([cid]).get(cid, 0))
+        return united(found)
 
     def referred(self, role: Role, owner: str = "*") -> list[ContentNote]:
         """List the objects with such a reference, newest first. The posts in the log are left out."""
         pattern = name_pattern(role, owner)
         where = f"{_IS_ANCHOR} AND " if pattern.startswith("*.") else ""
         notes = self._contents(f"WHERE {where}name GLOB ?", (pattern,))
-        notes += [] if role.is_exclusive else self._contents("WHERE cid IN (SELECT cid FROM refs)", ())
+        notes += [] if role.is_exclusive else self._mentioning(role)
         found = {note for note in notes if any(each.role == role and owner in ("*", each.owner) for each in note.references)}
         return sorted(found, key=lambda note: (-note.put_ms, note.cid))
 
-    def add_reference(self, cid: CID, reference: Reference) -> None:
-        """Does nothing unless the object is listed."""
+    def add_reference(self, cid: CID, reference: Reference, *, instead_of: str | None = None) -> None:
+        """Does nothing unless the object is listed. `instead_of`: a name that it loses."""
 
         def add() -> None:
-            if self.content(cid) is not None:
-                self._set_references(cid, united([*self.references(cid), reference]))
+            before = self.references(cid)
+            is_new = all((each.key, each.name) != (reference.key, reference.name) for each in before)
+            if is_new and (note := self.content(cid)) is not None:
+                self._set_references(note.stating(united([*(each for each in before if each.name != instead_of), reference])))
 
         self._db.batch("recording a reference", add)
 
@@ -451,11 +483,13 @@ class Catalog:
         """With its last reference the object is forgotten, and its segments are queued for release."""
 
         def remove() -> None:
-            if left := [each for each in self.references(cid) if not which(each)]:
-                self._set_references(cid, left)
-            else:
+            left = [each for each in self.references(cid) if not which(each)]
+            if not left:
                 self.keeping.queue(self.terms.needs([cid]).get(cid, ()))
                 self.forget_content(cid)
+            elif (note := self.content(cid)) is not None:
+                self._set_references(note.stating(left))
+                self.keeping.limit_promise(cid, max(each.until_ms for each in left))
 
         self._db.batch("removing a reference", remove)
 
@@ -464,10 +498,13 @@ class Catalog:
         self._db.run("deleting a manifest", lambda: self._db.execute("DELETE FROM manifests WHERE cid = ?", (cid,)))
         self.terms.set_needs(cid, needs)
 
-    def _set_references(self, cid: CID, references: Sequence[Reference]) -> None:
-        name, several = encode_references(references)
-        self.rename(cid, name)
-        self.keeping.set_several(cid, several)
+    def _set_references(self, note: ContentNote) -> None:
+        self.rename(note.cid, note.name)
+        self.keeping.set_several(note.cid, note.several, note.promises)
+
+    def _mentioning(self, text: str) -> list[ContentNote]:
+        """The objects whose list of references contains this text."""
+        return self._contents("WHERE cid IN (SELECT cid FROM refs WHERE instr(several, CAST(? AS BLOB)))", (text,))
 
     def content(self, cid: CID) -> ContentNote | None:
         rows = self._contents("WHERE cid = ?", (cid,))
@@ -498,16 +535,35 @@ class Catalog:
         """List the objects whose name matches a GLOB pattern, newest first."""
         return self._contents("WHERE name GLOB ? ORDER BY put_ms DESC, cid", (pattern,))
 
+    def other_names(self, containing: str = "") -> list[ContentNote]:
+        """List, as `ContentNote.by_name`, at least the objects and posts that a search of the column `name` would get wrong."""
+        notes = [*self._mentioning(containing), *map(ContentNote.of_post, self.posts.named_otherwise())]
+        return [each for note in notes for each in note.by_name()]
+
+    def called(self, name: str, limit: int | None = None) -> list[ContentNote]:
+        """List the objects and posts that have this name, as `ContentNote.by_name`; the latest to get it first."""
+        where = "WHERE name = ? ORDER BY put_ms DESC, cid LIMIT ?"
+        notes = self._mentioning(name)
+        notes += self._contents(where, (name, -1 if limit is None else limit + len(notes)))
+        notes = [*map(ContentNote.of_post, self.posts.mentioning(name)), *notes]
+        found: dict[CID, ContentNote] = {}
+        for each in sorted((each for note in notes for each in note.by_name()), key=lambda each: -each.put_ms):
+            if each.name == name:
+                found.setdefault(each.cid, each)
+        return list(found.values())[:limit]
+
     def newest_named(self, name: str) -> ContentNote | None:
-        return next(iter(self._contents("WHERE name = ? ORDER BY put_ms DESC, cid LIMIT 1", (name,))), None)
+        """Leaves out the posts in the log."""
+        newest = self.called(name, 1 + len(self.posts.mentioning(name)))
+        return next(filter(None, (self.content(each.cid) for each in newest)), None)
 
     def rename(self, cid: CID, name: str) -> None:
         self._db.run("renaming an object", lambda: self._db.execute("UPDATE contents SET name = ? WHERE cid = ?", (name, cid)))
 
     def namesakes(self, cid: CID) -> list[ContentNote]:
         """List the other objects with the same name, newest first."""
-        where = "WHERE name = (SELECT name FROM contents WHERE cid = ?) AND cid != ? ORDER BY put_ms DESC, cid"
-        return self._contents(where, (cid, cid))
+        note = self.content(cid)
+        return [] if note is None else [each for each in self.called(note.name) if each.cid != cid]
 
     def note_move(self, cid: CID, to: Tier, moved_ms: int, holders: Sequence[NodeID]) -> None:
         """Record an object's new class and the new holders of its manifest."""
@@ -585,13 +641,23 @@ class Catalog:
         self._db.write("deleting an object record", forget)
 
     def _contents(self, where: str, values: tuple[object, ...]) -> list[ContentNote]:
-        several = "SELECT several FROM refs WHERE refs.cid = contents.cid"
-        query = f"SELECT cid, name, size, class, kind, put_ms, holders, ({several}) FROM contents {where}"  # noqa: S608 - our texts
+        lists = "(SELECT several FROM refs WHERE cid = contents.cid), (SELECT promises FROM ref_dates WHERE cid = contents.cid)"
+        query = f"SELECT cid, name, size, class, kind, put_ms, holders, {lists} FROM contents {where}"  # noqa: S608 - our texts
 
         def look() -> list[ContentNote]:
             rows = self._db.execute(query, values)
             return [
-                ContentNote(CID(row[0]), row[1], row[2], row[3], row[4], row[5], _nodes(row[6]), decode_several(row[7]))
+                ContentNote(
+                    CID(row[0]),
+                    row[1],
+                    row[2],
+                    row[3],
+                    row[4],
+                    row[5],
+                    _nodes(row[6]),
+                    decode_several(row[7]),
+                    decode_promises(row[8]),
+                )
                 for row in rows
             ]
 

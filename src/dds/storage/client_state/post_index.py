@@ -10,13 +10,16 @@ from typing import Final, NamedTuple
 
 from dds.primitives.cid import CID
 from dds.protocol._post_terms import post_end_ms
+from dds.protocol._references import Reference, decode_references, encode_references, foremost, united
 from dds.storage.disk.database import Database
+from dds.wire.catalog import Promises, Several, decode_promises, decode_several, encode
 
 TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS posts(cid BLOB PRIMARY KEY, position INT, name TEXT, size INT, kind TEXT, put_ms INT, "
     "ends_ms INT, class TEXT, k INT, m INT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS packed_elsewhere(cid BLOB PRIMARY KEY) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS own_terms(cid BLOB PRIMARY KEY, post_ms INT) WITHOUT ROWID",  # see PostRow.has_own_term
+    "CREATE TABLE IF NOT EXISTS post_refs(cid BLOB PRIMARY KEY, several BLOB, promises BLOB) WITHOUT ROWID",
 )
 
 
@@ -32,6 +35,17 @@ class PostRow(NamedTuple):
     k: int | None
     m: int | None
     has_own_term: bool = False  # False: an older release put it, and it has the anchor's
+    several: Several = ()  # see `references`
+    promises: Promises = ()
+
+    @property
+    def references(self) -> tuple[Reference, ...]:
+        found = decode_references(self.name, 0, self.several, self.promises, self.put_ms)  # no anchor is a post
+        return tuple(each._replace(until_ms=each.until_ms or self.ends_ms) for each in found)
+
+    def stating(self, references: Sequence[Reference]) -> PostRow:
+        _, several, promises = encode_references(references, 0, self.put_ms, self.name)
+        return self._replace(name=foremost(references, self.name).name, several=several, promises=promises)
 
     def end_ms(self, anchor_ms: int, now_ms: int) -> int:
         """See `post_end_ms`."""
@@ -43,8 +57,17 @@ class PostIndex:
         self._db = db
 
     def add(self, row: PostRow) -> None:
-        """A post that is put again keeps the later of its dates."""
-        self._db.write("recording a post", lambda: self._add([row]))
+        """A post that is put again keeps the later of its dates, and its other references."""
+        self._db.batch("recording a post", lambda: self._add([row]))
+
+    def restate(self, row: PostRow) -> None:
+        """Replace a post's record, after it has lost a reference."""
+
+        def write() -> None:
+            self.forget(row.cid)
+            self._add([row])
+
+        self._db.batch("recording a post", write)
 
     def get(self, cid: CID) -> PostRow | None:
         """Also finds a packed post, as long as the log still has it."""
@@ -53,6 +76,14 @@ class PostIndex:
     def unpacked(self, limit: int = -1) -> list[PostRow]:
         """List the unpacked posts, newest first."""
         return self._rows("WHERE cid NOT IN (SELECT cid FROM contents) ORDER BY position DESC LIMIT ?", limit)
+
+    def mentioning(self, name: str) -> list[PostRow]:
+        """List at least the posts with this name, newest first."""
+        return self._rows("WHERE name = ?1 OR instr(several, CAST(?1 AS BLOB)) ORDER BY position DESC", name)
+
+    def named_otherwise(self) -> list[PostRow]:
+        """List the posts that may have another name than their object is listed by."""
+        return self._rows("WHERE several IS NOT NULL OR EXISTS (SELECT 1 FROM contents WHERE contents.cid = posts.cid)")
 
     def in_segments(self) -> list[PostRow]:
         """List the posts that the home also has in segments."""
@@ -66,9 +97,10 @@ class PostIndex:
             self._db.execute("DELETE FROM posts WHERE position < ?", (end,))
             self._db.executemany("DELETE FROM posts WHERE cid = ? AND position = ? AND put_ms = ?", keys)
             self._db.execute("DELETE FROM own_terms WHERE cid NOT IN (SELECT cid FROM posts)")
+            self._db.execute("DELETE FROM post_refs WHERE cid NOT IN (SELECT cid FROM posts)")
             self._add(rows)
 
-        self._db.write("recording posts", write)
+        self._db.batch("recording posts", write)
 
     def forget(self, cid: CID) -> None:
         self._db.run("deleting a post's record", lambda: self._db.execute("DELETE FROM posts WHERE cid = ?", (cid,)))
@@ -82,12 +114,22 @@ class PostIndex:
         return self._db.run("listing posts", lambda: {CID(cid) for (cid,) in self._db.execute(query)})
 
     def _add(self, rows: Sequence[PostRow]) -> None:
-        ends_ms = "max(?7, coalesce((SELECT ends_ms FROM posts WHERE cid = ?1), 0))"
-        insert = f"REPLACE INTO posts VALUES (?1, ?2, ?3, ?4, ?5, ?6, {ends_ms}, ?8, ?9, ?10)"  # noqa: S608 - a constant
-        self._db.executemany(insert, [row[:-1] for row in rows])
-        marks = [(row.cid, row.put_ms if row.has_own_term else None) for row in rows]
-        self._db.executemany("REPLACE INTO own_terms VALUES (?, ?)", marks)
+        run = self._db.execute
+        for new in rows:
+            row = new
+            if (earlier := self.get(new.cid)) is not None:
+                row = new.stating(united([*earlier.references, *new.references]))
+                row = row._replace(ends_ms=max(new.ends_ms, earlier.ends_ms))
+            *columns, has_own_term, several, promises = row
+            run("REPLACE INTO posts VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", columns)
+            run("REPLACE INTO own_terms VALUES (?, ?)", (row.cid, row.put_ms if has_own_term else None))
+            if several:
+                run("REPLACE INTO post_refs VALUES (?, ?, ?)", (row.cid, encode(several), encode(promises)))
+            else:
+                run("DELETE FROM post_refs WHERE cid = ?", (row.cid,))
 
     def _rows(self, where: str, *values: object) -> list[PostRow]:
-        query = "SELECT posts.*, post_ms IS put_ms FROM posts LEFT JOIN own_terms USING (cid) " + where  # noqa: S608 - our texts
-        return self._db.run("listing posts", lambda: [PostRow(*row) for row in self._db.execute(query, values)])
+        tables = "posts LEFT JOIN own_terms USING (cid) LEFT JOIN post_refs USING (cid)"
+        query = f"SELECT posts.*, post_ms IS put_ms, several, promises FROM {tables} {where}"  # noqa: S608 - our texts
+        rows = self._db.run("listing posts", lambda: self._db.execute(query, values).fetchall())
+        return [PostRow._make([*row, decode_several(several), decode_promises(promises)]) for *row, several, promises in rows]

@@ -19,8 +19,8 @@ from msgspec.structs import replace
 from dds.primitives.cid import CID
 from dds.primitives.ids import ID_BYTES, SegmentID
 from dds.protocol._erasure import PURGE_AFTER_MS
-from dds.protocol._references import Role, reference_of
-from dds.protocol.catalog import descends, is_changed, is_stored_again, merge, merge_pins
+from dds.protocol._references import Role
+from dds.protocol.catalog import descends, is_changed, is_stored_again, merge, merge_pins, references_of
 from dds.storage.client_state._keeping_records import KeepingRecords
 from dds.storage.client_state._removed import RemovedRecords
 from dds.storage.client_state.term_records import OWN_PREFIX, unpack_needs
@@ -114,7 +114,7 @@ class SyncState:
         def write() -> int:
             for cid in (CID(key[1:]) for key in touched_keys(self._db) if key.startswith(CONTENT_KEY)):
                 if several := self._keeping.several(cid):  # for listings, after an upgrade
-                    self._keeping.set_several(cid, several)
+                    self._keeping.set_several(cid, several, self._keeping.promises(cid))
             if not descends(root, self._root()):  # absence then proves nothing, so take the union
                 self._db.execute("DELETE FROM synced")
             theirs = Changes.fromkeys(key for (key,) in self._db.execute("SELECT key FROM synced")) if is_complete else {}
@@ -252,10 +252,11 @@ class SyncState:
         self._note(key, value, is_removed=merged is None)
         self._queue_replaced(cid, base, ours, theirs, merged)
         if merged == ours:
-            self._keeping.set_several(cid, (ours and ours.references) or ())  # the network's may have changed
+            # The network's may have changed.
+            self._keeping.set_several(cid, (ours and ours.references) or (), (ours and ours.promises) or ())
             return False
         self._write(cid, ours, merged)
-        if merged is None and ours is not None and reference_of(ours.name).role in (Role.PUT, Role.UPLOAD):
+        if merged is None and ours is not None and any(each.role in (Role.PUT, Role.UPLOAD) for each in references_of(ours)):
             RemovedRecords(self._db).add(cid, unpack_needs(ours.needs or b""), now_ms + PURGE_AFTER_MS)
         if released and merged is not None and not released.isdisjoint(unpack_needs(merged.needs or b"")):
             self._db.execute("REPLACE INTO unchecked VALUES (?)", (cid,))
@@ -289,7 +290,7 @@ class SyncState:
         row = cid, entry.name, entry.size_bytes, entry.class_name, entry.kind, entry.put_ms, entry.holders
         run("REPLACE INTO contents VALUES (?, ?, ?, ?, ?, ?, ?)", row)
         run("REPLACE INTO tiers VALUES (?, ?, ?, ?, ?, ?, ?)", (cid, *entry.tier))
-        self._keeping.set_several(cid, entry.references or ())
+        self._keeping.set_several(cid, entry.references or (), entry.promises or ())
         if entry.promised_ms:
             self._keeping.promise(cid, entry.promised_ms)
         if entry.move is None:
@@ -312,7 +313,9 @@ class SyncState:
 
     def _entry(self, cid: CID) -> Entry | None:
         entry = self._entries("WHERE c.cid = ?", cid).get(cid)
-        return entry and replace(entry, references=self._keeping.several(cid))
+        if entry is None or not (several := self._keeping.several(cid)):
+            return entry
+        return replace(entry, references=several, promises=self._keeping.promises(cid))
 
     def _entries(self, where: str, value: object) -> dict[CID, Entry]:
         return {CID(row[0]): _entry_of(row) for row in self._db.execute(_ENTRIES + where, (value,))}
@@ -356,5 +359,6 @@ def _entry_of(row: Any) -> Entry:
         move=None if row[14] is None else row[14:16],
         tier=row[16:22],
         references=(),
+        promises=(),
         promised_ms=row[22] if (row[22] or 0) > (row[8] or 0) else 0,
     )

@@ -198,10 +198,9 @@ def run(
 async def _first_to_end(client: ClientSession) -> ContentRow | None:
     """Find the earliest end among the packs and the log, which all buckets share. None if there is none or it is unknown."""
     from dds.client.objects.stored_until import first_to_end
-    from dds.client.sites.site_parts import is_of_buckets
 
     try:
-        return first_to_end(row for row in (await client.dates()).values() if is_of_buckets(row.name))
+        return first_to_end(row for row in (await client.dates()).values() if row.role.is_of_buckets)
     except DDSError:
         return None
 

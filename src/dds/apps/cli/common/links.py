@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import glob
 import os
 from contextlib import suppress
 from dataclasses import replace
@@ -83,14 +82,19 @@ def _own_link(session: Session, text: str) -> Link | None:
 
 
 def _is_site(session: Session, name: str) -> bool:
-    from dds.protocol._references import SITE_ENDING
+    from dds.protocol._references import Role
+    from dds.storage.client_state.catalog import Catalog
 
-    return bool(objects_named(session, name + SITE_ENDING))
+    with suppress(DDSError):
+        path = session.open_home().catalog_file
+        if name.isprintable() and path.exists():
+            with Catalog(path) as catalog:
+                return any(note.references[0].owner == name for note in catalog.referred(Role.ADDRESS))
+    return False
 
 
 def objects_named(session: Session, text: str) -> list[CID]:
     """List the objects with this name in the home's catalog, newest first, without using the network."""
-    from dds.client.stores.posts.listing import notes_of_posts
     from dds.storage.client_state.catalog import Catalog
 
     name = text.rstrip("/")
@@ -98,9 +102,7 @@ def objects_named(session: Session, text: str) -> list[CID]:
         path = session.open_home().catalog_file
         if name and name.isprintable() and path.exists():
             with Catalog(path) as catalog:
-                notes = [*notes_of_posts(catalog.posts.unpacked()), *catalog.named(glob.escape(name))]
-            notes.sort(key=lambda note: -note.put_ms)
-            return list(dict.fromkeys(note.cid for note in notes if note.name == name))
+                return [note.cid for note in catalog.called(name)]
     return []
 
 

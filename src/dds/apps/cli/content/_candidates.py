@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import glob
 from collections.abc import Sequence
 from contextlib import suppress
 
@@ -17,14 +16,16 @@ from dds.storage.client_state.catalog import Catalog, ContentNote
 
 
 def candidates(catalog: Catalog, texts: Sequence[str] | None) -> list[ContentNote]:
-    """Return at least the objects and sites that these ContentIDs and names mean. A site's address may lead to any object."""
+    """Return at least the objects and sites that these ContentIDs and names mean. A site's address may lead to any object.
+    An object may occur several times.
+    """
     if texts is None or any(len(text) > PATTERN_CHARS_MAX or find_name(text) for text in texts):
-        return all_contents(catalog)
+        return [*all_contents(catalog), *catalog.other_names()]
     found: list[ContentNote] = []
     for text in map(valid_name, texts):
         with suppress(InputError):
             found += catalog.contents_of([whole_content(text)])
         found += catalog.referred(Role.VERSION, text)
         for name in (text.rstrip("/"), text + SITE_ENDING):
-            found += catalog.named(glob.escape(name))
-    return list({note.cid: note for note in found}.values())
+            found += catalog.called(name)
+    return found

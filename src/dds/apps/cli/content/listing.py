@@ -127,7 +127,8 @@ def _as_noted(session: Session, error: UnavailableError, selection: Selection, *
     home = session.open_home()
     with Catalog(home.catalog_file) as catalog:
         only, is_paid = select(catalog, selection), bool(home.client_config().ledger)
-        found = narrowed(noted_list(catalog, wall_clock_ms(), is_paid=is_paid, of=scope(catalog, only, summed=summed)), only)
+        noted = noted_list(catalog, wall_clock_ms(), is_paid=is_paid, of=scope(catalog, only, summed=summed))
+        found = narrowed(noted, only, selection)
     if not found.contents and catalog_mode(home) == CatalogMode.RESTORING:  # an empty list would mislead
         raise error
     return replace(found, notes=[f"showing the last known terms: {error.message}", *found.notes])
@@ -148,6 +149,9 @@ def describe(found: HomeList, parts: Sequence[SitePart] = (), *, summed: bool = 
         cells = _cells(_merged(group), marks.get(group[0].content, ""), is_paid=is_paid)
         see = "--json" if _group_name(group[0]) else "--limit, --pattern"
         rows.append(cells if _count(group) == 1 else [*cells[:-1], f"{_count(group):,} objects, see {see}"])
+        if _count(group) == 1:  # its size and cost count once
+            others = [name for name in group[0].names if name != group[0].name]
+            rows += [[f"  also {printable(name)}", *[""] * (len(cells) - 2), cells[-1]] for name in others]
     right = (1, 3 + len(terms)) if is_paid else (1,)
     head = ["name", "size", "class", "health", *terms, "stored on", "ContentID"]
     return "\n".join([table(head, rows, right=right, unit_of=largest([found.rent_month])), "", totals(found)])
@@ -174,10 +178,9 @@ def _grouped(rows: Sequence[ContentRow], *, summed: bool) -> list[list[ContentRo
 
 
 def _group_name(row: ContentRow) -> str:
-    from dds.client.sites.site_parts import is_of_buckets
-    from dds.client.uploads.removal import is_of_uploads
+    from dds.client.uploads.removal import serves_uploads
 
-    return "gateway uploads" if is_of_uploads(row.name) else BUCKETS_NAME if is_of_buckets(row.name) else ""
+    return "gateway uploads" if serves_uploads(row.role, row.owner) else BUCKETS_NAME if row.role.is_of_buckets else ""
 
 
 def _merged(group: Sequence[ContentRow]) -> ContentRow:

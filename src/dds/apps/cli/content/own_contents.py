@@ -43,7 +43,7 @@ def own_contents(session: Session, named: Sequence[str], *, everything: bool = F
     found = _notes(session, with_held=not everything, among=None if everything else named)
     notes = [note for note in found if with_catalog or not note.holds_catalog]
     if everything:
-        return [note.cid for note in notes]
+        return list(dict.fromkeys(note.cid for note in notes))
     return list(dict.fromkeys(_find(notes, valid_name(text), session) for text in named))
 
 
@@ -87,10 +87,8 @@ def with_buckets(session: Session, named: Sequence[str]) -> list[str]:
     """Replace BUCKETS_NAME in `named` with the ContentIDs of the buckets' packs and log."""
     if BUCKETS_NAME not in named:
         return [*named]
-    from dds.client.sites.site_parts import is_of_buckets
-
     refresh_catalog(session)
-    parts = [cid_text(note.cid) for note in _notes(session, with_held=False) if is_of_buckets(note.name)]
+    parts = [cid_text(note.cid) for note in _notes(session, with_held=False) if note.role.is_of_buckets]
     return [each for text in named for each in (parts if parts and text == BUCKETS_NAME else [text])]
 
 
@@ -122,14 +120,14 @@ def _site_at(notes: Sequence[ContentNote], text: str) -> str:
 
 
 def _site_notes(notes: Sequence[ContentNote], text: str) -> list[ContentNote]:
-    from dds.client.sites.sites import catalog_names
+    from dds.protocol._references import ADDRESS_PREFIX, Role
 
-    names = catalog_names(text)
-    return [note for note in notes if any(each.name in names for each in note.references)]
+    keys = () if text.startswith(ADDRESS_PREFIX) else ((Role.VERSION, text), (Role.ADDRESS, text))
+    return [note for note in notes if any(each.key in keys for each in note.references)]
 
 
 def _notes(session: Session, *, with_held: bool, among: Sequence[str] | None = None) -> list[ContentNote]:
-    """`with_held` includes the objects that are still queued in the home's daemon. `among`: see `candidates`."""
+    """One for each name of an object. `with_held` includes those still queued in the daemon. `among`: see `candidates`."""
     from dds.apps.cli.content._candidates import candidates
     from dds.client.stores.posts.listing import notes_of_posts
     from dds.client.write.local_puts import held_here, notes_of
@@ -139,8 +137,27 @@ def _notes(session: Session, *, with_held: bool, among: Sequence[str] | None = N
     home.client_config()  # fails with a hint if the home has no network
     with Catalog(home.catalog_file) as catalog:
         notes = [*notes_of_posts(catalog.posts.unpacked()), *candidates(catalog, among)]
-    known = {note.cid for note in notes}
-    return notes + [note for note in notes_of(held_here(home) if with_held else []) if note.cid not in known]
+    found: dict[tuple[CID, str], ContentNote] = {}
+    for note in [*notes, *notes_of(held_here(home) if with_held else [])]:
+        for each in note.by_name():
+            found.setdefault((each.cid, each.name), each)
+    return list(found.values())
+
+
+def given_names(session: Session, named: Sequence[str]) -> dict[CID, set[str]]:
+    """Return the objects that `named` means only by name, with those names."""
+    whole = set[CID]()
+    texts = set[str]()
+    for text in map(valid_name, named):
+        try:
+            whole.add(whole_content(text))
+        except InputError:
+            texts.add(text.rstrip("/"))
+    found: dict[CID, set[str]] = {}
+    for note in _notes(session, with_held=True, among=sorted(texts)):
+        if note.name in texts and note.cid not in whole:
+            found.setdefault(note.cid, set()).add(note.name)
+    return found
 
 
 def private_contents(session: Session) -> list[tuple[ContentNote, bytes]]:
@@ -205,7 +222,8 @@ def older_versions(session: Session, content: CID, path: str | None = None) -> l
         ends = {cid: each.ends_ms for cid, each in catalog.terms.ends(sources).items()}
     own, lines = sources[content] if path is None else {source_of(path)}, []
     billed = "still stored, and still billed on a paid network"
-    if older := [note for note in others if len(own) == 1 and sources[note.cid] == own]:  # not another path's copy too
+    # Not those that are another path's copy too.
+    if older := [note for note in others if len(own) == 1 and sources[note.cid] == own and len(note.by_name()) == 1]:
         count = "an older version" if len(older) == 1 else f"{len(older):,} older versions"
         end_one = command_hint(f"rm {cid_text(older[0].cid)}", session)
         what = f"{count} of {printable(older[0].name)} {'is' if len(older) == 1 else 'are'}"
@@ -288,7 +306,7 @@ def _find(notes: Sequence[ContentNote], text: str, session: Session) -> CID:
         wanted = whole_content(resolved(session, text))
     except InputError as error:
         not_a_link = error
-    found = [note for note in notes if note.cid == wanted] or [note for note in notes if note.name == text.rstrip("/")]
+    found = [note for note in notes if note.cid == wanted][:1] or [note for note in notes if note.name == text.rstrip("/")]
     if not found and not_a_link is not None and "/" in text.rstrip("/"):  # no object has this name, so it was meant as a link
         raise not_a_link
     if not found and _site_notes(notes, text):

@@ -11,11 +11,18 @@ from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.ends_notice import contents_text
 from dds.apps.cli.common.session import Session, command, command_hint, printable, progress_on, with_client
 from dds.apps.cli.content.compact import compaction_json, show_quote, summary
-from dds.apps.cli.content.own_contents import ContentsArgument, named_sites, own_and_foreign, own_contents, with_sites
-from dds.primitives.cid import cid_text
+from dds.apps.cli.content.own_contents import (
+    ContentsArgument,
+    given_names,
+    named_sites,
+    own_and_foreign,
+    own_contents,
+    with_sites,
+)
+from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.money import short_tokens
-from dds.primitives.text import counted
+from dds.primitives.text import counted, valid_name
 
 if TYPE_CHECKING:
     from dds.client.objects.removal import Erasure, RemovalPlan
@@ -36,12 +43,17 @@ def rm(
     erase: Annotated[
         bool, typer.Option("--erase", help="Also have nodes and gateways stop serving them now, and purge their data.")
     ] = False,
+    name: Annotated[
+        str | None, typer.Option("--name", metavar="NAME", help="Remove only this name of the given ContentIDs.")
+    ] = None,
 ) -> None:
     """Stop paying for objects so that nodes delete them.
 
     Local files are not touched. Copies that others have downloaded or pay for remain. Segments that your other objects
     still use are compacted if that saves more than it costs. The name of a site stands for its address and all its versions.
     Content that is also a version of a site or a user's upload stays stored for them.
+
+    A name removes only that name: content that you also put under another one stays. A ContentID removes all its names.
 
     A removed object stays readable by its ContentID for two weeks or more. --erase ends that, also after an earlier removal.
     """
@@ -50,6 +62,7 @@ def rm(
     named = with_sites(session, contents, old_versions=True)
     chosen = [cid for part in own_and_foreign(session, named) for cid in part] if erase else own_contents(session, named)
     sites = named_sites(session, contents)
+    names = given_names(session, contents) if name is None else {cid: {valid_name(name).rstrip("/")} for cid in chosen}
 
     def confirm(plan: RemovalPlan) -> bool:
         import sys
@@ -72,6 +85,7 @@ def rm(
                 how_to_force="pass --force",
                 force=list(Role) if force else (),
                 sites=sites,
+                names=names,
                 warn=lambda harm: session.say(f"warning: {harm}"),
                 confirm=confirm,
                 confirm_repack=lambda plan: show_quote(session, plan),
@@ -82,6 +96,8 @@ def rm(
     plan = with_client(session, work)
     data = {
         "removed": [cid_text(note.cid) for note in plan.contents],
+        "removed_names": {cid_text(cid): list(each) for cid, each in plan.names.items()},
+        "warnings": list(plan.warnings),
         "segments": plan.segments,
         "shared_segments": plan.shared,
         "kept_for": {cid_text(cid): [each.name for each in left] for cid, left in plan.staying.items()},
@@ -95,7 +111,7 @@ def rm(
     if plan.erasure is not None:
         _show_erasure(session, data, plan, plan.erasure)
         return
-    session.result(data, "\n".join(f"removed {cid_text(note.cid)}  {printable(note.name)}" for note in plan.contents))
+    session.result(data, "\n".join(f"removed {cid_text(cid)}  {printable(each)}" for cid, each in _removed_names(plan).items()))
     if plan.in_log:
         session.say(
             f"note: {contents_text(plan.in_log)} will stay readable by ContentID until the append log is packed; "
@@ -111,10 +127,14 @@ def rm(
             session.say(f"note: not compacted: {problem}; see: {command_hint('compact', session)}")
 
 
+def _removed_names(plan: RemovalPlan) -> dict[CID, str]:
+    return {note.cid: ", ".join(plan.names.get(note.cid) or [note.name]) for note in plan.contents}
+
+
 def _show_erasure(session: Session, data: Mapping[str, object], plan: RemovalPlan, erasure: Erasure) -> None:
     from dds.runtime.dates import date_text
 
-    names, date_ms = {note.cid: note.name for note in plan.contents}, erasure.gone_by_ms
+    names, date_ms = _removed_names(plan), erasure.gone_by_ms
     erased = {"erased": [*map(cid_text, erasure.withdrawn)], "gone_by_ms": date_ms}
     gone = [cid for cid in erasure.withdrawn if not any(line.startswith(cid_text(cid)) for line in erasure.staying)]
     lines = [
@@ -165,7 +185,7 @@ def describe(plan: RemovalPlan, *, erase: bool = False) -> list[str]:
     if plan.unread:
         names = ", ".join(map(printable, plan.unread))
         lines.append(f"the manifest of {names} is unavailable, so its prepaid term runs to the end without a refund")
-    return lines
+    return [*lines, *(f"warning: {printable(each)}" for each in plan.warnings)]
 
 
 def segments_text(count: int) -> str:

@@ -315,13 +315,12 @@ def cancel(session: Session, contract: ContractArgument, wallet: WalletOption = 
 def _pays_for_buckets(desk: LedgerSession, standing: ContractStanding) -> bool:
     """Return whether the contract pays for buckets that this home knows."""
     from dds.client.objects.home_terms import all_contents
-    from dds.client.sites.site_parts import is_of_buckets
     from dds.storage.client_state.catalog import Catalog
 
     if not desk.home.catalog_file.exists():
         return False
     with Catalog(desk.home.catalog_file) as catalog:
-        needs, notes = catalog.terms.needs(), [note for note in all_contents(catalog) if is_of_buckets(note.name)]
+        needs, notes = catalog.terms.needs(), [note for note in all_contents(catalog) if note.role.is_of_buckets]
     paying = {item.segment for item in standing.paying}
     return any(
         paying & needs[note.cid].keys() if note.cid in needs else standing.record.class_name.startswith(note.class_name)

@@ -22,6 +22,7 @@ from dds.primitives.ids import ID_TEXT_CHARS, id_text
 from dds.primitives.money import MILLION, format_tokens, mul_div_ceil, short_tokens
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
+from dds.protocol._references import Role
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -125,14 +126,14 @@ def _contents_named(session: Session, text: str) -> list[CID]:
 
 
 def _site_named(session: Session, name: str) -> list[CID]:
-    from dds.client.sites.sites import catalog_names, site_contents
+    from dds.client.sites.sites import site_contents
     from dds.storage.client_state.catalog import Catalog
     from dds.storage.disk.read_only import has_rows
 
     if not has_rows(path := session.open_home().catalog_file, "contents"):
         return []
     with Catalog(path) as catalog:
-        is_site = bool(catalog.named(catalog_names(name)[1]))
+        is_site = bool(catalog.referred(Role.ADDRESS, name))
     return with_client(session, lambda client: site_contents(client, name)) if is_site else []
 
 

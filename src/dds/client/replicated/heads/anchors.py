@@ -18,6 +18,7 @@ from dds.content.anchors import find_anchor
 from dds.erasure.geometry import CUSTOM_CLASS
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import UnavailableError
+from dds.protocol._references import anchor_reference
 from dds.protocol.log_anchor import is_anchor_size
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.wire.heads import ANCHOR_BYTES
@@ -39,9 +40,10 @@ class Payer(Protocol):
 
 def is_anchor(note: ContentNote) -> bool:
     """Whether an object may be an anchor. An anchor must stay alone in its segment, because readers compute the segment's id
-    from the name. Only the size is checked, since an adopted anchor may have any name.
+    from the name. Nobody has stated the role of what was adopted by its ContentID, so there the size decides.
     """
-    return note.size_bytes == ANCHOR_BYTES or is_anchor_size(note.size_bytes)
+    fits = note.size_bytes == ANCHOR_BYTES or is_anchor_size(note.size_bytes)
+    return fits and any(each.role.is_exclusive or each.name == cid_text(note.cid) for each in note.references)
 
 
 class Anchors:
@@ -78,7 +80,7 @@ class Anchors:
             term = f"{-(-left_ms // 1000)}s"
         rows = (await Reviver(self._network, self._catalog, ledger).revive([anchor.content], term)).contents
         if is_revived := any(row.problem is None for row in rows):
-            await asyncio.to_thread(self._catalog.rename, anchor.content, name)
+            await asyncio.to_thread(self._catalog.add_reference, anchor.content, anchor_reference(name))
         return is_revived
 
     async def extend(self, label: str, content: CID, term: str, until_ms: int | None, ending: str = ANCHOR_ENDING) -> None:
@@ -96,7 +98,7 @@ class Anchors:
                 f"the anchor of {label} cannot be renewed: {row.problem}",
                 hint="try again later: an expired anchor is stored again once the ledger has released it",
             )
-        await asyncio.to_thread(self._catalog.rename, content, label + ending)
+        await asyncio.to_thread(self._catalog.add_reference, content, anchor_reference(label + ending))
 
     async def was_removed(self, content: CID) -> bool:
         """Whether the anchor was removed on purpose. An automatic renewal must not revive it then."""

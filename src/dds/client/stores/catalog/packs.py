@@ -22,6 +22,7 @@ from dds.client.write.storing import BytesSource, Storing
 from dds.erasure.geometry import CUSTOM_CLASS, STANDARD
 from dds.primitives.cid import CID
 from dds.primitives.ids import ID_BYTES, NodeID
+from dds.protocol._references import Role, stated
 from dds.protocol.terms import MONTH_MS
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sync_state import SyncState
@@ -33,6 +34,7 @@ from dds.wire.rooms import Room
 
 PACK_NAME: Final = OWN_PREFIX + "pack"
 ANCHOR_NAME: Final = CATALOG_HEAD
+ANCHOR_REFERENCE: Final = stated(Role.CATALOG, ANCHOR_NAME)
 AHEAD_MS: Final = MONTH_MS  # paid beyond the longest object, so that not every put needs a renewal
 FORECAST_MS_MAX: Final = 120 * MONTH_MS  # at most this much of an object's renewals from escrow is matched in advance
 
@@ -44,7 +46,7 @@ class CatalogPacks:
 
     async def create_anchor(self, key: HeadKey) -> None:
         await Anchors(self._network, self._catalog, self).keep(key, PutOptions(), None)
-        await asyncio.to_thread(self._catalog.rename, key.anchor.content, ANCHOR_NAME)
+        await asyncio.to_thread(self._catalog.add_reference, key.anchor.content, ANCHOR_REFERENCE)
 
     async def put_anchor(self, name: str, room: Room, options: PutOptions) -> PutResult:
         """Implements `anchors.Payer`."""
@@ -61,7 +63,7 @@ class CatalogPacks:
         return (await self.internal.store(PACK_NAME, BytesSource(sealed), len(sealed), await self._options())).content
 
     async def _options(self) -> PutOptions:
-        options = PutOptions(dedup="off")
+        options = PutOptions(dedup="off", role=Role.CATALOG)
         if self._network.configured_ledger() is None and len(self._network.storing_nodes()) < STANDARD.n:
             nodes = len(self._network.storing_nodes())  # without a registry, use a geometry that the content uses
             fitting = [(m, k) for k, m in await asyncio.to_thread(self._catalog.geometries) if k + m <= nodes]

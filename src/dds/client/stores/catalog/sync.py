@@ -24,7 +24,7 @@ from dds.client.objects.home_terms import LIST_PATIENCE_S, needs_of_home
 from dds.client.objects.segment_lock import only_sync
 from dds.client.replicated.heads.heads import NOTE_BYTES_MAX, Heads
 from dds.client.replicated.heads.holders import ledger_group
-from dds.client.stores.catalog.packs import ANCHOR_NAME, CatalogPacks
+from dds.client.stores.catalog.packs import ANCHOR_REFERENCE, CatalogPacks
 from dds.client.write.storing import Storing
 from dds.ledger_client.spending import counting, separately
 from dds.primitives.cid import CID, cid_text
@@ -142,7 +142,8 @@ class CatalogSync:
         except UnavailableError:
             message = "cannot read the catalog on the network: too few of its holders answer"
             raise UnavailableError(message, hint="try again later; 'dds doctor' checks the connection") from None
-        await asyncio.to_thread(self._catalog.rename, self._key.anchor.content, ANCHOR_NAME)  # adopted by an interrupted run
+        # An interrupted run may have adopted it.
+        await asyncio.to_thread(self._catalog.add_reference, self._key.anchor.content, ANCHOR_REFERENCE)
         if record is None:  # it certainly was never stored, or has expired
             await asyncio.to_thread(self._notes.reset)
         else:

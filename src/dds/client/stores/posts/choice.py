@@ -12,6 +12,7 @@ from typing import Final
 from dds.client.results import PutOptions
 from dds.primitives.cid import CID
 from dds.primitives.units import MIB
+from dds.protocol._references import Role
 from dds.protocol.log_anchor import anchor_bytes
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.homes.home import Home
@@ -30,7 +31,8 @@ ABANDONED: Final = "another home removed it from the append log, its holders ref
 
 
 def noted_anchor(catalog: Catalog) -> CID | None:
-    return next((note.cid for note in catalog.named(ANCHOR_NAME) if note.size_bytes == anchor_bytes(ROOM_BYTES)), None)
+    anchors = catalog.referred(Role.ANCHOR, ANCHOR_NAME)
+    return next((note.cid for note in anchors if note.size_bytes == anchor_bytes(ROOM_BYTES)), None)
 
 
 def cut_short(catalog: Catalog) -> set[CID]:
@@ -59,12 +61,12 @@ def wants_anchor(catalog: Catalog, home: Home, options: PutOptions, now_ms: int,
     """Whether the put would store or extend the anchor. `is_distant`: its filler would cross a slow link."""
     if options.log or options.more_small >= OTHER_PUTS:
         return True
-    newest = [(each.name, each.size_bytes, each.put_ms) for each in catalog.contents(limit=LOOKED_AT_MAX)]
-    newest += [(each.name, each.size_bytes, each.put_ms) for each in catalog.posts.unpacked(LOOKED_AT_MAX)]
+    listed = catalog.contents(limit=LOOKED_AT_MAX)
+    newest = [(each.size_bytes, each.put_ms) for each in listed if each.role in (Role.PUT, Role.UPLOAD)]
+    newest += [(each.size_bytes, each.put_ms) for each in catalog.posts.unpacked(LOOKED_AT_MAX)]
     if options.ack == "local":  # the catalog has the daemon's puts only once they are sent
         from dds.storage.node_state.origin_jobs import held_puts
 
-        newest += [(each.name, each.size_bytes, each.created_ms) for each in held_puts(home.node.origin_dir, LOOKED_AT_MAX)]
-    small = [name for name, size, put_ms in newest if size <= POST_BYTES_MAX and put_ms > now_ms - BUSY_MS]
-    others = options.more_small + sum("/" not in name and not name.endswith(".head") for name in small)  # sites do not count
+        newest += [(each.size_bytes, each.created_ms) for each in held_puts(home.node.origin_dir, LOOKED_AT_MAX)]
+    others = options.more_small + sum(size <= POST_BYTES_MAX and put_ms > now_ms - BUSY_MS for size, put_ms in newest)
     return others >= (OTHER_PUTS_DISTANT if is_distant else OTHER_PUTS)

@@ -8,6 +8,7 @@ from dataclasses import replace
 from dds.client.objects.home_terms import HomeTerms, noted_terms
 from dds.client.objects.listing import ContentRow, HomeList, end_order, list_rows
 from dds.client.stores.posts.choice import noted_anchor
+from dds.protocol._references import puts
 from dds.runtime.dates import iso_text
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.post_index import PostRow
@@ -15,7 +16,7 @@ from dds.wire.log import LOGGED_CLASS
 
 
 def notes_of_posts(rows: Iterable[PostRow]) -> list[ContentNote]:
-    return [ContentNote(row.cid, row.name, row.size_bytes, LOGGED_CLASS, row.kind, row.put_ms) for row in rows]
+    return [ContentNote.of_post(row._replace(class_name=LOGGED_CLASS)) for row in rows]
 
 
 def noted_list(catalog: Catalog, now_ms: int, *, is_paid: bool, of: HomeTerms | None = None) -> HomeList:
@@ -27,8 +28,11 @@ def with_posts(found: HomeList, catalog: Catalog, now_ms: int) -> HomeList:
     """Add the posts to a listing. A post has the health of the log's anchor. One that is also in segments for a shorter term
     is listed as whichever copy is kept longer.
     """
+    if twice := {post.cid: post for post in catalog.posts.in_segments()}:
+        named = [_with_names(row, twice[row.content]) if row.content in twice else row for row in found.contents]
+        found = replace(found, contents=named)
     listed = {row.content: row for row in found.contents}
-    ends_ms = {post: listed[post.cid].paid_until_ms for post in catalog.posts.in_segments() if post.cid in listed}
+    ends_ms = {post: listed[post.cid].paid_until_ms for post in twice.values() if post.cid in listed}
     shortened = [post for post, end_ms in ends_ms.items() if end_ms is not None and end_ms < post.ends_ms]
     if not (posts := [*catalog.posts.unpacked(), *shortened]):
         return found
@@ -49,6 +53,9 @@ def with_posts(found: HomeList, catalog: Catalog, now_ms: int) -> HomeList:
             paid_bytes=None,
             room=None,
             room_bytes=None,
+            role=(references := post.references)[0].role,
+            owner=references[0].owner,
+            names=tuple(each.name for each in puts(references)),
         )
         for post in posts
     ]
@@ -58,8 +65,13 @@ def with_posts(found: HomeList, catalog: Catalog, now_ms: int) -> HomeList:
     return replace(found, contents=contents, size_bytes=found.size_bytes + sum(row.size_bytes for row in rows))
 
 
+def _with_names(row: ContentRow, post: PostRow) -> ContentRow:
+    return replace(row, names=tuple(sorted({*row.names, *(each.name for each in puts(post.references))})))
+
+
 def _longer(stored: ContentRow, logged: ContentRow) -> ContentRow:
     logged = replace(logged, name=stored.name, put_ms=stored.put_ms, rent_month=stored.rent_month)
+    logged = replace(logged, role=stored.role, owner=stored.owner, names=stored.names)
     return max(stored, logged, key=lambda row: (row.stored_until_ms or 0, row.paid_until_ms or 0))
 
 

@@ -10,6 +10,8 @@ import random
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable
 from typing import Any, Final, NamedTuple, TypeVar
 
+from msgspec.structs import replace
+
 from dds.client.discovery.network import Network
 from dds.client.payment.books import read_books
 from dds.client.replicated.log.keys import LogKey
@@ -20,7 +22,8 @@ from dds.client.stores.posts.choice import ANCHOR_NAME, LABEL, ROOM_BYTES
 from dds.ledger.rent import stripe_count
 from dds.primitives.cid import CID
 from dds.primitives.errors import LogBehind, LogFenced, NotFoundError
-from dds.protocol._post_terms import put_again
+from dds.protocol._post_terms import put_again, reference_in
+from dds.protocol._references import Reference, foremost, united
 from dds.protocol.terms import content_end, paid_until_ms
 from dds.runtime.tasks import cancel_all
 from dds.storage.client_state.post_index import PostRow
@@ -38,6 +41,21 @@ class LoggedPost(NamedTuple):
     content: CID
     entry: Entry
     post: Post | None  # None: its holders withhold it
+    merged: tuple[Reference, ...] = ()  # the references, if it has several records
+
+    @property
+    def references(self) -> tuple[Reference, ...]:
+        return self.merged or (reference_in(self.entry),)
+
+    def stating(self, references: Iterable[Reference]) -> LoggedPost | None:
+        """The post with exactly these references; None if there are none."""
+        if not (merged := united(references)):
+            return None
+        first = foremost(merged, self.entry.name)
+        return self._replace(entry=replace(self.entry, name=first.name, role=(first.role, first.owner)), merged=merged)
+
+    def without(self, names: Collection[str]) -> LoggedPost | None:
+        return self.stating(each for each in self.references if each.name not in names)
 
     @property
     def row(self) -> PostRow:
@@ -54,7 +72,7 @@ class LoggedPost(NamedTuple):
             entry.k,
             entry.m,
             entry.term is not None,
-        )
+        ).stating(self.references)
 
 
 class PostLog:
@@ -87,11 +105,12 @@ class PostLog:
         entry: Entry | None = None,
         post: Post | None = None,
         check: Callable[[Log], Coroutine[Any, Any, object]] | None = None,
+        removed: Collection[str] = (),
     ) -> tuple[int, Log]:
         """Append a record, and return its position and the open log. Without an entry the record removes the post. `check` runs
-        concurrently with the write, once the log is open, and may raise.
+        concurrently with the write, once the log is open, and may raise. `removed`: see `Note`.
         """
-        data = seal_note(self.key.signer.seed, os.urandom(SALT_BYTES), Note(content, entry))
+        data = seal_note(self.key.signer.seed, os.urandom(SALT_BYTES), Note(content, entry, tuple(removed)))
 
         async def append(log: Log) -> tuple[int, Log]:
             if check is None:
@@ -159,10 +178,15 @@ class PostLog:
         for record in records:
             note = open_note(self.key.signer.seed, record.data)
             earlier = found.pop(note.content, None)
-            if note.entry is not None:
-                entry = note.entry if earlier is None else put_again(earlier.entry, note.entry)
-                found[note.content] = LoggedPost(record.position, CID(note.content), entry, record.post)
-        return list(found.values())
+            post = None if note.entry is None else LoggedPost(record.position, CID(note.content), note.entry, record.post)
+            if earlier is not None and note.removed:
+                post = (earlier._replace(position=post.position) if post else earlier).without(note.removed) or post
+            elif earlier is not None and post is not None:
+                references = [*earlier.references, *post.references]
+                post = post._replace(entry=put_again(earlier.entry, post.entry)).stating(references)
+            if post is not None:
+                found[note.content] = post
+        return sorted(found.values(), key=lambda each: each.position)
 
     async def _with_open_log(self, action: Callable[[Log], Awaitable[T]]) -> T:
         attempt = 0

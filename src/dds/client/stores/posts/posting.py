@@ -35,6 +35,7 @@ from dds.client.stores.posts.post_nines import PostNines
 from dds.client.stores.posts.posts import Posts
 from dds.client.write.class_choice import Choice, Explanation
 from dds.client.write.put import Blocks, KeptSource, Source
+from dds.client.write.put_source import stated_references
 from dds.client.write.renaming import renaming_notes
 from dds.client.write.stoppable_input import read_ahead
 from dds.client.write.storing import BytesSource, Storing, limited
@@ -46,8 +47,7 @@ from dds.placement.policy import Facts
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, LogFenced, LogFull, NotEnoughNodes, NotFoundError
 from dds.primitives.ids import NodeID
 from dds.primitives.money import format_tokens
-from dds.primitives.text import valid_name
-from dds.protocol._references import reference_of
+from dds.protocol._references import Reference, Role, anchor_reference, puts
 from dds.protocol.log_anchor import anchor_bytes
 from dds.protocol.quote import packed_bytes_max
 from dds.runtime.coalescing import Coalescer, in_one_thread
@@ -177,7 +177,7 @@ class Posting:
         if not is_paid and not (may_pay and await self._is_worth_paying(prices, size, confirm)):
             return None
         term = QuotedTerm(prices.terms.epochs, (offer or prices.quote(size)).total if open_limits() else None)
-        entry, notes = _entry(source.name, new, options, ends_ms, term, private), list[str]()
+        entry, notes = _entry(stated_references(source, options)[0], new, options, ends_ms, term, private), list[str]()
         try:
             payment = None if is_paid else await self._pay(prices.terms, notes)
             with suppress(LogFenced):  # other writers are using it
@@ -187,24 +187,28 @@ class Posting:
             log.info("the log of posts cannot be used, so this put stores a segment: %s", error.message)
             self._failed_ms = self._network.now_ms()
             return None
-        notes += await self._finishing((LoggedPost(position, new.manifest.content, entry, new.post), taken.holders.preferred))
+        post = LoggedPost(position, new.manifest.content, entry, new.post)
+        more, kept_ms = await self._finishing((post, taken.holders.preferred))
+        notes += more
         terms = prices.terms
         payment = payment or Payment(terms.contract, terms.price_now, terms.epochs, 0, 0, 0, 0, 0, ends_ms)
+        payment = replace_fields(payment, until_ms=max(payment.until_ms, kept_ms))
         nines = self._nines.of(taken, terms.params)
         return replace(self._result(new, taken, time.monotonic() - started), notes=notes, payment=payment, nines=nines)
 
-    async def _finish(self, posts: list[tuple[LoggedPost, Sequence[NodeID]]]) -> list[list[str]]:
-        """Record and announce appended posts, each with its holders. Returns the notes of each."""
+    async def _finish(self, posts: list[tuple[LoggedPost, Sequence[NodeID]]]) -> list[tuple[list[str], int]]:
+        """Record and announce appended posts, each with its holders. Returns as `_remember` for each."""
         batch = self._catalog.database.batch
         notes = await asyncio.to_thread(batch, "recording posts", lambda: [self._remember(post) for post, _ in posts])
         await gather_all([self._network.announce(post.content, holders) for post, holders in posts])
         return notes
 
-    def _remember(self, post: LoggedPost) -> list[str]:
-        """Record the post in the home, and return notes for the user."""
-        notes = renaming_notes(self._catalog, post.content, post.entry.name)
+    def _remember(self, post: LoggedPost) -> tuple[list[str], int]:
+        """Record the post in the home. Returns notes for the user, and the date of an earlier put of it, or 0."""
+        earlier = self._catalog.posts.get(post.content)
+        notes = renaming_notes(self._catalog, post.content, post.entry.name) if earlier and puts(post.references) else []
         self._catalog.posts.add(post.row)
-        return notes
+        return notes, 0 if earlier is None else min(earlier.ends_ms, self._term.paid_until_ms)
 
     def _make(self, source: Path | KeptSource, options: PutOptions, now_ms: int) -> NewPost | None:
         """Build the post. Returns None if the source is too large, or this home already has it in segments."""
@@ -213,8 +217,10 @@ class Posting:
         new = make_post(source, options, self._network.key, self._network.name, now_ms)
         if new is None or self._catalog.content(new.manifest.content):
             return None
-        logged = self._catalog.posts.get(new.manifest.content)  # a record of the log holds only one reference
-        return new if logged is None or reference_of(logged.name, 0).key == reference_of(source.name, 0).key else None
+        logged = self._catalog.posts.get(new.manifest.content)
+        references = [*(logged.references if logged else ()), *stated_references(source, options)]
+        # An older release that packs the log keeps one reference, so another owner's needs a segment.
+        return new if len({(each.role, each.owner) for each in references}) == 1 else None
 
     async def _append(self, new: NewPost, entry: Entry, notes: list[str]) -> tuple[int, Log]:
         async def check(opened: Log) -> None:
@@ -309,7 +315,9 @@ class Posting:
         from dds.client.objects.adoption import Adoption, find_foreign
 
         found = await find_foreign(network, catalog, self._log.key.anchor.content)
-        adoption = Adoption(network, catalog, ledger, [replace(found, note=replace(found.note, name=ANCHOR_NAME))])
+        adoption = Adoption(
+            network, catalog, ledger, [replace(found, note=found.note.stating([anchor_reference(ANCHOR_NAME)]))]
+        )
         await adoption.beside(HomeTerms([], {}, None, {}))
         await adoption.begin()
         self._batching.changed()
@@ -362,9 +370,11 @@ def _slack_epochs(terms: PutTerms) -> int:
     return 1 + terms.epochs // SLACK_PART
 
 
-def _entry(name: str, new: NewPost, options: PutOptions, ends_ms: int, term: QuotedTerm, private: Private | None) -> Entry:
+def _entry(
+    reference: Reference, new: NewPost, options: PutOptions, ends_ms: int, term: QuotedTerm, private: Private | None
+) -> Entry:
     return Entry(
-        name=valid_name(name),
+        name=reference.name,
         kind=new.manifest.kind,
         put_ms=new.manifest.created_ms,
         ends_ms=ends_ms,
@@ -376,4 +386,5 @@ def _entry(name: str, new: NewPost, options: PutOptions, ends_ms: int, term: Quo
         archive_after_days=options.archive_after_days,
         private=None if private is None else (private.salt, private.kind, private.size_bytes),
         term=term,
+        role=(reference.role, "" if reference.role == Role.UPLOAD else reference.owner),
     )

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -55,7 +55,6 @@ from dds.primitives.errors import (
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.money import AMOUNT_MAX, format_tokens
 from dds.protocol._post_terms import pack_epochs
-from dds.protocol._references import reference_of
 from dds.protocol.quote import segments_of, segments_quote
 from dds.runtime.logs import TOLD
 from dds.runtime.tasks import gather_all
@@ -159,13 +158,13 @@ class Posts:
         missing = _rows_in(gaps, catalog.posts.unpacked()) if gaps else []
         for row in [] if is_synced else catalog.posts.unpacked():
             if row.position < start and row.ends_ms > now_ms:  # another home has packed it, and nothing else would tell us
-                note = ContentNote(row.cid, row.name, row.size_bytes, row.class_name, row.kind, row.put_ms)
+                note = ContentNote.of_post(row)
                 catalog.posts.note_packed_elsewhere(row.cid)
                 catalog.add_content(note, TierNote(row.k, row.m))
         for each in posts:
             if each.entry.private is not None and catalog.care.private(content := each.content) is None:
                 catalog.care.note_private(content, Private(*each.entry.private))
-                for name in (each.entry.name, cid_text(content)):
+                for name in (*(one.name for one in each.references), cid_text(content)):
                     catalog.care.guard(name)
         catalog.posts.replace(end, [*missing, *(each.row for each in posts)], known)
 
@@ -195,19 +194,23 @@ class Posts:
             return rows, {row.cid for row in rows if self._catalog.content(row.cid) is None}
 
         rows, unpacked = await asyncio.to_thread(find_posts)
-        rows = [row for row in rows if which(row.cid, reference_of(row.name, row.size_bytes))]
+        going = {row.cid: [each.name for each in row.references if which(row.cid, each)] for row in rows}
+        rows = [row for row in rows if going[row.cid]]
+        staying = {row.cid: left for row in rows if (left := [each for each in row.references if not which(row.cid, each)])}
         logged = notes_of_posts(row for row in rows if row.cid in unpacked)
 
         def with_logged(plan: RemovalPlan) -> RemovalPlan:
-            return replace(plan, contents=[*logged, *plan.contents])
+            return replace(plan, contents=[*logged, *plan.contents], staying={**staying, **plan.staying})
 
         plan = RemovalPlan([], 0, 0, 0, 0, None, [], [])
         if stored := [content for content in contents if content not in unpacked]:
             plan = await remove_stored(stored, lambda plan: confirm(with_logged(plan)))
         elif not confirm(with_logged(plan)):
             raise InputError("nothing was removed", hint="pass --yes to confirm")
-        if rows and not await self._withdraw(rows):
-            plan = replace(plan, in_log=len(rows))
+        if staying:
+            await self._withdraw_names({content: going[content] for content in staying})
+        if (gone := [row for row in rows if row.cid not in staying]) and not await self._withdraw(gone):
+            plan = replace(plan, in_log=len(gone))
 
         def is_packed(content: CID) -> bool:
             note = self._catalog.content(content)
@@ -216,6 +219,32 @@ class Posts:
         if packed := await asyncio.to_thread(lambda: [row.cid for row in rows if is_packed(row.cid)]):
             await remove_stored(packed, lambda plan: True)  # another process packed them meanwhile
         return with_logged(plan)
+
+    async def _withdraw_names(self, going: Mapping[CID, Sequence[str]]) -> None:
+        """Remove these names of posts that have others. Raises as `_withdraw`."""
+        try:
+            async with only_packing(self._catalog, LOCK_WAIT_S):
+                with suppress(NotFoundError):  # the log has expired
+                    await self._append_removals(going)
+        except LogFull:
+            await self.pack()
+        if await self._sync.is_on():
+            await self._sync.pull()  # if another home has packed them, the caller removes the names from the catalog
+        for content, names in going.items():
+            row = await asyncio.to_thread(self._catalog.posts.get, content)
+            if row is not None and (left := [each for each in row.references if each.name not in names]):
+                await asyncio.to_thread(self._catalog.posts.restate, row.stating(left))
+
+    async def _append_removals(self, going: Mapping[CID, Sequence[str]]) -> None:
+        found = await self.log.salvage()
+        posts = [each for each in self.log.posts_in(found.records) if each.content in going]
+        if (found.gaps and len(posts) < len(going)) or not all(each.post for each in posts):
+            hint = "try again when all nodes are online, or remove all its names by its ContentID"
+            raise UnavailableError("the name cannot be removed while no holder of the log gives its post", hint=hint)
+        for post in posts:
+            left = post.without(going[post.content])  # repeated, or an older release would drop it with the name
+            entry, body = (left.entry, left.post) if left else (None, None)
+            await self.log.append(post.content, entry, body, removed=going[post.content])
 
     async def _withdraw(self, rows: Sequence[PostRow]) -> bool:
         """Mark posts as removed, so that they are not packed. Holders serve them until the log is next packed or has no other
@@ -233,7 +262,7 @@ class Posts:
         try:
             async with only_packing(self._catalog, LOCK_WAIT_S):
                 with suppress(NotFoundError):  # the log has expired
-                    await gather_all([self.log.append(row.cid) for row in rows])
+                    await gather_all([self.log.append(row.cid, removed=_names(row)) for row in rows])
                     is_gone = False
         except LogFull:
             await self.pack(without={row.cid for row in rows}, gives_up=is_removed)
@@ -280,7 +309,7 @@ class Posts:
                 await self._sync.pull(is_patient=True)  # another home may have been interrupted before it emptied the log
             records, given_up = found.records, [gap for gap in found.gaps if gives_up(gap, found.silent)]
             gaps = [gap for gap in found.gaps if gap not in given_up]
-            posts = [each for each in self.log.posts_in(records) if each.content not in without]
+            posts = await asyncio.to_thread(self._without, self.log.posts_in(records), without)
             if records:
                 await asyncio.to_thread(self._record, found.start, records[-1].position + 1, posts, is_synced, (), found.gaps)
             spent, refused = await self._store_all(posts, begun_end, top_up)
@@ -300,6 +329,15 @@ class Posts:
             else:
                 await asyncio.to_thread(self._record_emptied, start, found.gaps, posts, is_synced, known, without)
         return spent
+
+    def _without(self, posts: Sequence[LoggedPost], removed: Collection[CID]) -> list[LoggedPost]:
+        """A removed post stays for the names that another home has given it meanwhile."""
+
+        def left(post: LoggedPost) -> LoggedPost | None:
+            row = self._catalog.posts.get(post.content)
+            return None if row is None else post.without(_names(row))
+
+        return [*filter(None, (left(each) if each.content in removed else each for each in posts))]
 
     def _record_emptied(
         self,
@@ -333,13 +371,14 @@ class Posts:
 
     async def _list_as_post(self, post: LoggedPost) -> None:
         """Record a post whose bytes are stored already; a new copy might end earlier."""
-        note, name, network = await asyncio.to_thread(self._catalog.content, post.content), post.entry.name, self._network
+        note = await asyncio.to_thread(self._catalog.content, post.content)
+        network = self._network
         if (
             note is None
             or note.put_ms < post.entry.put_ms
-            or all(each.key != reference_of(name, 0).key for each in note.references)
+            or {each.key for each in post.references} - {each.key for each in note.references}
         ):
-            await refer_to(network, self._catalog, network.configured_ledger(), post.content, name)
+            await refer_to(network, self._catalog, network.configured_ledger(), post.content, post.references)
 
     async def _drop_denylisted(self, refused: Sequence[LoggedPost], *, must_empty: bool) -> list[int]:
         """Forget the posts that m + 1 holders of the log have on their denylists. Fewer may be lying, or holders that would
@@ -490,7 +529,11 @@ def _as_quoted(posts: Sequence[LoggedPost], options: PutOptions) -> list[tuple[l
 def _pack_object(post: LoggedPost, blocks: PostBlocks, options: PutOptions, pack_key: bytes) -> PackObject:
     entry, key = post.entry, tagged_hash(b"dds/post-put/v1", pack_key, post.content)
     own = replace(options, chunker=entry.chunker, archive_after_days=entry.archive_after_days)
-    return PackObject(KeptSource(blocks, entry.name, key, blocks.packed_bytes), own)
+    return PackObject(KeptSource(blocks, entry.name, key, blocks.packed_bytes, references=post.references), own)
+
+
+def _names(row: PostRow) -> list[str]:
+    return [each.name for each in row.references]
 
 
 def _rows_in(gaps: Sequence[range], rows: Sequence[PostRow]) -> list[PostRow]:

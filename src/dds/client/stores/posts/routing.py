@@ -13,6 +13,8 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace as replace_fields
+
 from dds.client.stores.posts.choice import ABANDONED, cut_short, may_share, noted_anchor, wants_anchor
 from dds.client.write.anchor_source import has_rooms
 from dds.ledger_client.outage import surviving_outages
@@ -126,6 +128,9 @@ class PostRouting:
         try:
             if result.content in await asyncio.to_thread(cut_short, self._catalog):
                 await self._posts().pack(only_store=True)
+                end = await asyncio.to_thread(self._catalog.terms.end, result.content)
+                if end is not None and result.payment is not None:
+                    return replace(result, payment=replace_fields(result.payment, until_ms=end.ends_ms))
         except DDSError as error:
             note = f"it was put before for a longer term, which 'dds compact' restores: {error.message}"
             return replace(result, notes=[*result.notes, note])

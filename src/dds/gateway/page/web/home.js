@@ -87,6 +87,7 @@ function contentRow(row, shared) {
   };
   return [
     [el("a", { href: `#/content/${row.content}` }, name), el("div", { class: "q" }, bytesText(row.size_bytes), row.private && ", private"),
+      ...(row.names ?? []).filter((each) => each !== row.name).map((each) => el("div", { class: "q" }, `also ${shown(each)}`)),
       el("div", { class: "q" }, `stored ${timeText(row.put_ms)}`)],
     healthText(row),
     termText(row),
