@@ -78,8 +78,10 @@ def _with_references(entry: Entry, references: Sequence[Reference]) -> Entry:
     return replace(entry, name=name, references=several, promises=promises)
 
 
-def _stated_since(base: Entry, entry: Entry, references: Sequence[Reference]) -> list[Reference]:
+def _stated_since(base: Entry | None, entry: Entry, references: Sequence[Reference]) -> list[Reference]:
     """Those of the entry's `references` that outlast another home's removal: the new ones, and those that were put again."""
+    if base is None:
+        return [*references]
     before = {each.key: each.put_ms for each in references_of(base)}
     return [
         each
@@ -106,8 +108,6 @@ def _references(base: Entry | None, ours: Entry, theirs: Entry) -> tuple[Referen
     here = references_of(ours)
     there = references_of(theirs) if theirs.promises is not None else _of_older_release(base, ours, theirs)
     both = [*there, *here]
-    if base is None:
-        return united(both)
     keys = {each.key for each in here} & {each.key for each in there}
     left = [each for each in both if each.key in keys] + _stated_since(base, theirs, there) + _stated_since(base, ours, here)
     longest = max(both, key=lambda each: (each.until_ms, each.name))
