@@ -36,6 +36,7 @@ from dds.primitives.errors import (
     UnavailableError,
 )
 from dds.primitives.units import CHUNK_BYTES, MIB
+from dds.protocol._references import Reference, Role
 from dds.protocol.buckets.errors import REPAIR_HINT, OutOfMoney
 from dds.storage.client_state.catalog import ContentNote
 from dds.storage.client_state.sync_state import SyncState
@@ -133,9 +134,11 @@ class BucketPacks:
             OutOfMoney. As `ClientSession.put`.
         """
         name = self._own_name(is_layer=is_layer)
+        role = Role.INDEX if is_layer else Role.PACK
 
         async def put(options: PutOptions) -> bool:
-            await self._internal.store(name, draft, draft.size, replace(options, until_ms_min=until_ms), draft.leaves_max)
+            options = replace(options, until_ms_min=until_ms, role=role, owner=self._name)
+            await self._internal.store(name, draft, draft.size, options, draft.leaves_max)
             return options.usual is not None
 
         async with self._small if is_urgent or draft.size < LARGE_PACK_BYTES else self._large:
@@ -194,7 +197,8 @@ class BucketPacks:
         await asyncio.to_thread(SyncState(self._client.catalog.database).adopt, entries)
         for layer in self.writer.layers:  # an older release named them like other packs
             if (name := layer.entry.name).count("/") == self._prefix().count("/"):
-                await asyncio.to_thread(self._client.catalog.rename, CID(layer.content), _layer_name(name))
+                reference = Reference(Role.INDEX, self._name, _layer_name(name))
+                await asyncio.to_thread(self._client.catalog.add_reference, CID(layer.content), reference)
 
     async def revive(self, contents: Collection[bytes]) -> None:
         """Revive the expired packs. Sends nothing if all are known to be paid.

@@ -80,6 +80,8 @@ class RemovalPlan:
     staying: Mapping[CID, Sequence[Reference]] = field(default_factory=dict)  # objects that other references keep
     erasure: Erasure | None = None  # set afterwards, if it was asked for
     refund_to_account: int = 0  # the rest of `refund` goes to the contracts' escrow
+    names: Mapping[CID, Sequence[str]] = field(default_factory=dict)  # those that a user's removal takes from each object
+    warnings: Sequence[str] = ()  # what that user may not expect to lose, one sentence each
 
     @property
     def notes(self) -> list[str]:

@@ -23,7 +23,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.money import about_tokens, short_tokens
 from dds.primitives.text import counted
-from dds.protocol._references import Role, reference_of
+from dds.protocol._references import Role, foremost
 
 if TYPE_CHECKING:
     from dds.client.objects.removal import RemovalPlan
@@ -34,15 +34,15 @@ async def renew(
     client: ClientSession, contents: Sequence[CID], term: str, consent: Consent, *, adopt: bool = False
 ) -> list[str]:
     def confirm(offer: RenewalOffer) -> bool:
-        failing = [_term_line(row) for row in offer.contents if row.problem is not None]
-        ends = [_term_line(row, "will be") for row in offer.contents if row.problem is None]
+        failing = [_term_line(client, row) for row in offer.contents if row.problem is not None]
+        ends = [_term_line(client, row, "will be") for row in offer.contents if row.problem is None]
         return consent.require(Proposal(offer.total, failing, [*_quote_lines(offer), *ends]))
 
     result = await (
         renew_with_sites(client, contents, (), term, confirm) if adopt else client.renew(contents, term, confirm=confirm)
     )
     dates = await stored_until(client, result.ends_ms)
-    lines = [_term_line(row, until=dates.get(row.content, "")) for row in result.contents]
+    lines = [_term_line(client, row, until=dates.get(row.content, "")) for row in result.contents]
     spent = result.rent + result.fee + result.reserve
     if failed := [row for row in result.contents if row.problem is not None]:
         raise UnavailableError(" ".join(lines), hint=failed[0].hint)
@@ -84,7 +84,11 @@ async def _remove(
         return consent.require(
             Proposal(
                 0,
-                [*effects, *_data_effects(plan, is_paid=is_paid), *(f"Note: {each}." for each in plan.notes)],
+                [
+                    *effects,
+                    *_data_effects(plan, is_paid=is_paid),
+                    *(f"Note: {each}." for each in (*plan.notes, *plan.warnings)),
+                ],
                 _refund_lines(plan),
             )
         )
@@ -104,7 +108,7 @@ async def roll_back(client: ClientSession, name: str, number: int, consent: Cons
 
     def confirm(offer: RenewalOffer) -> bool:
         why = f"Version {number} would expire before the present one, so it is renewed."
-        ends = [_term_line(row, "will be") for row in offer.contents]
+        ends = [_term_line(client, row, "will be") for row in offer.contents]
         return consent.require(Proposal(offer.total, effects, [why, *_quote_lines(offer), *ends, *address]))
 
     def on_ready() -> None:
@@ -127,9 +131,11 @@ def _quote_lines(offer: RenewalOffer) -> list[str]:
     return [f"Adding {duration_text(offer.term_ms)} costs at most {short_tokens(offer.total, up=True)}{source}."]
 
 
-def _term_line(row: Renewed, verb: str = "is", until: str = "") -> str:
-    role, owner, name = reference_of(row.name)
-    name = {Role.VERSION: f"This version of {owner}", Role.ADDRESS: f"The address of {owner}"}.get(role, name)
+def _term_line(client: ClientSession, row: Renewed, verb: str = "is", until: str = "") -> str:
+    name = row.name
+    if references := client.catalog.references(row.content):
+        role, owner = foremost(references).key
+        name = {Role.VERSION: f"This version of {owner}", Role.ADDRESS: f"The address of {owner}"}.get(role, name)
     if row.after_ms is None:
         return f"{name} cannot be renewed: {row.problem}."
     return f"{name} {verb} stored until {until or at_least_text(row.after_ms)}."

@@ -25,7 +25,7 @@ from dds.client.objects.segment_lock import only_sync
 from dds.client.payment.dependency_offers import CATALOG_WORK
 from dds.client.replicated.heads.heads import NOTE_BYTES_MAX, Heads
 from dds.client.replicated.heads.holders import ledger_group
-from dds.client.stores.catalog.packs import ANCHOR_NAME, CatalogPacks
+from dds.client.stores.catalog.packs import ANCHOR_REFERENCE, CatalogPacks
 from dds.client.write.storing import Storing
 from dds.ledger_client.spending import counting, separately
 from dds.ledger_client.unattended import unattended
@@ -144,7 +144,8 @@ class CatalogSync:
         except UnavailableError:
             message = "cannot read the catalog on the network: too few of its holders answer"
             raise UnavailableError(message, hint="try again later; 'dds doctor' checks the connection") from None
-        await asyncio.to_thread(self._catalog.rename, self._key.anchor.content, ANCHOR_NAME)  # adopted by an interrupted run
+        # An interrupted run may have adopted it.
+        await asyncio.to_thread(self._catalog.add_reference, self._key.anchor.content, ANCHOR_REFERENCE)
         if record is None:  # it certainly was never stored, or has expired
             await asyncio.to_thread(self._notes.reset)
         else:
