@@ -1,6 +1,7 @@
 """Payments carry their own terms: no command changes how another object is renewed, and funding follows content."""
 
 import asyncio
+from functools import partial
 from random import Random
 
 import pytest
@@ -56,7 +57,7 @@ async def ask(it, price):
 
 async def commands_beside_funded_photos(world):
     it = await village(world, 4, with_content=False)
-    photos = await put(it, "photos")
+    photos = await put(it, "photos", "--term", "2y")  # so that the catalog needs no more
     await fund(it)
     before = await contracts(it)
     date = await days(it, photos)
@@ -118,7 +119,7 @@ async def re_encoding(world, is_upgrade):
     await world.pass_epochs(2)
     before = await contracts(it)
     end = (await row(it, photos))["paid_until_ms"]
-    command = ["tier upgrade"] if is_upgrade else ["tier move", photos["content"], "--class", "custom", "-k", 2, "-m", 3]
+    command = ["tier upgrade"] if is_upgrade else ["tier move", photos["content"], "--to", "custom", "-k", 2, "-m", 3]
     await it.dds(it.home, *command, "--yes")
     (segment,) = (await it.dds(it.home, "stat", photos["content"]))["segments"]
     assert (segment["k"], segment["n"]) == (2, 5)
@@ -139,6 +140,7 @@ async def asks_rise_during_a_put(world):
         return await reserve_at_once(*args)
 
     SegmentBuilder.__init__.__kwdefaults__["stripes_max"] = 1  # each play has a process of its own
+    world.found = partial(world.found, capacity_bytes_min=1_000_000)
     it = await village(world, 4, with_content=False)
     prices = [(await put(it, "first", "--term", "1y"))["payment"]["price"]]
     asked = [*prices]

@@ -22,7 +22,7 @@ from dds.ledger.rules.settlement import carried
 from dds.ledger.versions import Rules
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
-from dds.primitives.money import MILLION, apportion, mul_div_ceil
+from dds.primitives.money import AMOUNT_MAX, MILLION, apportion, mul_div_ceil
 
 DAY_MS: Final = 86_400_000
 MONTH_MS: Final = 30 * DAY_MS  # the period for which costs are shown
@@ -243,6 +243,8 @@ def _price(books: LedgerSnapshot, segment: Segment, entry: SponsorEntry) -> int:
     is_todays = entry.sealed or books.rules >= Rules.V10  # the sealing surcharge is exempt from the limit
     price = today if is_todays else max(entry.price, today)
     limit = books.contracts[entry.contract].price_max
+    if books.rules >= Rules.V10 and segment.room is not None:  # it costs little, and objects are lost without it
+        limit = AMOUNT_MAX
     if price > limit:
         raise UnavailableError(
             f"the price is {price:,} per MiB-epoch, but its contract pays at most {limit:,}",

@@ -16,6 +16,8 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from msgspec.structs import replace as replace_fields
+
 from dds.client.discovery.network import Network
 from dds.client.objects.expiry import RECOVER, RESCUE, UNREGISTERED, over
 from dds.client.objects.home_terms import HomeTerms, contract_of, load_terms
@@ -30,7 +32,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError, InsufficientBalance, LedgerRefused, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
-from dds.primitives.money import format_tokens
+from dds.primitives.money import AMOUNT_MAX, format_tokens
 from dds.protocol._keeping import Promise, Wanted, wanted
 from dds.protocol.quote import parse_term
 from dds.protocol.terms import (
@@ -139,6 +141,9 @@ class Renewal:
         epochs = parse_term(self.term or TERM, books.params.epoch_ms)
         contracts = await self._default_contracts(books)
         books = replace(books, contracts={**books.contracts, **contracts})
+        if self.until and books.rules >= Rules.V10:  # a date that was promised is bounded by its quote alone
+            unlimited = {name: replace_fields(each, price_max=AMOUNT_MAX) for name, each in books.contracts.items()}
+            books = replace(books, contracts=unlimited)
         self._begun = await asyncio.to_thread(self.catalog.terms.begun, epochs, self.clock_ms())
         goal = await asyncio.to_thread(self._wanted, books, epochs)
         ends, refused, steps = goal.ends, goal.refused, executor.plan(books, goal.segments)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
@@ -39,6 +39,7 @@ from dds.wire.ledger import (
     AnyBody,
     CancelReservations,
     ContentPart,
+    Deposit,
     KnownPins,
     OpenContract,
     Pay,
@@ -257,6 +258,10 @@ class Executor:
                             raise outcome from None
                         missed.append(item)
         return missed
+
+
+async def deposit_for_reads(submit: Callable[[SigningKey, AnyBody], Awaitable[object]], key: SigningKey, amount: int) -> None:
+    await submit(key, Deposit(amount))
 
 
 def new_contract(class_name: str, k: int, m: int, params: Params, chain: Chain) -> OpenContract:

@@ -44,7 +44,6 @@ from dds.storage.client_state.payment_channels import ChannelStore, ReadLimit
 from dds.storage.homes.addresses import LedgerAccess
 from dds.transport.client import PeerClient
 from dds.wire.codec import decode
-from dds.wire.ledger import Deposit
 from dds.wire.retrieval import VOUCHER_REQUEST_BYTES_MAX, ReadingTerms, VoucherRequest
 from dds.wire.vouchers import VOUCHER_VERSION, Voucher, grant_name, open_grant, open_voucher, sign_voucher, stated_networks
 
@@ -474,7 +473,7 @@ class Purse:
                 raise PaymentRequired("a recent attempt to top up the deposit failed", hint="see: dds wallet show")
             try:
                 with paying_for_reads(Unattended(self._catalog_file, "reading")):
-                    await ledger.submit(self._key, Deposit(amount))
+                    await self._deposit(ledger, amount)
             except OverLimit as error:
                 message = f"a deposit for reads was not made: {error.message}"
                 raise PaymentRequired(message, hint="make it first: dds wallet deposit AMOUNT") from None
@@ -499,7 +498,7 @@ class Purse:
             if cover < due and (amount := budget.next_deposit(cover - self._overdrawn)) > 0:
                 budget.deposited += amount  # first, because a transaction that is not answered may still succeed
                 with paying_for_reads():
-                    await ledger.submit(self._key, Deposit(amount))
+                    await self._deposit(ledger, amount)
                 await self._count_cover(ledger, node)
             return
         except LedgerRefused as refusal:
@@ -509,6 +508,11 @@ class Purse:
             self._deposit_error = PaymentRequired("the ledger is unreachable", hint=hint)
         self._top_up_paused_until = now() + TOP_UP_PAUSE_S
         raise self._deposit_error
+
+    async def _deposit(self, ledger: LedgerPort, amount: int) -> None:
+        from dds.client.payment._executor import deposit_for_reads  # a free read does not need it
+
+        await deposit_for_reads(ledger.submit, self._key, amount)
 
     def _ledger_client(self) -> LedgerPort:
         from dds.ledger_client.client import ledger_at

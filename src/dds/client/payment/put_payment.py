@@ -30,7 +30,7 @@ from dds.client.payment.escrowed.puts import GIVE_BACK_ATTEMPTS_MAX as GIVE_BACK
 from dds.client.payment.escrowed.puts import PutEscrow
 from dds.client.payment.escrowed.shares import Share, seals_owed, sizes_of, term_cost
 from dds.client.payment.offers import Confirm, Offer, Reserved, Spent
-from dds.client.payment.put_terms import PRICE_SLACK_PPM, PutTerms, settle_terms
+from dds.client.payment.put_terms import PRICE_HEADROOM, PRICE_SLACK_PPM, PutTerms, settle_terms
 from dds.client.payment.reusing import Reused, plan_reuse, reuse_cost, unpaid
 from dds.client.payment.sealing import SEALED_ALREADY, require_seals, seal_due
 from dds.client.payment.unused_reservations import Holders, UnusedReservations, left_reservations
@@ -128,6 +128,7 @@ class PutPayment:
     replaces: Collection[SegmentID] = field(default=(), kw_only=True)  # the money that renews these renews the new data
     contract: bytes | None = field(default=None, kw_only=True)  # rules 10: pays, whatever the class
     keeps_end: bool = field(default=False, kw_only=True)  # rules 10: a re-encoding ends exactly when the old one did
+    is_dependency: bool = field(default=False, kw_only=True)  # rules 10: the contract's price limit does not apply
     _executor: Executor = field(init=False)
     _shortens_others: str = field(default="", init=False)
     _paid_price: int = 0  # for the last segment
@@ -300,6 +301,9 @@ class PutPayment:
             standing = None if contract is None else contract.term_epochs  # no put has left its own term there
         else:
             standing = None if self.standing is None else await asyncio.to_thread(self.standing.of, identifier)
+        price_max = self.price_max
+        if funds is not None and self.is_dependency and price_max is None:
+            price_max = funds.price * PRICE_HEADROOM
         terms = settle_terms(
             identifier,
             self.class_name,
@@ -307,7 +311,7 @@ class PutPayment:
             now_ms=wall_clock_ms(),
             term=self.term,
             standing_epochs=standing,
-            price_max=self.price_max,
+            price_max=price_max,
             until_ms_min=self.until_ms_min,
         )
         self._escrow.terms = replace(terms, funds=funds)

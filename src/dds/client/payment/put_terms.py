@@ -92,7 +92,7 @@ class PutTerms:
         if self.price_now > self.limit:
             raise InputError(
                 f"the price is {format_tokens(price_per_tib_month(self.price_now))} per TiB for 720 epochs, above your limit",
-                hint="raise --max-price, or wait: dds market price",
+                hint="raise --max-price, or its default with 'dds contract set', or wait: dds market price",
             )
         bound = self.cost(segments, self.price, data_bytes, sealed=sealed)
         deposit = max(0, bound.total - escrow)

@@ -10,12 +10,13 @@ from dds.client.payment.offers import Confirm, Offer, accept
 from dds.client.results import Payment, PutOptions
 from dds.client.session import ClientSession
 from dds.client.sites.site_head import SiteHead, anchors_of
-from dds.erasure.geometry import CUSTOM_CLASS, class_geometry
+from dds.erasure.geometry import CUSTOM_CLASS, Geometry, class_geometry
 from dds.ledger.params import Params
-from dds.ledger.records import CHAIN, PARAMS, Chain
+from dds.ledger.records import CHAIN, PARAMS, SEGMENTS, Chain
+from dds.primitives.ipns_names import ed25519_public
 from dds.protocol.dependency_quote import Dependency
 from dds.protocol.terms import paid_until_ms
-from dds.wire.heads import ANCHOR_BYTES
+from dds.wire.heads import ANCHOR_BYTES, anchor_of
 
 
 async def with_address(client: ClientSession, head: SiteHead, options: PutOptions, confirm: Confirm) -> Confirm:
@@ -26,10 +27,14 @@ async def with_address(client: ClientSession, head: SiteHead, options: PutOption
     ledger = client.network.configured_ledger()
     if ledger is None or confirm is accept:
         return confirm
-    params, chain = await ledger.find_many([(PARAMS, b""), (CHAIN, b"")])
+    parent = ed25519_public(head.history.parent)
+    segments = [head.key.anchor.segment, *([] if parent is None else [anchor_of(parent).segment])]
+    params, chain, *stored = await ledger.find_many([(PARAMS, b""), (CHAIN, b""), *((SEGMENTS, each) for each in segments)])
     ends = await asyncio.to_thread(lambda: [client.catalog.terms.end(each) for each in anchors_of(head)])
     is_custom = options.class_name == CUSTOM_CLASS
     geometries = (class_geometry(CUSTOM_CLASS, options.k, options.m),) if is_custom else default_geometries(chain)
+    # An address keeps its geometry, whatever class the new version has.
+    geometries += tuple(Geometry(each.stripes[0].k, each.stripes[0].m) for each in stored if each is not None)
     anchors = [Dependency(ANCHOR_BYTES, 1, geometries, 0 if end is None else end.ends_ms) for end in ends]
 
     def confirm_both(offer: Offer) -> bool:

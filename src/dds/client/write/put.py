@@ -59,7 +59,7 @@ from dds.primitives.errors import SourceChangedError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import valid_name
 from dds.primitives.units import MIB, human_bytes
-from dds.protocol._references import puts
+from dds.protocol._references import Role, puts
 from dds.protocol._reuse import weakness_notes
 from dds.protocol.nines import bent_subnets, stated_nines
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
@@ -122,6 +122,8 @@ class Put:
         name, ledger = self.options.version_name or listed_name(source), None if self.desk is None else self.desk.ledger
         references = stated_references(source, self.options)
         self._replacement = Replacement(self.network, self.catalog, self.desk, self._notes, references)
+        if self.desk is not None:
+            self.desk.is_dependency = references[0].role.is_exclusive and references[0].role != Role.PACK
         async with using_segments(self.catalog), relying(self.network, self.catalog, ledger) as hold:
             with surviving_outages():
                 try:
