@@ -61,12 +61,12 @@ def cid(
     options = SourceOptions(chunker, hidden, follow_symlinks, tuple(exclude or ()))
     session = replace(session, quiet=quiet)
     for path in paths:
+        found = stream_cid(sys.stdin.buffer, chunker) if path == STDIN else path_cid(Path(path), options)
         if path != STDIN and (exclude or Path(path).is_dir()):
             from dds.storage.trees.source_facts import check_patterns
 
             for line in check_patterns(Path(path), options, is_public=False):
                 session.say(f"note: {line}")
-        found = stream_cid(sys.stdin.buffer, chunker) if path == STDIN else path_cid(Path(path), options)
         session.result({"path": path, "content": found}, cid_text(found))
         if session.verbose and path != STDIN:
             _tell_left_out(session, Path(path), options)

@@ -127,7 +127,6 @@ def init(
         iroh_relays=tuple(relay or ()),
     )
     private_directory(node.root)
-    warn_of_hazard(session, node.root)
     write_node_config(node.config_file, config, chosen={_KEYS.get(name, name) for name in session.given})
     key = load_or_create_key(node.key_file, node.store_dir)
     is_connected = connect_home(home, config, key.public)
@@ -135,6 +134,7 @@ def init(
     address = f"{id_text(key.public)}@{dialled}"
     data = {"id": key.public, "home": str(node.root), "config": str(node.config_file), "address": address}
     session.result(data, id_text(key.public))
+    warn_of_hazard(session, node.root)
     if is_connected:
         session.say(f"{home.root} is now connected to network {config.network} through this node")
     session.say(f"other nodes can join through it with: --bootstrap {address}")
