@@ -41,6 +41,8 @@ class Recorder(Protocol):
 
     async def record(self, used: Callable[[], int], *, is_paid: bool) -> None: ...
 
+    async def left(self) -> int: ...
+
 
 P = TypeVar("P", bound=Priced)
 
@@ -189,6 +191,11 @@ def _only(limits: Iterable[Limit]) -> Iterator[None]:
 def amount_left(wanted: int) -> int:
     """Return `wanted`, reduced to what the limits allow."""
     return min([wanted, *(limit.left for limit in open_limits())])
+
+
+async def spendable() -> int:
+    """Return what the limits allow, including those on disk. Raises StorageError."""
+    return amount_left(min([AMOUNT_MAX, *[await each.recorder.left() for each in open_limits() if each.recorder]]))
 
 
 def depositable() -> int:

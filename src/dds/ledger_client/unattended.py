@@ -20,7 +20,7 @@ from typing import Final, TypeVar
 
 from dds.ledger_client.spending import Priced, recorded
 from dds.primitives.errors import OverLimit
-from dds.primitives.money import format_tokens
+from dds.primitives.money import AMOUNT_MAX, format_tokens
 from dds.storage.client_state.spending_records import SpendingRecords, with_records
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.home import UNATTENDED_LIMIT, Home
@@ -62,6 +62,12 @@ class Unattended:
         if self.work:
             records.set_quote_left(self.work, left - (more - beyond))
         return beyond
+
+    async def left(self) -> int:
+        def look(records: SpendingRecords) -> int:
+            return records.quote_left(self.work, self.quoted) + max(0, self._limit() - records.total())
+
+        return await _write(self.catalog, look) if self.is_enforced else AMOUNT_MAX
 
     async def optional(self) -> Callable[[Priced], bool]:
         """Return a confirmation for work that can wait. It accepts quotes while their sum fits, and else raises OverLimit."""

@@ -11,7 +11,7 @@ from dds.client._catalog_check import check_catalog
 from dds.client.results import PutOptions
 from dds.client.sites.build_keys import create_build_key
 from dds.client.sites.sites import publish
-from dds.ledger_client.spending import paying_for_reads, quoted
+from dds.ledger_client.spending import paying_for_reads, quoted, spendable
 from dds.ledger_client.unattended import Unattended, unattended
 from dds.node.origin.jobs import Job
 from dds.node.origin.sending import within_quotes
@@ -127,6 +127,8 @@ async def test_operations_share_the_limit_for_30_days(tmp_path):
         assert sum(isinstance(each, OverLimit) for each in outcomes) == 2
         assert (spent(a, WINDOW_MS * 29 // 30), spent(a, WINDOW_MS)) == (90, 0)
         await work()
+        with unattended(a.catalog.path, "more", work="job", quoted=5):
+            assert await spendable() == 75
 
 
 async def test_a_restarted_daemon_remembers_what_a_job_has_spent(tmp_path):

@@ -23,12 +23,11 @@ from dds.ledger.params import Params
 from dds.ledger.records import SEGMENTS, Chain, SponsorEntry
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient, TxDone
-from dds.ledger_client.spending import amount_left
+from dds.ledger_client.spending import spendable
 from dds.placement.roles import storage_role
 from dds.primitives.errors import DDSError, LedgerRefused, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
-from dds.primitives.money import AMOUNT_MAX
 from dds.protocol._keeping import live_pins, running
 from dds.protocol.quote import parse_term
 from dds.protocol.terms import LedgerSnapshot, Step, Wish, plan_segment
@@ -176,7 +175,7 @@ class Executor:
         of what the spending limits have to spare, and the ledger refuses anything beyond.
         """
         costs = [each.cost_max for each in payments]
-        spare = max(0, amount_left(AMOUNT_MAX) - sum(costs)) // max(1, len(costs))
+        spare = max(0, await spendable() - sum(costs)) // max(1, len(costs))
         bounded = [replace_fields(each, cost_max=each.cost_max + spare) for each in payments]
         opening = [self.opening[each] for each in dict.fromkeys(contracts) if each in self.opening]
         outcomes = await self.ledger.submit_many(self.key, [*opening, *bounded], escrow_max=[0] * len(opening) + costs)

@@ -34,7 +34,8 @@ async def with_address(client: ClientSession, head: SiteHead, options: PutOption
 
     def confirm_both(offer: Offer) -> bool:
         both = including(offer, params, chain, client.network.now_ms(), anchors)
-        return confirm(affordable(both, "the site and its address"))
+        is_rising = offer.deposit - offer.for_catalog > offer.balance  # the put allowed that: the rise may not come
+        return confirm(both if is_rising else affordable(both, "the site and its address"))
 
     return confirm_both
 
