@@ -1,6 +1,7 @@
 """Every payment is inside a quote or under the home's unattended limit: real nodes and a real ledger."""
 
 import asyncio
+import os
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -57,10 +58,25 @@ async def test_the_quote_pays_for_the_catalog(tmp_path, kind):
                 await a.put(source, options, confirm=quotes)
                 assert preview.offer.total == quotes[0].total
             synced = await a.catalog_sync.sync()
-            assert not synced.notes and 0 < synced.spent <= quotes[0].for_catalog < 3 * synced.spent
+            assert not synced.notes and synced.spent <= quotes[0].for_catalog
+            if (kind, term) != ("site", "20y"):  # renewing an address extends the catalog at once
+                assert quotes[0].for_catalog < 3 * synced.spent
             assert before - balance(paid) <= quotes[0].total
         await a.put(album(tmp_path / "album", 1), confirm=quotes)
         assert not quotes[-1].for_catalog
+
+
+async def test_renewing_an_address_is_quoted_with_a_catalog_much_larger_than_the_site(tmp_path):
+    (source := tmp_path / "page").write_text("Hello")
+    async with two_homes(tmp_path, CatalogMode.ON) as (paid, a, _):
+        await publish(a, source, "blog", PutOptions(term="1y"))
+        await a.catalog_sync.sync()
+        await a.catalog_sync._packs.store(os.urandom(1_000_000))
+        await a.catalog_sync._packs.keep_paid(a.catalog_sync._key.anchor)
+        quotes = Quotes()
+        before = balance(paid)
+        await publish(a, source, "blog", PutOptions(term="380d"), confirm=quotes)
+        assert quotes[0].total // 2 < before - balance(paid) <= quotes[0].total
 
 
 async def test_max_cost_includes_the_catalog(tmp_path):
@@ -172,6 +188,7 @@ async def test_the_fees_of_a_crowded_epoch_are_limited(tmp_path):
             await b.put(album(tmp_path / "album", 1), LONG)
         assert balance(paid) == before
         paid.desk.pass_epochs(1)
+        await pay(a, 1)  # the first block of the next epoch
         await pay(b, 1)
 
 

@@ -21,7 +21,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from dds.ledger_client.spending import paying_for_reads
-from dds.ledger_client.unattended import Unattended
 from dds.primitives.errors import ConfigError, DDSError, LedgerRefused, OverLimit, PaymentRequired, UnavailableError
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
@@ -348,6 +347,8 @@ class Purse:
             loop = asyncio.get_running_loop()
             if loop.time() < self._top_up_paused_until:
                 raise PaymentRequired("a recent attempt to top up the deposit failed", hint="see: dds wallet show")
+            from dds.ledger_client.unattended import Unattended
+
             try:
                 with paying_for_reads(Unattended(self._catalog_file, "reading")):
                     await ledger.submit(self._key, Deposit(amount))

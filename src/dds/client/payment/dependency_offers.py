@@ -66,17 +66,13 @@ async def catalog_pricing(network: Network, catalog: Catalog, more_epochs: int =
     ledger = network.configured_ledger()
     if ledger is None or not catalog_mode(Home(catalog.path.parent)).is_on:
         return lambda offer: offer
-    parts = await asyncio.to_thread(_catalog_parts, catalog)
+    parts = await asyncio.to_thread(catalog_parts, catalog) or [(ANCHOR_BYTES, 0)]  # a new catalog is only an anchor
 
     def with_catalog(offer: Offer) -> Offer:
         params = ledger.params
         chain = ledger.chain
         assert params is not None and chain is not None, "read for the offer"
-        ahead = CATALOG_AHEAD_MS // params.epoch_ms + SLACK_EPOCHS
-        geometries = tuple(each for each in default_geometries(chain) if each.n <= chain.nodes) or DEFAULT_GEOMETRIES
-        needed = [
-            Dependency(size, size // CHUNK_BYTES + 2, geometries, ends_ms, ahead, is_extended=True) for size, ends_ms in parts
-        ]
+        needed = catalog_dependencies(chain, parts, CATALOG_AHEAD_MS // params.epoch_ms)
         longer = replace(offer, quote=replace(offer.quote, term_epochs=offer.quote.term_epochs + more_epochs))
         both = including(longer, params, chain, network.now_ms(), needed)
         quote = replace(offer.quote, rent=both.quote.rent, fee=both.quote.fee, reserve=both.quote.reserve)
@@ -85,11 +81,19 @@ async def catalog_pricing(network: Network, catalog: Catalog, more_epochs: int =
     return with_catalog
 
 
-def _catalog_parts(catalog: Catalog) -> list[tuple[int, int]]:
-    """The size and end of each object that holds the catalog. A new catalog is only an anchor."""
+def catalog_dependencies(chain: Chain, parts: Iterable[tuple[int, int]], ahead_epochs: int = 0) -> list[Dependency]:
+    geometries = tuple(each for each in default_geometries(chain) if each.n <= chain.nodes) or DEFAULT_GEOMETRIES
+    return [
+        Dependency(size, size // CHUNK_BYTES + 2, geometries, ends_ms, ahead_epochs + SLACK_EPOCHS, is_extended=True)
+        for size, ends_ms in parts
+    ]
+
+
+def catalog_parts(catalog: Catalog) -> list[tuple[int, int]]:
+    """The size and end of each object that holds the catalog."""
     notes = catalog.referred(Role.CATALOG)
     ends = catalog.terms.ends([note.cid for note in notes])
-    return [(note.size_bytes, ends[note.cid].ends_ms if note.cid in ends else 0) for note in notes] or [(ANCHOR_BYTES, 0)]
+    return [(note.size_bytes, ends[note.cid].ends_ms if note.cid in ends else 0) for note in notes]
 
 
 @asynccontextmanager

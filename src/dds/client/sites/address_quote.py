@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 
 from dds.client.payment.dependency_offers import DEFAULT_GEOMETRIES as DEFAULT_GEOMETRIES
-from dds.client.payment.dependency_offers import affordable, default_geometries, including
+from dds.client.payment.dependency_offers import affordable, catalog_dependencies, catalog_parts, default_geometries, including
 from dds.client.payment.offers import Confirm, Offer, accept
 from dds.client.results import Payment, PutOptions
 from dds.client.session import ClientSession
@@ -31,9 +32,18 @@ async def with_address(client: ClientSession, head: SiteHead, options: PutOption
     is_custom = options.class_name == CUSTOM_CLASS
     geometries = (class_geometry(CUSTOM_CLASS, options.k, options.m),) if is_custom else default_geometries(chain)
     anchors = [Dependency(ANCHOR_BYTES, 1, geometries, 0 if end is None else end.ends_ms) for end in ends]
+    parts = await asyncio.to_thread(catalog_parts, client.catalog)
 
     def confirm_both(offer: Offer) -> bool:
-        both = including(offer, params, chain, client.network.now_ms(), anchors)
+        now_ms = client.network.now_ms()
+        both = including(offer, params, chain, now_ms, anchors)
+        until_ms = _term_end_ms(params, chain, now_ms, offer.quote.term_epochs)
+        if renewed := [each.ends_ms for each in anchors if 0 < each.ends_ms < until_ms]:
+            # A renewal adds the whole term to an anchor's end, and extends the catalog that far at once.
+            lead_ms = max(0, max(renewed) - _term_end_ms(params, chain, now_ms, 0))
+            needed = catalog_dependencies(chain, [(size, max(0, ends_ms - lead_ms)) for size, ends_ms in parts])
+            more = including(both, params, chain, now_ms, needed)
+            both = replace(more, for_catalog=both.for_catalog + more.total - both.total)
         is_rising = offer.deposit - offer.for_catalog > offer.balance  # the put allowed that: the rise may not come
         return confirm(both if is_rising else affordable(both, "the site and its address"))
 
