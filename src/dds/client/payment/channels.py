@@ -23,7 +23,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dds.client.payment.read_budget import ReadBudget, current_budget
 from dds.ledger_client.spending import paying_for_reads
-from dds.ledger_client.unattended import Unattended
 from dds.primitives.errors import (
     ConfigError,
     DDSError,
@@ -471,6 +470,8 @@ class Purse:
             loop = asyncio.get_running_loop()
             if loop.time() < self._top_up_paused_until:
                 raise PaymentRequired("a recent attempt to top up the deposit failed", hint="see: dds wallet show")
+            from dds.ledger_client.unattended import Unattended
+
             try:
                 with paying_for_reads(Unattended(self._catalog_file, "reading")):
                     await self._deposit(ledger, amount)
