@@ -17,6 +17,7 @@ from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play
 
 FILM = random.Random(1).randbytes(12_000_000)
+COST_MIN = (len(FILM) - 4 * (2_000_000 + 250_000)) * 1_862 // 1024  # with every allowance and all credit used
 
 
 async def archive(world):
@@ -47,7 +48,8 @@ async def paid_get(it, home):
     assert "--yes" in quote["hint"] and await balance(it) == before
     got = await it.dds(home, *it.get, "--yes")
     assert it.out.read_bytes() == FILM
-    assert quote["cost"] // 2 < got["paid"] == before - await balance(it) <= quote["cost"]
+    debited = before - await balance(it)
+    assert COST_MIN <= got["paid"] == debited <= quote["cost"], (got, debited, quote)
     return quote["cost"]
 
 
@@ -61,7 +63,8 @@ async def the_owner_and_a_restored_home_pay_and_leave_no_deposit(world):
     shutil.copy(it.home.home.identity_file, restored.home.identity_file)
     await paid_get(it, restored)
     await paid_get(it, it.home)
-    await world.pass_epochs(26)
+    await world.leap(DAY_S)
+    await world.pass_epochs(2)
     assert (await it.dds(it.home, "wallet show"))["deposit"] == 0
 
 

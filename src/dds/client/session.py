@@ -194,9 +194,16 @@ class ClientSession(ContentWriter):
         found = await asyncio.to_thread(with_posts, found, self._catalog, self.network.now_ms())
         return {row.content: row for row in found.contents}
 
-    async def audit(self, content: CID, *, read: bool = False, progress: Callable[[Progress], None] = silent) -> AuditResult:
+    async def audit(
+        self,
+        content: CID,
+        *,
+        read: bool = False,
+        progress: Callable[[Progress], None] = silent,
+        consent: ReadConsent | None = None,
+    ) -> AuditResult:
         await self._pack_own(content)
-        return await super().audit(content, read=read, progress=progress)
+        return await super().audit(content, read=read, progress=progress, consent=consent)
 
     async def repair(
         self, contents: Sequence[CID], progress: Callable[[Progress], None] = silent, *, consent: ReadConsent | None = None

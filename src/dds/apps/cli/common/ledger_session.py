@@ -19,7 +19,7 @@ import typer
 from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.session import Session, command_hint, fields, plain, run_async
 from dds.primitives.errors import ConfigError, DDSError, InputError, LedgerRefused, NotFoundError
-from dds.primitives.ids import ID_TEXT_CHARS, SHORT_ID_CHARS, account_text, id_text, parse_account, parse_id
+from dds.primitives.ids import ID_TEXT_CHARS, SHORT_ID_CHARS, id_text, parse_account, parse_id
 
 if TYPE_CHECKING:
     from dds.ledger.events import Event
@@ -150,7 +150,7 @@ class LedgerSession:
             return self.key.public
         account = self.account(text)
         if await self.is_unseen(text, account):
-            self.session.say(f"warning: the ledger has never seen the account {account_text(account)}: {UNSEEN}")
+            self.session.say(f"warning: the ledger has never seen the account {id_text(account)}: {UNSEEN}")
         return account
 
     async def node(self, text: str) -> Node:

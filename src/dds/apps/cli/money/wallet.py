@@ -173,12 +173,10 @@ def send(
         is_unseen = await desk.is_unseen(to, target)
         question = f"Send {format_tokens(units)} from {account_text(desk.key.public)} to {account_text(target)}?"
         if is_unseen:
-            question = (
-                f"The ledger has never seen the account {account_text(target)}: {UNSEEN}. Send {format_tokens(units)} to it?"
-            )
+            question = f"The ledger has never seen the account {id_text(target)}: {UNSEEN}. Send {format_tokens(units)} to it?"
         confirm(session, question, yes=yes)
         if is_unseen and yes:
-            session.say(f"warning: the ledger has never seen the account {account_text(target)}: {UNSEEN}")
+            session.say(f"warning: the ledger has never seen the account {id_text(target)}: {UNSEEN}")
         done = await desk.send(Transfer(target, units))
         data = {"to": id_text(target), "amount": units, "to_unseen": is_unseen}
         told(session, done, f"sent {format_tokens(units)} to {account_text(target)}", **data)
