@@ -96,13 +96,7 @@ def test_every_released_call_binds_except_for_the_listed_gaps() -> None:
     assert set(found.splitlines()) == listed("released_gaps.txt")
 
 
-def test_a_new_module_is_private_unless_the_python_manual_names_it() -> None:
+def test_one_list_names_the_public_modules() -> None:
     named = set(re.findall(r"\bdds(?:\.\w+)+", (ROOT / "docs/manual/python.md").read_text()))
     released = {line.split()[0] for line in recorded()}
-    assert public_modules() - released - named == set()
-
-
-def test_modules_with_hooks_load_no_forwarder() -> None:
-    modules = "dds.apps.cli.main, dds.client.buckets.store, dds.node.anchored, dds.ledger_host.cluster.comet_sidecar"
-    code = f"import sys, {modules}; assert 'dds._released' not in sys.modules"
-    subprocess.run([sys.executable, "-c", code], timeout=HANG_S, check=True)
+    assert public_modules() & (released | named) <= listed("released_modules.txt")

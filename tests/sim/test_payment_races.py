@@ -110,7 +110,7 @@ async def term_shortened_and_deposit_spent_by_another_put(world):
     def putting(seed, term):
         return it.dds(it.home, "put", it.users.write({"": Random(seed).randbytes(300_000)}, f"{seed}"), "--term", term, "--yes")
 
-    it, states, close_at_once = await village(world, 5, with_content=False), [], PutPayment._close
+    it, states, close_at_once = await village(world, 5, with_content=False, rules=9), [], PutPayment._close
     PutPayment._close = close
     slow = asyncio.create_task(putting(0, "30d"))
     while not states:
@@ -205,7 +205,7 @@ async def retry_after_a_deposit_was_left_behind(world, is_withdrawn):
     async def balance():
         return (await it.dds(it.home, "wallet show"))["balance"]
 
-    it, is_back, contracts, paid = await village(world, 5, with_content=False), False, [], PutPayment.register
+    it, is_back, contracts, paid = await village(world, 5, with_content=False, rules=9), False, [], PutPayment.register
     await it.dds(it.home, "put", it.users.write({"": b"pays for the catalog"}, "first"), "--term", "3y", "--yes")
     PutPayment.register, PutPayment._refund = register, lambda *args: asyncio.sleep(0)
     await Objects(it.users).start_daemon(it.home)

@@ -15,7 +15,6 @@ from dds.client.buckets import bodies, upkeep
 from dds.client.buckets.publishing import publish_bucket
 from dds.client.buckets.store import open_store
 from dds.client.objects import sponsoring
-from dds.client.objects.home_terms import contract_of
 from dds.client.payment import renewal_budget
 from dds.client.replicated.log.logs import Logs
 from dds.client.replicated.log.writer import Log
@@ -24,7 +23,7 @@ from dds.client.session import ClientSession
 from dds.client.sites.site_parts import removal_harm
 from dds.gateway.page import actions
 from dds.gateway.page.changes import Consent
-from dds.ledger.records import ACCOUNTS, CONTRACTS
+from dds.ledger.records import ACCOUNTS
 from dds.primitives.cid import CID
 from dds.primitives.errors import InputError, NotFoundError, UnavailableError
 from dds.primitives.units import MIB
@@ -33,7 +32,7 @@ from dds.protocol.buckets.errors import Fenced, NoSuchKey, OutOfMoney
 from dds.storage.client_state.term_records import DAY_MS
 from dds.transport.routes import Request, Response
 from dds.wire.buckets import Object
-from dds.wire.ledger import SetRenewing, Transfer, WithdrawEscrow
+from dds.wire.ledger import SetRenewing, Transfer
 from tests.support.ledger.ledger_desk import BEGAN_MS, CREATOR
 from tests.support.network.bucket_kit import OPTIONS, ROOM_BYTES, chunks, everything, get, machine, noise, put
 from tests.support.network.paid_network import WITNESS, PaidNetwork, paid_network
@@ -240,10 +239,6 @@ async def test_what_is_rewritten_stays_prepaid_and_a_lack_of_money_is_told_ahead
                     await actions.remove(client, content, Consent(None, lambda progress: None))
 
             paid.desk.pass_epochs(7)
-            contract = contract_of(client.catalog, CREATOR.public, client.catalog.content(next(iter(ends))))
-            await paid.ledger.submit(
-                CREATOR, WithdrawEscrow(contract, (await paid.ledger.find(CONTRACTS, contract)).withdrawable)
-            )
             balance = (await paid.ledger.find(ACCOUNTS, CREATOR.public)).balance
             await paid.ledger.submit(CREATOR, Transfer(WITNESS.public, balance))
             with pytest.raises(OutOfMoney, match="cannot be paid for") as refusal:

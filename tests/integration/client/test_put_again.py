@@ -26,7 +26,7 @@ async def test_a_put_of_what_is_paid_for_longer_says_until_when_that_is(tmp_path
     assert first.payment is not None and again.payment is not None
     assert (again.payment.total, again.sent_bytes) == (0, 0)
     assert again.payment.until_ms is not None and first.payment.until_ms is not None
-    assert again.payment.until_ms >= first.payment.until_ms == BEGAN_MS + 5000 * EPOCH_MS
+    assert again.payment.until_ms >= first.payment.until_ms == BEGAN_MS + 5001 * EPOCH_MS  # from the next epoch on
 
 
 async def test_a_new_put_and_its_repetition_name_the_same_end(tmp_path: Path) -> None:

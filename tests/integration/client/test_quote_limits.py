@@ -248,7 +248,7 @@ async def test_a_short_term_is_paid_as_quoted_while_another_program_resets_the_c
             due.extend(resets)
 
     monkeypatch.setattr(AccountSender, "_request", overtaking)
-    async with paid_network(tmp_path, 4) as paid, session(paid, "own") as client, session(paid, "other") as second:
+    async with paid_network(tmp_path, 4, rules=9) as paid, session(paid, "own") as client, session(paid, "other") as second:
         result = await client.put(source, options(24), uploading, confirm=quotes)
         assert resets and not due and 0 < result.payment.total <= quotes[0].total
 
@@ -281,7 +281,7 @@ async def test_a_renewal_replaces_a_deposit_that_another_program_has_taken(tmp_p
                 await submit(self, key, WithdrawEscrow(body.contract, taken[-1]))
         return await submit(self, key, body, **options)
 
-    async with paid_network(tmp_path, 4) as paid, session(paid, "own") as client:
+    async with paid_network(tmp_path, 4, rules=9) as paid, session(paid, "own") as client:
         stored = await client.put(io.BytesIO(noise("file", 100_000)), options(24))
         before = balance(paid)
         monkeypatch.setattr(LedgerClient, "submit", after_another_program)

@@ -20,7 +20,7 @@ from dds.primitives.money import TOKEN
 from dds.primitives.units import MIB
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.upgrade_journal import UpgradeJournal
-from dds.wire.ledger import SetRoles, TopUp
+from dds.wire.ledger import SetContract, SetRoles, TopUp
 from tests.integration.node.test_sealed_content import connect
 from tests.support.ledger.ledger_desk import CREATOR
 from tests.support.network.paid_network import PaidNetwork, paid_network
@@ -90,7 +90,7 @@ async def test_only_the_default_is_fitted_and_an_outage_lowers_it_by_a_fifth_at_
 async def test_an_upgrade_keeps_term_escrow_and_manifests_though_it_is_cut_off(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with paid_network(tmp_path, 9) as paid:
+    async with paid_network(tmp_path, 9, rules=9) as paid:
         source, site = connect(paid), tmp_path / "site"
         site.mkdir()
         (site / "film").write_bytes(DATA)
@@ -137,7 +137,8 @@ async def test_an_upgrade_beyond_the_accepted_price_limit_waits_for_approval(tmp
         connect(paid)
         await resize(paid, 3)
         async with open_client(paid.desk.home) as client:
-            post = await client.put(io.BytesIO(DATA[:4000]), PutOptions(price_max=paid.desk.replica.params.price_start))
+            post = await client.put(io.BytesIO(DATA[:4000]))
+            await paid.ledger.submit(CREATOR, SetContract(post.payment.contract, 720, paid.desk.replica.params.price_start))
             await resize(paid, 7)
             await paid.pass_epochs(2)
             assert "needs your approval" in (await client.contents()).notes[-1]

@@ -297,10 +297,9 @@ class PutPayment:
         contract = living(publisher, found).get(identifier)
         if contract is None and identifier == contract_id(publisher, self.class_name):
             self._executor.opening[identifier] = new_contract(self.class_name, *(self.usual or self.geometry), params, chain)
-        if funds is not None and (contract is None or contract.opened_epoch >= rules.since_epoch):
-            standing = None if contract is None else contract.term_epochs  # no put has left its own term there
-        else:
-            standing = None if self.standing is None else await asyncio.to_thread(self.standing.of, identifier)
+        standing = None if self.standing is None else await asyncio.to_thread(self.standing.of, identifier)
+        if standing is None and funds is not None and contract is not None and contract.opened_epoch >= rules.since_epoch:
+            standing = contract.term_epochs  # no put has left its own term there
         price_max = self.price_max
         if funds is not None and self.is_dependency and price_max is None:
             price_max = funds.price * PRICE_HEADROOM

@@ -260,20 +260,28 @@ def withdraw(session: Session, contract: ContractArgument, amount: AmountArgumen
     AMOUNT may be 'all'.
     """
     from dds.client.payment.unused_reservations import left_reservations
+    from dds.ledger.records import UPGRADE, Upgrade
+    from dds.ledger.versions import Rules
     from dds.wire.ledger import CancelReservations, WithdrawEscrow
 
     asked = None if amount == "all" else positive_tokens(amount)
 
     async def work(desk: LedgerSession) -> None:
         identifier, record = await desk.contract(contract)
+        freed = 0
         if record.reserved:  # expired reservations of interrupted puts are freed only on request
             left = await left_reservations(desk.client, identifier, record, (await desk.chain()).epoch, ())
+            freed = left.expired_earmarks
             for expired in left.expired:
                 await desk.send(CancelReservations([expired]))
             identifier, record = await desk.contract(contract)
         units, done = record.withdrawable if asked is None else asked, None
         if units == 0:
             done = await desk.left(lambda body: isinstance(body, WithdrawEscrow) and body.contract == identifier)
+            if done is None and (await desk.client.find(UPGRADE) or Upgrade()).version >= Rules.V10:  # puts leave nothing
+                text = f"withdrew {format_tokens(freed)}" if freed else "the escrow has nothing to withdraw"
+                session.result({"contract": id_text(identifier), "amount": freed}, text)
+                return
             if done is None:
                 raise InputError(
                     "the escrow has nothing to withdraw",
@@ -281,6 +289,7 @@ def withdraw(session: Session, contract: ContractArgument, amount: AmountArgumen
                 )
             units = credited(done, desk.key.public)
         done = done or await desk.send(WithdrawEscrow(identifier, units))
+        units += freed
         told(session, done, f"withdrew {format_tokens(units)}", contract=id_text(identifier), amount=units)
 
     with_ledger(session, work, wallet=wallet)
