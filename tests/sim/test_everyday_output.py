@@ -8,6 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from dds.apps.cli import main as cli
+from dds.harness.sim.tester.world import DAY_S
 from dds.ledger.versions import Rules
 from dds.primitives.money import short_tokens
 from tests.sim import test_small_networks as small
@@ -68,10 +69,11 @@ async def everyday_commands(world, rules):
     await v.dds(v.home, "export", draft, "-o", car := world.root / "draft.car")
     before = await balance()
     removal = await say("rm", draft, "--yes")
-    await world.pass_epochs(4)
+    await world.leap(3 * DAY_S)  # until the ledger has settled it
+    await world.pass_epochs(2)
     assert "refund: about" in removal
-    assert ("returns to your account" in removal) == (await balance() > before) == (rules >= Rules.V10)
-    await store("import", car)
+    assert ("returns to your account" in removal) == (await balance() > before) == (rules >= Rules.V10), removal
+    await store("import", car, "--term", "1y")
     await dated(photo, await say("tier move", photo, "--to", "custom", "-k", 1, "-m", 1, "--yes"))
     assert DATE.search(await say("put", file("post", 100), "--append-log", "--yes"))
     assert len(DATE.findall(await say("put", file("one"), file("two"), "--yes"))) == 1

@@ -49,7 +49,7 @@ def refund_text(plan: RemovalPlan) -> str:
         return ""
     parts = (plan.refund_to_account, "returns to your account"), (plan.refund - plan.refund_to_account, f"is {SET_ASIDE}")
     where = " and ".join(f"{short_tokens(amount)} {goes}" for amount, goes in parts if amount)
-    return f"{where} on {date_text(plan.refund_ms)}"
+    return f"{where} on or after {date_text(plan.refund_ms)}"
 
 
 async def stored_until(client: ClientSession, paid_ms: Mapping[CID, int]) -> dict[CID, str]:
