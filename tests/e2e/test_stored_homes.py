@@ -19,7 +19,8 @@ pytestmark = [pytest.mark.e2e]
 
 SERVED = Path(__file__).parents[1] / "homes" / "fd212e7.tar.xz"  # needs an earlier clock: test_rules_change.py
 SHARED = SERVED.with_name("decc4303.tar.xz")  # likewise: test_shared_home.py
-ARCHIVES = sorted(set(SERVED.parent.glob("*.tar.xz")) - {SERVED, SHARED})
+ERASING = SERVED.with_name("8901c386.tar.xz")  # likewise: test_upgraded_home.py
+ARCHIVES = sorted(set(SERVED.parent.glob("*.tar.xz")) - {SERVED, SHARED, ERASING})
 PORT = re.compile(r"(?<=127\.0\.0\.1:)\d+|(?<=port = )[1-9]\d*")
 
 

@@ -1,0 +1,142 @@
+"""A home of rules 9 (tests/homes/README.md) loses nothing when it is opened, nor with the change to the newest rules."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from dds import Client
+from dds.client.session import open_client
+from dds.devnet.devnet import Devnet
+from dds.devnet.guard import guard
+from dds.ledger.records import PARAMS, UPGRADE
+from dds.ledger.rules.upgrade import NEWEST
+from dds.primitives.cid import parse_cid
+from dds.primitives.errors import NotFoundError
+from dds.storage.fragments.fsck import fsck
+from dds.storage.homes.home import Home
+from tests.e2e.test_rules_change import POLL_S, set_clock_back
+from tests.e2e.test_shared_home import Stored, check_servers, new_home
+from tests.e2e.test_stored_homes import ERASING, unpack
+from tests.homes.make import write
+from tests.homes.make_erasing import DISK, DISK_LINK, ERASED, LARGE, NODE, listed, relink
+from tests.homes.make_shared import BUILDER, FILES, dds
+from tests.support.patience import HANG_S
+
+pytestmark = pytest.mark.e2e
+
+DATES = ("paid_until", "stored_until", "kept_until")  # in ISO 8601, which sorts as text
+
+
+@dataclass
+class Recorded(Stored):
+    large: str
+    erased: str
+    contracts: dict[str, list[dict[str, Any]]]  # of `dds contract list`, by home
+
+    async def check_dates_and_escrows(self, home: Path) -> None:
+        for whose, rows in (await listed(home, "contents", "list")).items():
+            now = {row["content"]: row for row in rows}
+            assert self.erased not in now
+            earlier = [
+                (old["name"], date, old[date], now[old["content"]][date])
+                for old in self.rows[whose]
+                for date in DATES
+                if (now[old["content"]][date] or "") < (old[date] or "")
+            ]
+            assert not earlier, whose
+        for whose, contracts in (await listed(home, "contracts", "contract", "list")).items():
+            escrows = {each["contract"]: each["escrow"] for each in contracts}
+            for old in self.contracts[whose]:
+                assert escrows[old["contract"]] >= old["escrow"] > 0, whose
+
+    async def finish_erasure(self, home: Path) -> None:
+        """Nobody repeats the command: the daemon finds the erasure in the catalog."""
+        async with Client(new_home(home, "before-erasure")) as stranger:
+            assert await stranger.read(f"{self.erased}/draft") == FILES[ERASED]["draft"]
+        async with open_client(Home.open(home)) as client:
+            removed = client.catalog.removed
+            content = parse_cid(self.erased)
+            assert list(removed.erasures()) == [content] and removed.segments(content)
+            await dds(home, "daemon", "start")
+            try:
+                while removed.erasures() or removed.segments(content):
+                    await asyncio.sleep(POLL_S)
+            finally:
+                await dds(home, "daemon", "stop")
+        async with Client(new_home(home, "after-erasure")) as stranger:
+            with pytest.raises(NotFoundError):
+                await stranger.read(f"{self.erased}/draft")
+
+    async def read_from_added_disk(self, home: Path) -> None:
+        await dds(home, "devnet", "kill", *(each.name for each in Devnet(Home.open(home)).members() if each.name != NODE))
+        async with Client(new_home(home, "one-node")) as stranger:
+            assert await stranger.read(self.large) == LARGE
+
+
+@asynccontextmanager
+async def running_at(home: Path, time_s: float) -> AsyncIterator[None]:
+    assert [fsck(store, deep=True).clean for store in home.glob("devnet/nodes/*/store")] == [True] * 4
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        set_clock_back(home.with_name(f"clock-{time_s}"), int(time.time() - time_s), monkeypatch)
+        async with asyncio.timeout(HANG_S):
+            await dds(home, "devnet", "up")
+            yield
+            await dds(home, "devnet", "down")
+
+
+async def wait_for_vote(home: Path) -> float:
+    """Returns the seconds until the newest rules hold at the latest."""
+    async with open_client(Home.open(home)) as client:
+        ledger = client.network.configured_ledger()
+        assert (await ledger.find(UPGRADE, b"")).version == 9
+        while NEWEST not in ((upgrade := await ledger.find(UPGRADE, b"")).version, upgrade.next_version):
+            await asyncio.sleep(POLL_S)
+        params = await ledger.find(PARAMS, b"")
+    return params.unbonding_epochs * params.epoch_ms / 1000
+
+
+async def wait_for_newest_rules(home: Path) -> None:
+    async with open_client(Home.open(home)) as client:
+        while (await client.network.configured_ledger().find(UPGRADE, b"")).version < NEWEST:
+            await asyncio.sleep(POLL_S)
+
+
+@pytest.fixture
+def home(tmp_path: Path) -> Iterator[Path]:
+    home = unpack(ERASING, tmp_path)
+    relink(home / DISK_LINK, (home / DISK_LINK).resolve())
+    with guard(home):
+        yield home
+
+
+async def test_a_home_of_rules_9_keeps_its_dates_escrows_disk_erasure_and_build_key(home: Path, tmp_path: Path) -> None:
+    stored = Recorded(**json.loads((home / "contents.json").read_text()))
+    (fragment,) = (home / DISK).rglob("*.frag")
+
+    async with running_at(home, stored.stopped_s):
+        await stored.check_dates_and_escrows(home)
+        await stored.check(home, new_home(home, "before"))
+        changes_s = await wait_for_vote(home) + time.time()
+
+    async with running_at(home, changes_s):
+        await wait_for_newest_rules(home)
+        await stored.check_dates_and_escrows(home)
+        await stored.finish_erasure(home)
+        page = write(tmp_path / "version-4", {"index.html": b"4"})
+        assert (await dds(home / BUILDER, "publish", page, "--name", "blog", "--yes"))["version"] == 4
+        await stored.check(home, new_home(home, "after"))
+        await stored.check_list(home / BUILDER, BUILDER)
+        await stored.check_list(restored := new_home(home, "restored", with_key=True), ".")
+        await check_servers(restored)
+        assert (await dds(home, "ledger", "verify"))["holds"]
+        await stored.read_from_added_disk(home)
+    assert fragment.exists()
