@@ -23,7 +23,6 @@ from dds.primitives.cid import parse_cid
 from dds.primitives.errors import NotFoundError
 from dds.storage.fragments.fsck import fsck
 from dds.storage.homes.home import Home
-from tests.e2e.devnet_cli import Program, running_origin
 from tests.e2e.test_rules_change import POLL_S, set_clock_back
 from tests.e2e.test_shared_home import Stored, check_servers, new_home
 from tests.e2e.test_stored_homes import ERASING, unpack
@@ -67,9 +66,12 @@ class Recorded(Stored):
             removed = client.catalog.removed
             content = parse_cid(self.erased)
             assert list(removed.erasures()) == [content] and removed.segments(content)
-            with running_origin(Program(home)):
+            await dds(home, "daemon", "start")
+            try:
                 while removed.erasures() or removed.segments(content):
                     await asyncio.sleep(POLL_S)
+            finally:
+                await dds(home, "daemon", "stop")
         async with Client(new_home(home, "after-erasure")) as stranger:
             with pytest.raises(NotFoundError):
                 await stranger.read(f"{self.erased}/draft")
