@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, BinaryIO
 
 from dds.client.discovery.network import Network
 from dds.client.discovery.upkeep import upkeep
-from dds.client.payment.read_quoter import ReadConsent, ReadQuoter
+from dds.client.payment._read_quoter import ReadConsent, ReadQuoter
 from dds.client.read.disk_cache import DiskCache
 from dds.client.read.get import Reading
 from dds.client.read.handles import ContentHandle, ContentHandles

@@ -17,8 +17,8 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from dds.client.discovery.upkeep import upkeep
+from dds.client.payment._read_quoter import ReadConsent
 from dds.client.payment.offers import Confirm, accept
-from dds.client.payment.read_quoter import ReadConsent
 from dds.client.reader import silent
 from dds.client.resources import open_purse as open_purse
 from dds.client.resources import open_session

@@ -311,8 +311,8 @@ def describe(story: Story, limit: int, *, verbose: bool = False) -> str:
     subject, shown, count = story.subject, story.lines[-limit:], len(story.lines)
     name = f"{subject.name} " if subject.name else ""
     number = f"number {subject.number}, " if subject.kind == "node" else ""
-    shown = account_text(subject.identifier) if subject.kind == "account" else id_text(subject.identifier)
-    pairs = [(subject.kind, f"{name}{number}{shown}"), ("events", f"{count:,}")]
+    identifier = account_text(subject.identifier) if subject.kind == "account" else id_text(subject.identifier)
+    pairs = [(subject.kind, f"{name}{number}{identifier}"), ("events", f"{count:,}")]
     parts = [facts([*pairs, *([("vetting", subject.vetting), ("serving", subject.serving)] if subject.vetting else [])])]
     if count:
         parts += [_total_table(story.explanation, verbose=verbose), _event_table(shown, verbose=verbose)]

@@ -1,7 +1,7 @@
 """Quotes a read that exceeds the free allowance, and has the quote accepted.
 
 A large read is quoted before it starts. One that was expected to be free, or was too small to check, is quoted when a node
-demands payment; if that quote is declined, the read goes on from the nodes that still serve it. protocol/read_quote.py computes
+demands payment; if that quote is declined, the read goes on from the nodes that serve it. protocol/_read_quote.py computes
 the amounts. Source: docs/spec/retrieval.md, "Quotes".
 """
 
@@ -16,8 +16,8 @@ from typing import Final
 
 from dds.client.discovery.network import Network
 from dds.client.discovery.resolver import Found, Resolver
+from dds.client.payment._read_budget import ReadBudget, current_budget
 from dds.client.payment.channels import ASK_TIMEOUT_S, HUNG_TIMEOUT_S, Purse, ask_terms
-from dds.client.payment.read_budget import ReadBudget, current_budget
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.fetcher import Fetcher
 from dds.client.read.sources import MANIFESTS_TRIED_MAX
@@ -26,7 +26,7 @@ from dds.primitives.errors import DDSError, InputError, NotEnoughFragments, NotF
 from dds.primitives.ids import NodeID
 from dds.primitives.money import AMOUNT_MAX, format_tokens
 from dds.primitives.units import MIB
-from dds.protocol.read_quote import ReadQuote, SegmentLoad, bytes_until_refusal, exceeds_allowance, quote_read
+from dds.protocol._read_quote import ReadQuote, SegmentLoad, bytes_until_refusal, exceeds_allowance, quote_read
 from dds.runtime.tasks import cancel_all, gather_all
 from dds.wire.manifest import SegmentRow
 from dds.wire.retrieval import ReadingTerms

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING
 from dds.apps.cli.common.session import Session
 
 if TYPE_CHECKING:
-    from dds.client.payment.read_quoter import ReadConsent
-    from dds.protocol.read_quote import ReadQuote
+    from dds.client.payment._read_quoter import ReadConsent
+    from dds.protocol._read_quote import ReadQuote
 
 
 def read_prompt(session: Session, *, yes: bool) -> ReadConsent:
-    from dds.client.payment.read_quoter import ReadConsent
+    from dds.client.payment._read_quoter import ReadConsent
 
     def confirm(quote: ReadQuote) -> bool:
         if yes:

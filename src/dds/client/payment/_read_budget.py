@@ -1,4 +1,4 @@
-"""What one operation may pay for its reads. read_quoter.py sets the amount, and channels.py pays within it."""
+"""What one operation may pay for its reads. _read_quoter.py sets the amount, and channels.py pays within it."""
 
 from __future__ import annotations
 

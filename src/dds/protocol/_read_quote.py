@@ -1,6 +1,6 @@
 """Whether a read exceeds the holders' free allowances, and the most that it may cost.
 
-Pure; money is in base units. client/payment/read_quoter.py collects the inputs. Source: docs/spec/retrieval.md, "Quotes".
+Pure; money is in base units. client/payment/_read_quoter.py collects the inputs. Source: docs/spec/retrieval.md, "Quotes".
 """
 
 from __future__ import annotations
