@@ -540,30 +540,27 @@ class Catalog:
         notes = [*self._mentioning(containing), *map(ContentNote.of_post, self.posts.named_otherwise())]
         return [each for note in notes for each in note.by_name()]
 
-    def called(self, name: str, limit: int | None = None) -> list[ContentNote]:
+    def called(self, name: str) -> list[ContentNote]:
         """List the objects and posts that have this name, as `ContentNote.by_name`; the latest to get it first."""
-        where = "WHERE name = ? ORDER BY put_ms DESC, cid LIMIT ?"
-        notes = self._mentioning(name)
-        notes += self._contents(where, (name, -1 if limit is None else limit + len(notes)))
-        notes = [*map(ContentNote.of_post, self.posts.mentioning(name)), *notes]
+        notes = [*map(ContentNote.of_post, self.posts.mentioning(name)), *self._mentioning(name)]
+        notes += self._contents("WHERE name = ? ORDER BY put_ms DESC, cid", (name,))
         found: dict[CID, ContentNote] = {}
         for each in sorted((each for note in notes for each in note.by_name()), key=lambda each: -each.put_ms):
             if each.name == name:
                 found.setdefault(each.cid, each)
-        return list(found.values())[:limit]
+        return list(found.values())
 
     def newest_named(self, name: str) -> ContentNote | None:
-        """Leaves out the posts in the log."""
-        newest = self.called(name, 1 + len(self.posts.mentioning(name)))
-        return next(filter(None, (self.content(each.cid) for each in newest)), None)
+        """Every put asks this, so it uses only the index of each object's latest name."""
+        return next(iter(self._contents("WHERE name = ? ORDER BY put_ms DESC, cid LIMIT 1", (name,))), None)
 
     def rename(self, cid: CID, name: str) -> None:
         self._db.run("renaming an object", lambda: self._db.execute("UPDATE contents SET name = ? WHERE cid = ?", (name, cid)))
 
     def namesakes(self, cid: CID) -> list[ContentNote]:
-        """List the other objects with the same name, newest first."""
-        note = self.content(cid)
-        return [] if note is None else [each for each in self.called(note.name) if each.cid != cid]
+        """List the other objects with the same latest name, newest first."""
+        where = "WHERE name = (SELECT name FROM contents WHERE cid = ?) AND cid != ? ORDER BY put_ms DESC, cid"
+        return self._contents(where, (cid, cid))
 
     def note_move(self, cid: CID, to: Tier, moved_ms: int, holders: Sequence[NodeID]) -> None:
         """Record an object's new class and the new holders of its manifest."""
