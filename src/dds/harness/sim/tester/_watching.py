@@ -77,6 +77,8 @@ class Watching(Objects):
         self._users.watch = None
         for host in self._filled:
             require(await self._world.dds(host, "node set", "--capacity", CAPACITY_BYTES))
+        if self._filled:
+            await self._world.next_epoch()  # from which the selection of nodes sees their space
         self._world.history.note("dates are no longer watched")
 
     # -- watching -----------------------------------------------------------------------------------------------------------
