@@ -37,7 +37,7 @@ class Library:
         }  # fmt: skip
         if command not in calls or (parsed := _parse(words)) is None:
             return None
-        if command == "rm" and str(words[0]).startswith(OWN_NAMES):
+        if command == "rm" and any(str(each).startswith(OWN_NAMES) for each in words):
             return None
 
         async def call() -> None:

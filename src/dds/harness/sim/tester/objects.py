@@ -304,8 +304,10 @@ class Objects:
             others = [each.disk for each in user.homes if each is not home]  # a disk that is gone may be this one's original
             same = [each for each in same if each.only_listed_in not in others or each.may_be_in_log]
         writes = [each.is_stored.begin(False) for each in same]
-        target = chosen.name if by_name else chosen.content
-        answer = await self._users.dds(home, "rm", target, *["--erase"] * erases, "--yes", is_valid=is_valid)
+        target: tuple[str, ...] = (chosen.name if by_name else chosen.content,)
+        if by_name and self._users.watch is None and self._users.aside(1 / 2):  # a watch exempts all names of a ContentID
+            target = chosen.content, "--name", chosen.name
+        answer = await self._users.dds(home, "rm", *target, *["--erase"] * erases, "--yes", is_valid=is_valid)
         for each, write in zip(same, writes, strict=True):
             if answer.status == exits.BAD_INPUT:
                 write.withdraw()
