@@ -23,7 +23,7 @@ async def dialog(action: Action) -> tuple[str, str]:
 
 async def test_renewing_and_removing_show_the_listed_date_and_no_contracts(tmp_path: Path) -> None:
     (photo := tmp_path / "photo").write_bytes(noise(1, 100_000))
-    async with paid_network(tmp_path, 4) as paid, session(paid, "home") as client:
+    async with paid_network(tmp_path, 4) as paid, session(paid, "owner") as client:
         content = (await client.put(photo)).content
         proposal, result = await dialog(partial(actions.renew, client, [content], "1y"))
         (row,) = (await client.contents()).contents
