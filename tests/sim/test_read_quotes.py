@@ -49,7 +49,7 @@ async def paid_get(it, home):
     got = await it.dds(home, *it.get, "--yes")
     assert it.out.read_bytes() == FILM
     debited = before - await balance(it)
-    assert COST_MIN <= got["paid"] == debited <= quote["cost"], (got, debited, quote)
+    assert COST_MIN <= got["paid"] == debited <= quote["cost"], (got["paid"], debited, quote)
     return quote["cost"]
 
 
@@ -76,6 +76,7 @@ async def other_commands_quote_too(world):
         quote = await refusal(world, it.home, *words)
         await it.dds(it.home, *words, "--yes")
         assert 0 < before - await balance(it) <= quote["cost"]
+    await world.next_epoch()
     await it.dds(it.home, "tier move", it.film, "--to", "custom", "-k", 2, "-m", 1, "--yes")
 
 

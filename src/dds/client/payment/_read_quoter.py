@@ -26,7 +26,7 @@ from dds.primitives.errors import DDSError, InputError, NotEnoughFragments, NotF
 from dds.primitives.ids import NodeID
 from dds.primitives.money import AMOUNT_MAX, format_tokens
 from dds.primitives.units import MIB
-from dds.protocol._read_quote import ReadQuote, SegmentLoad, bytes_until_refusal, exceeds_allowance, quote_read
+from dds.protocol._read_quote import DEBT_BYTES_MAX, ReadQuote, SegmentLoad, bytes_until_refusal, exceeds_allowance, quote_read
 from dds.runtime.tasks import cancel_all, gather_all
 from dds.wire.manifest import SegmentRow
 from dds.wire.retrieval import ReadingTerms
@@ -145,7 +145,8 @@ class ReadQuoter:
         self._is_accepted = self._consent.confirm(quote) if limit is None else quote.total <= limit
         if self._is_accepted:
             self._budget.amount = quote.total
-            self._budget.certain = quote.least
+            # The last replies may overshoot a node's credit, and stay unpaid.
+            self._budget.certain = quote.least - quote.total * DEBT_BYTES_MAX // max(1, quote.size_bytes)
         return self._is_accepted
 
     def _declined(self, quote: ReadQuote) -> DDSError:
