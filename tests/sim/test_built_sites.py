@@ -43,7 +43,7 @@ async def revocation(world):
         return [each["escrow"] for each in (await it.dds(builder, "contract list"))["contracts"]]
 
     it, builder, live = await built_site(world, "5y", "30d")
-    await it.dds(builder, "contract topup", live["stored"]["payment"]["contract"], 1)
+    await it.dds(builder, "contract topup", live["stored"]["payment"]["contract"], 1, "--yes")
     assert any(await escrows())
     await it.dds(it.home, "site revoke", "blog", "--yes")
     assert not any(await escrows())

@@ -3,7 +3,6 @@
 import asyncio
 import re
 from random import Random
-from unittest.mock import patch
 
 import pytest
 
@@ -47,8 +46,7 @@ async def everyday_commands(world, rules):
     def file(name, size=100_000):
         return v.users.write({"": Random(name).randbytes(size)}, name)
 
-    with patch.object(small, "NEWEST", Rules(rules)):
-        v = await small.village(world, 4, with_content=False)
+    v = await small.village(world, 4, with_content=False, rules=rules)
     await v.dds(v.home, "catalog off")  # its cost is reported separately
     assert "quote: at most" in await say("put", file("photo"), status=2)
     await say("put", file("photo"), "--explain")

@@ -69,6 +69,7 @@ async def commands_beside_funded_photos(world):
     assert await contracts(it) == before
     paid = money - await balance(it)
     await it.dds(it.home, "rm", scratch["content"], video["content"], "--yes")
+    assert await days(it, photos) >= date - 35  # at once, although the ledger still counts their segments
     await world.pass_epochs(4)
     assert await contracts(it) == before
     assert money - await balance(it) < paid / 10

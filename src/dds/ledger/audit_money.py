@@ -49,7 +49,7 @@ from dds.ledger.records import (
     number_key,
 )
 from dds.ledger.rent import subsidy
-from dds.ledger.rules.rates import rates
+from dds.ledger.rules.rates import leaving_bytes, rates
 from dds.ledger.rules.settlement import UNIT
 from dds.primitives.money import AMOUNT_MAX
 
@@ -181,6 +181,9 @@ def _contract_sums(tables: dict[bytes, dict[bytes, Any]], recount: _Recount) -> 
     earmarked: Counter[bytes] = Counter()
     for reservation in tables[RESERVATIONS.prefix].values():
         earmarked[reservation.contract] += reservation.earmarked
+    leaving: Counter[bytes] = Counter()
+    for segment in tables[SEGMENTS.prefix].values():
+        leaving.update(leaving_bytes(segment))
     contracts: dict[bytes, Contract] = tables[CONTRACTS.prefix]
     for key, contract in contracts.items():
         name = f"contract {key.hex()[:16]}"
@@ -188,6 +191,8 @@ def _contract_sums(tables: dict[bytes, dict[bytes, Any]], recount: _Recount) -> 
             yield f"{name}: counts {contract.segments} segments, sponsors {recount.sponsored[key]}"
         if contract.rent_bytes != recount.rent_bytes[key]:
             yield f"{name}: counts {contract.rent_bytes} bytes, sponsors {recount.rent_bytes[key]}"
+        if contract.leaving_bytes > leaving[key]:
+            yield f"{name}: counts {contract.leaving_bytes} released bytes, has {leaving[key]}"
         if contract.reserved != earmarked[key]:
             yield f"{name}: {contract.reserved} reserved, its reservations earmark {earmarked[key]}"
         if contract.cancelled_epoch < 0 and contract.reserved > contract.escrow:  # cancelling voids reservations

@@ -144,6 +144,7 @@ class Contract(Message, frozen=True):
     endowed: int = 0  # the part of the escrow from its endowment, which may only pay rent
     renews: bool = False  # rules 2: its sponsorships renew automatically while the escrow lasts
     widest_m: int = 0  # rules 10: the most losses that a segment stored under it survives, if that is more than m
+    leaving_bytes: int = 0  # rules 10: of `rent_bytes`, at least this much is released and will not be renewed
 
     @property
     def withdrawable(self) -> int:
@@ -448,7 +449,7 @@ def encoded(record: Message) -> bytes:
     if type(record) is Params:
         known = next((rules for rules in _PARAMS_SINCE if record == known_params(record, rules)), None)
         return _encoder.encode(record if known is None else params_fields(record, known))
-    if type(record) is Contract and not record.widest_m:
+    if type(record) is Contract and not (record.widest_m or record.leaving_bytes):
         return _encoder.encode(astuple(record)[: _FIRST_CONTRACT_FIELDS + record.renews])
     return _encoder.encode(record)
 

@@ -117,14 +117,17 @@ def _known(contract: bytes, segments: Iterable[tuple[bytes, Segment | None]]) ->
 
 def _bill(params: Params, chain: Chain, contract: Contract, known: Sequence[_Known], term_epochs: int, now: int) -> _Bill:
     dues, unknown_bytes = [], contract.rent_bytes
+    unknown_leaving = contract.leaving_bytes
     for segment_id, segment, entry in known:
         size, price = rent.sponsored_bytes(segment.stripes, entry.stripes), chain.lane(segment.role).price
         unknown_bytes -= size
+        unknown_leaving -= size if entry.course == Course.LEAVING else 0
         if is_rated(segment) and entry.course != Course.LEAVING:
             epochs = renewal_epochs(segment_id, term_epochs)
             cost = quote_rent(params, rent.rent(size, rent.price_of(segment, entry, price), epochs))
             later = cost.rent + cost.fee
             dues.append(Due(segment_id, entry.end_epoch, epochs, later + max(0, cost.reserve - entry.reserve), later))
+    unknown_bytes -= max(0, unknown_leaving)
     unknown = rent.rent(max(0, unknown_bytes), chain.lane(storage_role(contract.class_name)).price, term_epochs)
     rounding = max(0, contract.segments - len(known)) * ROUNDING_UNITS
     return _Bill(dues, now, term_epochs, quote_rent(params, unknown + rounding))

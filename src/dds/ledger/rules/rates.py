@@ -21,11 +21,13 @@ from msgspec.structs import replace
 from dds.ledger import money, queues
 from dds.ledger.faults import Refused, require
 from dds.ledger.records import (
+    CONTRACTS,
     EARNINGS,
     LANES,
     RENT,
     SEGMENTS,
     STANDINGS,
+    Course,
     Earning,
     Holding,
     Rent,
@@ -34,7 +36,7 @@ from dds.ledger.records import (
     Standing,
     number_key,
 )
-from dds.ledger.rent import subsidy
+from dds.ledger.rent import sponsored_bytes, subsidy
 from dds.ledger.rules.gaps import covered, funded, parts, price_for
 from dds.ledger.rules.settlement import UNIT, closed_before
 from dds.ledger.state import State
@@ -208,8 +210,27 @@ def keep(state: State, segment_id: bytes, segment: Segment) -> Segment:
         for node in sorted(before.keys() | after.keys()):
             if before[node] != after[node]:
                 _change_rate(state, node, after[node] - before[node])
+        if state.rules >= Rules.V10:
+            _count_leaving(state, leaving_bytes(old), leaving_bytes(segment))
     state.put(SEGMENTS, segment_id, segment)
     return segment
+
+
+def leaving_bytes(segment: Segment | None) -> dict[bytes, int]:
+    """The sizes of the segment's released sponsorships, by contract."""
+    if segment is None:
+        return {}
+    leaving = (each for each in segment.sponsors if each.course == Course.LEAVING)
+    return {each.contract: sponsored_bytes(segment.stripes, each.stripes) for each in leaving}
+
+
+def _count_leaving(state: State, before: dict[bytes, int], after: dict[bytes, int]) -> None:
+    """A forecast of renewals needs this, because no catalog lists a released segment."""
+    for identifier in sorted(before.keys() | after.keys()):
+        if change := after.get(identifier, 0) - before.get(identifier, 0):
+            contract = state.get(CONTRACTS, identifier, "no-such-contract", "contract")
+            size = max(0, contract.leaving_bytes + change)  # a release before rules 10 was not counted
+            state.put(CONTRACTS, identifier, replace(contract, leaving_bytes=size))
 
 
 # -- nodes ------------------------------------------------------------------------------------------------------------------

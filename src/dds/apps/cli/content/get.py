@@ -218,7 +218,7 @@ def summary(result: GetResult) -> list[str]:
     if result.decoded_stripes:
         lines.append(f"{counted(result.decoded_stripes, 'stripe')} rebuilt from the remaining fragments")
     if result.paid:
-        lines.append(f"download cost: {short_tokens(result.paid)}")
+        lines.append(f"download cost: {short_tokens(result.paid)}, promised to the nodes in vouchers")
     lines += _left_out(result)
     lines += [f"warning: node {id_text(culprit.node)} sent corrupt data: {culprit.reason}" for culprit in result.culprits]
     if result.culprits:
