@@ -77,7 +77,7 @@ def _identified(kind: str, source: str, mount_point: str, device: str) -> FileSy
 
 def _by_mount_id(where: Path | int) -> FileSystem | None:
     """The kernel names the mount, so one that covers another is not mistaken for it."""
-    if sys.platform == "linux":
+    if sys.platform == "linux" and hasattr(os, "O_PATH"):
         fd = os.dup(where) if isinstance(where, int) else os.open(where, os.O_PATH)
         try:
             mount_id = re.search(rb"mnt_id:\s*(\d+)", Path(f"/proc/self/fdinfo/{fd}").read_bytes())

@@ -4,7 +4,8 @@ Commands overlap, so balances cannot tell who spent what. Each transaction is at
 amounts of the ledger's events. The product's own limits are not consulted.
 
 Two payments come later than their quote: a daemon sends within the quotes of its home's puts, and whoever packs posts spends
-what is left of the quotes of that user's posts. The catalog has no quote, so a command must report what it has cost.
+what is left of the quotes of that user's posts. A command must report what the catalog has cost, and spend its part of a
+quote on nothing else.
 """
 
 from __future__ import annotations
@@ -108,7 +109,8 @@ class Quotes:
 
     def _showing(self, show: Callable[[Any], object]) -> Callable[[Any], object]:
         def shown(offer: Any) -> object:
-            self._quoted(offer.total)
+            is_publishing = "publish" in self._world.words[self._world.scheduler.current]  # its address extends the catalog
+            self._quoted(offer.total - (0 if is_publishing else getattr(offer, "for_catalog", 0)))
             return show(offer)
 
         return shown
