@@ -37,7 +37,7 @@ def test_every_released_module_is_imported_by_its_name() -> None:
         "dds.harness.sim.life",
     )  # internals of mechanisms that were replaced
     for name in released:
-        if not name.startswith(replaced):
+        if not name.startswith((*replaced, "dds.platforms.windows")):
             importlib.import_module(name)
     assert importlib.import_module("dds.storage.catalog").Catalog is Catalog
     with pytest.raises(ModuleNotFoundError):

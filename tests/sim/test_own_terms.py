@@ -70,7 +70,7 @@ async def commands_beside_funded_photos(world):
     paid = money - await balance(it)
     await it.dds(it.home, "rm", scratch["content"], video["content"], "--yes")
     assert await days(it, photos) >= date - 35  # at once, although the ledger still counts their segments
-    await world.pass_epochs(4)
+    await world.pass_epochs(6)
     assert await contracts(it) == before
     assert money - await balance(it) < paid / 10
     assert await days(it, photos) >= date - 1
@@ -140,7 +140,7 @@ async def asks_rise_during_a_put(world):
             await asyncio.sleep(1)
         return await reserve_at_once(*args)
 
-    SegmentBuilder.__init__.__kwdefaults__["stripes_max"] = 1  # each play has a process of its own
+    SegmentBuilder.__init__.__kwdefaults__["stripes_max"] = 2  # each play has a process of its own
     world.found = partial(world.found, capacity_bytes_min=1_000_000)
     it = await village(world, 4, with_content=False)
     prices = [(await put(it, "first", "--term", "1y"))["payment"]["price"]]

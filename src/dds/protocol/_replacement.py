@@ -8,11 +8,13 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
-from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, CLASSES, SIZED_CLASSES, Geometry, contract_class
+from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, CLASSES, SIZED_CLASSES, STANDARD, Geometry, contract_class
 from dds.ledger.records import Course, Segment, SponsorEntry
+from dds.placement.policy import FALLBACK_CLASS
 from dds.placement.roles import storage_role
 from dds.primitives.ids import SegmentID
 from dds.protocol.terms import LedgerSnapshot
+from dds.protocol.tiering import Tier
 from dds.wire.ledger import StripeRun
 
 
@@ -45,6 +47,14 @@ def stored_geometry(class_name: str, first: StripeRun, usual: Sequence[Geometry]
     classes = {name: [each] for name, each in CLASSES.items()} | {ARCHIVE_CLASS: list(ARCHIVES.values())}
     known = SIZED_CLASSES.get(class_name) or classes.get(class_name) or usual
     return next((each for each in known if each.m == first.m and first.k == 1), Geometry(first.k, first.m))
+
+
+def weakest_tier(stripes: Sequence[StripeRun], likely: Sequence[Tier]) -> Tier | None:
+    """The class of the weakest of these stripes: the first `likely` one that fits, or else a default. Copies show no k."""
+    run = min(stripes, key=lambda each: (each.m, each.k))
+    sized = (Tier(name, *each) for name, geometries in SIZED_CLASSES.items() for each in geometries)
+    known = *likely, Tier(FALLBACK_CLASS, *STANDARD), *sized
+    return next((each for each in known if each.m == run.m and run.k in (1, each.k)), None)
 
 
 def payers_of(books: LedgerSnapshot, form: Form, sources: Sequence[SegmentID]) -> tuple[tuple[str, int], ...]:

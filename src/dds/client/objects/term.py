@@ -19,15 +19,19 @@ from dds.client.objects.listing import ContentRow
 from dds.client.objects.stored_until import explained_text, is_estimate, until_text
 from dds.client.payment.books import read_books
 from dds.client.results import ContentStat
+from dds.erasure.geometry import ARCHIVE_CLASS, CUSTOM_CLASS
 from dds.ledger.records import UPGRADE, Upgrade
 from dds.ledger.seals import sealed_stripes
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
+from dds.placement.roles import ASN
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import SegmentID, id_text
+from dds.protocol._replacement import weakest_tier
 from dds.protocol.renewal_forecast import after_renewals, in_grace
 from dds.protocol.terms import PUT_AGAIN, LedgerSnapshot, content_end, is_unpaid, paid_until_ms
+from dds.protocol.tiering import Tier
 from dds.runtime.dates import date_text, iso_text
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.term_records import End
@@ -86,13 +90,19 @@ def with_dates_of(stat: ContentStat, row: ContentRow | None) -> ContentStat:
 
 
 def _class_now(stat: ContentStat, books: LedgerSnapshot) -> str:
-    """A manifest keeps the class of the put. Once a segment has moved, the class is that of the weakest paying contract."""
+    """A manifest keeps the class of the put. Once a segment has moved, the class follows from the weakest stripes."""
     segments = [each for each in books.segments.values() if each is not None]
     paying = [books.contracts.get(each.contract) for segment in segments for each in segment.sponsors]
     weakest = min(filter(None, paying), key=lambda each: (each.m, each.k), default=None)
     if weakest is None or all(each.former is None for each in segments):
         return stat.class_name
-    return weakest.class_name.partition("-")[0]
+    named = Tier(weakest.class_name.partition("-")[0], weakest.k, weakest.m)
+    if books.rules < Rules.V10:  # a move changes the contract
+        return named.class_name
+    if all(each.role == ASN for each in segments):
+        return ARCHIVE_CLASS
+    tier = weakest_tier([each.stripes[0] for each in segments], [] if weakest.class_name == ARCHIVE_CLASS else [named])
+    return CUSTOM_CLASS if tier is None else tier.class_name
 
 
 async def _sealed(ledger: LedgerClient, books: LedgerSnapshot, needs: Mapping[SegmentID, int]) -> str | None:

@@ -33,7 +33,7 @@ from dds.client.payment.put_payment import PutPayment
 from dds.client.payment.registry import count_nodes
 from dds.client.results import Progress
 from dds.client.write.widening import allow_widening
-from dds.erasure.geometry import SIZED_CLASSES, STANDARD, WIDE_LADDER, WIDE_SHORT
+from dds.erasure.geometry import SIZED_CLASSES, WIDE_LADDER, WIDE_SHORT
 from dds.ledger.records import CONTRACTS, RENEWAL_BUDGETS, SEGMENTS, UPGRADE, Segment, contract_id
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
@@ -44,11 +44,11 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID
+from dds.protocol._replacement import weakest_tier
 from dds.protocol.tiering import Tier
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.upgrade_journal import Handover, UpgradeJournal
 from dds.storage.homes.home import Home
-from dds.wire.ledger import StripeRun
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,9 +190,10 @@ class Upgrader:
         users = [note for note in notes if moved in needs.get(note.cid, ())]
         books = await read_books(self.ledger, self.network.key.public, [each for note in users for each in needs[note.cid]])
         await asyncio.to_thread(self._forget_stale, moved, books.segments.get(moved))
+        aimed_at = [] if target is None else [Tier(target.class_name, *target.geometry)]
         for note in users:
             stripes = [entry.stripes[0] for segment in needs[note.cid] if (entry := books.segments[segment])]
-            if not stripes or (tier := _default_tier(min(stripes, key=lambda run: (run.m, run.k)), target)) is None:
+            if not stripes or (tier := weakest_tier(stripes, aimed_at)) is None:
                 continue
             await asyncio.to_thread(self.catalog.note_move, note.cid, tier, self.network.now_ms(), note.holders)
 
@@ -202,10 +203,3 @@ class Upgrader:
         known = None if cached is None else open_segment(cached.encoding_raw, segment, self.network.name)
         if entry is not None and known is not None and sha256(known.record.encode()) != entry.encoding_hash:
             self.catalog.forget_segment(segment)
-
-
-def _default_tier(run: StripeRun, target: Target | None) -> Tier | None:
-    """The default class with these stripes. Very little data is stored as copies, which show no k; `target` then decides."""
-    known = [] if target is None else [Tier(target.class_name, *target.geometry)]
-    known += [Tier(FALLBACK_CLASS, *STANDARD), *(Tier(name, *each) for name, sized in SIZED_CLASSES.items() for each in sized)]
-    return next((each for each in known if each.m == run.m and run.k in (1, each.k)), None)

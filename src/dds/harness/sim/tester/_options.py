@@ -25,7 +25,12 @@ OPTIONS: Final[Mapping[str, Sequence[tuple[str, ...]]]] = {
     "contract set": (("--price-max", "20 ECHO"), ("--term", "90d")),
     "sponsor": (("--over", "2d"), ("--max-price", "5000")),
 }
-CONFLICTS: Final = {"--public": ("--private", "--key-of"), "--segment": ("--append-log",), "--max-price": ("--append-log",)}
+CONFLICTS: Final = {
+    "--public": ("--private", "--key-of"),
+    "--segment": ("--append-log",),
+    "--max-price": ("--append-log",),
+    "--rent-limit": ("--off",),
+}
 
 
 def draw_options(random: Random, command: str, words: Sequence[object]) -> list[str]:
