@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 
+from dds.apps.cli.content import tier
 from dds.client.payment.put_payment import PutPayment
 from dds.erasure.segment_builder import SegmentBuilder
 from dds.harness.sim.tester.changes import Changes
@@ -195,3 +196,19 @@ async def transactions_of_a_put(world):
 
 def test_a_put_of_one_segment_takes_two_transactions_whatever_its_term(tmp_path):
     play(transactions_of_a_put, tmp_path)
+
+
+async def weakening_move(world):
+    it = await village(world, 4, with_content=False)
+    photos = await put(it, "photos", "--term", "1y")
+    await world.pass_epochs(2)
+    plans = []
+    tier._say_plan = lambda session, plan: plans.append(plan)
+    await world.dds(it.home, "tier move", photos["content"], "--to", "custom", "-k", 3, "-m", 1, "--term", "10d")
+    await world.dds(it.home, "tier move", photos["content"], "--to", "custom", "-k", 2, "-m", 2, "--term", "2y")
+    (parity, date), harmless = (each.warnings for each in plans)
+    assert "1 node instead of 2" in parity and "may shorten" in date and not harmless
+
+
+def test_a_move_says_before_its_quote_that_it_lowers_parity_or_the_date(tmp_path):
+    play(weakening_move, tmp_path)

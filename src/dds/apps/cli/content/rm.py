@@ -167,7 +167,7 @@ def describe(plan: RemovalPlan, *, erase: bool = False, verbose: bool = False) -
         )
     lines += map(printable, plan.notes)
     if plan.others_pay:
-        lines.append(f"{segments_text(plan.others_pay)} will stay on the network because others also pay for the data")
+        lines.append(f"{segments_text(plan.others_pay)} will stay on the network because an endowment or others also pay")
     if plan.shared and erase:
         lines.append(f"{segments_text(plan.shared)} will be repacked; data that your other objects contain too stays")
     elif plan.shared:

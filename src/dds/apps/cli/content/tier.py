@@ -110,6 +110,8 @@ def _say_plan(session: Session, plan: MovePlan) -> None:
         f"({plan.target.geometry}): {human_bytes(plan.before.stored_bytes)} on the nodes now, "
         f"{human_bytes(plan.after_bytes)} afterwards"
     )
+    for warning in plan.warnings:
+        session.say(f"warning: {warning}")
 
 
 def summary(result: MoveResult, until: str | None = None) -> list[str]:

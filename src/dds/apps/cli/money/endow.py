@@ -163,6 +163,10 @@ def _for_content(session: Session, contents: Sequence[CID], units: int | None, w
             f"note: its segments also hold data of {counted(others, 'other object')}, which cannot be purged while the "
             "endowment lasts"
         )
+    if anchors:
+        session.say(
+            "note: this keeps the live version and the address, but no later version; 'dds renew --auto' renews those too"
+        )
     confirm(session, f"Give {format_tokens(units)} to keep {cid_text(content)} stored? It cannot be withdrawn", yes=yes)
 
     async def prepare(client: ClientSession) -> tuple[Gift, EndowContent]:
@@ -253,7 +257,10 @@ def _show(session: Session, contract: str | None, wallet: str | None) -> None:
     found, params = with_ledger(session, work, wallet=wallet)
     if contract is not None and not found[0].given:
         raise NotFoundError(f"the contract {contract} has no endowment", hint=f"create one with: dds endow {contract} AMOUNT")
-    text = "\n\n".join(describe(item, params) for item in found) or "none of your contracts has an endowment"
+    text = (
+        "\n\n".join(describe(item, params) for item in found)
+        or "none of your contracts has an endowment; for one object's, run: dds endow CONTENTID --show"
+    )
     session.result({"endowments": found}, text)
     if not found:
         session.say(f"hint: {command_hint('endow standard AMOUNT', session)}")

@@ -16,7 +16,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
@@ -56,10 +56,12 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError, IntegrityError, UnavailableError
 from dds.primitives.hashing import sha256, tagged_hash
 from dds.primitives.ids import NodeID, SegmentID, UploadID, id_text
+from dds.primitives.text import counted
 from dds.primitives.units import MIB
-from dds.protocol.quote import MONTH_EPOCHS, sizes_by_index
+from dds.protocol.quote import MONTH_EPOCHS, parse_term, sizes_by_index
 from dds.protocol.terms import paid_until_ms
 from dds.protocol.tiering import Tier
+from dds.runtime.dates import date_text
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.wire.ledger import stripe_runs
 from dds.wire.manifest import SegmentRow
@@ -108,6 +110,7 @@ class MovePlan:
     to_move: int
     before: SegmentStanding
     after_bytes: int
+    warnings: tuple[str, ...] = ()  # how it weakens what was promised
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,7 +174,7 @@ class Move:
             blocks = ContentBlocks(found, resolver, fetcher)
             parts = [await self._part(blocks, row) for row in await blocks.rows() if self.only in (None, row.segment_id)]
             before = self._standing(parts)
-            self.on_plan(self._plan(parts, before))
+            self.on_plan(replace(self._plan(parts, before), warnings=await self._weakening(parts)))
             holders = await self._move_all(blocks, found, parts)
             await self._note_done(holders)
             return await self._result(parts, before)
@@ -248,7 +251,7 @@ class Move:
         contracts = await payment.ledger.find_many([(CONTRACTS, sponsor.contract) for sponsor in entry.sponsors])
         if any(contract is None or contract.publisher != self.network.key.public for contract in contracts):
             raise InputError(
-                f"segment {id_text(segment_id)[:16]} cannot be moved: other publishers also pay for it",
+                f"segment {id_text(segment_id)[:16]} cannot be moved: an endowment or other publishers also pay for it",
                 hint="put the content again with --dedup off to get a copy that is not shared",
             )
 
@@ -256,6 +259,20 @@ class Move:
         after = sum(sum(sizes_by_index(part.shapes)) for part in parts)
         moving = sum(not part.is_there for part in parts)
         return MovePlan(self.note.cid, self.target, len(parts), moving, before, after)
+
+    async def _weakening(self, parts: Sequence[_Part]) -> tuple[str, ...]:
+        paid = [part.paid for part in parts if part.paid is not None and not part.is_there]
+        if self.desk is None or self.only is not None or not paid:
+            return ()
+        warnings = []
+        if self.target.geometry.m < (losses := min(each.loss_tolerance for each in paid)):
+            warnings.append(f"it will survive the loss of {counted(self.target.geometry.m, 'node')} instead of {losses}")
+        if self.desk.term:
+            params, chain = await self.desk.ledger.find_many([(PARAMS, b""), (CHAIN, b"")])
+            end = min(max(sponsor.end_epoch for sponsor in each.sponsors) for each in paid)
+            if chain.epoch + 1 + parse_term(self.desk.term, params.epoch_ms) < end:
+                warnings.append(f"it is prepaid until {date_text(paid_until_ms(params, end))}, and --term may shorten that")
+        return tuple(warnings)
 
     def _standing(self, parts: Sequence[_Part]) -> SegmentStanding:
         names = tuple(dict.fromkeys(part.class_name for part in parts))
