@@ -349,7 +349,14 @@ class ClientSession(ContentWriter):
         await self.network.keep_current()
         if dry_run:
             await self.refresh_catalog()
-        packed = len(await self._log.logged()) if dry_run else await self._log.pack_to_compact()
+
+        def top_up(amount: int, _term_ms: int) -> bool:
+            """The price has risen since the posts were quoted."""
+            from dds.protocol.compaction import CompactionResult
+
+            return confirm(CompactionResult(packed=len(self._catalog.posts.unpacked()), cost=amount, cost_max=amount))
+
+        packed = len(await self._log.logged()) if dry_run else await self._log.pack_to_compact(top_up)
         async with nullcontext() if dry_run else self.catalog_sync.releasing():
             result = await self._own_terms().compact(confirm, progress, dry_run=dry_run, only_home=only_home, purge=purge)
         return replace(result, packed=packed)

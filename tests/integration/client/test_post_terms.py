@@ -81,7 +81,7 @@ async def test_bytes_that_are_a_post_and_an_object_have_the_later_date(tmp_path:
         assert await days(here) == {"short": 30, "long": 300, "beside": 30}
 
 
-@pytest.mark.parametrize("way_out", ["waiting", "renewing"])
+@pytest.mark.parametrize("way_out", ["waiting", "renewing", "compacting"])
 async def test_packing_pays_no_price_rise_unasked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, way_out: str) -> None:
     async with world(tmp_path) as here:
         client, offers = here.client, []
@@ -97,6 +97,9 @@ async def test_packing_pays_no_price_rise_unasked(tmp_path: Path, monkeypatch: p
             await here.paid.pass_epochs(8)
             assert 0 < await client.posts.pack() <= quote * 3 // 4
             assert await days(here) == {"a": 1}
+        elif way_out == "compacting":
+            assert (await client.compact(confirm=lambda plan: offers.append(plan) is None)).packed == 1
+            assert 0 < offers[0].total <= quote // 4 and await days(here) == {"a": 1}
         else:
             await client.renew([post], "1d", confirm=lambda offer: offers.append(offer) is None)
             assert 0 < offers[0].total <= quote // 4 and await days(here) == {"a": 2}

@@ -46,7 +46,8 @@ def compact(
     accept = yes or session.open_home().client_config().accept_quotes
 
     def confirm(plan: CompactionResult) -> bool:
-        session.say(summary(plan, "will repack"))
+        risen = f"the price has risen since {counted(plan.packed, 'small object')} went into the append log"
+        session.say(risen if plan.packed else summary(plan, "will repack"))
         session.say(_money(plan))
         return accept or (not session.json and sys.stdin.isatty() and ask_yes("Compact?"))
 

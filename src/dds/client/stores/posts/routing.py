@@ -160,11 +160,11 @@ class PostRouting:
         rent, fee, reserve = result.rent + more.rent, result.fee + more.fee, result.reserve + more.reserve
         return replace(result, contents=list(rows.values()), rent=rent, fee=fee, reserve=reserve)
 
-    async def pack_to_compact(self) -> int:
+    async def pack_to_compact(self, top_up: TopUp = lambda amount, term_ms: False) -> int:
         """Pack the log, and return the number of objects packed."""
         logged = await self.logged()
         with suppress(NotFoundError):  # the log has expired
-            await self.pack()
+            await self.pack(top_up=top_up)
         return await asyncio.to_thread(lambda: sum(self._catalog.content(each) is not None for each in logged))
 
     async def pack_to_renew(

@@ -25,11 +25,11 @@ OPTIONS: Final[Mapping[str, Sequence[tuple[str, ...]]]] = {
     "contract set": (("--price-max", "20 ECHO"), ("--term", "90d")),
     "sponsor": (("--over", "2d"), ("--max-price", "5000")),
 }
+ALONE: Final = ("--off", "--stop")  # these take no further option
 CONFLICTS: Final = {
     "--public": ("--private", "--key-of"),
     "--segment": ("--append-log",),
     "--max-price": ("--append-log",),
-    "--rent-limit": ("--off",),
 }
 
 
@@ -37,7 +37,7 @@ def draw_options(random: Random, command: str, words: Sequence[object]) -> list[
     """Return further words for a command that has these already."""
     drawn: list[str] = []
     for option, *values in OPTIONS.get(command, ()):
-        is_possible = not any(each in words for each in (option, *CONFLICTS.get(option, ())))
+        is_possible = not any(each in words for each in (option, *ALONE, *CONFLICTS.get(option, ())))
         if is_possible and random.random() < OPTION_CHANCE:
             drawn += [option, *values]
     return drawn

@@ -98,19 +98,21 @@ class Quotes:
         self._world.on_answer.append(self._check)
         users.library.on_quote = self._quoted
 
-    def _quoted(self, total: int) -> None:
+    def _quoted(self, total: int, *, is_packing: bool = False) -> None:
         process = self._world.scheduler.current
         words = self._world.words[process]
         self._commands[process].quoted += total
         if "--ack" in words:
             self._daemons[process.machine.name].quoted += total
-        if "renew" in words or ("put" in words and not words & {"--term", "--class", "--dedup", "--sealed"}):  # maybe a post
+        may_post = "put" in words and not words & {"--term", "--class", "--dedup", "--sealed"}
+        if is_packing or may_post or "renew" in words:
             self._packings[id_text(Home(process.machine.disk).identity().public)].quoted += total
 
     def _showing(self, show: Callable[[Any], object]) -> Callable[[Any], object]:
         def shown(offer: Any) -> object:
             is_publishing = "publish" in self._world.words[self._world.scheduler.current]  # its address extends the catalog
-            self._quoted(offer.total - (0 if is_publishing else getattr(offer, "for_catalog", 0)))
+            for_catalog = 0 if is_publishing else getattr(offer, "for_catalog", 0)
+            self._quoted(offer.total - for_catalog, is_packing=bool(getattr(offer, "packed", 0)) and not offer.segments_before)
             return show(offer)
 
         return shown
