@@ -226,3 +226,27 @@ async def retry_after_a_deposit_was_left_behind(world, is_withdrawn):
 @pytest.mark.parametrize("is_withdrawn", [False, True])
 def test_a_daemons_retry_deposits_again_only_if_the_first_deposit_is_gone(tmp_path, is_withdrawn):
     play(retry_after_a_deposit_was_left_behind, tmp_path, is_withdrawn)
+
+
+async def post_packed_and_replaced_by_an_unshared_home(world):
+    async def listed_until():
+        rows = (await it.dds(other, "list", "--no-health"))["contents"]
+        return next(row["paid_until_ms"] for row in rows if row["content"] == post["content"])
+
+    it = await village(world, 5, with_content=False)
+    other = await it.users.restore(it.owner)
+    for home in (it.home, other):
+        await it.dds(home, "catalog off")
+    path = it.users.write({"": Random(0).randbytes(3000)}, "post")
+    await it.dds(it.home, "put", path, "--class", "custom", "-k", 1, "-m", 3, "--term", "45d", "--yes")
+    post = await it.dds(other, "put", path, "--append-log", "--yes")
+    await it.dds(it.home, "put", it.users.write({"": b"opens the log"}, "note"), "--append-log", "--yes")
+    await it.dds(it.home, "compact", "--yes")
+    await it.dds(other, "compact", "--yes")
+    assert await listed_until() >= post["payment"]["until_ms"]
+    await it.dds(it.home, "put", path, "--class", "custom", "-k", 1, "-m", 4, "--term", "60d", "--yes")
+    assert await listed_until() - world.now_ms() > 59 * 86_400_000
+
+
+def test_a_post_follows_the_new_copy_of_the_home_that_packed_it(tmp_path):
+    play(post_packed_and_replaced_by_an_unshared_home, tmp_path)

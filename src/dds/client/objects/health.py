@@ -15,7 +15,7 @@ from dds.client.discovery.network import Network
 from dds.client.discovery.own_manifests import without_manifest
 from dds.client.discovery.upkeep import upkeep
 from dds.client.objects.expiry import RECOVER, RESCUE, UNREGISTERED
-from dds.client.objects.home_terms import HomeTerms, needs_of_home, noted_terms, terms_of
+from dds.client.objects.home_terms import HomeTerms, current_terms, needs_of_home, noted_terms, terms_of
 from dds.client.objects.listing import ContentRow, health_of, list_rows, live_fragments, look_of, renew_command, scope, word_for
 from dds.client.objects.stored_until import is_estimate, until_text
 from dds.ledger_client.client import LedgerClient
@@ -61,7 +61,7 @@ async def look(
     found, said = await asyncio.to_thread(scope, catalog, only, summed=summed), []
     found.needs = await needs_of_home(network, catalog, found.notes, patience_s)
     try:
-        found = await terms_of(catalog, ledger, network.key.public, found, network.now_ms)
+        found = await current_terms(network, catalog, ledger, found, patience_s)
     except DDSError as error:
         said = [f"showing the last known terms: {error.message}"]
         found = await terms_of(catalog, None, network.key.public, found, network.now_ms)

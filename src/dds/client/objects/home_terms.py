@@ -40,7 +40,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import SegmentID
 from dds.protocol.renewal_forecast import after_renewals, in_grace
-from dds.protocol.terms import LedgerSnapshot, content_end, paid_until_ms
+from dds.protocol.terms import LedgerSnapshot, content_end, is_released, paid_until_ms
 from dds.runtime.tasks import cancel_all
 from dds.storage.client_state._selection import Alike
 from dds.storage.client_state.catalog import Catalog, ContentNote
@@ -321,7 +321,29 @@ async def load_terms(
         RemoteError, UnavailableError: the ledger is unreachable.
     """
     needs = await needs_of_home(network, catalog, notes, patience_s, wanted)
-    return await terms_of(catalog, ledger, network.key.public, HomeTerms(notes, needs, None), network.now_ms)
+    return await current_terms(network, catalog, ledger, HomeTerms(notes, needs, None), patience_s)
+
+
+async def current_terms(
+    network: Network, catalog: Catalog, ledger: LedgerClient | None, found: HomeTerms, patience_s: float
+) -> HomeTerms:
+    """Like `terms_of`. A home that has packed this one's posts may have replaced that copy since, and without a shared catalog
+    only the manifest says so.
+    """
+    found = await terms_of(catalog, ledger, network.key.public, found, network.now_ms)
+    if (books := found.books) is None:
+        return found
+    ending = [
+        note
+        for note in found.notes
+        if found.terms[note.cid].is_unregistered or is_released(books, dict.fromkeys(found.needs.get(note.cid, ()), 0))
+    ]
+    elsewhere = await asyncio.to_thread(catalog.posts.packed_elsewhere) if ending else set()
+    if not (stale := [note for note in ending if note.cid in elsewhere]):
+        return found
+    await _read_needs(network, catalog, stale, patience_s)
+    needs = {**found.needs, **await asyncio.to_thread(catalog.terms.needs, [note.cid for note in stale])}
+    return await terms_of(catalog, ledger, network.key.public, replace(found, needs=needs), network.now_ms)
 
 
 async def terms_of(
