@@ -10,7 +10,7 @@ from dds.client.write.placing import Placing
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play
 
-MASTODON_WAITS_S = 5
+MASTODON_WAITS_S = 5  # the timeout of its S3 client; compared with virtual time
 PACK_BYTES = 1_500_000
 
 

@@ -545,7 +545,7 @@ class PutPayment:
             books = LedgerSnapshot(terms.params, chain, chain.epoch, {}, {}, clock=(rent or Rent()).clock)
             executor = Executor(self.ledger, self.key, opening=self._executor.opening)
             await self._shielded(executor.pay(books, {at: wish for at, (wish, _) in zip(ids, plans, strict=True)}, steps))
-            self._add(*executor.spent.values())
+            self._add(executor.spent["rent"], executor.spent["fee"], executor.spent["repair-reserve"])
             self._paid_price = max((step.price for step in steps), default=self._paid_price)
             owing.update(step.segment_id for step in steps)
             refusal = next(iter(executor.problems.values()), None)

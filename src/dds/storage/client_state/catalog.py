@@ -639,7 +639,7 @@ class Catalog:
 
     def _contents(self, where: str, values: tuple[object, ...]) -> list[ContentNote]:
         lists = "(SELECT several FROM refs WHERE cid = contents.cid), (SELECT promises FROM ref_dates WHERE cid = contents.cid)"
-        query = f"SELECT cid, name, size, class, kind, put_ms, holders, {lists} FROM contents {where}"  # noqa: S608 - our texts
+        query = f"SELECT cid, name, size, class, kind, put_ms, holders, {lists} FROM contents {where}"  # noqa: S608 - values are bound
 
         def look() -> list[ContentNote]:
             rows = self._db.execute(query, values)

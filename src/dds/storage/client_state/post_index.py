@@ -130,6 +130,6 @@ class PostIndex:
 
     def _rows(self, where: str, *values: object) -> list[PostRow]:
         tables = "posts LEFT JOIN own_terms USING (cid) LEFT JOIN post_refs USING (cid)"
-        query = f"SELECT posts.*, post_ms IS put_ms, several, promises FROM {tables} {where}"  # noqa: S608 - our texts
+        query = f"SELECT posts.*, post_ms IS put_ms, several, promises FROM {tables} {where}"  # noqa: S608 - values are bound
         rows = self._db.run("listing posts", lambda: self._db.execute(query, values).fetchall())
         return [PostRow._make([*row, decode_several(several), decode_promises(promises)]) for *row, several, promises in rows]
