@@ -20,7 +20,7 @@ from typing import Final, TypeVar
 
 from dds.ledger_client.spending import Priced, recorded
 from dds.primitives.errors import OverLimit
-from dds.primitives.money import AMOUNT_MAX, format_tokens
+from dds.primitives.money import format_tokens
 from dds.storage.client_state.spending_records import SpendingRecords, with_records
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.home import UNATTENDED_LIMIT, Home
@@ -38,7 +38,6 @@ class Unattended:
     doing: str  # for messages
     work: str = ""  # names an accepted quote, which all attempts share and use up first
     quoted: int = 0  # its amount, unless it is recorded already
-    is_enforced: bool = True
     _id: bytes = field(default_factory=lambda: os.urandom(OPERATION_ID_BYTES))
     _used: int = 0
     _unquoted: int = 0  # the part of `_used` that counts against the limit
@@ -55,7 +54,7 @@ class Unattended:
         """Return the part of `more` that is beyond the quote."""
         left = records.quote_left(self.work, self.quoted)
         beyond = max(0, more - left) if more > 0 else max(more, -self._unquoted)
-        if beyond > 0 and self.is_enforced and not is_paid:
+        if beyond > 0 and not is_paid:
             self._require(beyond, records.total(), self._limit())
         if beyond:
             records.set_spent(self._id, self._unquoted + beyond)
@@ -67,7 +66,7 @@ class Unattended:
         def look(records: SpendingRecords) -> int:
             return records.quote_left(self.work, self.quoted) + max(0, self._limit() - records.total())
 
-        return await _write(self.catalog, look) if self.is_enforced else AMOUNT_MAX
+        return await _write(self.catalog, look)
 
     async def optional(self) -> Callable[[Priced], bool]:
         """Return a confirmation for work that can wait. It accepts quotes while their sum fits, and else raises OverLimit."""

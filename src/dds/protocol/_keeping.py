@@ -5,6 +5,7 @@ No I/O: client/payment/_executor.py sends the transactions. Source: docs/spec/ca
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 from typing import Final
@@ -77,6 +78,19 @@ def running(books: LedgerSnapshot, segment_id: SegmentID) -> list[SponsorEntry]:
 def is_leaving(books: LedgerSnapshot, segments: Iterable[SegmentID]) -> bool:
     """Whether the publisher has released one of these segments under all its contracts."""
     return any({each.course for each in own_sponsors(books, at)} == {Course.LEAVING} for at in segments)
+
+
+def covered_end(books: LedgerSnapshot, needs: Needs, end_max: int) -> int:
+    """The latest end, up to `end_max`, that takes no new money: a released sponsorship keeps its rent until it is refunded."""
+
+    def costs(end: int) -> bool:
+        try:
+            steps = [plan_segment(books, at, Wish(stripes, end, b"")) for at, stripes in needs.items()]
+        except UnavailableError:
+            return True
+        return any(step is not None and step.cost.total for step in steps)
+
+    return books.epoch + bisect_left(range(books.epoch + 1, end_max + 1), True, key=costs)
 
 
 def is_broken(books: LedgerSnapshot, needs: Needs, promised_ms: int) -> bool:

@@ -21,9 +21,9 @@ from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID
-from dds.primitives.errors import DDSError, OverLimit
+from dds.primitives.errors import DDSError, InsufficientBalance, OverLimit
 from dds.primitives.money import format_tokens
-from dds.protocol._keeping import SLACK_EPOCHS, is_broken, is_leaving, running
+from dds.protocol._keeping import SLACK_EPOCHS, covered_end, is_broken, is_leaving, running
 from dds.protocol.terms import is_unpaid, paid_until_ms
 from dds.runtime.logs import TOLD
 from dds.storage.client_state._keeping_records import RESUMABLE_MS
@@ -102,11 +102,14 @@ async def keep_promises(network: Network, catalog: Catalog, ledger: LedgerClient
         await asyncio.to_thread(keeping.withdraw_promise, cid)
     promised = await asyncio.to_thread(keeping.promised, contents)
     least_ms, short = paid_until_ms(books.params, books.epoch + SLACK_EPOCHS + 1), dict[CID, int]()  # takes a release back
+    released = dict[CID, int]()
     for cid, each in needs.items():
         stripes = {at: present_need(need, books.segments[at]).stripes for at, need in each.items()}
         if is_broken(books, stripes, promised.get(cid, 0)):
             short[cid] = max(promised.get(cid, 0), least_ms)
-    released = {cid for cid in short if is_leaving(books, needs[cid])}
+            if is_leaving(books, stripes):
+                end = covered_end(books, stripes, books.params.epoch_of(short[cid]))
+                released[cid] = max(least_ms, paid_until_ms(books.params, end))
     result, waiting = await _extend(network, catalog, ledger, short, released)
     if books.rules < Rules.V9:  # if that home has removed the object itself, only this one knows that it is paid again
         taken_back = {at for cid in short for at in needs[cid] if not running(books, at)}
@@ -121,18 +124,22 @@ async def keep_promises(network: Network, catalog: Catalog, ledger: LedgerClient
 
 
 async def _extend(
-    network: Network, catalog: Catalog, ledger: LedgerClient, ends_ms: Mapping[CID, int], released: Collection[CID]
+    network: Network, catalog: Catalog, ledger: LedgerClient, ends_ms: Mapping[CID, int], released: Mapping[CID, int]
 ) -> tuple[RenewalResult, set[CID]]:
-    """Also returns the objects that a limit has left short."""
-    rest = {cid: end_ms for cid, end_ms in ends_ms.items() if cid not in released}
-    with unattended(catalog.path, "keeping the promised dates") as spending:
-        spending.is_enforced = False  # these may have no other copy, and only buy back the rent that their release refunds
-        first = await keep_until(network, catalog, ledger, {cid: ends_ms[cid] for cid in released})
-        spending.is_enforced = True
+    """Also returns the objects that money has left short. `released`: until when their unrefunded rent would keep them."""
+    with unattended(catalog.path, "keeping the promised dates"):
         try:
-            more = await keep_until(network, catalog, ledger, rest)
-        except OverLimit as error:
+            return await keep_until(network, catalog, ledger, ends_ms), set()
+        except (OverLimit, InsufficientBalance) as error:
             told.warning("%s. Earlier copies stay paid; for a quote, run: dds catalog check --repair", error.message)
-            return first, set(rest)
-    rows = [*first.contents, *more.contents]
-    return RenewalResult(rows, first.rent + more.rent, first.fee + more.fee, first.reserve + more.reserve), set()
+        # These cannot wait, and may have no other copy. One by one, so that one that does cost money blocks no other.
+        done = list[RenewalResult]()
+        for cid, end_ms in released.items():
+            try:
+                done.append(await keep_until(network, catalog, ledger, {cid: end_ms}))
+            except (OverLimit, InsufficientBalance):
+                told.warning("%s has no prepaid rent left, and another home has released it; run: dds renew %s", cid, cid)
+    rent = sum(each.rent for each in done)
+    fee = sum(each.fee for each in done)
+    reserve = sum(each.reserve for each in done)
+    return RenewalResult([row for each in done for row in each.contents], rent, fee, reserve), set(ends_ms)
