@@ -340,7 +340,7 @@ def _apply_raw(state: State, raw: bytes) -> TxResult:
 def apply_tx(state: State, tx: Tx) -> TxResult:
     """Apply one transaction whose signature has been verified."""
     if not _is_known(state, tx):
-        since = BODIES_SINCE[type(tx.body)]
+        since = _known_since(tx)
         return TxResult(
             "rules-to-come", f"{tx_name(tx.body)} requires rules {since} or later, but the ledger uses rules {state.rules}"
         )
@@ -372,7 +372,11 @@ def is_used(state: State, tx: Tx) -> bool:
 
 def _is_known(state: State, tx: Tx) -> bool:
     """Whether the current rules have this body. If not, it must change nothing, as on an older release that cannot parse it."""
-    return state.rules >= BODIES_SINCE.get(type(tx.body), Rules.V1)
+    return state.rules >= _known_since(tx)
+
+
+def _known_since(tx: Tx) -> int:
+    return max(BODIES_SINCE.get(type(tx.body), Rules.V1), Rules.V1 if tx.fee_rate_max is None else Rules.V10)
 
 
 def _use_nonce(state: State, tx: Tx) -> None:

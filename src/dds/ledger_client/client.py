@@ -18,7 +18,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from dds.ledger.events import Event
 from dds.ledger.params import Params
@@ -35,6 +35,7 @@ from dds.ledger.records import (
 )
 from dds.ledger.rules.upgrade import NEWEST
 from dds.ledger_client.failover import HostLink
+from dds.ledger_client.fees import Fees
 from dds.ledger_client.following import HostFollower, contacts_in
 from dds.ledger_client.heads import broken
 from dds.ledger_client.journal import Journal
@@ -44,16 +45,14 @@ from dds.ledger_client.results import LedgerEvent as LedgerEvent
 from dds.ledger_client.results import TxDone as TxDone
 from dds.ledger_client.sender import AccountSender
 from dds.ledger_client.spending import note_events, record_spending
-from dds.primitives.errors import LedgerRefused, OverLimit, RemoteError, StorageError
+from dds.primitives.errors import LedgerRefused, RemoteError, StorageError
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
 from dds.runtime.dates import date_text
 from dds.runtime.logs import TOLD
-from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.addresses import LedgerAccess
 from dds.transport.client import PeerClient
-from dds.wire.codec import encode
 from dds.wire.ledger import AnyBody
 from dds.wire.ledger_api import (
     SUBMIT_REPLY_BYTES_MAX,
@@ -64,10 +63,6 @@ from dds.wire.ledger_api import (
     TxOutcome,
 )
 
-if TYPE_CHECKING:
-    from dds.ledger_client.unattended import Unattended
-
-TX_FRAME_BYTES_MAX: Final = 256  # around a body: the sender, network, nonce, salt and signature
 SUBMIT_TIMEOUT_S: Final = 45.0
 SUBMIT_HEDGE_S: Final = 4.0  # longer than a block takes on any engine
 SENDERS_MAX: Final = 4096  # keys whose next nonce is remembered
@@ -122,9 +117,7 @@ class LedgerClient(LedgerReader):
         self._journals: list[Journal] = []
         self.params: Params | None = None  # like `upgrade`
         self.chain: Chain | None = None
-        self.catalog_file: Path | None = None  # of the home whose unattended limit pays the fees of crowded epochs
-        self._is_crowded = False
-        self._traffic_bytes = 0  # in the current epoch
+        self.fees = Fees(lambda: self._ask_names([]), lambda raw: self._parse(raw, Event))
 
     async def submit(self, key: SigningKey, body: AnyBody, *, escrow_max: int | None = None) -> TxDone:
         """Send one transaction, and return when it is final and durable. `escrow_max` is the most that it takes from an escrow,
@@ -149,47 +142,12 @@ class LedgerClient(LedgerReader):
         sender = self._sender_of(key)
         for start in range(0, len(bodies), SUBMIT_TXS_MAX):
             part = slice(start, start + SUBMIT_TXS_MAX)
-            if self.catalog_file is not None and self.chain is None and sender.is_idle:
-                *_, account = await self._ask_names([(ACCOUNTS, key.public)])  # the sender would ask, but too late for the fees
-                sender.note_nonce(0 if account is None else account.nonce)
-            fees = await self._allow_fees(bodies[part]) if self._is_crowded else None
             sent = await sender.send(bodies[part], escrow_max and escrow_max[part], None if start else guard)
             done += [self._outcome(*each) for each in sent]
             note_events(event for each in done[start:] if isinstance(each, TxDone) for event in each.events)
             with suppress(StorageError):  # the outcomes must reach the caller; the upper bounds then stay recorded
                 await record_spending(is_paid=True)
-                await self._record_fees(fees, done[start:])
         return done
-
-    async def _allow_fees(self, bodies: Sequence[AnyBody]) -> Unattended | None:
-        """Charge the expected fees of a crowded epoch to the home's limit. Raises OverLimit."""
-        from dds.ledger.rules.traffic import fee_after
-
-        await self._ask_names([])
-        if not self._is_crowded or self.params is None or (fees := self._new_fees()) is None:
-            return None
-        size = sum(len(encode(body)) + TX_FRAME_BYTES_MAX for body in bodies)
-        expected = fee_after(self.params, self._traffic_bytes + size, size)
-        try:
-            await fees.record(lambda: expected, is_paid=False)
-        except OverLimit as error:
-            error.hint = f"try again in the next epoch, or {error.hint}"
-            raise
-        return fees
-
-    async def _record_fees(self, fees: Unattended | None, done: Sequence[TxDone | LedgerRefused]) -> None:
-        applied = [each for each in done if isinstance(each, TxDone)]
-        paid = -sum(event.delta for each in applied for event in each.events if event.name == "traffic")
-        if fees is not None and len(applied) < len(done):  # a refusal does not report its fee, so the estimate stays
-            return
-        if (paid or fees) and (fees := fees or self._new_fees()) is not None:
-            self._is_crowded = paid > 0
-            await fees.record(lambda: paid, is_paid=True)
-
-    def _new_fees(self) -> Unattended | None:
-        from dds.ledger_client.unattended import Unattended
-
-        return None if self.catalog_file is None else Unattended(self.catalog_file, "sending to a congested ledger")
 
     async def repeat(self, key: SigningKey, is_same: Callable[[AnyBody], bool]) -> TxDone | None:
         """Return the result of an equal transaction that an interrupted program sent, or None if none was applied. Call this
@@ -224,6 +182,7 @@ class LedgerClient(LedgerReader):
                 self._send,
                 looked_height=lambda: self._looked_height,
                 journal=journal,
+                fees=self.fees,
             )
         return self._senders[account]
 
@@ -250,7 +209,7 @@ class LedgerClient(LedgerReader):
     async def _ask_names(self, beside: Sequence[Wanted], *, is_shown: bool = False) -> list[Any]:
         """Fetch the names to sign for, together with other entries. Returns the chain and those entries."""
         wanted: list[Wanted] = [(UPGRADE, b""), (CHAIN, b""), *beside]
-        if self.catalog_file is not None:
+        if self.fees.catalog_file is not None:
             wanted += [(TRAFFIC, b"")] if self.params or (PARAMS, b"") in beside else [(TRAFFIC, b""), (PARAMS, b"")]
         found: list[Any] = []
         while len(found) < len(wanted):
@@ -268,9 +227,7 @@ class LedgerClient(LedgerReader):
         self.params = next((each for each in entries if isinstance(each, Params)), self.params)
         traffic = next((each for each in entries if isinstance(each, Traffic)), Traffic())
         if self.params is not None:
-            is_current = traffic.epoch >= max(chain.epoch, self.params.epoch_of(wall_clock_ms()))
-            self._traffic_bytes = traffic.bytes if is_current else 0
-            self._is_crowded = self._traffic_bytes > self.params.traffic_free_bytes
+            self.fees.note(self.params, self.upgrade.version, chain.epoch, traffic)
 
     def _warn_of_new_rules(self, upgrade: Upgrade) -> None:
         """Warn once about upcoming rules that this release does not support."""

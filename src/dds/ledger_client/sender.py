@@ -18,7 +18,9 @@ The transactions of one call are applied in order. If one arrived too late and a
 because the later one may depend on the first. A *guard* sets the state that the next transaction of its call relies on. That
 one is sent only after the guard has used the preceding nonce, so no other program can get between them.
 
-Before anything is signed, it is charged to the caller's spending limits (spending.py).
+Before anything is signed, it is charged to the caller's spending limits (spending.py), and its congestion fee to the home's
+(fees.py). A transaction that accepts too low a fee stays valid for a quieter epoch. So its nonce is used up first, which makes
+it definitely lost, and then it is signed again.
 
 Source: docs/spec/ledger.md, "Transactions".
 """
@@ -32,16 +34,19 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
+from dds.ledger.rules.traffic import CROWDED, FEE_ABOVE_LIMIT
+from dds.ledger_client.fees import Allowance, Fees
 from dds.ledger_client.journal import Journal
 from dds.ledger_client.spending import Charges
-from dds.primitives.errors import DDSError, UnavailableError
+from dds.primitives.errors import DDSError, OverLimit, UnavailableError
 from dds.primitives.keys import SigningKey
 from dds.wire.ledger import TX_BYTES_MAX, TX_SALT_BYTES_MAX, AnyBody, Transfer, Tx, open_tx, sign_tx
 from dds.wire.ledger_api import OTHER_RULES, OUTCOME_PRUNED, SUBMIT_BYTES_MAX, SUBMIT_TXS_MAX, TxOutcome
 from dds.wire.seal import plain_name
 
 BAD_NONCE: Final = "bad-nonce"
-SIGN_AGAIN: Final = (BAD_NONCE, OTHER_RULES)  # refusals that use no nonce
+SIGN_AGAIN: Final = (BAD_NONCE, FEE_ABOVE_LIMIT, OTHER_RULES)  # refusals that use no nonce
+UNDECIDED: Final = (BAD_NONCE, FEE_ABOVE_LIMIT)  # the same bytes may yet be applied
 NONCE_ATTEMPTS_MAX: Final = 24  # per transaction
 CONTENDED_PAUSE_S: Final = 0.004  # the longest pause before the second attempt; doubled each time
 CONTENDED_PAUSE_S_MAX: Final = 0.25
@@ -94,7 +99,9 @@ class AccountSender:
         *,
         looked_height: Callable[[], int],
         journal: Journal | None = None,
+        fees: Fees | None = None,
     ) -> None:
+        self._fees = fees
         self._key, self._signed_for = key, signed_for
         self._ask_nonce, self._submit, self._journal = ask_nonce, submit, journal
         self._looked_height = looked_height  # of the newest block whose entries this program has asked for
@@ -122,7 +129,7 @@ class AccountSender:
         flight stay unknown. `escrow_max` is the most that each body takes from an escrow. `guard`: the index of a guard.
 
         Raises:
-            OverLimit: they exceed a spending limit, and none is sent.
+            OverLimit: they exceed a spending limit, and none is sent; or their fees do, and no more are sent.
             RemoteError, UnavailableError: the ledger is unreachable or stalled; the outcomes of those in flight are unknown.
         """
         charges = Charges(bodies, escrow_max)
@@ -139,6 +146,11 @@ class AccountSender:
                     at, is_refused=outcome.code not in ("", OUTCOME_PRUNED), is_reported=outcome.whole and not outcome.code
                 )
             return sent
+        except OverLimit:
+            for at, item in enumerate(items):
+                if item.done.done() and isinstance(item.done.exception(), OverLimit):  # its fee; it was not signed
+                    charges.settle(at, is_refused=True, is_reported=False)
+            raise
         finally:
             for item in items:  # after a failure or cancellation, nobody waits for the others
                 if not item.done.cancel() and not item.done.cancelled():
@@ -178,10 +190,12 @@ class AccountSender:
             if not batch:
                 return
             nonce = await self._next_nonce()
-            raws = self._signed(batch, nonce)
+            allowance = await self._allow([item.body for item in batch])
+            raws = self._signed(batch, nonce, allowance)
             batch, behind = batch[: len(raws)], batch[len(raws) :]
             self._waiting[:0] = behind
             outcomes = await (self._request_guarded if batch[0].is_guard else self._request)(batch, raws, nonce)
+            await self._paid(allowance, outcomes)
         except Exception as error:  # passed on to the callers
             for item in batch:
                 if not item.done.done():
@@ -232,12 +246,22 @@ class AccountSender:
         known, self._nonce = self._nonce, None
         return await self._ask_nonce(self._key.public) if known is None else known
 
-    def _signed(self, batch: Sequence[_Item], nonce: int) -> list[bytes]:
+    async def _allow(self, bodies: Sequence[AnyBody]) -> Allowance:
+        return await self._fees.allow(bodies) if self._fees and bodies else Allowance()
+
+    async def _paid(self, allowance: Allowance, outcomes: Sequence[TxOutcome]) -> None:
+        if self._fees is not None:
+            await self._fees.settle(allowance, outcomes)
+
+    def _sign(self, nonce: int, body: AnyBody, allowance: Allowance) -> bytes:
+        return sign_tx(self._key, self._signed_for(), nonce, body, os.urandom(TX_SALT_BYTES_MAX), allowance.rate_for(body))
+
+    def _signed(self, batch: Sequence[_Item], nonce: int, allowance: Allowance) -> list[bytes]:
         """Sign as many items as fit one request."""
         raws: list[bytes] = []
         size = 0
         for place, item in enumerate(batch):
-            raw = sign_tx(self._key, self._signed_for(), nonce + place, item.body, os.urandom(TX_SALT_BYTES_MAX))
+            raw = self._sign(nonce + place, item.body, allowance)
             size += len(raw) + 8
             if raws and size > SUBMIT_BYTES_MAX - TX_BYTES_MAX:
                 break
@@ -292,7 +316,7 @@ class AccountSender:
             UnavailableError: that took too long.
         """
         outcomes = list(await self._submit(raws, again=again))
-        left = {first_nonce + at for at, outcome in enumerate(outcomes) if outcome.code == BAD_NONCE}
+        left = {first_nonce + at for at, outcome in enumerate(outcomes) if outcome.code in UNDECIDED}
         pause_s = SAME_PAUSE_S
         for _ in range(SAME_ATTEMPTS_MAX):
             if not left:
@@ -305,14 +329,19 @@ class AccountSender:
             if is_reached and next_nonce < first_nonce:
                 left.clear()
                 continue
-            nonces = sorted(left.union(range(max(first_nonce, next_nonce), max(left))))
-            asked = [raws[nonce - first_nonce] if nonce in left else self._blank(nonce) for nonce in nonces]
-            answers = await self._submit(asked, again=True)
-            for nonce, outcome in zip(nonces, answers, strict=True):
-                if nonce in left:
-                    outcomes[nonce - first_nonce] = outcome
-                    if outcome.code != BAD_NONCE or nonce < next_nonce:
-                        left.remove(nonce)
+            is_outbid = any(outcomes[nonce - first_nonce].code == FEE_ABOVE_LIMIT for nonce in left)
+            if is_outbid and self._fees is not None:
+                self._fees.note_fee()
+            asked = {nonce: raws[nonce - first_nonce] for nonce in left if nonce < next_nonce or not is_outbid}
+            blanks = [nonce for nonce in range(max(first_nonce, next_nonce), max(left) + 1) if nonce not in asked]
+            answers, obstacle = await self._resend(asked, blanks)
+            for nonce in sorted(left):
+                outcome = answers.get(nonce, outcomes[nonce - first_nonce])
+                if obstacle is not None and outcome.code in UNDECIDED and nonce >= next_nonce:
+                    outcome = obstacle
+                outcomes[nonce - first_nonce] = outcome
+                if outcome.code not in UNDECIDED or nonce < next_nonce:
+                    left.remove(nonce)
             if left:
                 await asyncio.sleep(pause_s)
                 pause_s = min(2 * pause_s, SAME_PAUSE_S_MAX)
@@ -321,12 +350,25 @@ class AccountSender:
             hint="check the account before you send them again",
         )
 
-    def _blank(self, nonce: int) -> bytes:
-        """Use up a nonce with an empty transfer, which the rules refuse. This fills a gap that one of our transactions left,
-        for example because it was unreadable, and that would block later ones forever.
+    async def _resend(self, asked: dict[int, bytes], blanks: Sequence[int]) -> tuple[dict[int, TxOutcome], TxOutcome | None]:
+        """Return the outcomes of `asked` by nonce, and a refusal if the fees of `blanks` cannot be paid.
+
+        Those nonces are used up by empty transfers, which the rules refuse. That also fills a gap that one of our transactions
+        left, for example because it was unreadable, and that would block later ones forever.
         """
         nothing = Transfer(self._key.public, 0)
-        return sign_tx(self._key, self._signed_for(), nonce, nothing, os.urandom(TX_SALT_BYTES_MAX))
+        try:
+            allowance = await self._allow([nothing] * len(blanks))
+        except OverLimit as error:
+            answers, _ = await self._resend(asked, [])
+            return answers, TxOutcome(0, CROWDED, f"{error.message}; {error.hint}", ())
+        raws = asked | {nonce: self._sign(nonce, nothing, allowance) for nonce in blanks}
+        nonces = sorted(raws)
+        outcomes = await self._submit([raws[nonce] for nonce in nonces], again=True) if nonces else []
+        answers = dict(zip(nonces, outcomes, strict=True))
+        of_blanks = [answers.pop(nonce) for nonce in blanks]
+        await self._paid(allowance, of_blanks)
+        return answers, next((each for each in of_blanks if each.code == CROWDED), None)
 
     def _settle(self, batch: Sequence[_Item], raws: Sequence[bytes], outcomes: Sequence[TxOutcome]) -> list[_Item]:
         """Return the items to send again, in order."""

@@ -1,7 +1,7 @@
 """Ledger transactions: their canonical bytes and their signature (docs/spec/ledger.md, "Transactions").
 
     transaction   Signed[payload, key, signature] under b"dds/tx/v1" and the network's name
-    payload       [version, nonce, body] or [version, nonce, body, salt]       bodies: ledger_bodies.py
+    payload       [version, nonce, body] and optionally salt, then fee_rate_max    bodies: ledger_bodies.py
     id            SHA-256 of the signed bytes
 
 The signer's key is the sender's account. The nonce is the number of the sender's earlier transactions, so each applies once and
@@ -21,7 +21,7 @@ from dds.primitives.money import AMOUNT_MAX
 from dds.primitives.units import KIB
 from dds.wire.codec import Message, decode, encode
 from dds.wire.ledger_bodies import *  # noqa: F403 - one import path for a transaction and its bodies
-from dds.wire.ledger_bodies import AnyBody
+from dds.wire.ledger_bodies import AnyBody, WitnessReport
 from dds.wire.signed import ENVELOPE_BYTES_MAX, Networks, open_signed, sign
 
 TX_VERSION: Final = 1
@@ -48,6 +48,12 @@ class SaltedTxPayload(Message, frozen=True):
     salt: Annotated[bytes, Meta(max_length=TX_SALT_BYTES_MAX)] = b""
 
 
+class LimitedTxPayload(SaltedTxPayload, frozen=True):
+    """Rules 10: also the highest congestion fee that the sender accepts, in base units per KiB. None is left out."""
+
+    fee_rate_max: Annotated[int, Meta(ge=0, le=AMOUNT_MAX)] | None = None
+
+
 class Tx(Message, frozen=True):
     """A parsed and verified transaction, as the rules see it."""
 
@@ -56,16 +62,23 @@ class Tx(Message, frozen=True):
     nonce: int
     body: AnyBody
     size: int = 0  # bytes, as signed
+    fee_rate_max: int | None = None
 
 
-def sign_tx(key: SigningKey, network: str, nonce: int, body: AnyBody, salt: bytes = b"") -> bytes:
+def sign_tx(
+    key: SigningKey, network: str, nonce: int, body: AnyBody, salt: bytes = b"", fee_rate_max: int | None = None
+) -> bytes:
     """Sign a transaction. If other programs share the key, pass up to TX_SALT_BYTES_MAX random bytes as `salt`."""
-    return sign(key, TX_TAG, network, _spelled(SaltedTxPayload(TX_VERSION, nonce, body, salt)))
+    return sign(key, TX_TAG, network, _spelled(LimitedTxPayload(TX_VERSION, nonce, body, salt, fee_rate_max)))
 
 
-def _spelled(payload: SaltedTxPayload) -> bytes:
+def _spelled(payload: LimitedTxPayload) -> bytes:
     """The canonical encoding."""
-    return encode(payload if payload.salt else TxPayload(payload.version, payload.nonce, payload.body))
+    # A report is free, and may become evidence, which earlier rules must read alike: it never has a limit.
+    if payload.fee_rate_max is not None and not isinstance(payload.body, WitnessReport):
+        return encode(payload)
+    common = payload.version, payload.nonce, payload.body
+    return encode(SaltedTxPayload(*common, payload.salt) if payload.salt else TxPayload(*common))
 
 
 def open_tx(raw: bytes, network: Networks) -> Tx:
@@ -82,12 +95,12 @@ def open_tx(raw: bytes, network: Networks) -> Tx:
     if len(raw) > TX_BYTES_MAX:
         raise FormatError(f"a transaction of {len(raw)} bytes exceeds {TX_BYTES_MAX}", actual=len(raw), expected=TX_BYTES_MAX)
     envelope = open_signed(raw, TX_TAG, network, max_bytes=TX_BYTES_MAX + ENVELOPE_BYTES_MAX)
-    payload = decode(envelope.payload, SaltedTxPayload, max_bytes=TX_BYTES_MAX)
+    payload = decode(envelope.payload, LimitedTxPayload, max_bytes=TX_BYTES_MAX)
     if payload.version != TX_VERSION:
         raise UnsupportedVersion(f"transaction version {payload.version} is not known", hint="upgrade dds")
     if _spelled(payload) != envelope.payload or encode(envelope) != raw:
         raise FormatError("a transaction is not in canonical form")
-    return Tx(sha256(raw), envelope.key, payload.nonce, payload.body, len(raw))
+    return Tx(sha256(raw), envelope.key, payload.nonce, payload.body, len(raw), payload.fee_rate_max)
 
 
 def tx_name(body: AnyBody) -> str:

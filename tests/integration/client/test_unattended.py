@@ -9,20 +9,23 @@ import pytest
 
 from dds.api.costs import accepting
 from dds.client._catalog_check import check_catalog
+from dds.client.objects._settling import keep_promises
 from dds.client.results import PutOptions
 from dds.client.sites.build_keys import create_build_key
 from dds.client.sites.sites import publish
+from dds.ledger.records import ACCOUNTS, CONTRACTS, SEGMENTS
 from dds.ledger_client.spending import paying_for_reads, quoted, spendable
 from dds.ledger_client.unattended import Unattended, unattended
 from dds.node.origin.jobs import Job
 from dds.node.origin.sending import within_quotes
-from dds.primitives.errors import InputError, OverLimit
+from dds.primitives.errors import InputError, LedgerRefused, OverLimit
+from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN
 from dds.storage.client_state.spending_records import WINDOW_MS, SpendingRecords, with_records
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.catalog_mode import CatalogMode
 from dds.storage.homes.home import write_client_config
-from dds.wire.ledger import Deposit, Transfer
+from dds.wire.ledger import Deposit, Transfer, Unsponsor, WithdrawEscrow
 from tests.integration.client.test_catalog_sync import album
 from tests.integration.client.test_quote_limits import Quotes, balance
 from tests.integration.client.test_references import LONG, OTHER_COPY, days, is_paid, segment_of, two_homes
@@ -120,6 +123,30 @@ async def test_a_merge_at_the_limit_keeps_both_copies_until_its_quote_is_accepte
         assert sum(is_paid(paid, each) for each in copies) == 1
 
 
+@pytest.mark.parametrize("lacking", ["limit", "balance"])
+@pytest.mark.parametrize("rules", [8, 10])
+async def test_a_release_is_taken_back_without_new_money(tmp_path, rules, lacking):
+    async with two_homes(tmp_path, rules=rules) as (paid, a, _):
+        content = (await a.put(album(tmp_path / "album", 1), LONG)).content
+        segment = segment_of(a, content)
+        contract = (await a.ledger().find(SEGMENTS, segment)).sponsors[0].contract
+        await a.ledger().submit(CREATOR, Unsponsor(contract, [segment]))
+        if spare := (await a.ledger().find(CONTRACTS, contract)).withdrawable:
+            await a.ledger().submit(CREATOR, WithdrawEscrow(contract, spare))
+        if lacking == "limit":
+            set_limit(a.home, 0)
+        else:
+            await pay(a, balance(paid))
+        before = balance(paid)
+        await keep_promises(a.network, a.catalog, a.ledger(), [content])
+        assert is_paid(paid, segment) and (balance(paid), spent(a)) == (before, 0)
+        assert 370 < (await days(a))[content] < 400  # a quote allows for a price rise
+        if lacking == "limit":
+            set_limit(a.home, TOKEN)
+            await keep_promises(a.network, a.catalog, a.ledger(), [content])
+            assert await days(a) == {content: 400}
+
+
 async def test_a_release_is_taken_back_even_at_the_limit(tmp_path):
     async with two_homes(tmp_path, CatalogMode.ON, rules=8) as (_, a, b):
         first = (await a.put(album(tmp_path / "first", 1), LONG)).content
@@ -128,6 +155,8 @@ async def test_a_release_is_taken_back_even_at_the_limit(tmp_path):
         await b.remove([first])
         set_limit(a.home, 0)
         assert "was renewed" in (await a.catalog_sync.sync()).notes[0]
+        set_limit(a.home, TOKEN)
+        await a.catalog_sync.sync()
         assert await days(a) == {second: 400}
 
 
@@ -174,8 +203,41 @@ async def test_reads_outside_a_quote_and_the_address_of_a_build_key_are_limited(
             await create_build_key(a, "blog", TOKEN, a.home.client_config())
 
 
-async def test_the_fees_of_a_crowded_epoch_are_limited(tmp_path):
+@pytest.mark.parametrize("limit", [0, TOKEN])
+async def test_an_epoch_that_fills_after_the_lookup_costs_no_more_than_the_limit(tmp_path, limit, monkeypatch):
+    stranger = SigningKey(bytes([7]) * 32)
+    payee = bytes(32)
     async with two_homes(tmp_path, traffic_free_bytes=8000) as (paid, a, b):
+        set_limit(a.home, limit)
+        ledger = a.ledger()
+        await ledger.submit(CREATOR, Transfer(stranger.public, TOKEN))
+        await b.ledger().submit_many(stranger, [Transfer(CREATOR.public, 1)] * 80)
+        before = balance(paid)
+        signed = []
+
+        async def overheard(raws, *, again=False):
+            signed.extend(raws)
+            return await ledger._send(raws, again=again)
+
+        monkeypatch.setattr(ledger._sender_of(CREATOR), "_submit", overheard)
+        outcomes = await ledger.submit_many(CREATOR, [Transfer(payee, 1)] * 50)
+        refused = [each for each in outcomes if isinstance(each, LedgerRefused)]
+        if limit:
+            assert not refused and 0 < spent(a) == before - balance(paid) - 50
+        else:
+            assert len(refused) == 50 and all("unattended_limit" in each.message for each in refused)
+            assert balance(paid) == before
+        paid.desk.pass_epochs(1)
+        await b.ledger().submit(stranger, Transfer(payee, 100))
+        await ledger.submit(CREATOR, Transfer(payee, 1000))
+        if limit:
+            await ledger._send(signed[:50], again=True)  # as a slow host would, now that the fee is 0 again
+        assert (await ledger.find(ACCOUNTS, payee)).balance == 1150 - len(refused)
+
+
+@pytest.mark.parametrize("rules", [9, 10])
+async def test_the_fees_of_a_crowded_epoch_are_limited(tmp_path, rules):
+    async with two_homes(tmp_path, rules=rules, traffic_free_bytes=8000) as (paid, a, b):
         before = balance(paid)
         for _ in range(80):
             await pay(a, 1)

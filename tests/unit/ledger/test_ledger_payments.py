@@ -10,13 +10,17 @@ from msgspec.structs import replace
 
 from dds.ledger import money, rent
 from dds.ledger.explain import NAMES, explain_account
-from dds.ledger.records import CONTRACTS, ENDOWMENTS, SEGMENTS, Course, SponsorEntry, reservation_id
+from dds.ledger.machine import apply_tx, is_used
+from dds.ledger.records import ACCOUNTS, CONTRACTS, ENDOWMENTS, SEGMENTS, TRAFFIC, Course, SponsorEntry, Traffic, reservation_id
 from dds.ledger.rules._room_widening import Census, Payers, next_step
 from dds.ledger.rules.rates import rent_of
 from dds.ledger.versions import Rules
+from dds.primitives.errors import FormatError
 from dds.primitives.hashing import sha256
 from dds.primitives.money import TOKEN
 from dds.wire import ledger as wire
+from dds.wire.codec import encode
+from dds.wire.signed import sign
 from tests.support.ledger.ledger_committee import small_params
 from tests.support.ledger.ledger_storage import ALL, DEPOSIT, PRICE_MAX, SLOT, TERM, Storage
 from tests.support.ledger.rated_ledger import is_stored, set_price
@@ -448,3 +452,32 @@ def test_rent_from_the_tiering_budget_returns_to_the_account() -> None:
     ledger.move()
     account, escrow, _ = refunds(ledger)
     assert 0 < account < ledger.budget().spent and escrow > 0
+
+
+# -- congestion fees --------------------------------------------------------------------------------------------------------
+
+
+def limited(ledger: Storage, rate: int) -> wire.Tx:
+    network = ledger.state.chain.network
+    nonce = ledger.state.find(ACCOUNTS, ledger.anna.public).nonce
+    return wire.open_tx(wire.sign_tx(ledger.anna, network, nonce, wire.Transfer(ONE, 1), fee_rate_max=rate), network)
+
+
+def test_a_fee_above_the_limit_costs_nothing_and_enters_no_block() -> None:
+    ledger = opened()
+    ledger.state.put(TRAFFIC, b"", Traffic(ledger.epoch, 2 * ledger.params.traffic_free_bytes))
+    ledger.state.keep()
+    before = balance(ledger)
+    low = limited(ledger, ledger.params.traffic_price * 999 // 1000)
+    exact = limited(ledger, ledger.params.traffic_price)
+    assert (is_used(ledger.state, low), apply_tx(ledger.state, low).code, balance(ledger)) == (False, "fee-above-limit", before)
+    assert is_used(ledger.state, exact) and apply_tx(ledger.state, exact).ok and balance(ledger) < before - 1
+
+
+def test_earlier_rules_treat_a_fee_limit_as_a_release_that_cannot_parse_it() -> None:
+    ledger = opened(Rules.V9)
+    tx = limited(ledger, 0)
+    assert (is_used(ledger.state, tx), apply_tx(ledger.state, tx).code) == (False, "rules-to-come")
+    report = wire.LimitedTxPayload(1, 0, wire.WitnessReport(1, b"", [], b"", b""), b"", 0)
+    with pytest.raises(FormatError, match="canonical"):
+        wire.open_tx(sign(ledger.anna, wire.TX_TAG, "net", encode(report)), "net")

@@ -165,7 +165,7 @@ class Network:
             self._ledgers[address] = ledger_at(address, self.client, self.name)
             home = Home(Path(self._config.directory))
             if self._config.directory and home.config_file.exists():  # not a node's directory
-                self._ledgers[address].catalog_file = home.catalog_file
+                self._ledgers[address].fees.catalog_file = home.catalog_file
         return self._ledgers[address]
 
     def configured_ledger(self) -> LedgerClient | None:

@@ -32,6 +32,7 @@ from dds.wire.ledger import (
 
 PRICED: Final = Rules.V2  # released name
 CROWDED: Final = "crowded"
+FEE_ABOVE_LIMIT: Final = "fee-above-limit"
 FREE: Final = (AcceptRules, CollectPay, HandOverHosts, Heartbeat, HostReady, ReportLoss, SubmitEvidence, WitnessReport)
 
 
@@ -52,12 +53,17 @@ def fee_after(params: Params, used_bytes: int, size_bytes: int) -> int:
 
 
 def is_covered(state: State, tx: Tx) -> bool:
-    """Whether the sender can pay the fee; otherwise the transaction belongs in no block."""
-    return money.balance(state, tx.sender) >= price_of(state, tx)
+    """Whether the sender can pay the fee and accepts it; otherwise the transaction belongs in no block."""
+    price = price_of(state, tx)
+    return money.balance(state, tx.sender) >= price and _accepts(tx, price)
+
+
+def _accepts(tx: Tx, price: int) -> bool:
+    return tx.fee_rate_max is None or price <= -(-tx.size * tx.fee_rate_max // KIB)
 
 
 def pay_for(state: State, tx: Tx) -> None:
-    """Charge the fee; raises Refused if the account has too little."""
+    """Charge the fee; raises Refused if the account has too little, or the transaction names a lower limit."""
     if state.rules < Rules.V2:
         return
     price = price_of(state, tx)
@@ -66,6 +72,7 @@ def pay_for(state: State, tx: Tx) -> None:
         f"the ledger is congested: this transaction costs {format_tokens(price)} now, but the account has {format_tokens(has)}"
     )
     require(has >= price, CROWDED, f"{costs}; it is free again in the next epoch")
+    require(_accepts(tx, price), FEE_ABOVE_LIMIT, "the ledger is congested: the fee is above this transaction's limit")
     if price:
         money.debit(state, tx.sender, price, "traffic", detail=f"{tx.size} bytes in a crowded epoch")
         money.burn(state, price, "traffic-burned")
