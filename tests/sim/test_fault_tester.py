@@ -87,6 +87,12 @@ def test_what_has_expired_is_revived_when_its_owner_returns():
     assert done.returncode == exits.OK and "revivals" in done.stdout, done.stdout + done.stderr
 
 
+def test_a_download_beyond_the_allowance_stays_within_its_quote():
+    done = sim("--seed", "17", "--story", "paid_read", "--steps", "1")
+    assert "0.25 s between regions" in done.stdout, "so that payments take long enough to cause hedges"
+    assert done.returncode == exits.OK and "exceeds today's free allowance" in done.stdout, done.stdout + done.stderr
+
+
 def test_uploads_outlast_their_gateways():
     done = sim("--seed", "1", "--nodes", "4", "--fault", "homes", "--feature", "uploads")
     assert done.returncode == exits.OK and "blobs read back" in done.stdout, done.stdout + done.stderr

@@ -63,10 +63,9 @@ LEFT_OUT = {
         "ledger appoint": "--cancel",
         "node leave": "--cancel",
         "node move": "--disk",
-        "node set": "--role --traffic --traffic-reset-day --upload --download --rebalance",
+        "node set": "--role --traffic --traffic-reset-day",
         "s3 publish": "--name --prefix --public-only",
-        "s3 repair": "--class -k -m",
-        "s3 run": "--class -k -m --read-only --abort-uploads-after --renew-limit",
+        "s3 run": "--read-only --renew-limit",
     },
 }
 

@@ -105,7 +105,7 @@ class Scheduler:
             request.moved_bytes, request.progressed_s = total_bytes, now
 
     def restarted(self, request: Request, now: float) -> None:
-        """The request is sent again after an outage of our link; its node is judged from here on."""
+        """The request is sent again after an outage of our link, or a payment; its node is judged from here on."""
         request.progressed_s, request.fair_bytes = now, request.moved_bytes
         request.is_lagging = request.saw_blackout = False
 

@@ -301,7 +301,11 @@ class PeerClient:
                     reply = await self._attempt(peer, method, path, headers, body, max_bytes, timeout_s, flow, cuts)
                     break
                 except PeerRefused as error:
-                    if error.status != PAYMENT_REQUIRED or not await payer.pay(peer.node_id, path):
+                    if error.status != PAYMENT_REQUIRED:
+                        raise
+                    if flow is not None:
+                        flow.is_paying = True
+                    if not await payer.pay(peer.node_id, path):
                         raise
             else:
                 reply = await self._attempt(peer, method, path, headers, body, max_bytes, timeout_s, flow, cuts)

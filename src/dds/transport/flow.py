@@ -24,6 +24,7 @@ class Flow:
         self.sent_bytes = self.received_bytes = 0
         self.round_trip_s = self.base_round_trip_s = 0.0
         self.partial_body = b""  # what the last interrupted attempt received of a range
+        self.is_paying = False  # the node has demanded payment, and the request waits for that
         self._line: PooledConnection | None = None
 
     @property
@@ -32,6 +33,7 @@ class Flow:
 
     def begin(self, line: PooledConnection, answer: Answer, body_bytes: int) -> None:
         self._line, self._answer, self._body_bytes = line, answer, body_bytes
+        self.is_paying = False
         self._start, self._sent_before, self._received_before = line.tcp_info(), self.sent_bytes, self.received_bytes
         self.round_trip_s = self._start.round_trip_us / 1e6
         self.base_round_trip_s = min(self._start.base_round_trip_us / 1e6, self.round_trip_s)

@@ -29,6 +29,8 @@ PROGRESS_INTERVAL_S: Final = 0.5
 RETRIES_MAX: Final = 2  # per transfer, for connections that failed while the link worked
 ADVANCE_BYTES_MIN: Final = 64 * KIB  # an attempt that brought a download this much further is not counted
 OUTAGES_MAX: Final = 16  # outages that one transfer waits out
+PAYING_S: Final = 1.0  # that one transfer may wait for payments without lagging,
+PAYING_ROUND_TRIPS: Final = 24  # and this much longer
 ROUND_TRIP_SMOOTHING: Final = 0.125  # RFC 6298
 LOCAL_S: Final = 0.001  # a first peer this near, such as the home's daemon, says nothing about the link
 ROUND_TRIP_S_MAX: Final = 3.0  # per sample: a peer can delay its acknowledgements
@@ -60,6 +62,7 @@ class Transfer:
         self.admitted = asyncio.Event()
         self.first_byte_s: float | None = None  # after it was admitted
         self.reported_bytes = 0
+        self.paying_s = 0.0
         self.failure: Exception | None = None  # raised by the operation's progress callback
         self.tails: list[Transfer] = []  # split off this download
         self.start_tail: Callable[[Transfer], None] | None = None  # required where `request.unrequested_bytes` is set
@@ -203,6 +206,9 @@ class Link:
                 self._sample(transfer)
                 if transfer.is_upload:  # the kernel measures round trips only while it sends
                     self.measured(transfer.flow.round_trip_s)
+            elif transfer.flow.is_paying and transfer.paying_s < PAYING_S + PAYING_ROUND_TRIPS * self.round_trip_s:
+                transfer.paying_s += TICK_S
+                self._scheduler(transfer).restarted(transfer.request, _now())  # a hedge would buy the same bytes again
         for scheduler in (self.up, self.down):
             scheduler.tick(_now(), self._presence.heard_s, self.round_trip_s)
             self._admit(scheduler)

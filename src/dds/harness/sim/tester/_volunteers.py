@@ -53,7 +53,8 @@ class Volunteers(Objects):
         async with self._story() as host:
             world, held = self._world, self._ledger.open_hosts()[host].promised_bytes
             await self._changes.grow()
-            require(await world.dds(host, "node set", "--capacity", wanted := max(1, 3 * held // 4)))
+            wanted = max(1, 3 * held // 4)
+            require(await world.dds(host, "node set", "--capacity", wanted, *self._users.options("node set")))
             for _ in range(SHRINK_TRIES):
                 if host.home.node.shrinking_file.exists():
                     await world.leap(HOUR_S / 4)

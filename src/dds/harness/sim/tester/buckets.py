@@ -57,7 +57,8 @@ class Buckets:
         """Start a server that clients use from now on. An earlier one must notice this by itself."""
         async with self._starting:
             began, began_ms = instant(), self._world.now_ms()
-            program = self._world.launch(home, "s3 run", "--term", self.term, "--hide-keys", *self._users.options("s3 run"))
+            options = *self._users.options("s3 run"), *self._users.any_class()
+            program = self._world.launch(home, "s3 run", "--term", self.term, "--hide-keys", *options)
             hosted = self._hosted[program.process] = self._world.kernel.create_future()
             await asyncio.wait([hosted, program.exited], timeout=COMMAND_S_MAX, return_when=asyncio.FIRST_COMPLETED)
             self._bucket.until_ms = self._bucket.until_ms or began_ms + parse_duration_ms(self.term)
@@ -172,7 +173,8 @@ class Buckets:
         """Run a repair. Nothing is missing, so it must not drop anything."""
         if self.server is not None:
             await self.server.program.stop()
-            await self._users.dds(self._random.choice(self._user.homes), "s3 repair", "--term", self.term, "--yes")
+            home = self._random.choice(self._user.homes)
+            await self._users.dds(home, "s3 repair", "--term", self.term, *self._users.any_class(), "--yes")
 
     async def publish(self) -> None:
         """Publish the bucket. The site must have at least the objects that were not written meanwhile."""

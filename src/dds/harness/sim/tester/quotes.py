@@ -22,6 +22,7 @@ from typing import Any, Final
 from dds.api import client as python
 from dds.api.costs import accepting
 from dds.apps.cli.content import compact, put, renew, tier
+from dds.client.payment._read_quoter import ReadQuoter
 from dds.client.payment.offers import Confirm, Offer
 from dds.client.payment.quoter import Prices
 from dds.client.stores.catalog.sync import CatalogSync
@@ -38,6 +39,7 @@ from dds.primitives.errors import LedgerRefused
 from dds.primitives.ids import id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import parse_tokens
+from dds.protocol._read_quote import ReadQuote
 from dds.storage.homes.home import Home
 
 # The user names the amount in these. Every other command may spend only what it has quoted.
@@ -95,6 +97,7 @@ class Quotes:
         setattr(LedgerClient, "submit_many", self._billing(LedgerClient.submit_many))  # noqa: B010 - mypy refuses the assignment
         patch(python, accepting=self._accepting)
         patch(Posting, _is_worth_paying=self._noting_anchor(Posting._is_worth_paying))
+        patch(ReadQuoter, _decide=self._noting_read(ReadQuoter._decide))
         self._world.on_answer.append(self._check)
         users.library.on_quote = self._quoted
 
@@ -116,6 +119,14 @@ class Quotes:
             return show(offer)
 
         return shown
+
+    def _noting_read(self, decide: Callable[[ReadQuoter, ReadQuote], bool]) -> Callable[[ReadQuoter, ReadQuote], bool]:
+        def decided(quoter: ReadQuoter, quote: ReadQuote) -> bool:
+            if "--yes" in self._world.words.get(self._world.scheduler.current, ()):
+                self._quoted(quote.total)
+            return decide(quoter, quote)
+
+        return decided
 
     def _noting_anchor(self, ask: Callable[..., Awaitable[bool]]) -> Callable[..., Awaitable[bool]]:
         """An anchor costs as much as thousands of posts, so its quote would hide any excess of theirs."""

@@ -34,6 +34,7 @@ from dds.harness.sim.tester.history import History
 from dds.harness.sim.tester.hosts import HostChanges
 from dds.harness.sim.tester.invariants import Invariants
 from dds.harness.sim.tester.objects import Objects
+from dds.harness.sim.tester.paid_reads import PAID_READ, paid_read
 from dds.harness.sim.tester.quotes import Quotes
 from dds.harness.sim.tester.reading import Reading
 from dds.harness.sim.tester.sampling import know_only_samples
@@ -68,6 +69,7 @@ CHORE_WEIGHTS: Final = (5, 5, 5, 5, 4, 1)
 WATCHED_CHANCE: Final = 0.5  # that a run on a small network begins with a watched round, in place of half of its steps
 WATCHED_NODES_MAX: Final = 6
 LAST_LOSSES_CHANCE: Final = 0.3
+PAID_READ_CHANCE: Final = 0.3  # that a run ends with one, instead of those losses
 DISTANCES_S: Final = (0.001, 0.02, 0.1, 0.25)  # between regions, one way
 STEPS: Final = (8, 16)
 LONG_STEPS: Final = (200, 300)
@@ -227,6 +229,8 @@ class Run:
             self._reading.is_all_sound, disasters = False, Disasters(users, self._faults, self._reading, invariants)
             if "blackout" in self._kinds and len(world.nodes) <= BLACKOUT_NODES_MAX:
                 await disasters.blackout(may_claim=self._rules >= Rules.V9)
+            elif story == PAID_READ or (is_drawn and users.stream(PAID_READ).random() < PAID_READ_CHANCE):
+                await paid_read(users)
             elif random.random() < LAST_LOSSES_CHANCE:
                 await disasters.stated_losses()
         invariants.check_sums()
@@ -398,7 +402,9 @@ class Run:
         erasing = {story: getattr(self._erasures, story) for name in features for story in ERASURES.get(name, ())}
         self._alone = (*self._alone, *erasing.values())
         if story := self._options.story:
-            weights, self._traffic = [(erasing.get(story) or getattr(teller, "put" if self._has_chores else story), 1)], None
+            comes_later = self._has_chores or story == PAID_READ
+            weights = [(erasing.get(story) or getattr(teller, "put" if comes_later else story), 1)]
+            self._traffic = None
         elif not 0 < self._options.steps <= STEPS[1] and self._users.aside(ERASURES_CHANCE):
             weights += [(step, 3) for step in erasing.values()]
         self._world.history.note(f"features: {', '.join(features)}; faults: {', '.join(kinds)}")
