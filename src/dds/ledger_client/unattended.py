@@ -91,7 +91,7 @@ class Unattended:
             raise OverLimit(
                 f"{self.doing} needs {format_tokens(amount)}, but unattended_limit in config.toml "
                 f"({format_tokens(limit)} in 30 days) leaves {format_tokens(left)} for it",
-                hint=f"set unattended_limit = {needed} or more",
+                hint=f'set unattended_limit = "{format_tokens(needed)}" or more',
                 needed=needed,
                 limit=limit,
             )

@@ -21,6 +21,7 @@ SYMBOL: Final = "ECHO"
 SHORT_DIGITS: Final = 4  # significant digits for display
 
 _DECIMAL = re.compile(r"(?=\.?[0-9])(0|[1-9][0-9]{0,6})?(?:\.([0-9]{1,12}))?", re.ASCII)
+_UNITS: Final = {f"MICRO{SYMBOL}": MILLION, f"PICO{SYMBOL}": TOKEN, SYMBOL: 1, "": 1}  # how many make a token
 _GROUPED = re.compile(r"[1-9][0-9]{0,2}(?:(?:,[0-9]{3})+|(?:_[0-9]{3})+)(?:\.[0-9]*)?", re.ASCII)
 
 
@@ -46,7 +47,7 @@ def format_tokens(amount: int) -> str:
 
 
 def short_tokens(amount: int, *, up: bool = False, unit_of: int = 0) -> str:
-    """An amount for display, not for parsing: `5_136_391` -> `5.136 microECHO`.
+    """An amount for display: `5_136_391` -> `5.136 microECHO`.
 
     Keeps four significant digits and at least two decimals. Rounds toward zero, or away from it with `up`, for a limit.
     `unit_of` is another amount whose unit is used; see `largest`.
@@ -75,16 +76,18 @@ def _rounded(amount: int, *, up: bool) -> int:
 
 
 def parse_tokens(text: str) -> int:
-    """`1.5`, `.5`, `1,000 ECHO`, `1_000` -> base units.
+    """`1.5`, `.5`, `1,000 ECHO`, `1_000`, `5 microECHO` -> base units.
 
     Raises:
         InputError: anything but a plain decimal of at most 12 places; no exponent, no sign, no decimal comma.
     """
     bare = text.strip()
-    plain = without_commas(bare[: -len(SYMBOL)].strip() if bare.upper().endswith(SYMBOL) else bare)
+    unit = next(filter(bare.upper().endswith, _UNITS))
+    plain = without_commas(bare[: len(bare) - len(unit)].strip())
     found = _DECIMAL.fullmatch(plain)
     amount = int(found[1] or 0) * TOKEN + int((found[2] or "").ljust(12, "0")) if found else -1
-    if not 0 <= amount <= AMOUNT_MAX:
+    amount, fraction = divmod(amount, _UNITS[unit])
+    if fraction or not 0 <= amount <= AMOUNT_MAX:
         raise InputError(
             f"not an amount of tokens: {text[:40]!r}", hint="write a number such as 12 or 0.25, with at most 12 decimals"
         )

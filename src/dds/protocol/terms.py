@@ -14,6 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from dds.ledger import rent
+from dds.ledger.months import month_price
 from dds.ledger.params import Params
 from dds.ledger.records import Chain, Contract, Course, Holding, Segment, SponsorEntry
 from dds.ledger.rent import Quote, quote_rent
@@ -22,7 +23,9 @@ from dds.ledger.rules.settlement import carried
 from dds.ledger.versions import Rules
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
-from dds.primitives.money import AMOUNT_MAX, MILLION, apportion, mul_div_ceil
+from dds.primitives.money import AMOUNT_MAX, MILLION, apportion, format_tokens, mul_div_ceil
+from dds.primitives.units import GIB
+from dds.protocol._ledger_words import ask_text
 
 DAY_MS: Final = 86_400_000
 MONTH_MS: Final = 30 * DAY_MS  # the period for which costs are shown
@@ -246,11 +249,17 @@ def _price(books: LedgerSnapshot, segment: Segment, entry: SponsorEntry) -> int:
     if books.rules >= Rules.V10 and segment.room is not None:  # it costs little, and objects are lost without it
         limit = AMOUNT_MAX
     if price > limit:
-        raise UnavailableError(
-            f"the price is {price:,} per MiB-epoch, but its contract pays at most {limit:,}",
-            hint=f"dds contract set {books.contracts[entry.contract].class_name} --price-max {price * 2}",
-        )
+        raise above_limit(books.params, books.contracts[entry.contract], price)
     return min(limit, mul_div_ceil(price, MILLION + PRICE_SLACK_PPM, MILLION))
+
+
+def above_limit(params: Params, contract: Contract, price: int) -> UnavailableError:
+    """For a price that the contract does not pay."""
+    suggested = format_tokens(month_price(2 * price, GIB << 10, params))
+    return UnavailableError(
+        f"the price is {ask_text(price, params)}, above your limit for renewals of {ask_text(contract.price_max, params)}",
+        hint=f"dds contract set {contract.class_name} --price-max '{suggested}'",
+    )
 
 
 def _cost(books: LedgerSnapshot, segment: Segment, entry: SponsorEntry, stripes: int, end: int) -> Quote:

@@ -7,7 +7,7 @@ import pytest
 from dds.placement.policy import parse_policy
 from dds.primitives.amounts import parse_duration_ms, parse_epochs, parse_size
 from dds.primitives.errors import ConfigError, InputError
-from dds.primitives.money import TOKEN, apportion, parse_tokens
+from dds.primitives.money import TOKEN, apportion, parse_tokens, short_tokens
 from dds.protocol.quote import parse_term
 
 HOUR_MS = 3_600_000
@@ -98,3 +98,8 @@ def test_one_and_a_half_tokens_with_a_comma_are_never_fifteen() -> None:
 )
 def test_an_amount_is_apportioned_without_loss(amount, weights, parts):
     assert apportion(amount, weights) == parts
+
+
+@pytest.mark.parametrize("amount", [1234 * 10**power // 1000 for power in range(18)])
+def test_an_amount_can_be_typed_as_it_was_printed(amount):
+    assert parse_tokens(short_tokens(amount)) == amount

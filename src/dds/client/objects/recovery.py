@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dds.client.discovery.network import Network
-from dds.client.objects.adoption import PRICE_HEADROOM, Adopted, find_foreign, take_over
+from dds.client.objects.adoption import Adopted, find_foreign, take_over
 from dds.client.objects.expiry import STORE_AGAIN
 from dds.client.objects.home_terms import HomeTerms, load_terms, present_need
 from dds.client.objects.receipts import HeldReceipts
@@ -52,7 +52,17 @@ from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.money import share_ppm
 from dds.protocol._keeping import SLACK_EPOCHS
 from dds.protocol.quote import parse_term
-from dds.protocol.terms import PRICE_SLACK_PPM, LedgerSnapshot, Wish, content_end, own_end, paid_until_ms, plan_segment, wishes
+from dds.protocol.terms import (
+    PRICE_SLACK_PPM,
+    LedgerSnapshot,
+    Wish,
+    above_limit,
+    content_end,
+    own_end,
+    paid_until_ms,
+    plan_segment,
+    wishes,
+)
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.term_records import Need
 from dds.wire.ledger import OpenContract, RegisterHeld, ReviveSegment
@@ -197,8 +207,7 @@ class Recovering:
         contract = books.contracts[body.contract]
         price = books.chain.lane(storage_role(body.class_name)).price
         if price > contract.price_max:
-            message = f"the price is {price:,} per MiB-epoch, but the contract pays at most {contract.price_max:,}"
-            raise UnavailableError(message, hint=f"dds contract set {contract.class_name} --price-max {price * PRICE_HEADROOM}")
+            raise above_limit(books.params, contract, price)
         revived = wish.stripes if body.segment.segment_id in self._ended else 0
         return body._replace(revived=revived, price=price + share_ppm(price, PRICE_SLACK_PPM))
 
