@@ -77,7 +77,7 @@ async def _built_sites(
                 continue
             if await asyncio.to_thread(client.catalog.content, live) is None:
                 await find_foreign(client.network, client.catalog, live)  # or it would fail the whole renewal
-            until_ms = await promised_until(client, head, is_replacing=False)
+            until_ms = await promised_until(client, head)
         except DDSError as error:
             told.warning(
                 "the live version of %s may not be renewed: %s; later, run: dds site renew %s", name, error.message, name

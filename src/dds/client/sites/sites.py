@@ -7,7 +7,6 @@ Source: docs/spec/heads.md, "Sites".
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import aclosing, closing, nullcontext, suppress
 from dataclasses import dataclass, field, replace
@@ -19,7 +18,6 @@ from msgspec import structs
 
 from dds.client.discovery.network import Network
 from dds.client.discovery.resolver import Resolver
-from dds.client.objects.adoption import find_foreign
 from dds.client.objects.dependencies import SITE_PREFIX
 from dds.client.payment.books import read_books
 from dds.client.payment.offers import Confirm, accept
@@ -31,6 +29,7 @@ from dds.client.replicated.heads.names import TTL_S_MAX
 from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.session import ClientSession
 from dds.client.sites.address_quote import address_until_ms, with_address
+from dds.client.sites.endowed_term import endowed_until, match_endowment, read_live, warn_unmatched
 from dds.client.sites.site_head import (
     LABEL_ENDING,
     SiteHead,
@@ -44,7 +43,8 @@ from dds.client.sites.site_head import (
 )
 from dds.client.write._earlier_copy import refer_to
 from dds.content.block import Block
-from dds.ledger_client.spending import metered, quoted
+from dds.ledger.records import PARAMS
+from dds.ledger_client.spending import metered, quoted, spendable
 from dds.primitives.amounts import parse_duration_ms
 from dds.primitives.cid import CID, RAW, cid_text, codec_of
 from dds.primitives.errors import DDSError, InputError, InsufficientBalance, LimitError, NotFoundError
@@ -52,9 +52,9 @@ from dds.primitives.ids import SegmentID
 from dds.primitives.ipns_names import ed25519_public
 from dds.protocol._references import ADDRESS_PREFIX, Reference, Role, address_of, version_of
 from dds.protocol._replacement import paying
+from dds.protocol.quote import parse_term
 from dds.protocol.terms import LedgerSnapshot, paid_until_ms
 from dds.runtime.dates import date_text
-from dds.runtime.logs import TOLD
 from dds.storage.homes.build_home import build_site_of
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
 from dds.storage.trees.named_path import readable
@@ -71,8 +71,6 @@ TERM_SLACK_MS: Final = 3_600_000  # terms are whole epochs, so equal ones may en
 ABANDONED_MS: Final = 24 * 3_600_000  # until then, an unlisted version may belong to a running publication
 COPIES_MAX: Final = 16  # of the live version, whose dates are compared
 COPIES_PATIENCE_S: Final = 5.0
-
-told = logging.getLogger(TOLD)
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,20 +113,20 @@ async def site_names(client: ClientSession) -> list[str]:
 
 
 async def promised_until(client: ClientSession, head: SiteHead, *, is_replacing: bool = True) -> int:
-    """Until when a site is prepaid, or 0. Other identities' payments count only while it has a build key, whose account
-    and the owner's both pay, and only as far as they cover the address too.
+    """Until when a site is prepaid, or 0. `is_replacing` is a released argument without effect."""
+    return (await _dates(client, head))[0]
+
+
+async def _dates(client: ClientSession, head: SiteHead) -> tuple[int, int]:
+    """Until when a site is prepaid, and until when it is endowed; or 0. Other identities' prepayments count only while it has
+    a build key, whose account and the owner's both pay, and only as far as they cover the address too.
     """
     network, catalog = client.network, client.catalog
     if (ledger := network.configured_ledger()) is None or not head.history.versions:
-        return 0
+        return 0, 0
     live = CID(head.history.versions[0].content)
-    noted, needs = await asyncio.to_thread(lambda: (catalog.terms.end(live), catalog.terms.needs([live])))
-    segments = [head.key.anchor.segment, *needs.get(live, ())]
-    with suppress(DDSError):
-        segments += [] if needs else (await find_foreign(network, catalog, live)).needs
-    books = await read_books(ledger, network.key.public, segments, network.now_ms)
-    if is_replacing and any(each.contract in books.endowed for at in segments[1:] for each in paying(books.segments[at])):
-        told.warning("the endowment of the live version does not pass to another version; to endow that too, run 'dds endow'")
+    noted = await asyncio.to_thread(catalog.terms.end, live)
+    books, needs = await read_live(client, head)
 
     def end_of(books: LedgerSnapshot) -> int:
         return min(
@@ -143,9 +141,9 @@ async def promised_until(client: ClientSession, head: SiteHead, *, is_replacing:
     is_published_here = any(each.key == (Role.VERSION, head.key.label.removesuffix(LABEL_ENDING)) for each in references)
     if not is_published_here and end < end_of(replace(books, segments={anchor: books.segments[anchor]})):
         for copy in await _copies(network, live):  # the one above may be of a shorter put of the same files
-            if copy and copy != set(segments[1:]):
+            if copy and copy != set(needs):
                 end = max(end, end_of(await read_books(ledger, network.key.public, [anchor, *sorted(copy)], network.now_ms)))
-    return max(paid_until_ms(books.params, end), 0 if noted is None else noted.ends_ms)
+    return max(paid_until_ms(books.params, end), 0 if noted is None else noted.ends_ms), endowed_until(books, needs, anchor)
 
 
 async def _copies(network: Network, content: CID) -> list[set[SegmentID]]:
@@ -189,6 +187,7 @@ async def publish(
 ) -> Publication:
     """Store a directory or file and make it the newest version of `name`. `keep` and `ttl_s` are unchanged unless given.
     It is paid at least as long as the version that it replaces, unless the account can afford only `options.term`.
+    Without a term, that includes the time for which that version is endowed (endowed_term.py).
     `index`: see `ClientSession.index`. `allow_empty`: an empty source may replace a version.
 
     Raises:
@@ -207,18 +206,16 @@ async def publish(
     head = require_unrevoked(await find_site(client, name), name)
     await _use_build_catalog(client, head)
     replaced = CID(head.history.versions[0].content) if head.history.versions else None
-    following = replace(options, previous=replaced, until_ms_min=await promised_until(client, head))
     may_be_empty = allow_empty or replaced is None or not head.history.versions[0].size_bytes
+    allowed = await spendable()  # before the quote's own limit opens, which is 0 until it is accepted
     with metered() as spent, nullcontext(accept) if confirm is accept else quoted(confirm) as limiting:
-        with_both = await with_address(client, head, options, limiting)
-        store = partial(_store, client, source, name, progress=progress, confirm=with_both, may_be_empty=may_be_empty)
-        try:
-            stored = await store(following)
-        except InsufficientBalance as error:
-            if not options.term:
-                error.hint = f"{error.hint}; or name a shorter term than the site has, with --term"
-                raise
-            stored = await store(replace(following, until_ms_min=0))
+
+        async def store(until_ms: int, ask: Confirm) -> PutResult:
+            following = replace(options, previous=replaced, until_ms_min=until_ms)
+            with_both = await with_address(client, head, options, ask)
+            return await _store(client, source, name, following, progress, with_both, may_be_empty=may_be_empty)
+
+        stored = await _store_as_long(client, head, store, limiting, options.term, keep or head.history.keep, allowed)
         if index:
             await client.index(stored.content)
         done = await _make_live(client, name, head, stored, options, keep, ttl_s)
@@ -229,6 +226,33 @@ async def publish(
         payment = structs.replace(stored.payment, until_ms=until_ms, deposited=deposited, **spent.reported)
         stored = replace(stored, payment=payment)
     return replace(done, stored=stored)
+
+
+async def _store_as_long(
+    client: ClientSession,
+    head: SiteHead,
+    store: Callable[[int, Confirm], Awaitable[PutResult]],
+    confirm: Confirm,
+    term: str,
+    keep: int,
+    allowed: int,
+) -> PutResult:
+    """Store a version until the site's endowed date, or else its prepaid date, or else for the `term` that the user named."""
+    prepaid_ms, endowed_ms = await _dates(client, head)
+    if endowed_ms > prepaid_ms:
+        if not term and (stored := await match_endowment(partial(store, endowed_ms), confirm, keep, allowed)):
+            return stored
+        (params,) = await client.ledger().find_many([(PARAMS, b"")])
+        now_ms = client.network.now_ms()
+        if not term or now_ms + parse_term(term, params.epoch_ms) * params.epoch_ms < endowed_ms:
+            warn_unmatched(head, endowed_ms, now_ms, has_term=bool(term))
+    try:
+        return await store(prepaid_ms, confirm)
+    except InsufficientBalance as error:
+        if not term:
+            error.hint = f"{error.hint}; or name a shorter term than the site has, with --term"
+            raise
+        return await store(0, confirm)
 
 
 async def _use_build_catalog(client: ClientSession, head: SiteHead) -> None:
@@ -270,7 +294,7 @@ async def _make_live(
 
 
 async def _shorter_term(client: ClientSession, name: str, replaced: CID, until_ms: int) -> list[str]:
-    """Return a note if the replaced version is paid for longer. Others' payments are reported, but never matched."""
+    """Return a note if the replaced version is paid for longer. Others' prepayments are reported, but never matched."""
     end = await asyncio.to_thread(client.catalog.terms.end, replaced)
     before_ms = None if end is None else end.ends_ms
     if end is None:
@@ -305,8 +329,13 @@ async def rollback(
     await client.ls(CID(wanted.content))  # unlike `open`, this bypasses the home's caches
     until_ms = None
     if client.network.configured_ledger() is not None:
-        newest_ms = await promised_until(client, head)
-        until_ms = await pay_for(client, name, CID(wanted.content), newest_ms, confirm, anchors_of(head))
+        prepaid_ms, endowed_ms = await _dates(client, head)
+        pay = partial(pay_for, client, name, CID(wanted.content), anchors=anchors_of(head))
+        if endowed_ms > prepaid_ms:
+            until_ms = await match_endowment(partial(pay, endowed_ms), confirm, head.history.keep, await spendable())
+            if until_ms is None:
+                warn_unmatched(head, endowed_ms, client.network.now_ms())
+        until_ms = until_ms or await pay(prepaid_ms, confirm)
     on_ready()
 
     async def change(head: SiteHead) -> History:

@@ -7,6 +7,7 @@ that an endowment follows.
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -17,7 +18,7 @@ from dds.apps.cli.common.ledger_text import about_span, duration_text, facts, pp
 from dds.apps.cli.common.session import Session, command, command_hint, with_client
 from dds.apps.cli.money.wallet import positive_tokens
 from dds.primitives.cid import CID, cid_text, parse_cid
-from dds.primitives.errors import InputError, NotFoundError
+from dds.primitives.errors import DDSError, InputError, NotFoundError
 from dds.primitives.ids import ID_TEXT_CHARS, id_text
 from dds.primitives.money import MILLION, format_tokens, mul_div_ceil, short_tokens
 from dds.primitives.text import counted
@@ -49,7 +50,7 @@ class Coverage:
     given: int
     spent: int
     stored: int  # bytes of fragments that the contract pays for now
-    cost: int  # total per epoch, including fee and reserve
+    cost: int  # total per epoch, including fees
     years_tenths: int | None  # how long the pool lasts at this cost, rounded down; None if it pays for nothing
     coverage_ppm: int | None  # its share of a pool that would last forever; None as above
     lasts_epochs: int | None = None  # at this cost; None: it pays for nothing now
@@ -157,6 +158,7 @@ def _for_content(session: Session, contents: Sequence[CID], units: int | None, w
         if not pools:
             raise NotFoundError(f"{cid_text(content)} has no endowment", hint="create one with: dds endow CONTENTID AMOUNT")
         session.result({"endowments": pools}, "\n\n".join(describe(item, params) for item in pools))
+        _say_date(session, content)
         return
     if found.is_known and (others := _sharing(session, found)):
         session.say(
@@ -165,7 +167,7 @@ def _for_content(session: Session, contents: Sequence[CID], units: int | None, w
         )
     if anchors:
         session.say(
-            "note: this keeps the live version and the address, but no later version; 'dds renew --auto' renews those too"
+            "note: this keeps the live version and the address; a later version is prepaid as long only if its publisher pays"
         )
     confirm(session, f"Give {format_tokens(units)} to keep {cid_text(content)} stored? It cannot be withdrawn", yes=yes)
 
@@ -187,6 +189,19 @@ def _for_content(session: Session, contents: Sequence[CID], units: int | None, w
     with_ledger(session, give, wallet=wallet)
     if gift.has_anchors or found.is_known:
         with_client(session, lambda client: prepay_replaceable(client, contents))
+    _say_date(session, content)
+
+
+def _say_date(session: Session, content: CID) -> None:
+    """Print the date of `dds list` and `dds stat`. The gift stands even if that cannot be found."""
+    from dds.client.objects.term import term_text
+
+    async def date(client: ClientSession) -> str | None:
+        return term_text(await client.stat(content, as_listed=True), client.network.now_ms())
+
+    with suppress(DDSError):
+        if not (session.json or session.quiet) and (text := with_client(session, date)):
+            session.say(f"stored until {text}")
 
 
 def _sharing(session: Session, found: Adopted) -> int:
@@ -282,6 +297,7 @@ async def coverage_of(desk: LedgerSession, contract: bytes, record: Contract) ->
         if rent is not None and rent.calm:
             price = min(price, -(-rent.calm[LANES.index(role)] // MILLION))
         record = replace(record, price_max=max(price, record.price_max))
+        params = replace(params, repair_reserve_ppm=0)  # the first term's reserve serves all renewals
     return coverage(contract, record, await desk.client.find(ENDOWMENTS, contract) or Empty(), price, params)
 
 
@@ -343,7 +359,7 @@ def describe(found: Coverage, params: Params) -> str:
         ("pool", f"{short_tokens(found.pool)}; given {short_tokens(found.given)}, spent {short_tokens(found.spent)}"),
         (
             "stores",
-            f"{human_bytes(found.stored)} of fragments at {short_tokens(found.cost)} per epoch, including fee and reserve",
+            f"{human_bytes(found.stored)} of fragments at {short_tokens(found.cost)} per epoch, including fees",
         ),
         *_covers(found, params),
     ]
