@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, CLASSES, SIZED_CLASSES, STANDARD, Geometry, contract_class
 from dds.ledger.records import Course, Segment, SponsorEntry
+from dds.ledger.versions import Rules
 from dds.placement.policy import FALLBACK_CLASS
 from dds.placement.roles import storage_role
 from dds.primitives.ids import SegmentID
@@ -66,7 +67,8 @@ def payers_of(books: LedgerSnapshot, form: Form, sources: Sequence[SegmentID]) -
     sponsors, epochs = [each for source in sources for each in paying(books.segments[source])], {}
     for identifier in form.contracts:
         contract, end = books.contracts[identifier], max(each.end_epoch for each in sponsors if each.contract == identifier)
-        epochs[contract.class_name] = max(contract.term_epochs, end - books.epoch)
+        least = contract.term_epochs if books.rules < Rules.V10 else 1
+        epochs[contract.class_name] = max(least, end - books.epoch)
     first = next((each for each in epochs if storage_role(each) == form.role), contract_class(form.class_name, *form.geometry))
     return tuple(({first: max(epochs.values())} | epochs).items())
 

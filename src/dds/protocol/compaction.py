@@ -50,6 +50,7 @@ class Terms:
     price: int  # per MiB-epoch, today
     term_epochs: int
     renews: bool
+    keeps_end: bool = False  # rules 10: a repack need not buy a whole term
 
     def fragment_bytes(self, live_bytes: int) -> int:
         """The space that a segment with this much live data takes on the nodes."""
@@ -162,7 +163,7 @@ def _groups(chosen: Sequence[Candidate], bytes_max: int) -> Iterator[list[Candid
 
 def _priced(group: Sequence[Candidate], terms: Terms) -> Repack:
     size = terms.fragment_bytes(sum(each.live_bytes for each in group))
-    epochs = max(terms.term_epochs, *(each.epochs_left for each in group))
+    epochs = max(1 if terms.keeps_end else terms.term_epochs, *(each.epochs_left for each in group))
     quote = quote_rent(terms.params, rent(size, terms.price, epochs))
     saving = sum(rent(each.paid_bytes, each.price, max(0, each.epochs_left - OVERLAP_EPOCHS)) for each in group)
     if terms.renews:

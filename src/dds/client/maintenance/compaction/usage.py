@@ -244,7 +244,8 @@ def plan_jobs(found: HomeTerms, seen: Survey, bytes_max: int, purged: Collection
     jobs, order = [], {note.cid: at for at, note in enumerate(found.notes)}
     for (_, form), candidates in families.items():
         contract = books.contracts[form.contracts[0]]
-        terms = Terms(books.params, form.geometry, books.chain.lane(form.role).price, contract.term_epochs, contract.renews)
+        price = books.chain.lane(form.role).price
+        terms = Terms(books.params, form.geometry, price, contract.term_epochs, contract.renews, books.rules >= Rules.V10)
         for repack in plan_repacks(candidates, terms, bytes_max):
             if repack.live_bytes <= bytes_max:
                 bytes_max -= repack.live_bytes
