@@ -187,6 +187,7 @@ class SegmentStat:
     sponsors: int | None = None  # contracts that pay for it; None: not known
     shared_bytes: int | None = None  # the part of attributed_bytes that several contracts pay for; None: unknown
     used_stripes: list[int] = field(default_factory=list)  # the object's stripes; empty if the index is unreadable
+    class_name: str = ""  # as its encoding record states it
 
 
 @dataclass(frozen=True, slots=True)

@@ -82,6 +82,7 @@ class RemovalPlan:
     refund_to_account: int = 0  # the rest of `refund` goes to the contracts' escrow
     names: Mapping[CID, Sequence[str]] = field(default_factory=dict)  # those that a user's removal takes from each object
     warnings: Sequence[str] = ()  # what that user may not expect to lose, one sentence each
+    keeps_rent: bool = False  # some of `staying` is prepaid
 
     @property
     def notes(self) -> list[str]:
@@ -89,6 +90,8 @@ class RemovalPlan:
         notes = [
             f"{cid_text(cid)} stays stored as {', '.join(each.name for each in left)}" for cid, left in self.staying.items()
         ]
+        if self.keeps_rent:
+            notes.append("nothing is refunded for content that stays: it keeps its date, renewal and redundancy")
         if self.elsewhere:
             notes.append(
                 f"you keep paying for {counted(self.elsewhere, 'segment')} that another home of this key may need; "
@@ -257,7 +260,7 @@ class Removal:
         unused = await release.unused(own - foreign, going, self.which) - await asyncio.to_thread(catalog.keeping.held, now_ms)
         elsewhere = await release.relied_on_elsewhere(books, unused)
         plan = self._plan(books, sponsorships(books, unused - elsewhere), len(own - unused))
-        plan = self._confirmed(replace(plan, elsewhere=len(elsewhere), staying=staying))
+        plan = self._confirmed(replace(plan, elsewhere=len(elsewhere), staying=staying, keeps_rent=bool(staying)))
         await release.run(own - foreign, going, self.which)
         await asyncio.to_thread(catalog.keeping.unqueue, foreign)
         return plan
@@ -315,6 +318,11 @@ def sponsorships(books: LedgerSnapshot, segments: Iterable[SegmentID]) -> list[t
         for entry in segment.sponsors
         if entry.contract in books.contracts and entry.end_epoch > books.epoch
     ]
+
+
+def unused_rent(books: LedgerSnapshot, segments: Iterable[SegmentID]) -> int:
+    """Estimate the refund, in base units, if this publisher stops paying for these segments now."""
+    return sum(refund(books, segment, entry) for at, entry in sponsorships(books, segments) if (segment := books.segments[at]))
 
 
 async def end_rent(ledger: LedgerClient, key: SigningKey, paid: Sequence[tuple[SegmentID, SponsorEntry]]) -> None:

@@ -101,7 +101,10 @@ def _class_now(stat: ContentStat, books: LedgerSnapshot) -> str:
         return named.class_name
     if all(each.role == ASN for each in segments):
         return ARCHIVE_CLASS
-    tier = weakest_tier([each.stripes[0] for each in segments], [] if weakest.class_name == ARCHIVE_CLASS else [named])
+    # Two classes can have one geometry, and a funded contract goes on paying after a move. So the encoding's own name is first.
+    stated = [Tier(each.class_name, each.k, each.n - each.k) for each in stat.segments if each.class_name]
+    likely = [each for each in (*stated, named) if each.class_name != ARCHIVE_CLASS]
+    tier = weakest_tier([each.stripes[0] for each in segments], likely)
     return CUSTOM_CLASS if tier is None else tier.class_name
 
 

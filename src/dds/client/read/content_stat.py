@@ -281,7 +281,16 @@ async def segment_stat(network: Network, segment: Segment) -> SegmentStat:
             region, operator = network.labels(node)
             holders.append(HolderStat(index, node, region, operator, index in live))
     encoded = sum(fragment.size for row in record.records for fragment in row)
-    return SegmentStat(segment.segment_id, k, record.width, live_count(live, k), len(record.stripes), encoded, holders)
+    return SegmentStat(
+        segment.segment_id,
+        k,
+        record.width,
+        live_count(live, k),
+        len(record.stripes),
+        encoded,
+        holders,
+        class_name=record.class_name,
+    )
 
 
 async def _post_stat(network: Network, content: CID, segment: Segment) -> SegmentStat:

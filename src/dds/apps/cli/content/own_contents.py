@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from dds.apps.cli.common.links import objects_named, refresh_catalog, resolved, whole_content
+from dds.apps.cli.common.links import objects_named, refresh_catalog, resolved, split_content, whole_content
 from dds.apps.cli.common.session import Session, command_hint, printable, with_client
 from dds.apps.cli.content.cid import STDIN
 from dds.client.named_links import find_address
@@ -273,6 +273,16 @@ def any_contents(session: Session, texts: Sequence[str], *, sites: bool = False)
             parts = with_sites(session, [text]) if sites else [text]
             found += own_contents(session, parts) if parts == [text] else any_contents(session, parts)
     return list(dict.fromkeys(found))
+
+
+def content_and_path(session: Session, text: str) -> tuple[CID, str]:
+    """Resolve any link, or a name of this home's. A site resolves to its live version."""
+    try:
+        return split_content(resolved(session, text))
+    except InputError:
+        if "/" in text.rstrip("/"):  # no object has this name, so it was meant as a link
+            raise
+    return any_contents(session, with_sites(session, [text]))[0], ""
 
 
 def foreign_contents(session: Session, named: Sequence[str]) -> dict[str, CID]:

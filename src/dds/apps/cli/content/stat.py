@@ -6,12 +6,10 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from dds.apps.cli.common.links import resolved
 from dds.apps.cli.common.session import Session, command, command_hint, printable, progress_on, with_client
-from dds.apps.cli.content.get import split_content
-from dds.apps.cli.content.own_contents import any_contents, with_sites
+from dds.apps.cli.content.own_contents import content_and_path
 from dds.client.named_links import find_name
-from dds.primitives.cid import CID, cid_text
+from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError
 from dds.primitives.ids import id_text
 from dds.primitives.text import counted
@@ -40,7 +38,7 @@ def stat(
     if not content:
         _home(session)
         return
-    root, path = _content_and_path(session, content)
+    root, path = content_and_path(session, content)
     if path:
         raise InputError("stat takes a ContentID without a path", hint=f"to list its entries, run: dds ls {cid_text(root)}")
 
@@ -55,16 +53,6 @@ def stat(
         session.say(
             f"nodes will spread it over more subnets; to do it now, run: {command_hint(f'repair {cid_text(root)}', session)}"
         )
-
-
-def _content_and_path(session: Session, text: str) -> tuple[CID, str]:
-    """Resolve any ContentID, or a name of this home's. A site resolves to its live version."""
-    try:
-        return split_content(resolved(session, text))
-    except InputError:
-        if "/" in text.rstrip("/"):  # no object has this name, so it was meant as a link
-            raise
-    return any_contents(session, with_sites(session, [text]))[0], ""
 
 
 def _home(session: Session) -> None:

@@ -9,9 +9,8 @@ import typer
 
 from dds.apps.cli.common import ledger_session
 from dds.apps.cli.common._read_prompt import read_prompt
-from dds.apps.cli.common.links import resolved
 from dds.apps.cli.common.session import Session, command, fields, group, printable, progress_on, with_client
-from dds.apps.cli.content.get import split_content
+from dds.apps.cli.content.own_contents import content_and_path
 from dds.apps.cli.content.put import MaxPriceOption, TermOption, paid, parse_price_max, payment_notes, puts_until, quote_prompt
 from dds.apps.cli.content.tier_auto import auto, log
 from dds.primitives.cid import cid_text
@@ -63,7 +62,7 @@ def _row(row: TierStatus) -> str:
 
 def move(
     session: Session,
-    content: Annotated[str, typer.Argument(metavar="CONTENTID", help="An object stored from this home.")],
+    content: Annotated[str, typer.Argument(metavar="CONTENTID|NAME", help="An object stored from this home.")],
     to: Annotated[ToClass, typer.Option("--to", help="The target class.")],
     k: Annotated[int | None, typer.Option("-k", help="Data fragments per stripe, with class custom.")] = None,
     m: Annotated[int | None, typer.Option("-m", help="Parity fragments per stripe, with class custom.")] = None,
@@ -75,7 +74,7 @@ def move(
 
     The new copy is verified before the old one is released. The ContentID does not change.
     """
-    root, path = split_content(resolved(session, content))
+    root, path = content_and_path(session, content)
     if path:
         raise InputError(
             "only a whole object can be moved, not a path inside it", hint=f"dds tier move {cid_text(root)} --to {to}"
@@ -110,6 +109,8 @@ def _say_plan(session: Session, plan: MovePlan) -> None:
         f"({plan.target.geometry}): {human_bytes(plan.before.stored_bytes)} on the nodes now, "
         f"{human_bytes(plan.after_bytes)} afterwards"
     )
+    if plan.refund:
+        session.say(f"about {short_tokens(plan.refund)} of unused rent will be refunded")
     for warning in plan.warnings:
         session.say(f"warning: {warning}")
 
@@ -124,7 +125,7 @@ def summary(result: MoveResult, until: str | None = None) -> list[str]:
         f"after   {_standing(result.after)}",
     ]
     if result.payment is not None:
-        lines += [paid(result.payment, until), "unused rent of the old class was refunded"]
+        lines += [paid(result.payment, until), f"about {short_tokens(result.refund)} of unused rent was refunded"]
     return lines + payment_notes(result.payment, result.notes)
 
 
@@ -158,6 +159,7 @@ def run(session: Session, term: TermOption = "", max_price: MaxPriceOption = "",
                         term=term,
                         price_max=parse_price_max(max_price),
                         confirm=confirm,
+                        on_plan=lambda plan: _say_plan(session, plan),
                     )
             except DDSError as error:
                 failed.append({"content": cid_text(row.content), "error": error.to_dict()})

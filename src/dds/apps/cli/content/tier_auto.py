@@ -31,7 +31,7 @@ MOVES_SHOWN: Final = 40
 def auto(
     session: Session,
     contents: Annotated[
-        list[str] | None, typer.Argument(metavar="[CONTENTID]...", help="Objects stored from this home. [default: all]")
+        list[str] | None, typer.Argument(metavar="[CONTENTID|NAME]...", help="Objects stored from this home. [default: all]")
     ] = None,
     budget: Annotated[
         str, typer.Option(metavar="AMOUNT", help="The most that all moves may cost from now on. Taken from your account.")
@@ -66,13 +66,13 @@ def auto(
 
     Popular objects get more parity for a few days. This command looks for them once, and the home's daemon every hour.
     """
-    from dds.apps.cli.common.links import resolved, split_content
+    from dds.apps.cli.content.own_contents import content_and_path
     from dds.client.maintenance.tiering.boost import Booster
     from dds.client.objects.home_terms import all_contents
     from dds.storage.homes.policy_file import load_policy
 
     home = ledger_session.ledger_home(session)
-    named = [split_content(resolved(session, text)) for text in contents or ()]
+    named = [content_and_path(session, text) for text in contents or ()]
     if any(path for _, path in named):
         raise InputError("only whole objects can be moved, not a path inside one", hint="remove the path")
     chosen = [root for root, _ in named]

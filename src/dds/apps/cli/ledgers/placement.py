@@ -15,7 +15,7 @@ import typer
 
 from dds.apps.cli.common.ledger_session import LedgerSession, with_ledger
 from dds.apps.cli.common.ledger_text import facts, table
-from dds.apps.cli.common.links import resolved, whole_content
+from dds.apps.cli.common.links import find_link
 from dds.apps.cli.common.session import Session, command, fields, group, with_client
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, IntegrityError, NotFoundError
@@ -42,7 +42,7 @@ def app() -> typer.Typer:
 def explain(
     session: Session,
     what: Annotated[
-        str, typer.Argument(metavar="SEGMENT|CONTENTID", help="A segment ID, or a ContentID for all of its segments.")
+        str, typer.Argument(metavar="SEGMENT|CONTENTID", help="A segment ID, or a ContentID or name for all of its segments.")
     ],
     source: Annotated[
         Path | None,
@@ -82,7 +82,14 @@ def _segments(session: Session, what: str) -> list[bytes]:
     """Return the named segment's id, or those of the named object."""
     if len(what) == ID_TEXT_CHARS:
         return [parse_id(what, "segment")]
-    return [each.segment for each in _stats(session, whole_content(resolved(session, what)))]
+    return [each.segment for each in _stats(session, _content(session, what))]
+
+
+def _content(session: Session, what: str) -> CID:
+    link = find_link(session, what)
+    if link.path.strip("/"):
+        raise InputError("only a whole object has a placement, not a path inside it", hint="remove the path")
+    return link.cid
 
 
 def _stats(session: Session, content: CID) -> list[SegmentStat]:
@@ -304,7 +311,7 @@ def _explain_unpaid(session: Session, what: str) -> None:
     note = (
         "selected by the uploading client, weighted by free space; its seed is not public, so the selection cannot be verified"
     )
-    content = whole_content(resolved(session, what))
+    content = _content(session, what)
     for each in _stats(session, content):
         regions, operators = Counter(h.region for h in each.holders), Counter(h.operator for h in each.holders)
         rows = [

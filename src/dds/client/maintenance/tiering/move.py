@@ -28,6 +28,8 @@ from dds.client.discovery.segments import Segment, open_segment
 from dds.client.maintenance.tiering.holding_proof import check_new_segment
 from dds.client.maintenance.tiering.manifests import copy_manifest, names_segment, note_reencoded
 from dds.client.objects.home_terms import contents_near, needs_of_home
+from dds.client.objects.removal import unused_rent
+from dds.client.payment.books import read_books
 from dds.client.payment.put_payment import PutPayment
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.fetcher import Fetcher
@@ -69,6 +71,7 @@ from dds.wire.rooms import Room
 from dds.wire.segment import EncodingRecord, IndexEntry, StripeShape
 
 READ_BYTES: Final = 8 * MIB  # stored bytes per read request
+ENDOWED: Final = "an endowment pays for its present encoding, and the ledger cannot verify that another has the same content"
 
 log = logging.getLogger(__name__)
 
@@ -111,6 +114,7 @@ class MovePlan:
     before: SegmentStanding
     after_bytes: int
     warnings: tuple[str, ...] = ()  # how it weakens what was promised
+    refund: int = 0  # the old encoding's unused rent, estimated, in base units
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,6 +131,7 @@ class MoveResult:
     after: SegmentStanding
     payment: Payment | None
     notes: list[str] = field(default_factory=list)
+    refund: int = 0  # as in the plan
 
 
 @dataclass(slots=True)
@@ -174,10 +179,11 @@ class Move:
             blocks = ContentBlocks(found, resolver, fetcher)
             parts = [await self._part(blocks, row) for row in await blocks.rows() if self.only in (None, row.segment_id)]
             before = self._standing(parts)
-            self.on_plan(replace(self._plan(parts, before), warnings=await self._weakening(parts)))
+            refund = await self._refund(parts)
+            self.on_plan(replace(self._plan(parts, before), warnings=await self._weakening(parts), refund=refund))
             holders = await self._move_all(blocks, found, parts)
             await self._note_done(holders)
-            return await self._result(parts, before)
+            return replace(await self._result(parts, before), refund=refund)
         finally:
             resolver.close()
 
@@ -249,9 +255,14 @@ class Move:
 
     async def _check_sponsors(self, payment: PutPayment, entry: LedgerSegment, segment_id: SegmentID) -> None:
         contracts = await payment.ledger.find_many([(CONTRACTS, sponsor.contract) for sponsor in entry.sponsors])
+        if any(each and each.publisher == sponsor.contract for each, sponsor in zip(contracts, entry.sponsors, strict=True)):
+            raise InputError(
+                f"segment {id_text(segment_id)[:16]} cannot be moved: {ENDOWED}",
+                hint="for a second copy at your own cost, put it again with --dedup off; the endowment keeps the first",
+            )
         if any(contract is None or contract.publisher != self.network.key.public for contract in contracts):
             raise InputError(
-                f"segment {id_text(segment_id)[:16]} cannot be moved: an endowment or other publishers also pay for it",
+                f"segment {id_text(segment_id)[:16]} cannot be moved: other publishers also pay for it",
                 hint="put the content again with --dedup off to get a copy that is not shared",
             )
 
@@ -272,7 +283,15 @@ class Move:
             end = min(max(sponsor.end_epoch for sponsor in each.sponsors) for each in paid)
             if chain.epoch + 1 + parse_term(self.desk.term, params.epoch_ms) < end:
                 warnings.append(f"it is prepaid until {date_text(paid_until_ms(params, end))}, and --term may shorten that")
+        if warnings and len(self.note.references) > 1:
+            warnings.append(f"that applies to all its names: {', '.join(each.name for each in self.note.references)}")
         return tuple(warnings)
+
+    async def _refund(self, parts: Sequence[_Part]) -> int:
+        if self.desk is None or self.only is not None:  # an upgrade's plan states it
+            return 0
+        moving = [part.row.segment_id for part in parts if not part.is_there]
+        return unused_rent(await read_books(self.desk.ledger, self.network.key.public, moving, self.network.now_ms), moving)
 
     def _standing(self, parts: Sequence[_Part]) -> SegmentStanding:
         names = tuple(dict.fromkeys(part.class_name for part in parts))

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
-from dds.client.maintenance.tiering.move import Target
+from dds.client.maintenance.tiering.move import ENDOWED, Target
 from dds.client.objects.home_terms import HomeTerms
 from dds.client.payment.put_terms import PRICE_SLACK_PPM
 from dds.client.replicated.heads.anchors import is_anchor
@@ -159,6 +159,8 @@ def _step(books: LedgerSnapshot, narrow: Narrow, chosen: DefaultClass) -> Step |
 
 def obstacle(books: LedgerSnapshot, entry: Segment) -> str:
     """Explain why the ledger would refuse to re-encode a segment, or why that would change its payers; empty if neither."""
+    if any(each.contract in books.endowed for each in entry.sponsors):
+        return ENDOWED
     contract = books.contracts.get(entry.sponsors[0].contract) if len(entry.sponsors) == 1 else None
     if contract is None or contract.class_name.partition("-")[0] not in (*SIZED_CLASSES, FALLBACK_CLASS):
         return f"its data is also paid for in another class or by someone else: {PUT_AGAIN}"

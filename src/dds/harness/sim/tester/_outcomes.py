@@ -14,7 +14,7 @@ FAILED: Final = " failed"  # ends the name of the counter of an operation's fail
 UNRATED: Final = ("dds catalog check", "dds node fsck")  # run only after damage, which their exit status reports
 # What users may be told although nothing is broken, by command: the tester does not know enough to avoid asking.
 REFUSALS: Final = {
-    "tier move": "other publishers also pay for it|was stored in the current epoch",
+    "tier move": "an endowment pays for its|other publishers also pay for it|was stored in the current epoch",
     "site rollback": "keeps no (earlier )?version",
     "gateway deletion": "has not uploaded this blob",
     "compact": "an endowment or another payer keeps it|it is sealed|it is boosted",  # a purge
@@ -23,7 +23,7 @@ REFUSALS: Final = {
     "contract open": "already exists",
     "site key": "has a build key already",  # that an interrupted command left
     "rm": "stays stored as a part of",  # with --erase, after its own removal
-    "put": "was private when|sealing it for that long costs more than the quote",
+    "put": "was private when|a sealed copy would weaken|sealing it for that long costs more than the quote",
 }
 
 
