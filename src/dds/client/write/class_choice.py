@@ -19,6 +19,7 @@ from dds.client.payment.offers import Confirm, Offer, accept
 from dds.client.payment.put_payment import NO_NODES
 from dds.client.results import PutOptions
 from dds.client.write.private import encrypted_dag_max, name_of
+from dds.client.write.renaming import STAYS
 from dds.content.chunking import FIXED
 from dds.erasure.geometry import (
     CUSTOM_CLASS,
@@ -66,6 +67,11 @@ class Choice:
     def notes(self) -> list[str]:
         """The notes for a put's result."""
         return [*filter(None, (self.note, self.sized)), *self.said]
+
+    def notes_before(self, notes: list[str]) -> list[str]:
+        """Add `self.notes` to a put's. Those about the class do not apply if an earlier copy stays in its own."""
+        is_kept = any(each.startswith(STAYS) for each in notes)
+        return [*(self.said if is_kept else self.notes), *notes]
 
     @property
     def note(self) -> str | None:

@@ -449,7 +449,7 @@ class Put:
             self._rows[at], self._reused[at] = SegmentRow(at, stored.holders), Geometry(need.k, need.n - need.k)
             self._segments.stored.relied[at] = stored.live - need.k, stored
         self._report_enough(earlier.manifest, self.manifest_holders)
-        return replace(self._result(earlier.manifest), class_name=earlier.copy.note.class_name)
+        return replace(self._result(earlier.manifest, earlier.copy.parity), class_name=earlier.copy.note.class_name)
 
     def _uploaded(self, moved_bytes: int) -> None:
         """Report the fragment bytes sent. Their total is known once the source has been read."""
@@ -459,7 +459,7 @@ class Put:
     def _report(self, phase: str, done: int, total: int | None) -> None:
         self.progress(Progress(phase, done, total))
 
-    def _result(self, manifest: Manifest) -> PutResult:
+    def _result(self, manifest: Manifest, parity: int | None = None) -> PutResult:
         assert self._built is not None, "read before there is a manifest"
         packer = self._packer
         senders = self._segments.senders.values()
@@ -467,7 +467,8 @@ class Put:
         live = {key: self._segments.stored.live_holders(key, row.holders) for key, row in self._rows.items()}
         nodes = {node for key, holders in live.items() for node in unfinished.get(key, holders)}
         labels = [self.network.labels(node) for node in nodes]
-        m, params = self._geometry().m, None if self.desk is None else self.desk.terms.params
+        m = self._geometry().m if parity is None else parity
+        params = None if self.desk is None else self.desk.terms.params
         shapes = [self._reused.get(key) or Geometry(max(1, len(row.holders) - m), m) for key, row in self._rows.items()]
         subnets = (bent_subnets(self._segments.bends, each.n) for each in shapes)
         health = [(each, len(holders)) for each, holders in zip(shapes, live.values(), strict=True)]

@@ -10,6 +10,7 @@ from dds.protocol._references import puts
 from dds.storage.client_state.catalog import Catalog
 
 RENAMED: Final = "the same content is already stored as"  # the start of the note
+STAYS: Final = "the earlier copy stays"  # likewise
 
 
 def renaming_notes(catalog: Catalog, content: CID, name: str, *, is_held: bool = False) -> list[str]:

@@ -323,7 +323,7 @@ class Storing:
             await asyncio.to_thread(self._catalog.care.guard, cid_text(result.content))  # a get may use this as the file name
             result = replace(result, kind=plain.kind, files=plain.files, content_bytes=plain.content_bytes, link=link)
             result = replace(result, unread_files=put.private.unread.files)
-        return replace(result, notes=[*put.choice.notes, *result.notes])
+        return replace(result, notes=put.choice.notes_before(result.notes))
 
     async def store(
         self,
@@ -448,7 +448,7 @@ class Storing:
     ) -> PutResult:
         kept = kept_source(dag, choice.options, self.network.key.public)
         result = await self.store(kept, choice.options, progress, dag.unique_bytes, choice.warning(confirm))
-        return replace(result, notes=[*choice.notes, *result.notes])
+        return replace(result, notes=choice.notes_before(result.notes))
 
     async def choose(
         self,

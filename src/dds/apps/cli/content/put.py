@@ -344,7 +344,7 @@ def quote_lines(offer: Offer) -> list[str]:
     label = "quote with the append log" if offer.with_log else "quote"
     otherwise = "; decline it for a quote without the log" if offer.with_log else ""
     if offer.keeps_ms:
-        label, otherwise = "quote to keep the term of the earlier copy", "; the rest of that copy's rent is refunded"
+        label, otherwise = "quote to keep all that the earlier copy has", "; the copy that is dropped is refunded"
     if offer.per_gib:
         return [
             f"quote: at most {short_tokens(offer.per_gib, up=True)} per GiB for {length}; a stream is paid for as it is read"

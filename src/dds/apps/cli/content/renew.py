@@ -12,12 +12,14 @@ from dds.apps.cli.common.session import Session, command, command_hint, fields, 
 from dds.apps.cli.content.auto_renew import keep_by_budget, set_auto_renewal
 from dds.apps.cli.content.own_contents import (
     ContentsArgument,
+    given_names,
     own_and_foreign,
     own_contents,
     with_buckets,
     with_sites,
 )
 from dds.client.named_links import find_address, find_name
+from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError
 from dds.primitives.money import short_tokens
 from dds.primitives.text import counted
@@ -88,6 +90,8 @@ def renew(
     if not chosen and not addresses:
         session.result({"contents": []}, "nothing has been stored from this home")
         return
+    if keep is False:
+        _require_all_names(session, contents)
     if keep is not None:
         _keep(session, chosen, term, keep=keep)
         return
@@ -108,6 +112,20 @@ def renew(
         session.say("The interrupted renewal completed and was paid once. Run the command again to extend the term further.")
     if failed:
         raise typer.Exit(1)
+
+
+def _require_all_names(session: Session, named: Sequence[str]) -> None:
+    """The names of an object share its mark, so one name must not clear it for the others."""
+    from dds.storage.client_state.catalog import Catalog
+
+    given = given_names(session, named)
+    with Catalog(session.open_home().catalog_file) as catalog:
+        for content in catalog.care.kept(given):
+            if others := {each.name for each in catalog.references(content)} - given[content]:
+                raise InputError(
+                    f"the same content is also kept as {printable(min(others))}, so nothing was changed",
+                    hint=f"for all its names, run: {command_hint(f'renew --no-keep {cid_text(content)}', session)}",
+                )
 
 
 def _keep(session: Session, chosen: Sequence[CID], term: str, *, keep: bool) -> None:
