@@ -63,6 +63,11 @@ class Spent:
     segments: int = 0
     sponsored: int = 0
 
+    def add(self, rent: int, fee: int, reserve: int) -> None:
+        self.rent += rent
+        self.fee += fee
+        self.reserve += reserve
+
     @property
     def total(self) -> int:
         return self.rent + self.fee + self.reserve

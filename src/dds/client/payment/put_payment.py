@@ -1,8 +1,7 @@
 """Manages the payment for one put: quote, reservations, registration, and cancelling what a failure leaves.
 
-Decides when to pay; _executor.py sends the transactions, or escrowed/puts.py before rules 10. The ledger's rules set prices and
-select nodes, and the caller's `confirm` accepts the quote. Nothing is uploaded before the ledger has selected its nodes, and a
-segment counts as stored only when the ledger has its receipts.
+Decides when to pay. put_plan.py makes the quote, the caller's `confirm` accepts it, and put_payer.py pays. Nothing is uploaded
+before the ledger has selected its nodes, and a segment counts as stored only when the ledger has its receipts.
 
     quote -> confirm -> per segment: reserve -> [upload] -> register with receipts
                         reused segments: prepay
@@ -17,48 +16,44 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Collection, Coroutine, Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, Final, TypeVar
+from typing import Final
 
 from dds.client.payment._executor import FEES as FEES
-from dds.client.payment._executor import Executor, new_contract
+from dds.client.payment._executor import new_contract
 from dds.client.payment._holds import current_hold
 from dds.client.payment.contracts import default_ids, find_contracts, find_pools, living
 from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.escrowed.puts import GIVE_BACK_ATTEMPTS_MAX as GIVE_BACK_ATTEMPTS_MAX
-from dds.client.payment.escrowed.puts import PutEscrow
-from dds.client.payment.escrowed.shares import Share, seals_owed, sizes_of, term_cost
+from dds.client.payment.escrowed.puts import payer_type
 from dds.client.payment.offers import Confirm, Offer, Reserved, Spent
+from dds.client.payment.put_payer import TOO_DEAR as TOO_DEAR
+from dds.client.payment.put_payer import Payer, price_has_risen
+from dds.client.payment.put_plan import Demand, plan_put
 from dds.client.payment.put_terms import PRICE_HEADROOM, PRICE_SLACK_PPM, PutTerms, settle_terms
-from dds.client.payment.reusing import Reused, plan_reuse, reuse_cost, unpaid
-from dds.client.payment.sealing import SEALED_ALREADY, require_seals, seal_due
+from dds.client.payment.reusing import Reused
+from dds.client.payment.sealing import SEALED_ALREADY, require_seals
 from dds.client.payment.unused_reservations import Holders, UnusedReservations, left_reservations
 from dds.client.results import Payment, PutOptions
 from dds.erasure.geometry import (
     ARCHIVE_CLASS,
-    SIZED_CLASSES,
-    WIDE_CLASS,
     Geometry,
     built_in_contracts,
     class_geometry,
     contract_class,
-    stored_bytes,
 )
 from dds.ledger._pins import first_pin
 from dds.ledger.records import (
     ACCOUNTS,
-    CHAIN,
     CONTRACTS,
     ENDOWMENTS,
     PARAMS,
     RENEWAL_BUDGETS,
-    RENT,
     RESERVATIONS,
     SEGMENTS,
     Chain,
     Contract,
-    Rent,
     Reservation,
     Segment,
     contract_id,
@@ -66,7 +61,7 @@ from dds.ledger.records import (
 )
 from dds.ledger.rent import quote
 from dds.ledger.versions import Rules
-from dds.ledger_client.client import LedgerClient, TxDone
+from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.prefetch import Prefetch, Wanted
 from dds.ledger_client.spending import amount_left, require_within
 from dds.placement.roles import more_nodes, storage_role
@@ -76,12 +71,10 @@ from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import AMOUNT_MAX, format_tokens, share_ppm
-from dds.primitives.units import GIB
 from dds.protocol._replacement import paying
-from dds.protocol.ask_price import own_rise_ppm
-from dds.protocol.contract_choice import DEFAULT_NAMES, Funds, choose_contract
-from dds.protocol.quote import reserved_shapes, segments_of, sizes_by_index
-from dds.protocol.terms import LedgerSnapshot, paid_until_ms
+from dds.protocol.contract_choice import Funds, choose_contract
+from dds.protocol.quote import segments_of, sizes_by_index
+from dds.protocol.terms import paid_until_ms
 from dds.runtime.logs import TOLD
 from dds.storage.client_state.standing_terms import StandingTerms
 from dds.storage.disk.clock import wall_clock_ms
@@ -92,15 +85,12 @@ from dds.wire.ledger import (
 )
 from dds.wire.segment import EncodingRecord, StripeShape
 
-T = TypeVar("T")
 told = logging.getLogger(TOLD)
 
 TICKET_RENEWED_S: Final = 120.0  # nodes accept a ticket for ten minutes (node/keep/admission.py)
 SEGMENT_EXISTS: Final = "segment-exists"
 NO_RESERVATION: Final = "no-such-reservation"
 NO_NODES: Final = "not-enough-nodes"
-TOO_DEAR: Final = "price-above-limit"
-PLAN_ATTEMPTS_MAX: Final = 3  # for reused segments, if the price changes between the plan and its block
 REPLACED_READ_MAX: Final = 16  # segments of an earlier version whose payers are looked up
 GIVE_BACK_S: Final = 15.0  # how long a failed put waits for its refund
 
@@ -129,29 +119,23 @@ class PutPayment:
     contract: bytes | None = field(default=None, kw_only=True)  # rules 10: pays, whatever the class
     keeps_end: bool = field(default=False, kw_only=True)  # rules 10: a re-encoding ends exactly when the old one did
     is_dependency: bool = field(default=False, kw_only=True)  # rules 10: the contract's price limit does not apply
-    _executor: Executor = field(init=False)
+    _payer: Payer = field(init=False)
     _shortens_others: str = field(default="", init=False)
-    _paid_price: int = 0  # for the last segment
-    _ends: set[int] = field(default_factory=set)  # the first unpaid epoch of each stored or reused segment
-    _escrow: PutEscrow = field(init=False)
     _absent: SegmentID | None = None  # not on the ledger at the time of the quote
     _reservations: int = 0  # the contract's last known reservation count, which determines the next ID
     _open: set[bytes] = field(default_factory=set)  # reservations not registered yet
     _left: UnusedReservations = field(default_factory=UnusedReservations)  # left by earlier puts
-    _in_flight: set[asyncio.Task[Any]] = field(default_factory=set)  # ledger requests in flight
 
     def __post_init__(self) -> None:
-        self._escrow = PutEscrow(self.ledger, self.key, self.class_name, self.usual or self.geometry, self.claims, self.spent)
-        self._executor = Executor(self.ledger, self.key)
+        self._use(Payer)
+
+    def _use(self, payer: type[Payer]) -> None:
+        self._payer = payer(self.ledger, self.key, self.class_name, self.usual or self.geometry, self.claims, self.spent)
 
     @property
     def terms(self) -> PutTerms:
         """The payment terms, set by `offer` and `begin`."""
-        return self._escrow.terms
-
-    @property
-    def _is_escrowed(self) -> bool:
-        return self.terms.funds is None
+        return self._payer.terms
 
     async def offer(self, data_bytes: int | None) -> Offer:
         """Return the maximum cost of a put of `data_bytes` and how it would be paid. Changes nothing.
@@ -177,10 +161,9 @@ class PutPayment:
         self.cost_max = amount_left(offer.total)
         if self.cost_max < offer.total:  # an earlier quote was accepted, so its slack must absorb any price rise since
             price = max(self.terms.price_now, self.terms.price * self.cost_max // offer.total - 1)
-            self._escrow.terms = replace(self.terms, price=price)
+            self._payer.terms = replace(self.terms, price=price)
         self._shortens_others = offer.shortens_others
-        if self._is_escrowed:
-            await self._escrow.begin(contract, offer, self.cost_max, self._left.earmarked, self.standing)
+        await self._payer.begin(contract, offer, self.cost_max, self._left.earmarked, self.standing)
         try:
             await self._cancel(self._left.expired)
         except BaseException:
@@ -196,8 +179,7 @@ class PutPayment:
         price = self.terms.price + share_ppm(self.terms.price, PRICE_SLACK_PPM)  # an extension adds its own allowance
         terms = replace(self.terms, epochs=end_epoch - self.terms.epoch, price=price)
         account, contract = await self.ledger.find_many([(ACCOUNTS, self.key.public), (CONTRACTS, terms.contract)])
-        escrow = self._escrow.free(contract) if contract is not None and self._is_escrowed else 0
-        funds = escrow, 0 if account is None else account.balance
+        funds = self._payer.means(contract, 0 if account is None else account.balance, UnusedReservations())
         offer = terms.offer([*segments_of(self.geometry, packed_bytes), *reused], packed_bytes, *funds, sealed=self.sealed)
         if not self.confirm(replace(offer, keeps_ms=terms.until_ms)):
             raise InputError("the quote was not accepted: the earlier copy stays as it is", hint="accept it with --yes")
@@ -205,13 +187,8 @@ class PutPayment:
 
     def add_extension(self, rent: int, fee: int, reserve: int, until_ms: int) -> None:
         """Count what the executor has paid to keep the whole object until that time."""
-        self._add(rent, fee, reserve)
-        self._ends = {self.terms.params.epoch_of(until_ms)}
-
-    def _add(self, rent: int, fee: int, reserve: int) -> None:
-        self.spent.rent += rent
-        self.spent.fee += fee
-        self.spent.reserve += reserve
+        self.spent.add(rent, fee, reserve)
+        self._payer.ends = {self.terms.params.epoch_of(until_ms)}
 
     def storing_cost(self, packed_bytes: int) -> int:
         """Return the maximum cost of storing `packed_bytes` in new segments at the current price."""
@@ -224,7 +201,7 @@ class PutPayment:
 
     async def _cancel(self, reservations: Iterable[bytes]) -> None:
         ids = sorted(reservations)
-        await self._executor.cancel(ids)
+        await self._payer.executor.cancel(ids)
         self._open.difference_update(ids)
 
     async def _quote(
@@ -232,27 +209,15 @@ class PutPayment:
     ) -> tuple[Offer, Contract | None]:
         contract, balance, epoch = await self._read_terms(segment)
         identifier = self.terms.contract
-        escrow = 0
         if contract is not None:
             if uploads or self.claims.swept.get(identifier) != epoch:
                 self._left = await left_reservations(self.ledger, identifier, contract, epoch, uploads)
             if not self._left.expired:
                 self.claims.swept[identifier] = epoch
-            if self._is_escrowed:
-                escrow = self._escrow.free(contract) + self._left.earmarked
-            else:
-                balance += self._left.earmarked + self._left.expired_earmarks
-        shapes = list(
-            segments_of(self.geometry, data_bytes or 0) if self.segments is None else map(reserved_shapes, self.segments)
-        )
+        demand = Demand(self.geometry, data_bytes, self.segments, self.sealed, self.price_max is not None)
+        means = self._payer.means(contract, balance, self._left)
         nodes = self.ledger.numbers
-        rise_ppm = own_rise_ppm(sum(map(stored_bytes, shapes)), nodes.count, nodes.capacities.values())
-        if not self._is_escrowed and (rise_ppm or data_bytes is None):
-            self._escrow.terms = self.terms.allowing_rise(rise_ppm, up_to_limit=self.price_max is not None)
-        offer = self.terms.offer(shapes, data_bytes or 0, escrow, balance, sealed=self.sealed)
-        if data_bytes is None:
-            rate = self.terms.cost(list(segments_of(self.geometry, GIB)), self.terms.price, sealed=self.sealed)
-            offer = replace(offer, per_gib=rate.total)
+        self._payer.terms, offer = plan_put(self.terms, demand, means, nodes.count, nodes.capacities.values())
         return offer, contract
 
     async def _read_terms(self, segment: SegmentID | None) -> tuple[Contract | None, int, int]:
@@ -278,8 +243,10 @@ class PutPayment:
             await require_seals(self.ledger)
         balance = 0 if account is None else account.balance
         rules = self.ledger.upgrade
+        if type(self._payer) is not (payer := payer_type(rules.version)):
+            self._use(payer)
         funds = None
-        if rules.version >= Rules.V10:
+        if payer.chooses_contract:
             others = (
                 {contract_id(publisher, name) for name in built_in_contracts()}
                 if self.has_budget and len(names) == 1
@@ -296,7 +263,7 @@ class PutPayment:
         self._reservations = 0 if found[identifier] is None else found[identifier].reservations
         contract = living(publisher, found).get(identifier)
         if contract is None and identifier == contract_id(publisher, self.class_name):
-            self._executor.opening[identifier] = new_contract(self.class_name, *(self.usual or self.geometry), params, chain)
+            self._payer.executor.opening[identifier] = new_contract(self.class_name, *self._payer.geometry, params, chain)
         standing = None if self.standing is None else await asyncio.to_thread(self.standing.of, identifier)
         if standing is None and funds is not None and contract is not None and contract.opened_epoch >= rules.since_epoch:
             standing = contract.term_epochs  # no put has left its own term there
@@ -313,15 +280,8 @@ class PutPayment:
             price_max=price_max,
             until_ms_min=self.until_ms_min,
         )
-        self._escrow.terms = replace(terms, funds=funds)
+        self._payer.terms = replace(terms, funds=funds)
         return contract, balance, chain.epoch
-
-    async def _shielded(self, work: Coroutine[Any, Any, T]) -> T:
-        """Let a ledger request finish even if the put is cancelled, so that `fail` knows its outcome."""
-        task = asyncio.create_task(work)
-        self._in_flight.add(task)
-        task.add_done_callback(self._in_flight.discard)
-        return await asyncio.shield(task)
 
     # -- new segments -----------------------------------------------------------------------------------------------------
 
@@ -340,17 +300,15 @@ class PutPayment:
             if identifier is None:
                 self._reservations += 1
                 with ahead.riding(self.ledger.prefetches):
-                    identifier = await self._shielded(self._reserve(width, m, fragment_bytes_max))
+                    identifier = await self._payer.shielded(self._reserve(width, m, fragment_bytes_max))
         except LedgerRefused as refusal:
-            if refusal.refusal == TOO_DEAR and not self._is_escrowed:
-                raise _price_has_risen() from None
             hint = more_nodes(storage_role(self.class_name), width) if refusal.refusal == NO_NODES else refusal.hint
             raise LedgerRefused(refusal.refusal, f"class {self.class_name}: {refusal.message}", hint=hint) from None
         reservation, ticket = await self._prove(identifier, ahead)
         if reservation is None:
             raise UnavailableError("the reservation no longer exists on the ledger", hint="run the same put again")
         if reservation.price > self.terms.price:
-            raise _price_has_risen()
+            raise price_has_risen()
         ids = await self.ledger.node_ids([*reservation.chosen, *reservation.spares])
         draw = Draw(tuple(ids[:width]), tuple(ids[width:]), reservation.relaxed_rules())
         return Reserved(identifier, ticket, _now_s(), reservation.price, draw, tuple(each.describe(m) for each in draw.bends))
@@ -371,21 +329,14 @@ class PutPayment:
     async def _reserve(self, width: int, m: int, fragment_bytes_max: int) -> bytes:
         needed = quote(self.terms.params, [fragment_bytes_max] * width, self.terms.price, self.terms.drawn_epochs).total
         require_within(needed)  # the signer would refuse only the registration, after the upload
-        if self._is_escrowed:
-            done = await self._escrow.reserve(needed, width, m, fragment_bytes_max)
-        else:
-            is_wide = (
-                self.class_name in DEFAULT_NAMES and self.geometry in SIZED_CLASSES[WIDE_CLASS]
-            )  # a repack names its payer
-            name = contract_class(WIDE_CLASS, *self.geometry) if is_wide else self.class_name
-            done = await self._executor.reserve(self.terms, name, width, m, fragment_bytes_max)
+        done = await self._payer.reserve(needed, self.geometry, width, m, fragment_bytes_max)
         identifier = next(event.evidence for event in done.events if event.name == "reserved")
         self._open.add(identifier)
         return identifier
 
     async def release(self, reserved: Reserved) -> None:
         """Cancel a reservation that will not be used."""
-        await self._shielded(self._cancel([reserved.id]))
+        await self._payer.shielded(self._cancel([reserved.id]))
 
     async def ticket(self, reserved: Reserved) -> bytes:
         """Return a ticket that is recent enough for the nodes, however long the upload took."""
@@ -416,7 +367,7 @@ class PutPayment:
             pins = [first_pin(reserved.id)] * (max(rules.version, rules.next_version) >= Rules.V9)
             await hold.paying({record.segment_id: [*pins, UNRECORDED] if pins and rules.version < Rules.V9 else pins})
         try:
-            rent_paid = await self._shielded(self._close(reserved, record, entry))
+            rent_paid = await self._payer.shielded(self._close(reserved, record, entry))
         except LedgerRefused as refusal:
             if refusal.refusal not in (SEGMENT_EXISTS, NO_RESERVATION):  # NO_RESERVATION: a twin of this put has used it
                 raise
@@ -434,58 +385,39 @@ class PutPayment:
             UnavailableError: the new encoding is in place, but paid only for the contract's term.
         """
         entry = _entry(reserved, record, payload, receipts)
-        await self._complete(reserved, record, await self._shielded(self._close(reserved, record, entry, is_new=False)))
+        await self._complete(reserved, record, await self._payer.shielded(self._close(reserved, record, entry, is_new=False)))
 
     async def _close(self, reserved: Reserved, record: EncodingRecord, entry: SegmentEntry, *, is_new: bool = True) -> int:
         """Pay for a reservation's segment, and return the rent."""
         sizes = sizes_by_index(list(record.stripes))
-        cost = quote(self.terms.params, sizes, reserved.price, self.terms.epochs).total
-        if self._is_escrowed:
-            done = await self._escrow.close(entry, sizes, reserved.price, is_new=is_new)
-        elif is_new:
-            done = [await self._executor.register(self.terms, entry, cost)]
-        else:
-            done = [await self._executor.reencode(self.terms, entry, cost, keeps_end=self.keeps_end)]
+        done = await self._payer.close(entry, sizes, reserved.price, is_new=is_new, keeps_end=self.keeps_end)
         self._open.discard(reserved.id)
         self.spent.segments += 1
         for each in done:
-            self._charge(each, reserved.price)
-        return sum(_amount_of(each, "rent") for each in done)
+            self._payer.charge(each, reserved.price)
+        return sum(event.amount for each in done for event in each.events if event.name == "rent")
 
     async def _complete(self, reserved: Reserved, record: EncodingRecord, rent_paid: int) -> None:
         """Pay for the rest of a new encoding's term, and for its seals."""
-        everything = set(range(len(record.stripes)))
-        agreed = quote(self.terms.params, sizes_of(record, everything), reserved.price, self.terms.epochs)
-        if self._is_escrowed and rent_paid < agreed.rent:  # the contract's term is shorter, or another put shortened it
-            await self._pay_shares([(record, everything)])
-        else:
-            self._ends.add(self.terms.end_epoch + 1)  # a term starts with the epoch after the registration
-        await self._seal(record.segment_id, everything)
+        await self._payer.complete(record, reserved.price, rent_paid)
+        await self._seal(record.segment_id, set(range(len(record.stripes))))
 
     def payment(self) -> Payment:
         spent = self.spent
+        ends = self._payer.ends
         return Payment(
             contract=self.terms.contract,
-            price=self._paid_price,
+            price=self._payer.paid_price,
             term_epochs=self.terms.epochs,
             rent=spent.rent,
             fee=spent.fee,
             reserve=spent.reserve,
             segments=spent.segments,
             sponsored=spent.sponsored,
-            until_ms=paid_until_ms(self.terms.params, min(self._ends)) if self._ends else self.terms.until_ms,
-            deposited=spent.deposited if self._is_escrowed else None,
+            until_ms=paid_until_ms(self.terms.params, min(ends)) if ends else self.terms.until_ms,
+            deposited=self._payer.deposited,
             shortens_others=self._shortens_others if spent.total else "",
         )
-
-    def _charge(self, done: TxDone, price: int) -> None:
-        """Add the amounts that the ledger reports to `spent`."""
-        self._paid_price = price
-        for event in done.events:
-            if event.contract:
-                self.spent.rent += event.amount * (event.name == "rent")
-                self.spent.fee += event.amount * (event.name in FEES)
-                self.spent.reserve += event.amount * (event.name == "repair-reserve")
 
     # -- existing segments ------------------------------------------------------------------------------------------------
 
@@ -505,63 +437,28 @@ class PutPayment:
             await hold.add(segments)
             await hold.paying(dict.fromkeys(segments, ()))
         async with self.claims.sponsoring:
-            self.spent.sponsored += await self._pay_shares(reused)
+            self.spent.sponsored += await self._payer.pay_shares(reused)
         if hold is not None and self.ledger.upgrade.version >= Rules.V9:
-            await self._shielded(self._executor.pin(hold, segments))
+            await self._payer.shielded(self._payer.executor.pin(hold, segments))
             async with self.claims.sponsoring:
-                await self._pay_shares(reused)  # nothing, unless a release came before the pin
+                await self._payer.pay_shares(reused)  # nothing, unless a release came before the pin
         for record, stripes in reused:
             await self._seal(record.segment_id, stripes)
 
     def reuse_cost(self, chain: Chain, segment: Segment, reused: Reused) -> int:
         """Return what `reuse` would pay; more than any copy costs if it cannot pay."""
         try:
-            return (term_cost if self._is_escrowed else reuse_cost)(self.terms, chain, segment, reused, sealed=self.sealed)
+            return self._payer.reuse_cost(self.terms, chain, segment, reused, sealed=self.sealed)
         except UnavailableError:
             return AMOUNT_MAX
 
     async def _seal(self, segment_id: SegmentID, stripes: set[int]) -> None:
         try:
-            if self.sealed and self._is_escrowed:
-                if share := await seals_owed(self.ledger, self.terms, segment_id, stripes):
-                    await self._pay_share(share)
-            elif self.sealed and (due := await seal_due(self.ledger, self.terms, segment_id, stripes)):
-                self._charge(await self._shielded(self._executor.seal(self.terms, due)), due.price)
+            if self.sealed:
+                await self._payer.seal(segment_id, stripes)
         except LedgerRefused as refusal:
             if refusal.refusal != SEALED_ALREADY:  # a concurrent put sealed it
                 raise
-
-    async def _pay_shares(self, reused: Sequence[Reused]) -> int:
-        """Return how many segments needed a payment."""
-        if self._is_escrowed:
-            return await self._escrow.pay_shares(reused, self._pay_share, self._ends)
-        terms = self.terms
-        ids = [record.segment_id for record, _ in reused]
-        owing = set[SegmentID]()
-        for _ in range(PLAN_ATTEMPTS_MAX):
-            chain, rent, *found = await self.ledger.find_many([(CHAIN, b""), (RENT, b""), *((SEGMENTS, at) for at in ids)])
-            plans = [plan_reuse(terms, chain, *each) for each in zip(found, reused, strict=True)]
-            steps = [step for _, step in plans if step is not None]
-            books = LedgerSnapshot(terms.params, chain, chain.epoch, {}, {}, clock=(rent or Rent()).clock)
-            executor = Executor(self.ledger, self.key, opening=self._executor.opening)
-            await self._shielded(executor.pay(books, {at: wish for at, (wish, _) in zip(ids, plans, strict=True)}, steps))
-            self._add(executor.spent["rent"], executor.spent["fee"], executor.spent["repair-reserve"])
-            self._paid_price = max((step.price for step in steps), default=self._paid_price)
-            owing.update(step.segment_id for step in steps)
-            refusal = next(iter(executor.problems.values()), None)
-            if refusal is None:
-                without_block = max(0, terms.epoch - chain.epoch)  # such epochs are not charged
-                self._ends.update(wish.end_epoch + without_block for wish, _ in plans)
-                return len(owing)
-            if not isinstance(refusal, LedgerRefused) or refusal.refusal != TOO_DEAR:
-                raise unpaid(refusal)
-        raise _price_has_risen()
-
-    async def _pay_share(self, share: Share) -> None:
-        async def pay() -> None:
-            self._charge(await self._escrow.pay(share.needed, share.body), share.price)
-
-        await self._shielded(pay())
 
     # -- finishing --------------------------------------------------------------------------------------------------------
 
@@ -582,11 +479,11 @@ class PutPayment:
             self.end()
 
     def end(self) -> None:
-        """Release the claim on the escrow. Must be called however the put ends; `fail` calls it."""
-        self.claims.leave(self.terms.contract, self._escrow.claim)
+        """Must be called however the put ends; `fail` calls it."""
+        self._payer.end()
 
     async def _refund(self, keep: Collection[bytes]) -> None:
-        await asyncio.gather(*self._in_flight, return_exceptions=True)
+        await asyncio.gather(*self._payer.in_flight, return_exceptions=True)
         await self._cancel(self._open.difference(keep))
         if keep and (contract := await self.ledger.find(CONTRACTS, self.terms.contract)):
             told.warning(
@@ -595,12 +492,7 @@ class PutPayment:
                 format_tokens(contract.reserved),
                 self.terms.params.reservation_epochs,
             )
-        if self._is_escrowed:
-            await self._escrow.withdraw_unspent()
-
-
-def _amount_of(done: TxDone, name: str) -> int:
-    return sum(event.amount for event in done.events if event.name == name)
+        await self._payer.withdraw_unspent()
 
 
 def _entry(reserved: Reserved, record: EncodingRecord, payload: bytes, receipts: Sequence[bytes]) -> SegmentEntry:
@@ -631,10 +523,6 @@ def open_payment(
     )
     payment.sealed, payment.until_ms_min = options.sealed, options.until_ms_min
     return payment
-
-
-def _price_has_risen() -> UnavailableError:
-    return UnavailableError("the price has risen above the quote", hint="run the same put again for a new quote")
 
 
 def _now_s() -> float:

@@ -7,26 +7,29 @@ funds first, the ledger refuses, and the reservation is sent again together with
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dds.client.payment._executor import CONTRACT_EXISTS as CONTRACT_EXISTS
-from dds.client.payment.escrowed.claims import Claim, EscrowClaims
-from dds.client.payment.escrowed.shares import Share, merged, shares_owed
-from dds.client.payment.offers import Offer, Spent
-from dds.client.payment.put_terms import NO_TERMS, PutTerms
+from dds.client.payment.escrowed.claims import Claim
+from dds.client.payment.escrowed.shares import Share, merged, seals_owed, shares_owed, sizes_of, term_cost
+from dds.client.payment.offers import Offer
+from dds.client.payment.put_payer import Payer
+from dds.client.payment.put_plan import Means
 from dds.client.payment.reusing import Reused, unpaid
+from dds.client.payment.unused_reservations import UnusedReservations
 from dds.erasure.geometry import Geometry
 from dds.ledger.records import (
     CONTRACTS,
     Contract,
 )
 from dds.ledger.rent import quote
-from dds.ledger_client.client import LedgerClient, TxDone
+from dds.ledger.versions import Rules
+from dds.ledger_client.client import TxDone
 from dds.ledger_client.spending import depositable, discount_deposit, open_limits
 from dds.primitives.errors import LedgerRefused
-from dds.primitives.keys import SigningKey
+from dds.primitives.ids import SegmentID
 from dds.storage.client_state.standing_terms import StandingTerms
 from dds.wire.ledger import (
     AnyBody,
@@ -41,26 +44,36 @@ from dds.wire.ledger import (
     TopUp,
     WithdrawEscrow,
 )
+from dds.wire.segment import EncodingRecord
 
 GIVE_BACK_ATTEMPTS_MAX: Final = 4
 NO_ESCROW: Final = "insufficient-escrow"
 COVER_ATTEMPTS_MAX: Final = 8  # per reservation, while other programs keep spending the escrow
 
 
-@dataclass(slots=True)
-class PutEscrow:
-    ledger: LedgerClient
-    key: SigningKey
-    class_name: str
-    geometry: Geometry
-    claims: EscrowClaims
-    spent: Spent
-    terms: PutTerms = NO_TERMS
+def payer_type(rules: int) -> type[Payer]:
+    return Payer if rules >= Rules.V10 else PutEscrow
+
+
+@dataclass
+class PutEscrow(Payer):
     claim: Claim = field(default_factory=Claim)
     _queued: list[AnyBody] = field(default_factory=list)  # not sent yet
     _price_max: int = field(default=0, init=False)  # of the contract
     _taken: int = 0  # the part of this put's deposits that other programs spent
     _lock: asyncio.Lock = field(default_factory=asyncio.Lock)  # one segment at a time checks and tops up the escrow
+    chooses_contract = False
+    reuse_cost = staticmethod(term_cost)
+
+    @property
+    def deposited(self) -> int:
+        return self.spent.deposited
+
+    def means(self, contract: Contract | None, balance: int, left: UnusedReservations) -> Means:
+        return Means(0 if contract is None else self.free(contract) + left.earmarked, balance)
+
+    def end(self) -> None:
+        self.claims.leave(self.terms.contract, self.claim)
 
     async def begin(
         self, contract: Contract | None, offer: Offer, cost_max: int, earmarked: int, standing: StandingTerms | None
@@ -93,10 +106,10 @@ class PutEscrow:
         """Return the escrow minus reservations and the claims of the session's other puts."""
         return max(0, contract.escrow - contract.reserved - self.claims.of_others(self.terms.contract, self.claim))
 
-    async def reserve(self, needed: int, width: int, m: int, fragment_bytes_max: int) -> TxDone:
+    async def reserve(self, needed: int, geometry: Geometry, width: int, m: int, fragment_bytes_max: int) -> TxDone:
         return await self.pay(needed, Reserve(self.terms.contract, 1, width, m, fragment_bytes_max))
 
-    async def close(self, entry: SegmentEntry, sizes: Sequence[int], price: int, *, is_new: bool) -> list[TxDone]:
+    async def close(self, entry: SegmentEntry, sizes: list[int], price: int, *, is_new: bool, keeps_end: bool) -> list[TxDone]:
         """Register or re-encode a segment. A re-encoding refunds the former term, so its extension goes in the same request: a
         kill between the two must not shorten that term.
         """
@@ -111,22 +124,37 @@ class PutEscrow:
             raise refusal
         return [each for each in outcomes if isinstance(each, TxDone)]
 
-    async def pay_shares(self, reused: Sequence[Reused], pay: Callable[[Share], Awaitable[None]], ends: set[int]) -> int:
-        """Add the segments' ends to `ends`, and return how many needed a payment. Joining covers only the contract's term."""
+    async def complete(self, record: EncodingRecord, price: int, rent_paid: int) -> None:
+        """Pay for the rest of the term, if the contract's is shorter or another put has shortened it."""
+        everything = set(range(len(record.stripes)))
+        if rent_paid < quote(self.terms.params, sizes_of(record, everything), price, self.terms.epochs).rent:
+            await self.pay_shares([(record, everything)])
+        else:
+            await super().complete(record, price, rent_paid)
+
+    async def seal(self, segment_id: SegmentID, stripes: set[int]) -> None:
+        if share := await seals_owed(self.ledger, self.terms, segment_id, stripes):
+            await self.shielded(self._pay_share(share))
+
+    async def _pay_share(self, share: Share) -> None:
+        self.charge(await self.pay(share.needed, share.body), share.price)
+
+    async def pay_shares(self, reused: Sequence[Reused]) -> int:
+        """Joining covers only the contract's term, so a longer one takes a second round."""
         owing = 0
         for _ in range(1 + (self.terms.epochs > self.terms.drawn_epochs)):
             owed = await shares_owed(self.ledger, self.terms, reused)
-            ends.update(each for each in owed if isinstance(each, int))
+            self.ends.update(each for each in owed if isinstance(each, int))
             reused = [segment for segment, each in zip(reused, owed, strict=True) if isinstance(each, Share)]
             if not reused:
                 return owing
             owing = owing or len(reused)
             try:
                 for share in merged([each for each in owed if isinstance(each, Share)]):
-                    await pay(share)
+                    await self.shielded(self._pay_share(share))
             except LedgerRefused as refusal:
                 raise unpaid(refusal) from None
-        ends.add(self.terms.end_epoch)
+        self.ends.add(self.terms.end_epoch)
         return owing
 
     async def withdraw_unspent(self) -> None:

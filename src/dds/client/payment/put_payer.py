@@ -1,0 +1,160 @@
+"""Pays for the steps of one put from the account, and counts what the ledger has charged.
+
+put_payment.py decides when, and _executor.py builds the transactions. escrowed/puts.py adapts this to earlier rules.
+Source: docs/spec/ledger.md, "Payments".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine, Sequence
+from dataclasses import dataclass
+from typing import Any, ClassVar, Final, TypeVar
+
+from dds.client.payment._executor import FEES, Executor
+from dds.client.payment.escrowed.claims import EscrowClaims
+from dds.client.payment.offers import Offer, Spent
+from dds.client.payment.put_plan import Means
+from dds.client.payment.put_terms import NO_TERMS, PutTerms
+from dds.client.payment.reusing import Reused, plan_reuse, reuse_cost, unpaid
+from dds.client.payment.sealing import seal_due
+from dds.client.payment.unused_reservations import UnusedReservations
+from dds.erasure.geometry import (
+    SIZED_CLASSES,
+    WIDE_CLASS,
+    Geometry,
+    contract_class,
+)
+from dds.ledger.records import (
+    CHAIN,
+    RENT,
+    SEGMENTS,
+    Contract,
+    Rent,
+)
+from dds.ledger.rent import quote
+from dds.ledger_client.client import LedgerClient, TxDone
+from dds.primitives.errors import LedgerRefused, UnavailableError
+from dds.primitives.ids import SegmentID
+from dds.primitives.keys import SigningKey
+from dds.protocol.contract_choice import DEFAULT_NAMES
+from dds.protocol.terms import LedgerSnapshot
+from dds.storage.client_state.standing_terms import StandingTerms
+from dds.wire.ledger import (
+    SegmentEntry,
+)
+from dds.wire.segment import EncodingRecord
+
+T = TypeVar("T")
+
+TOO_DEAR: Final = "price-above-limit"
+PLAN_ATTEMPTS_MAX: Final = 3  # for reused segments, if the price changes between the plan and its block
+
+
+@dataclass
+class Payer:
+    """Its payments raise LedgerRefused, OverLimit, and UnavailableError if the price has risen above `terms`."""
+
+    ledger: LedgerClient
+    key: SigningKey
+    class_name: str
+    geometry: Geometry  # the contract's
+    claims: EscrowClaims
+    spent: Spent
+    terms: PutTerms = NO_TERMS
+    chooses_contract: ClassVar[bool] = True  # any contract can pay for any class
+    reuse_cost = staticmethod(reuse_cost)
+
+    def __post_init__(self) -> None:
+        self.executor = Executor(self.ledger, self.key)
+        self.paid_price = 0  # for the last segment
+        self.ends = set[int]()  # the first unpaid epoch of each stored or reused segment
+        self.in_flight = set[asyncio.Task[Any]]()  # ledger requests
+
+    @property
+    def deposited(self) -> int | None:
+        """What left the account, if that can differ from what was spent."""
+        return None
+
+    def means(self, contract: Contract | None, balance: int, left: UnusedReservations) -> Means:
+        return Means(0, balance + left.earmarked + left.expired_earmarks)
+
+    async def begin(
+        self, contract: Contract | None, offer: Offer, cost_max: int, earmarked: int, standing: StandingTerms | None
+    ) -> None:
+        """Set money aside for an accepted quote. The account needs no preparation."""
+
+    async def withdraw_unspent(self) -> None:
+        """Return to the account what a failed put has set aside."""
+
+    def end(self) -> None:
+        """Let other puts use what `begin` has set aside."""
+
+    async def reserve(self, needed: int, geometry: Geometry, width: int, m: int, fragment_bytes_max: int) -> TxDone:
+        is_wide = self.class_name in DEFAULT_NAMES and geometry in SIZED_CLASSES[WIDE_CLASS]  # a repack names its payer
+        name = contract_class(WIDE_CLASS, *geometry) if is_wide else self.class_name
+        try:
+            return await self.executor.reserve(self.terms, name, width, m, fragment_bytes_max)
+        except LedgerRefused as refusal:
+            if refusal.refusal == TOO_DEAR:
+                raise price_has_risen() from None
+            raise
+
+    async def close(self, entry: SegmentEntry, sizes: list[int], price: int, *, is_new: bool, keeps_end: bool) -> list[TxDone]:
+        """Register or re-encode a segment."""
+        cost = quote(self.terms.params, sizes, price, self.terms.epochs).total
+        if is_new:
+            return [await self.executor.register(self.terms, entry, cost)]
+        return [await self.executor.reencode(self.terms, entry, cost, keeps_end=keeps_end)]
+
+    async def complete(self, record: EncodingRecord, price: int, rent_paid: int) -> None:
+        """Record the end of a segment that `close` has paid for."""
+        self.ends.add(self.terms.end_epoch + 1)  # a term starts with the epoch after the registration
+
+    async def seal(self, segment_id: SegmentID, stripes: set[int]) -> None:
+        if due := await seal_due(self.ledger, self.terms, segment_id, stripes):
+            self.charge(await self.shielded(self.executor.seal(self.terms, due)), due.price)
+
+    async def pay_shares(self, reused: Sequence[Reused]) -> int:
+        """Keep these stripes for the term, and return how many segments needed a payment."""
+        terms = self.terms
+        ids = [record.segment_id for record, _ in reused]
+        owing = set[SegmentID]()
+        for _ in range(PLAN_ATTEMPTS_MAX):
+            chain, rent, *found = await self.ledger.find_many([(CHAIN, b""), (RENT, b""), *((SEGMENTS, at) for at in ids)])
+            plans = [plan_reuse(terms, chain, *each) for each in zip(found, reused, strict=True)]
+            steps = [step for _, step in plans if step is not None]
+            books = LedgerSnapshot(terms.params, chain, chain.epoch, {}, {}, clock=(rent or Rent()).clock)
+            executor = Executor(self.ledger, self.key, opening=self.executor.opening)
+            await self.shielded(executor.pay(books, {at: wish for at, (wish, _) in zip(ids, plans, strict=True)}, steps))
+            self.spent.add(executor.spent["rent"], executor.spent["fee"], executor.spent["repair-reserve"])
+            self.paid_price = max((step.price for step in steps), default=self.paid_price)
+            owing.update(step.segment_id for step in steps)
+            refusal = next(iter(executor.problems.values()), None)
+            if refusal is None:
+                without_block = max(0, terms.epoch - chain.epoch)  # such epochs are not charged
+                self.ends.update(wish.end_epoch + without_block for wish, _ in plans)
+                return len(owing)
+            if not isinstance(refusal, LedgerRefused) or refusal.refusal != TOO_DEAR:
+                raise unpaid(refusal)
+        raise price_has_risen()
+
+    def charge(self, done: TxDone, price: int) -> None:
+        """Add the amounts that the ledger reports to `spent`."""
+        self.paid_price = price
+        for event in done.events:
+            if event.contract:
+                self.spent.rent += event.amount * (event.name == "rent")
+                self.spent.fee += event.amount * (event.name in FEES)
+                self.spent.reserve += event.amount * (event.name == "repair-reserve")
+
+    async def shielded(self, work: Coroutine[Any, Any, T]) -> T:
+        """Let a ledger request finish even if the put is cancelled, so that its refund knows its outcome."""
+        task = asyncio.create_task(work)
+        self.in_flight.add(task)
+        task.add_done_callback(self.in_flight.discard)
+        return await asyncio.shield(task)
+
+
+def price_has_risen() -> UnavailableError:
+    return UnavailableError("the price has risen above the quote", hint="run the same put again for a new quote")
