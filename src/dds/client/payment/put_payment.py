@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -30,7 +30,7 @@ from dds.client.payment.escrowed.puts import payer_type
 from dds.client.payment.offers import Confirm, Offer, Reserved, Spent
 from dds.client.payment.put_payer import TOO_DEAR as TOO_DEAR
 from dds.client.payment.put_payer import Payer, price_has_risen
-from dds.client.payment.put_plan import Demand, plan_put
+from dds.client.payment.put_plan import Demand, Missing, plan_put
 from dds.client.payment.put_terms import PRICE_HEADROOM, PRICE_SLACK_PPM, PutTerms, settle_terms
 from dds.client.payment.reusing import Reused
 from dds.client.payment.sealing import SEALED_ALREADY, require_seals
@@ -119,6 +119,8 @@ class PutPayment:
     contract: bytes | None = field(default=None, kw_only=True)  # rules 10: pays, whatever the class
     keeps_end: bool = field(default=False, kw_only=True)  # rules 10: a re-encoding ends exactly when the old one did
     is_dependency: bool = field(default=False, kw_only=True)  # rules 10: the contract's price limit does not apply
+    find_missing: Callable[[], Awaitable[Missing | None]] | None = field(default=None, kw_only=True)  # for a repeated put
+    missing: Missing | None = field(default=None, init=False)  # set by `offer` and `begin`, if the quote covers only that
     _payer: Payer = field(init=False)
     _shortens_others: str = field(default="", init=False)
     _absent: SegmentID | None = None  # not on the ledger at the time of the quote
@@ -136,6 +138,10 @@ class PutPayment:
     def terms(self) -> PutTerms:
         """The payment terms, set by `offer` and `begin`."""
         return self._payer.terms
+
+    def attempt(self, confirm: Confirm) -> PutPayment:
+        """Return a payment for one attempt at this put. All attempts add to `spent`."""
+        return replace(self, confirm=confirm, _open=set())
 
     async def offer(self, data_bytes: int | None) -> Offer:
         """Return the maximum cost of a put of `data_bytes` and how it would be paid. Changes nothing.
@@ -214,10 +220,11 @@ class PutPayment:
                 self._left = await left_reservations(self.ledger, identifier, contract, epoch, uploads)
             if not self._left.expired:
                 self.claims.swept[identifier] = epoch
-        demand = Demand(self.geometry, data_bytes, self.segments, self.sealed, self.price_max is not None)
+        missing = None if self.find_missing is None else await self.find_missing()
+        demand = Demand(self.geometry, data_bytes, self.segments, self.sealed, self.price_max is not None, missing)
         means = self._payer.means(contract, balance, self._left)
         nodes = self.ledger.numbers
-        self._payer.terms, offer = plan_put(self.terms, demand, means, nodes.count, nodes.capacities.values())
+        self._payer.terms, offer, self.missing = plan_put(self.terms, demand, means, nodes.count, nodes.capacities.values())
         return offer, contract
 
     async def _read_terms(self, segment: SegmentID | None) -> tuple[Contract | None, int, int]:
@@ -445,10 +452,11 @@ class PutPayment:
         for record, stripes in reused:
             await self._seal(record.segment_id, stripes)
 
-    def reuse_cost(self, chain: Chain, segment: Segment, reused: Reused) -> int:
+    def reuse_cost(self, chain: Chain, segment: Segment, reused: Reused, more_epochs: int = 0) -> int:
         """Return what `reuse` would pay; more than any copy costs if it cannot pay."""
+        terms = replace(self.terms, epochs=self.terms.epochs + more_epochs)
         try:
-            return self._payer.reuse_cost(self.terms, chain, segment, reused, sealed=self.sealed)
+            return self._payer.reuse_cost(terms, chain, segment, reused, sealed=self.sealed)
         except UnavailableError:
             return AMOUNT_MAX
 

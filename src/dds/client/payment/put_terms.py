@@ -89,21 +89,29 @@ class PutTerms:
         Raises:
             InputError: the price is above the limit, or the account has too little.
         """
+        bound = self.cost(segments, self.price, data_bytes, sealed=sealed)
+        return self.offer_of(bound, self.needed(segments, sealed=sealed), bound.stored_bytes, escrow, balance, sealed=sealed)
+
+    def needed(self, segments: Sequence[list[StripeShape]], *, sealed: bool) -> int:
+        """The money that a put of these segments must have. A rise beyond the usual allowance may not come."""
+        is_rising = self.funds is not None and self.price > self.price_now + share_ppm(self.price_now, PRICE_SLACK_PPM)
+        return self.cost(segments, self.price_now if is_rising else self.price, sealed=sealed).total
+
+    def offer_of(self, bound: PutQuote, needed: int, renewed_bytes: int, escrow: int, balance: int, *, sealed: bool) -> Offer:
+        """Like `offer`. `needed`: the part of `bound` that must be at hand. `renewed_bytes`: what renewals must cover too."""
         if self.price_now > self.limit:
             raise InputError(
                 f"the price is {format_tokens(price_per_tib_month(self.price_now))} per TiB for 720 epochs, above your limit",
                 hint="raise --max-price, or its default with 'dds contract set', or wait: dds market price",
             )
-        bound = self.cost(segments, self.price, data_bytes, sealed=sealed)
         deposit = max(0, bound.total - escrow)
-        is_rising = self.funds is not None and self.price > self.price_now + share_ppm(self.price_now, PRICE_SLACK_PPM)
-        needed = self.cost(segments, self.price_now, sealed=sealed).total if is_rising else deposit  # the rise may not come
+        needed -= escrow
         if balance < needed:
             raise InsufficientBalance(
                 f"insufficient balance: the account has {format_tokens(balance)} but needs {format_tokens(needed)}",
                 hint="add tokens to the account; 'dds wallet show' prints its ID and balance",
             )
-        note = "" if self.funds is None else shortening(self.funds, self.contract, bound.stored_bytes, bound.total)
+        note = "" if self.funds is None else shortening(self.funds, self.contract, renewed_bytes, bound.total)
         return Offer(
             bound,
             self.price_now,

@@ -19,10 +19,10 @@ from dds.erasure.rooms import blank_segment
 from dds.erasure.segment_builder import ClosedSegment, SegmentBuilder
 from dds.erasure.stripes import EncodedStripe
 from dds.primitives.cid import CID
-from dds.primitives.errors import SourceChangedError, UnavailableError
+from dds.primitives.errors import OverLimit, SourceChangedError, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.wire.rooms import Room
-from dds.wire.segment import EncodingRecord
+from dds.wire.segment import INDEX_ROW_BYTES, EncodingRecord
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +85,7 @@ class Packer:
     stored_bytes: int = 0  # of new blocks, after compression
     reused_bytes: int = 0
     reused_stored_bytes: int = 0  # of reused blocks, as stored
+    quoted_bytes_left: int | None = field(default=None, kw_only=True)  # if only the missing blocks were quoted
     _seen: set[CID] = field(default_factory=set)
     _earlier: list[PlacedRun] = field(default_factory=list)  # the runs that a second pass replaces
     _builder: SegmentBuilder | None = None
@@ -129,6 +130,10 @@ class Packer:
         return take
 
     def _store(self, block: Block, position: int) -> None:
+        if self.quoted_bytes_left is not None:  # before packing: nodes would refuse a segment that outgrows its reservation
+            self.quoted_bytes_left -= block.size_bytes + INDEX_ROW_BYTES
+            if self.quoted_bytes_left < 0:
+                raise OverLimit("more must be stored than was quoted", hint="run it again for a new quote")
         stored = store_block(block.cid, block.data)
         self.stored_bytes += len(stored.stored)
         if self._builder is not None and not self._builder.fits(len(stored.stored), and_mark=True):

@@ -69,6 +69,11 @@ class PrivateSource:
         self._source, self._how, self._keys, self._progress = source, SourceOptions.of(options), keys, progress
         self._name, self._blocks, self._is_stopped = name_of(source), 0, False
 
+    @property
+    def path(self) -> Path | None:
+        """Of the plaintext, unless it is a stream."""
+        return self._source if isinstance(self._source, Path) else None
+
     @asynccontextmanager
     async def prepared(self, spool: Path) -> AsyncIterator[Path | KeptSource]:
         """

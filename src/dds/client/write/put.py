@@ -33,6 +33,7 @@ from dds.client.write._earlier_copy import EarlierCopyStays, Replacement
 from dds.client.write.anchor_source import anchor_tree
 from dds.client.write.dedup import NETWORK, Reuse
 from dds.client.write.lookahead import LookAhead
+from dds.client.write.missing import find_missing
 from dds.client.write.packer import BlockPlace, Packer, Twin
 from dds.client.write.preview import SMALL_PUT_BYTES_MAX, preview_segment
 from dds.client.write.publishing import Publishing
@@ -49,6 +50,7 @@ from dds.client.write.renaming import renaming_notes
 from dds.client.write.reuse_cost import Copies
 from dds.client.write.reuse_paid import cheaper_to_copy, pay_for_reused
 from dds.client.write.stored_segments import RepairSegment, StoredSegments
+from dds.client.write.survey import Survey, note_begun
 from dds.content.block import Block
 from dds.erasure.geometry import SIZED_CLASSES, Geometry, class_geometry
 from dds.erasure.segment_builder import ClosedSegment
@@ -96,13 +98,14 @@ class Put:
     packed: Packed = field(default_factory=Packed)  # just stored by `run_pack`, and reused without any check
     manifest_holders: list[NodeID] = field(default_factory=list)  # set by `run`
     mend: RepairSegment | None = None  # repairs degraded paid segments for reuse; without it, their blocks are sent again
+    survey: Survey | None = field(default=None, kw_only=True)  # with it, only what is missing is quoted
+    unread: Unread = field(default_factory=Unread, kw_only=True)
     _loop: asyncio.AbstractEventLoop = field(default_factory=asyncio.get_running_loop)
     _ahead: LookAhead | None = None
     _rows: dict[SegmentID, SegmentRow] = field(default_factory=dict)
     _reused: dict[SegmentID, Geometry] = field(default_factory=dict)
     _notes: list[str] = field(default_factory=list)
     _read_bytes: int = 0
-    _unread: Unread = field(default_factory=Unread, init=False)
     _built: BuiltTree | None = None
     _packer: Packer = field(init=False)
     _segments: NewSegments = field(init=False)
@@ -169,15 +172,21 @@ class Put:
         """Read and upload `source`; `finish` completes the last segment. Any failure refunds the unspent money."""
         geometry = self._geometry()
         source_key = resume_key(source, self.options, self.network.key.public)
+        stored = StoredSegments(self.network, self.desk, self.packed.segments, self.mend, block_bytes or total_bytes or 0)
+        packer = self._packer = Packer(geometry, self.options.class_name, self)
         if self.desk is not None:
+            if self.survey is not None:
+                self.desk.find_missing = partial(find_missing, self.survey, self.catalog, stored, self.options)
             uploads = await asyncio.to_thread(self.catalog.open_uploads, source_key)
             if (former := self.options.previous) is not None:
                 self.desk.replaces = (await asyncio.to_thread(self.catalog.terms.needs, [former])).get(former, {}).keys()
             await self.desk.begin(
                 block_bytes, [upload.nodes for upload in uploads], await self._prepare_small(source, block_bytes)
             )
-        packer = self._packer = Packer(geometry, self.options.class_name, self)
-        stored = StoredSegments(self.network, self.desk, self.packed.segments, self.mend, block_bytes or total_bytes or 0)
+            stored.drop_old_preview()
+            if self.desk.missing is not None:
+                block_bytes = self.desk.missing.packed_bytes
+                packer.quoted_bytes_left = block_bytes
         self._segments = self._new_segments(source_key, block_bytes, stored)
         stored.relied |= self.packed.relied
         is_default = self.options.by_default or self.options.class_name in SIZED_CLASSES
@@ -335,7 +344,7 @@ class Put:
         if isinstance(source, KeptSource) and source.room is not None:
             packer.room(source.room)
             return anchor_tree(source.room)
-        with file_cache(self.spool_dir, source, self.options, self._unread) as cache:
+        with file_cache(self.spool_dir, source, self.options, self.unread) as cache:
             reader = SourceReader(source, SourceOptions.of(self.options), lambda: self._stop, cache=cache)
             built = reader.read(sink)
             ahead.finish(packer)
@@ -388,6 +397,9 @@ class Put:
         if final:
             self._publishing.last = (segment, closed)
         else:
+            may_be_surveyed = self.desk is not None and self.options.ack == "all" and self._segments.block_bytes
+            if may_be_surveyed and not self._segments.finishing:  # before the first segment is paid for
+                note_begun(self.spool_dir, self._segments.source_key)
             self._await(self._segments.finish_soon(segment, closed))
 
     def _await(self, work: Coroutine[Any, Any, T]) -> T:
@@ -498,6 +510,6 @@ class Put:
             class_name=self.options.class_name,
             reused_stored_bytes=packer.reused_stored_bytes,
             parity=losses,
-            unread_files=self._unread.files,
+            unread_files=self.unread.files,
             nines=stated_nines(health, params, len(self.network.storing_nodes()), subnets, held_bytes),
         )

@@ -1,8 +1,8 @@
 """Decides which reused blocks a put stores again, because a copy of its own is cheaper.
 
 Rent is paid for whole stripes, and a contract extends all its stripes of a segment together. So one small file that lies beside
-a large object can cost thousands of times what its own copy does. The put's quote is the cost of storing everything, and the
-choice made here never costs more. Pure. Source: docs/spec/deduplication.md, "What reuse costs".
+a large object can cost thousands of times what its own copy does. The choice made here never costs more than storing
+everything. Pure. Source: docs/spec/deduplication.md, "What reuse costs".
 """
 
 from __future__ import annotations

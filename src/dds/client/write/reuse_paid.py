@@ -6,13 +6,13 @@ Uses the manifest's runs and the segment indexes in the catalog; reuse_cost.py c
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from dds.client.discovery.segments import Segment, open_segment, stripes_of
-from dds.client.payment.escrowed.shares import Reused
 from dds.client.payment.put_payment import PutPayment
+from dds.client.payment.reusing import Reused
 from dds.client.write.packer import Packer, PlacedRun
-from dds.client.write.reuse_cost import Copies, Costs, blocks_to_copy, sparse_blocks
+from dds.client.write.reuse_cost import Choice, Copies, Costs, blocks_to_copy, sparse_blocks
 from dds.client.write.stored_segments import StoredSegments
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
@@ -26,7 +26,7 @@ async def pay_for_reused(desk: PutPayment, catalog: Catalog, network: str, runs:
     wanted = list(_reused_rows(runs).items())
 
     def needs(part: Sequence[tuple[SegmentID, set[int]]]) -> list[Reused]:
-        found = [(each.record, stripes_of(each, rows)) for at, rows in part if (each := _segment(catalog, network, at))]
+        found = [(each.record, stripes_of(each, rows)) for at, rows in part if (each := cached_segment(catalog, network, at))]
         if len(found) < len(part):
             raise UnavailableError("another put has found a segment unusable that this one reuses", hint="run it again")
         return found
@@ -41,14 +41,32 @@ def cheaper_to_copy(stored: StoredSegments, catalog: Catalog, packer: Packer, *,
     payment = stored.desk
     if payment is None or all(isinstance(run.segment, int) for run in packer.runs):
         return {}
+    used = _reused_rows(packer.runs)
+    missing = payment.missing
+    decided = {} if missing is None else missing.copies  # with the quote
+    planned = {at: rows for at, rows in decided.items() if rows and at in used}
 
     def reused() -> Iterator[tuple[Segment, set[int]]]:
-        for segment_id, rows in _reused_rows(packer.runs).items():
-            if (segment := _segment(catalog, stored.network.name, segment_id)) is not None:
+        for segment_id, rows in used.items():
+            if segment_id not in decided and (segment := cached_segment(catalog, stored.network.name, segment_id)):
                 yield segment, rows
 
-    costs = Costs(lambda segment, stripes: stored.share_cost(segment.record, stripes), payment.storing_cost, payment.cost_max)
-    new_bytes = packed_bytes(packer)
+    new_bytes = packed_bytes(packer) + sum(Choice(0, rows).copied_bytes for rows in planned.values())
+    quote = payment.cost_max - (0 if missing is None else missing.reuse_cost)
+    return planned | choose_copies(stored, reused, new_bytes, quote, is_replacing=is_replacing)
+
+
+def choose_copies(
+    stored: StoredSegments,
+    reused: Callable[[], Iterator[tuple[Segment, set[int]]]],
+    new_bytes: int,
+    quote: int,
+    *,
+    is_replacing: bool,
+) -> Copies:
+    """`reused` yields segments with the index rows that the put needs, one at a time, because their indexes are large."""
+    assert stored.desk is not None
+    costs = Costs(lambda segment, stripes: stored.share_cost(segment.record, stripes), stored.desk.storing_cost, quote)
     copies = blocks_to_copy(reused(), new_bytes, costs)
     return sparse_blocks(reused(), new_bytes, costs) if is_replacing and not copies else copies
 
@@ -60,7 +78,7 @@ def packed_bytes(packer: Packer) -> int:
 
 def reused_shapes(catalog: Catalog, network: str, runs: Sequence[PlacedRun]) -> list[list[StripeShape]]:
     """All stripes of the reused segments, because a contract extends a segment as a whole."""
-    return [list(each.record.stripes) for at in _reused_rows(runs) if (each := _segment(catalog, network, at))]
+    return [list(each.record.stripes) for at in _reused_rows(runs) if (each := cached_segment(catalog, network, at))]
 
 
 def _reused_rows(runs: Sequence[PlacedRun]) -> dict[SegmentID, set[int]]:
@@ -71,7 +89,7 @@ def _reused_rows(runs: Sequence[PlacedRun]) -> dict[SegmentID, set[int]]:
     return rows
 
 
-def _segment(catalog: Catalog, network: str, segment_id: SegmentID) -> Segment | None:
+def cached_segment(catalog: Catalog, network: str, segment_id: SegmentID) -> Segment | None:
     cached = catalog.segment(segment_id)
     segment = None if cached is None else open_segment(cached.encoding_raw, segment_id, network)
     if cached is not None and segment is not None:

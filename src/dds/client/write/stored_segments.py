@@ -47,6 +47,7 @@ from dds.wire.segment import EncodingRecord
 
 ASKED_TIMES_MAX: Final = 2  # a node may just be busy, and asking again is cheaper than uploading again
 STRAGGLER_WAIT_S: Final = 1.0  # for the last holders of a segment that a fingerprint names
+PREVIEW_AGE_S_MAX: Final = 1.0  # if accepting the quote takes longer, the put asks the holders again
 REPAIR_BYTES_FREE: Final = 16 * MIB  # any put may read this much to repair a segment,
 REPAIR_SIZE_FACTOR_MAX: Final = 2  # plus this multiple of its own size, so that a small put does not wait for a large segment
 OPTIONAL_REPAIRS_MAX: Final = 4  # segments of one put that are reusable as they are; they share the free bytes
@@ -100,6 +101,7 @@ class StoredSegments:
     _node_ids: dict[int, NodeID] = field(default_factory=dict)  # excludes faulted nodes
     _ahead: dict[SegmentID, Stored] = field(default_factory=dict)
     _entries: dict[SegmentID, tuple[Chain, LedgerSegment]] = field(default_factory=dict)  # as last seen
+    _previewed_s: float = 0.0  # event loop time
 
     def losses_survived(self, segments: Iterable[SegmentID], m: int) -> int:
         """How many more nodes the weakest of a put's segments may lose, if its new ones may lose `m`."""
@@ -122,6 +124,16 @@ class StoredSegments:
     async def look_ahead(self, holders: Holders) -> None:
         """Check several segments with one request per node, for the next `look` at each to use. Raises as `look`."""
         self._ahead |= await self._check(holders)
+
+    async def preview(self, segments: Sequence[SegmentID]) -> dict[SegmentID, Stored]:
+        """Check paid segments for a quote. The last call's answers also serve `look`. Raises as `look`."""
+        self._ahead = await self._check(dict.fromkeys(segments, ()))
+        self._previewed_s = asyncio.get_running_loop().time()
+        return dict(self._ahead)
+
+    def drop_old_preview(self) -> None:
+        if asyncio.get_running_loop().time() - self._previewed_s > PREVIEW_AGE_S_MAX:
+            self._ahead.clear()
 
     async def look(self, segment_id: SegmentID, holders: Sequence[NodeID], stragglers: int = 0) -> Stored:
         """Check a segment. `holders`: the listed holders by index; on a paid network the ledger's are used instead. The last
@@ -181,11 +193,11 @@ class StoredSegments:
 
         return {each: registered(entry, len(holders[each])) for each, entry in zip(holders, entries, strict=True)}
 
-    def share_cost(self, record: EncodingRecord, stripes: set[int]) -> int:
+    def share_cost(self, record: EncodingRecord, stripes: set[int], more_epochs: int = 0) -> int:
         """Return the cost of reusing these stripes in base units; 0 for a segment that was not looked up on the ledger."""
         if self.desk is None or (found := self._entries.get(record.segment_id)) is None:
             return 0
-        return self.desk.reuse_cost(*found, (record, stripes))
+        return self.desk.reuse_cost(*found, (record, stripes), more_epochs)
 
     async def repair(self, record: EncodingRecord, *, is_optional: bool = False) -> int:
         """Repair a degraded paid segment and return the number of fragments rebuilt. Call `look` again to see the result."""

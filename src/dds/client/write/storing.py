@@ -35,6 +35,7 @@ from dds.client.write.private import LINK_BYTES_MAX, PrivateSource, name_of
 from dds.client.write.put import Blocks, KeptSource, Put, Source, listed_name
 from dds.client.write.put_source import file_cache
 from dds.client.write.renaming import renaming_notes
+from dds.client.write.repeated_put import offer_missing, put_missing
 from dds.client.write.stoppable_input import read_ahead
 from dds.client.write.stored_segments import RepairSegment
 from dds.content.anchors import anchor_bytes, find_anchor
@@ -347,11 +348,15 @@ class Storing:
         payment = self.payment(options, confirm)
         packed_bytes = None if payment is None else await dag_bytes(source, options, self._home.spool_dir)
         if options.ack == "all" or isinstance(source, KeptSource):
-            put = Put(self.network, self._catalog, self._home.spool_dir, options, progress, desk=payment, mend=self._repair)
             with self._watching_size(options, payment), limited(confirm, has_total=packed_bytes is not None) as limiting:
-                if payment is not None:
-                    payment.confirm = limiting
-                result = await put.run(source, total_bytes, packed_bytes)
+
+                def new_put() -> Put:
+                    desk = None if payment is None else payment.attempt(limiting)
+                    return Put(
+                        self.network, self._catalog, self._home.spool_dir, options, progress, desk=desk, mend=self._repair
+                    )
+
+                result = await put_missing(new_put, source, total_bytes, packed_bytes)
             result = replace(result, notes=[*result.notes, *await self.fund_renewals()])
         else:
             with surviving_outages():
@@ -408,11 +413,11 @@ class Storing:
 
     async def explain_choice(self, source: Path | BinaryIO, choice: Choice) -> Explanation:
         found = await explain_put(source, choice)
-        payment = self.payment(choice.options, accept)
-        if payment is None:
+        put = self.new_put(choice.options)
+        if (payment := put.desk) is None:
             return found
         try:
-            offer = await payment.offer(found.packed_bytes)
+            offer = await offer_missing(put, source, found.packed_bytes)
         except InputError as error:  # the price is above the limit, or the account has too little
             return replace(found, no_offer=error.message)
         with_catalog = await catalog_pricing(self.network, self._catalog)

@@ -80,7 +80,7 @@ class PutEscrow(Payer):
     ) -> None:
         """`agree` to deposit what the escrow lacks for `cost_max`. `earmarked`: by reservations that the put resumes."""
         earlier = sum(limit.in_escrow for limit in open_limits())  # replaced only if the ledger finds it spent
-        deposit = min(offer.deposit, max(0, cost_max - max(offer.escrow, earlier)))
+        deposit = min(offer.deposit, offer.balance, max(0, cost_max - max(offer.escrow, earlier)))
         if standing is not None and self.terms.drawn_epochs != self.terms.usual_epochs:  # or the next put would inherit it
             await asyncio.to_thread(standing.note, self.terms.contract, self.terms.usual_epochs)
         self.agree(contract, replace(offer, deposit=deposit), cost_max - earmarked)

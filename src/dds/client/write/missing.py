@@ -1,0 +1,125 @@
+"""Decides what a repeated put must still store and extend, from its survey and the state of the segments found there.
+
+payment/put_plan.py makes the quote from that. Source: docs/spec/deduplication.md, "Quoting a repeated put".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from dds.client.discovery.segments import Segment, stripes_of
+from dds.client.payment.put_payment import PutPayment
+from dds.client.payment.put_plan import Missing
+from dds.client.results import PutOptions
+from dds.client.write.dedup import SEGMENTS_AHEAD_MAX
+from dds.client.write.manifest_bodies import ROW_BYTES_MAX, RUN_BYTES_MAX
+from dds.client.write.reuse_paid import cached_segment, choose_copies
+from dds.client.write.stored_segments import Stored, StoredSegments
+from dds.client.write.survey import Survey
+from dds.erasure.geometry import SIZED_CLASSES
+from dds.primitives.ids import ID_BYTES, SegmentID
+from dds.protocol._replacement import paying
+from dds.protocol._reuse import is_strong
+from dds.protocol.compaction import SMALL_BYTES, SMALL_SEGMENTS_MAX, WASTE_LEFT_PART, WASTE_PART
+from dds.protocol.quote import packed_bytes_max
+from dds.storage.client_state.catalog import Catalog
+from dds.wire.manifest import INLINE_BODY_BYTES_MAX
+from dds.wire.segment import INDEX_ROW_BYTES
+
+PUT_MS_MAX: Final = 2 * 3_600_000  # a quote allows for this time until reused segments are paid: their term begins then
+SECTIONS_FACTOR: Final = 2  # the sections of a manifest repeat segment rows
+
+
+async def find_missing(
+    survey: Survey, catalog: Catalog, stored: StoredSegments, options: PutOptions, ahead_ms: int = PUT_MS_MAX
+) -> Missing | None:
+    """Return None if nothing can be reused. Call it when the payment has its terms. Raises as `StoredSegments.look`."""
+    ids = list(survey.known)
+    states = dict[SegmentID, Stored]()
+    for at in reversed(range(0, len(ids), SEGMENTS_AHEAD_MAX)):  # the put needs the first answers first
+        states |= await stored.preview(ids[at : at + SEGMENTS_AHEAD_MAX])
+    return await asyncio.to_thread(_missing, survey, catalog, stored, states, options, ahead_ms)
+
+
+def _missing(
+    survey: Survey,
+    catalog: Catalog,
+    stored: StoredSegments,
+    states: dict[SegmentID, Stored],
+    options: PutOptions,
+    ahead_ms: int,
+) -> Missing | None:
+    payment = stored.desk
+    assert payment is not None
+    dropped = {each for each, state in states.items() if not paying(state.entry)}
+    if dropped:
+        dropped.intersection_update(catalog.compaction.forgotten())
+
+    def reusable() -> Iterator[tuple[Segment, set[int]]]:
+        for segment_id, sizes in survey.known.items():
+            segment = None if segment_id in dropped else cached_segment(catalog, stored.network.name, segment_id)
+            if segment is not None and _is_fit(segment, states[segment_id], payment, options):
+                yield segment, set(sizes)
+
+    def bytes_without(shared: dict[SegmentID, set[int]]) -> int:
+        sizes = [survey.known[each][row] for each, rows in shared.items() for row in rows]
+        return packed_bytes_max(payment.geometry, survey.block_bytes - sum(sizes), survey.blocks - len(sizes))
+
+    shared = {segment.segment_id: rows for segment, rows in reusable()}
+    is_replacing = options.previous is not None
+    whole_cost = payment.storing_cost(bytes_without({}))
+    copies = choose_copies(stored, reusable, bytes_without(shared), whole_cost, is_replacing=is_replacing)
+    shared = {each: rows.difference(copies.get(each, ())) for each, rows in shared.items()}
+    kept = [
+        (segment.record, stripes_of(segment, rows), _live_bytes(segment, rows))
+        for segment, _ in reusable()
+        if (rows := shared.get(segment.segment_id))
+    ]
+    if not kept:
+        return None
+    new_bytes = bytes_without(shared)
+    costs = [stored.share_cost(record, stripes) for record, stripes, _ in kept]
+    ahead_epochs = -(-ahead_ms // payment.terms.params.epoch_ms)
+    widths = [record.width for record, _, _ in kept] + [payment.geometry.n] * (new_bytes // payment.geometry.segment_bytes + 2)
+    return Missing(
+        packed_bytes=new_bytes,
+        section_bytes=_section_bytes(widths, survey.runs + 2 * sum(map(len, copies.values()))),
+        repack_bytes=_repack_bytes([(each.data_bytes, live) for each, _, live in kept], new_bytes) if is_replacing else 0,
+        extended=[list(record.stripes) for (record, _, _), cost in zip(kept, costs, strict=True) if cost],
+        reuse_cost=sum(costs),
+        reuse_cost_max=sum(stored.share_cost(record, stripes, ahead_epochs) for record, stripes, _ in kept),
+        copies={each: copies.get(each, {}) for each in shared},
+    )
+
+
+def _is_fit(segment: Segment, state: Stored, payment: PutPayment, options: PutOptions) -> bool:
+    """Whether the put will reuse it as it is. One that needs a repair first is quoted as new, because the repair may fail."""
+    record = segment.record
+    may_narrow = (options.by_default or options.class_name in SIZED_CLASSES) and segment.publisher == payment.key.public
+    is_current = state.entry is not None and state.entry.segment_root == record.root()
+    return (
+        is_current and state.is_reusable(record.loss_tolerance) and is_strong(record, payment.geometry, may_narrow=may_narrow)
+    )
+
+
+def _live_bytes(segment: Segment, rows: set[int]) -> int:
+    assert segment.entries is not None
+    return sum(segment.entries[row].stored_bytes + INDEX_ROW_BYTES for row in rows)
+
+
+def _section_bytes(widths: Sequence[int], runs: int) -> int:
+    """The size of a manifest's sections, given the width of each segment; 0 if it needs none."""
+    body_bytes = RUN_BYTES_MAX * (runs + len(widths)) + sum(ROW_BYTES_MAX + width * ID_BYTES for width in widths)
+    return SECTIONS_FACTOR * body_bytes if body_bytes > INLINE_BODY_BYTES_MAX else 0
+
+
+def _repack_bytes(reused: Sequence[tuple[int, int]], new_bytes: int) -> int:
+    """Estimate what is repacked when a site's old versions go. `reused`: each segment's size, and the part still needed."""
+    sizes = [*reused, (new_bytes, new_bytes)]
+    is_scattered = sum(live < SMALL_BYTES for _, live in sizes) > SMALL_SEGMENTS_MAX
+    is_wasteful = WASTE_PART * sum(size - live for size, live in sizes) > sum(size for size, _ in sizes)
+    if not (is_scattered or is_wasteful):
+        return 0
+    return sum(size for size, live in sizes if live < SMALL_BYTES or WASTE_LEFT_PART * (size - live) > size)

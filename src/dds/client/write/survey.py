@@ -1,0 +1,111 @@
+"""Finds out, before the quote, which blocks of a repeated put the home has stored already.
+
+A survey only informs the quote (missing.py); dedup.py decides what the put relies on. All functions block.
+Source: docs/spec/deduplication.md, "Quoting a repeated put".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from dds.client.results import PutOptions
+from dds.client.write.lookahead import BATCH_BLOCKS_MAX
+from dds.client.write.put_source import Source, SourceReader, file_cache
+from dds.content.block import Block
+from dds.platforms._mounts import file_system
+from dds.primitives.cid import CID
+from dds.primitives.ids import SegmentID
+from dds.primitives.units import MIB
+from dds.storage.client_state._sources import source_of
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.trees._file_cache import CACHE_NAME, FileCache, Unread
+from dds.storage.trees.source import SourceOptions
+
+PROBE_BYTES_MAX: Final = 16 * MIB  # a file that begins with this much unknown data counts as new
+BEGUN: Final = b"begun"
+
+
+class _Unrelated(Exception):
+    """The source seems to share nothing with its earlier version."""
+
+
+@dataclass(slots=True)
+class Survey:
+    """The distinct blocks of a source."""
+
+    known: dict[SegmentID, dict[int, int]] = field(default_factory=dict)  # raw sizes, by segment and index row
+    block_bytes: int = 0
+    blocks: int = 0
+    runs: int = 1  # of its manifest, if all known blocks are reused
+    _next: tuple[SegmentID, int] | None = None  # the place that continues the last run
+
+    def add(self, sizes: dict[CID, int], catalog: Catalog) -> None:
+        places = catalog.lookup(list(sizes))
+        self.blocks += len(sizes)
+        self.block_bytes += sum(sizes.values())
+        for cid, size_bytes in sizes.items():
+            at = places.get(cid)
+            self.runs += self._next != (None if at is None else (at.segment_id, at.entry))
+            self._next = None if at is None else (at.segment_id, at.entry + 1)
+            if at is not None:
+                self.known.setdefault(at.segment_id, {})[at.entry] = size_bytes
+
+
+def note_begun(spool_dir: Path, source_key: bytes) -> None:
+    """Remember a put of several segments. If it fails between two of them, nothing else leads to those that it has stored."""
+    with FileCache(spool_dir.with_name(CACHE_NAME)) as cache:
+        cache.note(source_key, b"", BEGUN)
+
+
+def was_put(catalog: Catalog, name: str, path: Path) -> bool:
+    """Whether the home lists a version of this path. Earlier releases recorded no paths; bytes have none, but are no folder."""
+    if catalog.newest_named(name) is None:  # the cheap query, for first puts
+        return False
+    sources = catalog.sources.of(note.cid for note in catalog.called(name)).values()
+    return source_of(path) in set[str]().union(*sources) or (not all(sources) and path.is_dir())
+
+
+def was_begun(spool_dir: Path, source_key: bytes) -> bool:
+    with FileCache(spool_dir.with_name(CACHE_NAME)) as cache:
+        return cache.find(source_key, b"") == BEGUN
+
+
+def skips_unchanged(path: Path, options: PutOptions) -> bool:
+    """Whether the file cache spares a survey the reading of unchanged files."""
+    try:
+        return not options.reread and file_system(path.resolve()).shows_changes
+    except OSError:
+        return False
+
+
+def survey_source(
+    catalog: Catalog, spool_dir: Path, source: Source, options: PutOptions, unread: Unread, on_read: Callable[[int], None]
+) -> Survey | None:
+    """Return None if no block is known. `on_read` gets the bytes so far, and may raise. Raises as `SourceReader.read`."""
+    found = Survey()
+    seen = set[CID]()
+    batch = dict[CID, int]()
+    is_one_file = not (isinstance(source, Path) and source.is_dir())
+
+    def take(block: Block, position: int) -> None:
+        on_read(position + block.size_bytes)
+        if block.cid not in seen:
+            seen.add(block.cid)
+            batch[block.cid] = block.size_bytes
+        is_last_chance = is_one_file and not found.known and position >= PROBE_BYTES_MAX
+        if is_last_chance or len(batch) >= BATCH_BLOCKS_MAX:
+            found.add(batch, catalog)
+            batch.clear()
+        if is_last_chance and not found.known:
+            raise _Unrelated
+
+    try:
+        with file_cache(spool_dir, source, options, unread) as cache:
+            SourceReader(source, SourceOptions.of(options), lambda: False, cache=cache).read(take)
+    except _Unrelated:
+        return None
+    found.add(batch, catalog)
+    return found if found.known else None
