@@ -459,11 +459,11 @@ class Posts:
             needed = terms.params.epoch_of(options.until_ms_min - 1) + 1 - terms.epoch
             epochs = pack_epochs(needed, quoted[0].epochs, cost, covered)
             options, extra = replace(options, term=str(epochs)), max(0, cost(epochs) - covered)
+            if extra and (packs := _as_quoted(posts, options)):  # first, so that more is asked only if the quotes cannot do
+                return await self._store_apart(packs, top_up)
             if extra and not top_up(extra, epochs * terms.params.epoch_ms):
-                if packs := _as_quoted(posts, options):
-                    return await self._store_apart(packs)
                 problem = f"packing the log of small objects now costs {format_tokens(extra)} more than their quotes"
-                hint = f"they stay in the log; wait, or accept the difference with: dds renew {cid_text(posts[0].content)}"
+                hint = "they stay in the log; wait, or accept the difference with: dds compact"
                 raise OverLimit(problem, hint=hint, needed=covered + extra, limit=covered)
         with paid_jointly(extra) as share, separately(), spending_limit(covered + extra) as limit:
             work = f"packing {posts[0].position} {cid_text(posts[0].content)} {len(posts)} {extra}"  # names these quotes
@@ -472,11 +472,13 @@ class Posts:
             share.update(rent=max(0, limit.reported.total() - covered))
         return limit.reported.total(), refused
 
-    async def _store_apart(self, packs: Sequence[tuple[list[LoggedPost], PutOptions]]) -> tuple[int, list[LoggedPost]]:
+    async def _store_apart(
+        self, packs: Sequence[tuple[list[LoggedPost], PutOptions]], top_up: TopUp
+    ) -> tuple[int, list[LoggedPost]]:
         spent, refused = 0, list[LoggedPost]()
         for posts, options in packs:
             blocks = [PostBlocks(each.post, each.entry.tree) for each in posts if each.post]
-            cost, left = await self._store_within_quotes(posts, blocks, lambda amount, term_ms: False, options)
+            cost, left = await self._store_within_quotes(posts, blocks, top_up, options)
             spent, refused = spent + cost, [*refused, *left]
         told.warning("some small objects were packed as quoted, narrower than today's default; widen them: dds tier upgrade")
         return spent, refused

@@ -18,7 +18,7 @@ from msgspec.structs import replace as replace_fields
 from dds.client.stores.posts.choice import ABANDONED, cut_short, may_share, noted_anchor, wants_anchor
 from dds.client.write.anchor_source import has_rooms
 from dds.ledger_client.outage import surviving_outages
-from dds.primitives.errors import DDSError, NotFoundError, OverLimit
+from dds.primitives.errors import DDSError, NotFoundError
 from dds.storage.homes.catalog_mode import catalog_mode
 from dds.wire.log import LOGGED_CLASS
 
@@ -164,11 +164,7 @@ class PostRouting:
         """Pack the log, and return the number of objects packed."""
         logged = await self.logged()
         with suppress(NotFoundError):  # the log has expired
-            # As quoted first: ask for more only if the quotes do not suffice.
-            try:
-                await self.pack()
-            except OverLimit:
-                await self.pack(top_up=top_up)
+            await self.pack(top_up=top_up)
         return await asyncio.to_thread(lambda: sum(self._catalog.content(each) is not None for each in logged))
 
     async def pack_to_renew(
