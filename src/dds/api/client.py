@@ -200,6 +200,8 @@ class Client:
             InputError: the source or an option is invalid, or the account cannot pay.
         """
         client, home = self._opened()
+        if isinstance(source, str | PathLike):  # as in `put`: the daemon's puts are quoted in full
+            options.setdefault("ack", home.client_config().ack)
         async with as_path(source, home.spool_dir, "", consume=False) as path:
             found = await client.explain(path, put_options(options))
         if found.no_offer:

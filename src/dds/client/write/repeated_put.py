@@ -85,7 +85,10 @@ async def _is_worth_a_survey(put: Put, source: Source, packed_bytes: int) -> boo
     key = resume_key(source, options, put.network.key.public)
 
     def is_repeated() -> bool:
-        return options.previous is not None or was_put(put.catalog, listed_name(source), path) or was_begun(put.spool_dir, key)
+        if options.previous is not None or was_begun(put.spool_dir, key):
+            return True
+        is_temporary = path.is_relative_to(put.spool_dir)  # bytes or an upload: its name says nothing
+        return not is_temporary and was_put(put.catalog, listed_name(source), path)
 
     if not await asyncio.to_thread(is_repeated):
         return False

@@ -61,11 +61,11 @@ def note_begun(spool_dir: Path, source_key: bytes) -> None:
 
 
 def was_put(catalog: Catalog, name: str, path: Path) -> bool:
-    """Whether the home lists a version of this path. Earlier releases recorded no paths; bytes have none, but are no folder."""
+    """Whether the home lists a version of this path. Earlier releases recorded no paths, so their names must do."""
     if catalog.newest_named(name) is None:  # the cheap query, for first puts
         return False
     sources = catalog.sources.of(note.cid for note in catalog.called(name)).values()
-    return source_of(path) in set[str]().union(*sources) or (not all(sources) and path.is_dir())
+    return source_of(path) in set[str]().union(*sources) or not all(sources)
 
 
 def was_begun(spool_dir: Path, source_key: bytes) -> bool:
