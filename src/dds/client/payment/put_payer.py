@@ -8,11 +8,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine, Sequence
-from dataclasses import dataclass
 from typing import Any, ClassVar, Final, TypeVar
 
 from dds.client.payment._executor import FEES, Executor
-from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.offers import Offer, Spent
 from dds.client.payment.put_plan import Means
 from dds.client.payment.put_terms import NO_TERMS, PutTerms
@@ -51,21 +49,19 @@ TOO_DEAR: Final = "price-above-limit"
 PLAN_ATTEMPTS_MAX: Final = 3  # for reused segments, if the price changes between the plan and its block
 
 
-@dataclass
 class Payer:
     """Its payments raise LedgerRefused, OverLimit, and UnavailableError if the price has risen above `terms`."""
 
-    ledger: LedgerClient
-    key: SigningKey
-    class_name: str
-    geometry: Geometry  # the contract's
-    claims: EscrowClaims
-    spent: Spent
     terms: PutTerms = NO_TERMS
     chooses_contract: ClassVar[bool] = True  # any contract can pay for any class
     reuse_cost = staticmethod(reuse_cost)
 
-    def __post_init__(self) -> None:
+    def __init__(self, ledger: LedgerClient, key: SigningKey, class_name: str, geometry: Geometry, spent: Spent) -> None:
+        self.ledger = ledger
+        self.key = key
+        self.class_name = class_name
+        self.geometry = geometry  # the contract's
+        self.spent = spent
         self.executor = Executor(self.ledger, self.key)
         self.paid_price = 0  # for the last segment
         self.ends = set[int]()  # the first unpaid epoch of each stored or reused segment

@@ -26,7 +26,7 @@ from dds.client.payment._holds import current_hold
 from dds.client.payment.contracts import default_ids, find_contracts, find_pools, living
 from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.escrowed.puts import GIVE_BACK_ATTEMPTS_MAX as GIVE_BACK_ATTEMPTS_MAX
-from dds.client.payment.escrowed.puts import payer_type
+from dds.client.payment.escrowed.puts import for_rules
 from dds.client.payment.offers import Confirm, Offer, Reserved, Spent
 from dds.client.payment.put_payer import TOO_DEAR as TOO_DEAR
 from dds.client.payment.put_payer import Payer, price_has_risen
@@ -129,10 +129,7 @@ class PutPayment:
     _left: UnusedReservations = field(default_factory=UnusedReservations)  # left by earlier puts
 
     def __post_init__(self) -> None:
-        self._use(Payer)
-
-    def _use(self, payer: type[Payer]) -> None:
-        self._payer = payer(self.ledger, self.key, self.class_name, self.usual or self.geometry, self.claims, self.spent)
+        self._payer = Payer(self.ledger, self.key, self.class_name, self.usual or self.geometry, self.spent)
 
     @property
     def terms(self) -> PutTerms:
@@ -250,10 +247,9 @@ class PutPayment:
             await require_seals(self.ledger)
         balance = 0 if account is None else account.balance
         rules = self.ledger.upgrade
-        if type(self._payer) is not (payer := payer_type(rules.version)):
-            self._use(payer)
+        self._payer = for_rules(self._payer, rules.version, self.claims)
         funds = None
-        if payer.chooses_contract:
+        if self._payer.chooses_contract:
             others = (
                 {contract_id(publisher, name) for name in built_in_contracts()}
                 if self.has_budget and len(names) == 1

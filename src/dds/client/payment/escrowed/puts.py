@@ -12,11 +12,12 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dds.client.payment._executor import CONTRACT_EXISTS as CONTRACT_EXISTS
-from dds.client.payment.escrowed.claims import Claim
+from dds.client.payment.escrowed.claims import Claim, EscrowClaims
 from dds.client.payment.escrowed.shares import Share, merged, seals_owed, shares_owed, sizes_of, term_cost
-from dds.client.payment.offers import Offer
+from dds.client.payment.offers import Offer, Spent
 from dds.client.payment.put_payer import Payer
 from dds.client.payment.put_plan import Means
+from dds.client.payment.put_terms import NO_TERMS, PutTerms
 from dds.client.payment.reusing import Reused, unpaid
 from dds.client.payment.unused_reservations import UnusedReservations
 from dds.erasure.geometry import Geometry
@@ -26,10 +27,11 @@ from dds.ledger.records import (
 )
 from dds.ledger.rent import quote
 from dds.ledger.versions import Rules
-from dds.ledger_client.client import TxDone
+from dds.ledger_client.client import LedgerClient, TxDone
 from dds.ledger_client.spending import depositable, discount_deposit, open_limits
 from dds.primitives.errors import LedgerRefused
 from dds.primitives.ids import SegmentID
+from dds.primitives.keys import SigningKey
 from dds.storage.client_state.standing_terms import StandingTerms
 from dds.wire.ledger import (
     AnyBody,
@@ -51,12 +53,24 @@ NO_ESCROW: Final = "insufficient-escrow"
 COVER_ATTEMPTS_MAX: Final = 8  # per reservation, while other programs keep spending the escrow
 
 
-def payer_type(rules: int) -> type[Payer]:
-    return Payer if rules >= Rules.V10 else PutEscrow
+def for_rules(payer: Payer, rules: int, claims: EscrowClaims) -> Payer:
+    """Return `payer`, or its counterpart if these rules need that."""
+    is_escrowed = rules < Rules.V10
+    if is_escrowed == isinstance(payer, PutEscrow):
+        return payer
+    put = payer.ledger, payer.key, payer.class_name, payer.geometry
+    return PutEscrow(*put, claims, payer.spent) if is_escrowed else Payer(*put, payer.spent)
 
 
 @dataclass
 class PutEscrow(Payer):
+    ledger: LedgerClient
+    key: SigningKey
+    class_name: str
+    geometry: Geometry
+    claims: EscrowClaims
+    spent: Spent
+    terms: PutTerms = NO_TERMS
     claim: Claim = field(default_factory=Claim)
     _queued: list[AnyBody] = field(default_factory=list)  # not sent yet
     _price_max: int = field(default=0, init=False)  # of the contract
@@ -64,6 +78,9 @@ class PutEscrow(Payer):
     _lock: asyncio.Lock = field(default_factory=asyncio.Lock)  # one segment at a time checks and tops up the escrow
     chooses_contract = False
     reuse_cost = staticmethod(term_cost)
+
+    def __post_init__(self) -> None:
+        super().__init__(self.ledger, self.key, self.class_name, self.geometry, self.spent)
 
     @property
     def deposited(self) -> int:
