@@ -13,6 +13,7 @@ import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
@@ -159,14 +160,18 @@ class Network:
         """
         from dds.ledger_client.client import ledger_at
 
-        if address in self._config.ledger_access.hosts:  # one configured host stands for all of them
-            address = self._config.ledger_access
+        if address in self._ledger_access.hosts:  # one configured host stands for all of them
+            address = self._ledger_access
         if address not in self._ledgers:
             self._ledgers[address] = ledger_at(address, self.client, self.name)
             home = Home(Path(self._config.directory))
             if self._config.directory and home.config_file.exists():  # not a node's directory
                 self._ledgers[address].fees.catalog_file = home.catalog_file
         return self._ledgers[address]
+
+    @cached_property
+    def _ledger_access(self) -> LedgerAccess:
+        return self._config.ledger_access
 
     def configured_ledger(self) -> LedgerClient | None:
         return self.ledger(self._config.ledger) if self._config.ledger else None

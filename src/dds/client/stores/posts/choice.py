@@ -4,7 +4,9 @@ package, so it imports little. Source: docs/spec/log.md, "Posts".
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 from stat import S_ISREG
 from typing import Final
@@ -61,12 +63,17 @@ def wants_anchor(catalog: Catalog, home: Home, options: PutOptions, now_ms: int,
     """Whether the put would store or extend the anchor. `is_distant`: its filler would cross a slow link."""
     if options.log or options.more_small >= OTHER_PUTS:
         return True
+    wanted = (OTHER_PUTS_DISTANT if is_distant else OTHER_PUTS) - options.more_small
+    small = (size for size, put_ms in _newest(catalog, home, options) if size <= POST_BYTES_MAX and put_ms > now_ms - BUSY_MS)
+    return len(list(islice(small, wanted))) == wanted
+
+
+def _newest(catalog: Catalog, home: Home, options: PutOptions) -> Iterator[tuple[int, int]]:
+    """The sizes and times of the latest puts. In a busy home the first query suffices."""
+    yield from ((each.size_bytes, each.put_ms) for each in catalog.posts.unpacked(LOOKED_AT_MAX))
     listed = catalog.contents(limit=LOOKED_AT_MAX)
-    newest = [(each.size_bytes, each.put_ms) for each in listed if each.role in (Role.PUT, Role.UPLOAD)]
-    newest += [(each.size_bytes, each.put_ms) for each in catalog.posts.unpacked(LOOKED_AT_MAX)]
+    yield from ((each.size_bytes, each.put_ms) for each in listed if each.role in (Role.PUT, Role.UPLOAD))
     if options.ack == "local":  # the catalog has the daemon's puts only once they are sent
         from dds.storage.node_state.origin_jobs import held_puts
 
-        newest += [(each.size_bytes, each.created_ms) for each in held_puts(home.node.origin_dir, LOOKED_AT_MAX)]
-    others = options.more_small + sum(size <= POST_BYTES_MAX and put_ms > now_ms - BUSY_MS for size, put_ms in newest)
-    return others >= (OTHER_PUTS_DISTANT if is_distant else OTHER_PUTS)
+        yield from ((each.size_bytes, each.created_ms) for each in held_puts(home.node.origin_dir, LOOKED_AT_MAX))
