@@ -11,6 +11,7 @@ replace the ContentID. This module is a thin layer over client/session.py; sync.
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import AsyncGenerator, Callable, Generator, Sequence
 from contextlib import AsyncExitStack, aclosing, suppress
@@ -62,6 +63,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import ConfigError, InputError, PrivateError, UnavailableError
 from dds.primitives.money import AMOUNT_MAX
 from dds.primitives.text import valid_name
+from dds.runtime.logs import TOLD
 from dds.storage.client_state._selection import Selection
 from dds.storage.homes.home import Home, home_path, setup_hint
 
@@ -193,7 +195,7 @@ class Client:
             )
         return published_of(done)
 
-    async def quote(self, source: Source, **options: Unpack[Options]) -> Quote:
+    async def quote(self, source: Source, *, name: str = "", **options: Unpack[Options]) -> Quote:
         """Return the size and the maximum cost of a `put`. Stores nothing; the same stream can then be put.
 
         Raises:
@@ -202,7 +204,7 @@ class Client:
         client, home = self._opened()
         if isinstance(source, str | PathLike):  # as in `put`: the daemon's puts are quoted in full
             options.setdefault("ack", home.client_config().ack)
-        async with as_path(source, home.spool_dir, "", consume=False) as path:
+        async with as_path(source, home.spool_dir, name, consume=False) as path:
             found = await client.explain(path, put_options(options))
         if found.no_offer:
             raise InputError(found.no_offer)
@@ -218,6 +220,8 @@ class Client:
         client, home = self._opened()
         with accepting(home, max_cost, "renewing") as confirm:
             result = await patrons.renew(client, [*map(site_or_content, contents)], checked_term(term), confirm)
+        if result.shortens_others:
+            logging.getLogger(TOLD).warning("%s", result.shortens_others)
         return [renewed_of(row) for row in result.contents]
 
     async def remove(
@@ -254,8 +258,11 @@ class Client:
                 names=None if name is None else {each: [valid_name(name)] for each in chosen},
             )
         if plan.erasure is not None and plan.erasure.problems:
-            raise UnavailableError(f"the erasure is not finished: {'; '.join(plan.erasure.problems)}", hint="try again")
-        return None if plan.erasure is None else Erased(moment(plan.erasure.gone_by_ms), plan.erasure.staying)
+            raise UnavailableError(
+                f"the erasure is not finished: {'; '.join(plan.erasure.problems)}", hint="remove the cause, and try again"
+            )
+        cost = 0 if plan.compaction is None else plan.compaction.cost
+        return None if plan.erasure is None else Erased(moment(plan.erasure.gone_by_ms), plan.erasure.staying, cost)
 
     async def compact(
         self, *, purge: bool = False, max_cost: str | int | None = None, progress: Callable[[Progress], None] = _silent
@@ -270,7 +277,16 @@ class Client:
         client, home = self._opened()
         with accepting(home, max_cost, "compacting") as confirm:
             done = await client.compact(purge=purge, confirm=confirm, progress=progress)
-        return Compacted(done.segments_before, done.released, done.cost, done.saving, done.unpurged, done.notes, done.problems)
+        return Compacted(
+            done.segments_before,
+            done.released,
+            done.cost,
+            done.saving,
+            done.unpurged,
+            done.notes,
+            done.problems,
+            done.packing_cost,
+        )
 
     # -- paying for anybody's content -------------------------------------------------------------------------------------
 

@@ -38,9 +38,10 @@ def accepting(home: Home, max_cost: str | int | None, what: str) -> Iterator[Cal
             return True
         price = format_tokens(cost)
         unit = "an integer is in base units (10^-12 token) and a string in tokens: " if isinstance(max_cost, int) else ""
+        setting = "; accept_quotes = true in config.toml accepts every price" if limit is None else ""
         raise InputError(
             f"{what} it costs at most {price}" + ("" if limit is None else f", and max_cost is {format_tokens(limit)}"),
-            hint=f'{unit}max_cost="{price.split()[0]}" accepts that; accept_quotes = true in config.toml accepts every price',
+            hint=f'{unit}max_cost="{price.split()[0]}" accepts that{setting}',
             cost=cost,
         )
 

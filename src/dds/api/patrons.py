@@ -26,6 +26,12 @@ def _units(amount: object) -> int:
     return parse_tokens(amount) if isinstance(amount, str) else amount
 
 
+async def _warn_of_draining(client: ClientSession, amount: int) -> None:
+    from dds.client.payment.renewal_budget import warn_of_draining
+
+    await warn_of_draining(client.ledger(), client.network.key, client.catalog.path, amount)
+
+
 async def sponsor(
     client: ClientSession, content: CID, amount: object, over: str, max_price: int | None, edges: Sequence[str], edge_share: int
 ) -> Sponsorship:
@@ -43,6 +49,7 @@ async def sponsor(
     body = await patronage.sponsoring(
         ledger, found, units, over=over, price_max=max_price, edges=numbers, edges_percent=edge_share
     )
+    await _warn_of_draining(client, units)
     await ledger.submit(client.network.key, body)
     return await sponsorship(client, content)
 
@@ -72,12 +79,13 @@ async def endow(client: ClientSession, content: CID | str, amount: object) -> En
     content, *anchors = await contents_at(client, content) if isinstance(content, str) else [content]
     gift = await gift_for_object(client, found := await client.parts_of(content), units, anchors)
     body = await patronage.endowing(client.network, ledger, found, gift.rest)
+    await _warn_of_draining(client, units)
     for each in (*gift.anchors, body):
         await ledger.submit(client.network.key, each)
     await prepay_replaceable(client, [found.note.cid])
     contract = endowed_contract_id(content, body.parts)
     (pool,) = await ledger.find_many([(ENDOWMENTS, contract)])
-    return Endowed(cid_text(content), id_text(contract), pool.given, pool.spent, pool.pool)
+    return Endowed(cid_text(content), id_text(contract), pool.given, pool.spent, pool.pool, units - gift.rest)
 
 
 async def renew(

@@ -149,6 +149,7 @@ class Endowed:
     given: int
     spent: int
     pool: int  # the remaining funds
+    for_dependencies: int = 0  # the part of this gift that went to its address or your catalog instead
 
 
 @dataclass(frozen=True, slots=True)
@@ -226,6 +227,7 @@ class Compacted:
     unpurged: int  # after a purge: segments that may still hold removed data
     notes: list[str]  # why those were left
     problems: list[str]  # what failed; repeat the call to try again
+    packing_cost: int = 0  # paid for packing posts, which their puts were quoted
 
 
 @dataclass(frozen=True, slots=True)
@@ -234,6 +236,7 @@ class Erased:
 
     gone_by: datetime | None  # when the bytes have left the nodes' disks, except for what `staying` names
     staying: list[str]  # what stays on the network, and why
+    cost: int = 0  # the rent and fees of the segments into which other objects were repacked
 
 
 def moment(time_ms: int | None) -> datetime | None:

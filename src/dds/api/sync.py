@@ -239,9 +239,9 @@ class SyncClient:
             )
         )
 
-    def quote(self, source: Source, **options: Unpack[Options]) -> Quote:
+    def quote(self, source: Source, *, name: str = "", **options: Unpack[Options]) -> Quote:
         """As `Client.quote`."""
-        return self._run(self._client.quote(source, **options))
+        return self._run(self._client.quote(source, name=name, **options))
 
     def renew(self, *contents: str, term: str = "", max_cost: str | int | None = None) -> list[Renewed]:
         """As `Client.renew`."""

@@ -21,6 +21,7 @@ from dds.client.sites.site_parts import harm_to_buckets, harm_to_sites, site_par
 from dds.client.uploads.removal import harm_to_owners, record_uploads
 from dds.client.write.local_puts import held_here, notes_of
 from dds.ledger.records import PARAMS
+from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID, RAW, cid_text, codec_of
 from dds.primitives.errors import InputError
 from dds.primitives.text import counted, valid_name
@@ -110,7 +111,8 @@ async def _erase(
     progress: Callable[[Progress], None],
 ) -> RemovalPlan:
     found, ledger = await withdraw_queued(client, wait_ms=0), client.network.configured_ledger()
-    purged = await purge_due(client, bytes_max=UNLIMITED_BYTES, confirm=confirm, progress=progress, only_erased=True)
+    with unattended(client.catalog.path, "purging removed data"):  # nobody is asked for this quote
+        purged = await purge_due(client, bytes_max=UNLIMITED_BYTES, confirm=confirm, progress=progress, only_erased=True)
     kept = await asyncio.to_thread(lambda: {cid: left for cid in contents if (left := client.catalog.references(cid))})
     whys = found.staying | {cid: f"it stays stored as {', '.join(each.name for each in left)}" for cid, left in kept.items()}
     known = found.seen | {note.cid for note in plan.contents}

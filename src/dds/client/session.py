@@ -356,10 +356,11 @@ class ClientSession(ContentWriter):
 
             return confirm(CompactionResult(packed=len(self._catalog.posts.unpacked()), cost=amount, cost_max=amount))
 
-        packed = len(await self._log.logged()) if dry_run else await self._log.pack_to_compact(top_up)
+        paid = list[int]()
+        packed = len(await self._log.logged()) if dry_run else await self._log.pack_to_compact(top_up, paid.append)
         async with nullcontext() if dry_run else self.catalog_sync.releasing():
             result = await self._own_terms().compact(confirm, progress, dry_run=dry_run, only_home=only_home, purge=purge)
-        return replace(result, packed=packed)
+        return replace(result, packed=packed, packing_cost=sum(paid))
 
     async def fund_renewals(self, limit: int) -> Funded:
         """Fill the escrow for automatic renewal, with at most `limit` base units from the account in any 30 days.

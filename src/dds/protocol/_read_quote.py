@@ -34,6 +34,7 @@ class ReadQuote:
     size_bytes: int
     total: int  # the most that is paid
     least: int = 0  # what is due even if every allowance is used
+    debt: int = 0  # the part of `total` that is for earlier reads
 
     @property
     def tokens(self) -> str:
@@ -41,9 +42,10 @@ class ReadQuote:
         return format_tokens(self.total).removesuffix(f" {SYMBOL}")
 
     def __str__(self) -> str:
+        earlier = f", of which {format_tokens(self.debt)} is for earlier reads that nodes served on credit" if self.debt else ""
         return (
             f"reading {human_bytes(self.size_bytes)} exceeds today's free allowance, "
-            f"and costs at most {format_tokens(self.total)}"
+            f"and costs at most {format_tokens(self.total)}{earlier}"
         )
 
 
@@ -90,4 +92,5 @@ def quote_read(
     least = 0
     if all(node in terms for load in loads for node in load.holders):
         least = max(0, sum(load.size_bytes for load in loads) - sum(map(bytes_until_refusal, terms.values())))
-    return ReadQuote(size_bytes, -(-total // unit) * unit, least * min(prices, default=0) // KIB)
+    debt = sum(debt_bytes(each) * each.price // KIB for each in terms.values() if each.price <= price_max)
+    return ReadQuote(size_bytes, -(-total // unit) * unit, least * min(prices, default=0) // KIB, debt)

@@ -90,6 +90,7 @@ class CompactionResult:
     cost_max: int = 0  # the quote: with the repair reserve, new manifests and a slightly higher price
     unpurged: int = 0  # after a purge: segments that may still hold removed data
     notes: list[str] = field(default_factory=list)  # why they were left
+    packing_cost: int = 0  # paid for `packed`, besides `cost`
 
     @property
     def total(self) -> int:

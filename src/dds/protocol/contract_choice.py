@@ -6,6 +6,7 @@ the money that renewed the old one. Source: docs/spec/lifetime.md, "Which contra
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Final
@@ -15,11 +16,13 @@ from msgspec.structs import replace
 from dds.erasure.geometry import default_contracts
 from dds.ledger.params import Params
 from dds.ledger.records import Contract
-from dds.protocol.renewal_forecast import epochs_renewed
-from dds.protocol.terms import DAY_MS
+from dds.primitives.money import short_tokens
+from dds.protocol.renewal_forecast import budget_outlook, epochs_renewed, held_back, with_ends
+from dds.protocol.terms import DAY_MS, LedgerSnapshot
 
 DEFAULT_NAMES: Final = frozenset(default_contracts())
 FORESEEABLE_DAYS: Final = 200 * 365  # listings show no date beyond this
+NOTICED_PART: Final = 50  # a payment is said to shorten renewals if it takes more than 1/N of their time
 DAYS_SHOWN_MAX: Final = 2 * 365  # longer times are given in years
 
 
@@ -31,7 +34,7 @@ class Funds:
     price: int = 0  # today's, per MiB-epoch
     contracts: Mapping[bytes, Contract] = field(default_factory=dict)  # not cancelled
     endowments: Mapping[bytes, int] = field(default_factory=dict)
-    budgeted: int = 0  # the account's balance, if a renewal budget draws on it
+    budgeted: LedgerSnapshot | None = None  # with the renewal budget, if that is on; it has no segments
 
     def money(self, identifier: bytes) -> int:
         contract = self.contracts[identifier]
@@ -74,22 +77,61 @@ def shortening(funds: Funds, chosen: bytes, stored_bytes: int, cost: int) -> str
     contract = funds.contracts.get(chosen)
     money = 0 if contract is None else funds.money(chosen)
     sharing = [] if contract is None else [contract]
-    if funds.budgeted:
+    balance = 0
+    if (books := funds.budgeted) is not None and books.budget is not None:
+        if stored_bytes and (excess := _outgrowing(books, chosen, stored_bytes)):
+            return excess
+        balance = max(0, books.budget.balance - held_back(books, books.budget))
+    if balance:
         sharing = [each for each in funds.contracts.values() if each.renews or each is contract]
     others = sum(each.rent_bytes for each in sharing)
-    if not (stored_bytes and others and money + funds.budgeted):
+    if not (stored_bytes and others and money + balance):
         return ""
 
     def days(size: int, amount: int) -> int:
         epochs = epochs_renewed(funds.params, replace(sharing[0], rent_bytes=size), funds.price, amount)
         return (epochs or 0) * funds.params.epoch_ms // DAY_MS
 
-    before = days(others, money + funds.budgeted)
-    after = days(others + stored_bytes, money + max(0, funds.budgeted - cost))
+    before = days(others, money + balance)
+    after = days(others + stored_bytes, money + max(0, balance - cost))
     if after >= FORESEEABLE_DAYS:
         return ""
-    change = "" if _span(before) == _span(after) else f": it then lasts about {_span(after)} instead of {_span(before)}"
-    return f"other objects may end earlier, because the money that renews them will renew this one too{change}"
+    return f"other objects may end earlier, because the money that renews them will renew this one too{_change(before, after)}"
+
+
+def _outgrowing(books: LedgerSnapshot, chosen: bytes, stored_bytes: int) -> str:
+    """A sentence if the budget's limit may not cover these bytes too: listings then count on none of its renewals."""
+    assert books.budget is not None
+    contracts = books.budget.contracts
+    used = [each for each in contracts.values() if each.renews and each.rent_bytes]
+    if not used:
+        return ""
+    contract = contracts.get(chosen) or replace(used[0], rent_bytes=0, leaving_bytes=0)
+    grown = {**contracts, chosen: replace(contract, rent_bytes=contract.rent_bytes + stored_bytes)}
+    needed = budget_outlook(books, dataclasses.replace(books.budget, contracts=grown)).limit_needed
+    if needed <= books.budget.limit:
+        return ""
+    return (
+        "other objects may end earlier, as soon as their prepaid terms do: with this one, renewals can exceed your monthly "
+        f"limit; to prevent that, run: dds renew --auto '{short_tokens(2 * needed, up=True)}'"
+    )
+
+
+def draining(books: LedgerSnapshot, amount: int, prepaid: Mapping[bytes, Mapping[bytes, int]] | None = None) -> str:
+    """A sentence if a payment leaves the renewal budget less time. `prepaid`: its new ends, by contract and segment."""
+    if books.budget is None or not amount:
+        return ""
+    poorer = dataclasses.replace(books.budget, balance=books.budget.balance - amount)
+    outlooks = budget_outlook(books, books.budget), budget_outlook(with_ends(books, prepaid or {}), poorer)
+    before, after = (max(0, each.horizon - books.epoch) * books.params.epoch_ms // DAY_MS for each in outlooks)
+    is_used = any(each.renews and each.rent_bytes for each in poorer.contracts.values())
+    if not is_used or after >= min(FORESEEABLE_DAYS, before - before // NOTICED_PART):
+        return ""
+    return f"other objects may end earlier, because your account also pays for their renewals{_change(before, after)}"
+
+
+def _change(before: int, after: int) -> str:
+    return "" if _span(before) == _span(after) else f": it then lasts about {_span(after)} instead of {_span(before)}"
 
 
 def _span(days: int) -> str:

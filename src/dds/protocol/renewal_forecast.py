@@ -158,6 +158,11 @@ class BudgetOutlook:
     ends: Mapping[bytes, Mapping[bytes, int]]  # by contract and segment, as in Outlook
 
 
+def held_back(books: LedgerSnapshot, budget: Budget) -> int:
+    """The part of the balance that renews only addresses, logs and small segments. No forecast counts on it."""
+    return 2 * renewal_budget.margin(books.params, budget.limit, max(lane.price for lane in books.chain.lanes))
+
+
 def budget_outlook(books: LedgerSnapshot, budget: Budget) -> BudgetOutlook:
     params, chain, window = books.params, books.chain, renewal_budget.window_epochs(books.params)
     bills = {
@@ -172,7 +177,7 @@ def budget_outlook(books: LedgerSnapshot, budget: Budget) -> BudgetOutlook:
     )
     price = max(lane.price for lane in chain.lanes)
     needed = busiest + 2 * renewal_budget.margin(params, max(budget.limit, 2 * busiest), price)
-    money = budget.balance - 2 * renewal_budget.margin(params, budget.limit, price)
+    money = budget.balance - held_back(books, budget)
     horizon = _horizon(list(bills.values()), money) if budget.limit >= max(1, needed) else 0
     return BudgetOutlook(needed, horizon, {name: bill.ends(horizon) for name, bill in bills.items()})
 
@@ -195,11 +200,11 @@ def after_renewals(books: LedgerSnapshot) -> LedgerSnapshot:
         name: outlook(books.params, chain, each, name, paid_by[name].items(), books.endowments.get(name, 0)).ends
         for name, each in payers.items()
     }
-    books = _with_ends(replace(books, contracts=payers), ends)
-    return books if books.budget is None else _with_ends(books, budget_outlook(books, books.budget).ends)
+    books = with_ends(replace(books, contracts=payers), ends)
+    return books if books.budget is None else with_ends(books, budget_outlook(books, books.budget).ends)
 
 
-def _with_ends(books: LedgerSnapshot, ends: Mapping[bytes, Mapping[bytes, int]]) -> LedgerSnapshot:
+def with_ends(books: LedgerSnapshot, ends: Mapping[bytes, Mapping[bytes, int]]) -> LedgerSnapshot:
     segments = dict(books.segments)
     for contract, by_segment in ends.items():
         for segment_id, end in by_segment.items():

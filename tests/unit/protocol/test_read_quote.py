@@ -26,3 +26,8 @@ def test_a_quote_holds_if_the_most_generous_holders_fail():
 def test_a_node_cannot_raise_a_quote_at_will():
     assert quote_read(GB, (), terms(0, 0) | terms(0, price=10**9), 1024).total == 1_300_000_000
     assert quote_read(GB, (), terms(0, owed=10**18), 1024).total == 1_400_000_000
+
+
+def test_a_quote_names_the_debt_that_it_includes():
+    assert "of which 0.000005 ECHO is for earlier reads" in str(quote_read(1000, (), terms(0, owed=5_000_000), 1024))
+    assert "earlier" not in str(quote_read(1000, (), terms(0), 1024))

@@ -51,6 +51,7 @@ from dds.primitives.errors import DDSError, InputError, LedgerRefused, Unavailab
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.money import share_ppm
 from dds.protocol._keeping import SLACK_EPOCHS
+from dds.protocol.contract_choice import draining
 from dds.protocol.quote import parse_term
 from dds.protocol.terms import (
     PRICE_SLACK_PPM,
@@ -298,7 +299,8 @@ class Recovering:
         rows = [Renewed(each.note.cid, each.note.name, None, paid_until_ms(books.params, each.end_epoch)) for each in lost]
         term_ms = (max(each.end_epoch for each in lost) - books.epoch) * books.params.epoch_ms
         rent_due, fee, reserve = (sum(each) for each in zip(*((c.rent, c.fee, c.reserve) for c in costs), strict=True))
-        if not self.confirm(RenewalOffer(rows, term_ms, rent_due, fee, reserve, deposit, balance)):
+        offer = RenewalOffer(rows, term_ms, rent_due, fee, reserve, deposit, balance, shortens_others=draining(books, deposit))
+        if not self.confirm(offer):
             raise InputError("the quote was not accepted: nothing has changed", hint="accept it with --yes")
 
     async def _register(self, books: LedgerSnapshot, bodies: Mapping[SegmentID, Held]) -> dict[SegmentID, LedgerRefused]:

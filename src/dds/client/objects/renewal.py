@@ -34,6 +34,7 @@ from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import AMOUNT_MAX, format_tokens
 from dds.protocol._keeping import Promise, Wanted, wanted
+from dds.protocol.contract_choice import draining
 from dds.protocol.quote import parse_term
 from dds.protocol.terms import (
     PUT_AGAIN,
@@ -78,6 +79,7 @@ class RenewalOffer:
     balance: int
     sharing: int = 0  # the home's other objects that use the same segments
     for_dependencies: int = 0  # the part of the total for the catalog, addresses and logs that these objects need
+    shortens_others: str = ""  # a sentence, if the renewal budget then runs out earlier
 
     @property
     def total(self) -> int:
@@ -92,6 +94,7 @@ class RenewalResult:
     rent: int
     fee: int
     reserve: int
+    shortens_others: str = field(default="", kw_only=True)  # as in its quote
 
     @property
     def ends_ms(self) -> dict[CID, int]:
@@ -149,6 +152,10 @@ class Renewal:
         ends, refused, steps = goal.ends, goal.refused, executor.plan(books, goal.segments)
         rows = [self._row(note, books, ends, refused) for note in self.found.notes if note.cid not in self.implied]
         offer = await self._offer(books, rows, steps, max((each.epochs for each in steps if self.until), default=0) or epochs)
+        prepaid: dict[bytes, dict[bytes, int]] = {}
+        for step in steps:
+            prepaid.setdefault(step.contract, {})[step.segment_id] = goal.segments[step.segment_id].end_epoch
+        offer = replace(offer, shortens_others=await asyncio.to_thread(draining, books, offer.deposit, prepaid))
         if steps:
             if not self.confirm(offer):
                 raise InputError("the quote was not accepted: nothing has changed", hint="accept it with --yes")
@@ -165,7 +172,8 @@ class Renewal:
         await asyncio.to_thread(self.catalog.terms.note_ends, done, self.clock_ms())
         await asyncio.to_thread(self.catalog.terms.finish, ends)
         rows = [row for row in rows if row.content not in self.implied or (row.problem and row.content in ends)]
-        return RenewalResult(rows, *executor.spent.values())
+        rent, fee, reserve = executor.spent.values()
+        return RenewalResult(rows, rent, fee, reserve, shortens_others=offer.shortens_others)
 
     # -- planning ---------------------------------------------------------------------------------------------------------
 

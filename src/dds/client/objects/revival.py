@@ -153,4 +153,5 @@ def _together(revival: RenewalOffer, other: RenewalOffer, balance: int) -> Renew
         revival.reserve + other.reserve,
         min(revival.total + other.deposit, revival.deposit + other.total),
         balance,
+        shortens_others=other.shortens_others or revival.shortens_others,
     )

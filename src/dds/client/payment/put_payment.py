@@ -74,7 +74,7 @@ from dds.primitives.money import AMOUNT_MAX, format_tokens, share_ppm
 from dds.protocol._replacement import paying
 from dds.protocol.contract_choice import Funds, choose_contract
 from dds.protocol.quote import segments_of, sizes_by_index
-from dds.protocol.terms import paid_until_ms
+from dds.protocol.terms import Budget, LedgerSnapshot, paid_until_ms
 from dds.runtime.logs import TOLD
 from dds.storage.client_state.standing_terms import StandingTerms
 from dds.storage.disk.clock import wall_clock_ms
@@ -259,7 +259,10 @@ class PutPayment:
             contracts = living(publisher, found)
             pools = await find_pools(self.ledger, [each for each in contracts if each != identifier])
             pools[identifier] = 0 if pool is None else pool.pool
-            funds = Funds(params, chain.lane(storage_role(self.class_name)).price, contracts, pools, balance * self.has_budget)
+            budgeted = None
+            if self.has_budget:
+                budgeted = LedgerSnapshot(params, chain, chain.epoch, {}, {}, budget=Budget(budget.limit, balance, contracts))
+            funds = Funds(params, chain.lane(storage_role(self.class_name)).price, contracts, pools, budgeted)
             identifier = self.contract or choose_contract(funds, self.class_name, former) or identifier
             if self.contract:  # each of a repack's payers must pay for itself
                 funds = replace(funds, contracts={each: contracts[each] for each in contracts.keys() & {identifier}})

@@ -6,8 +6,10 @@ Source: docs/spec/lifetime.md.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import Final
 
 from dds.client.payment.books import find_all, has_budgets, read_books
@@ -21,8 +23,10 @@ from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import AMOUNT_MAX, format_tokens, short_tokens
 from dds.primitives.units import GIB
-from dds.protocol.renewal_forecast import budget_outlook
+from dds.protocol.contract_choice import draining
+from dds.protocol.renewal_forecast import budget_outlook, held_back
 from dds.protocol.terms import MONTH_MS, Budget, LedgerSnapshot
+from dds.runtime.logs import TOLD
 from dds.storage.client_state.catalog import Catalog
 from dds.wire.ledger import SetRenewalBudget
 
@@ -82,6 +86,16 @@ async def budget_limit(ledger: LedgerClient, key: SigningKey) -> int | None:
     return None if found is None else found.limit
 
 
+async def warn_of_draining(ledger: LedgerClient, key: SigningKey, catalog_file: Path, amount: int) -> None:
+    """Before a payment whose amount the user has named: say so if the renewal budget then runs out earlier."""
+    if not (amount and await budget_limit(ledger, key)):
+        return
+    with await asyncio.to_thread(Catalog, catalog_file) as catalog:
+        books = await read_budget_books(ledger, key, catalog)
+    if effect := draining(books, amount):
+        logging.getLogger(TOLD).warning("%s", effect)
+
+
 def _ample_limit(books: LedgerSnapshot) -> int:
     """Return a default limit, rounded up to a power of ten."""
     least = month_price(max(lane.price for lane in books.chain.lanes), AMPLE_BYTES_MIN, books.params)
@@ -133,7 +147,10 @@ def budget_problem(books: LedgerSnapshot, budget: Budget) -> str:
             f"{format_tokens(budget.limit)}: raise it with 'dds renew --auto AMOUNT', or remove something"
         )
     if (found.horizon - books.epoch) * books.params.epoch_ms < SHORT_MS:
-        return f"the account has too little to keep everything renewed, which costs {short_tokens(cost)} a month: add tokens"
+        return (
+            f"the account has too little to keep everything renewed, which costs {short_tokens(cost)} a month beyond the "
+            f"{short_tokens(held_back(books, budget))} that is held back for addresses and small objects: add tokens"
+        )
     return ""
 
 

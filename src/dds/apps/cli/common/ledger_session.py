@@ -250,6 +250,15 @@ class LedgerSession:
         paid = [row.event.contract async for row in self.client.all_events(account=publisher) if row.event.contract]
         return list(dict.fromkeys([*own, *paid, *StandingTerms(self.home.terms_dir).contracts()]))
 
+    async def warn_of_draining(self, amount: int) -> None:
+        """Call before asking to pay `amount` base units from the account."""
+        from dds.ledger.records import RENEWAL_BUDGETS
+
+        if await self.client.find(RENEWAL_BUDGETS, self.key.public):  # most accounts need not load the client
+            from dds.client.payment.renewal_budget import warn_of_draining
+
+            await warn_of_draining(self.client, self.key, self.home.catalog_file, amount)
+
     async def send(self, body: AnyBody, key: SigningKey | None = None) -> TxDone:
         """Sign and send a transaction, and wait until it is final. One that an identical, interrupted command sent is not sent
         again. `key` replaces the wallet's key, for example with the node's.
@@ -341,6 +350,7 @@ def with_ledger(
 
     async def work() -> T:
         async with open_ledger(config.ledger_access, network=config.network, journal=home.root / JOURNAL_DIR) as client:
+            client.fees.catalog_file = home.catalog_file if node is None else None
             return await use(LedgerSession(session, home, client, wallet))
 
     return run_async(work(), verbose=session.verbose)

@@ -72,6 +72,7 @@ def compact(
         text = f"nothing {'else ' if result.packed else ''}is worth repacking"
     if result.packed:
         packed = f"{counted(result.packed, 'small object')} from the append log into a segment"
+        packed += f" for {short_tokens(result.packing_cost)}" if result.packing_cost else ""
         text = f"{'would pack' if dry_run else 'packed'} {packed}\n{text}"
     session.result({**compaction_json(result), "dry_run": dry_run}, text)
     if purge and result.released:

@@ -197,6 +197,7 @@ def quote_lines(offer: RenewalOffer) -> list[str]:
         *([f"       {needed}"] if offer.for_dependencies else []),
         *([f"       {SHARED}"] * shares),
         *([f"       {whole}"] if offer.sharing else []),
+        *([f"note: {offer.shortens_others}"] if offer.shortens_others else []),
     ]
 
 

@@ -69,6 +69,7 @@ def sponsor(
                 desk.client, found, units, over=over, price_max=max_price, edges=edges, edges_percent=edge_share
             )
             span, size = span_text(body.release_epochs, await desk.params()), human_bytes(units * KIB // body.price_max)
+            await desk.warn_of_draining(units)
             confirm(session, f"Pay up to {format_tokens(units)} for about {size} of reads, released over {span}?", yes=yes)
             await desk.send(body)
         return await patronage.sponsorship(desk.client, desk.key.public, cid)

@@ -45,6 +45,7 @@ def give(session: Session, amount: AmountArgument, wallet: WalletOption = None, 
 
     async def work(desk: LedgerSession) -> None:
         await _with_fund(desk)
+        await desk.warn_of_draining(units)
         confirm(session, f"Give {format_tokens(units)} from {account_text(desk.key.public)} to the network's fund?", yes=yes)
         told(session, await desk.send(Transfer(FUND, units)), f"gave {format_tokens(units)} to the fund", amount=units)
 

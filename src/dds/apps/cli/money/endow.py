@@ -169,6 +169,7 @@ def _for_content(session: Session, contents: Sequence[CID], units: int | None, w
         session.say(
             "note: this keeps the live version and the address; a later version is prepaid as long only if its publisher pays"
         )
+    with_ledger(session, lambda desk: desk.warn_of_draining(units), wallet=wallet)
     confirm(session, f"Give {format_tokens(units)} to keep {cid_text(content)} stored? It cannot be withdrawn", yes=yes)
 
     async def prepare(client: ClientSession) -> tuple[Gift, EndowContent]:
@@ -226,6 +227,7 @@ def _give(session: Session, contract: str, units: int, wallet: str | None, *, ye
     from dds.wire.ledger import Endow
 
     identifier, record = with_ledger(session, lambda desk: desk.contract(contract), wallet=wallet)
+    with_ledger(session, lambda desk: desk.warn_of_draining(units), wallet=wallet)
     confirm(session, f"Give {format_tokens(units)} to the endowment of {id_text(identifier)}? It cannot be withdrawn", yes=yes)
     home, gift = session.open_home(), Gift([], units)
     if has_rows(home.catalog_file, "contents") and record.publisher == home.identity().public:

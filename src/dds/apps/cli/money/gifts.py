@@ -62,6 +62,7 @@ async def fund_gifts(desk: LedgerSession, amount: int, count: int, *, yes: bool)
     balance, total = await balance_of(desk, desk.key), amount * count
     if balance < total:
         raise InputError(f"the account has {format_tokens(balance)}, but the gifts require {format_tokens(total)}")
+    await desk.warn_of_draining(total)
     confirm(desk.session, f"Put {format_tokens(total)} into {counted(count, 'invitation')}?", yes=yes)
     private_directory(desk.home.wallets_dir)
     keys = [SigningKey(secrets.token_bytes(SEED_BYTES)) for _ in range(count)]

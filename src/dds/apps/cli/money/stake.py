@@ -86,6 +86,7 @@ def bond(
         regions = named or list(known.regions if known else ())
         wait = span_text(params.unbonding_epochs, params)
         question = f"Bond {format_tokens(units)}? It can be slashed, and withdrawing it takes {wait}"
+        await desk.warn_of_draining(units)
         confirm(session, question, yes=yes or units == 0)
         done = await desk.send(Bond(units, regions))
         total = found.bond if (found := await desk.client.find(OPERATORS, desk.key.public)) else 0
@@ -203,6 +204,7 @@ def register(
         pays = await desk.payout(payout)
         terms = f"{human_bytes(size)} at {ask_text(price, params)}, for terms up to {span_text(epochs, params)}"
         question = f"Register {config.name} ({', '.join(roles)}) with {format_tokens(units)} of collateral: {terms}?"
+        await desk.warn_of_draining(units)
         confirm(session, question, yes=yes or units == 0)
         consent = node_key.sign_tagged(CONSENT_TAG, (await desk.client.signed_networks())[0], desk.key.public)
         body = RegisterNode(
@@ -271,6 +273,7 @@ def fund(
 
     async def work(desk: LedgerSession) -> None:
         found = await desk.node(node)
+        await desk.warn_of_draining(units)
         confirm(session, f"Move {format_tokens(units)} into the pool of node {found.number}? It can be slashed", yes=yes)
         done = await desk.send(FundPool(found.number, units))
         found = await desk.node(str(found.number))

@@ -174,6 +174,7 @@ def send(
         question = f"Send {format_tokens(units)} from {account_text(desk.key.public)} to {account_text(target)}?"
         if is_unseen:
             question = f"The ledger has never seen the account {id_text(target)}: {UNSEEN}. Send {format_tokens(units)} to it?"
+        await desk.warn_of_draining(units)
         confirm(session, question, yes=yes)
         if is_unseen and yes:
             session.say(f"warning: the ledger has never seen the account {id_text(target)}: {UNSEEN}")
@@ -199,6 +200,7 @@ def deposit(
     units = positive_tokens(amount)
 
     async def work(desk: LedgerSession) -> None:
+        await desk.warn_of_draining(units)
         confirm(session, f"Move {format_tokens(units)} from {account_text(desk.key.public)} into its deposit?", yes=yes)
         done = await desk.send(Deposit(units))
         told(session, done, f"deposited {format_tokens(units)}", amount=units)

@@ -159,6 +159,7 @@ async def _register(desk: LedgerSession, config: NodeConfig, key: SigningKey, te
     offer += f", rising to {ask_text(config.ask_price_max, params)} as it fills" if stores and config.ask_price_max else ""
     stake = f"{format_tokens(bond)} as the operator's bond and {format_tokens(pool)} as collateral"
     desk.session.say(f"node {short_id(key.public)} offers {offer}")
+    await desk.warn_of_draining(bond + pool)
     confirm(desk.session, f"stake {stake}? Both can be slashed", yes=terms.yes or bond + pool == 0)
     regions = sorted({*(operator.regions if operator else ()), config.region})
     if operator and len(regions) > REGIONS_MAX:
@@ -191,6 +192,7 @@ async def stake_for(desk: LedgerSession, node: Node, capacity_bytes: int, *, yes
         desk.session.say(f"to fill the space, operator {short_id(node.operator)} needs {stake}: dds stake bond, dds stake fund")
         return
     await _require_money(desk, bond, pool, "the larger capacity")
+    await desk.warn_of_draining(bond + pool)
     confirm(desk.session, f"stake {stake}? Both can be slashed", yes=yes)
     if bond:
         await desk.send(Bond(bond, list(operator.regions)))

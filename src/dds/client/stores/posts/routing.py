@@ -117,11 +117,12 @@ class PostRouting:
         """See `Posts.forget_abandoned`."""
         return await self._posts().forget_abandoned() if await self.logged() else []
 
-    async def pack(self, contents: Sequence[CID] | None = None, top_up: TopUp = lambda amount, term_ms: False) -> None:
-        """See `ClientSession.pack`."""
+    async def pack(self, contents: Sequence[CID] | None = None, top_up: TopUp = lambda amount, term_ms: False) -> int:
+        """See `ClientSession.pack`. Returns the cost in base units."""
         due = await self.logged() | await asyncio.to_thread(cut_short, self._catalog)
         if due if contents is None else due.intersection(contents):
-            await self._posts().pack(only_store=True, top_up=top_up)
+            return await self._posts().pack(only_store=True, top_up=top_up)
+        return 0
 
     async def keep_date(self, result: PutResult) -> PutResult:
         """After a put in segments: if the same bytes are a post with a later date, pay for them until then."""
@@ -160,11 +161,13 @@ class PostRouting:
         rent, fee, reserve = result.rent + more.rent, result.fee + more.fee, result.reserve + more.reserve
         return replace(result, contents=list(rows.values()), rent=rent, fee=fee, reserve=reserve)
 
-    async def pack_to_compact(self, top_up: TopUp = lambda amount, term_ms: False) -> int:
-        """Pack the log, and return the number of objects packed."""
+    async def pack_to_compact(
+        self, top_up: TopUp = lambda amount, term_ms: False, on_paid: Callable[[int], None] = lambda cost: None
+    ) -> int:
+        """Pack the log, and return the number of objects packed. `on_paid` is given the cost."""
         logged = await self.logged()
         with suppress(NotFoundError):  # the log has expired
-            await self.pack(top_up=top_up)
+            on_paid(await self.pack(top_up=top_up))
         return await asyncio.to_thread(lambda: sum(self._catalog.content(each) is not None for each in logged))
 
     async def pack_to_renew(
