@@ -14,9 +14,9 @@ from dds.ledger.versions import Rules
 from dds.placement.policy import FALLBACK_CLASS
 from dds.placement.roles import storage_role
 from dds.primitives.ids import SegmentID
-from dds.protocol.terms import LedgerSnapshot
+from dds.protocol.terms import LedgerSnapshot, Needs, own_end
 from dds.protocol.tiering import Tier
-from dds.wire.ledger import StripeRun
+from dds.wire.ledger import EPOCH_MAX, StripeRun
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +58,22 @@ def weakest_tier(stripes: Sequence[StripeRun], likely: Sequence[Tier]) -> Tier |
     return next((each for each in known if each.m == run.m and run.k in (1, each.k)), None)
 
 
-def payers_of(books: LedgerSnapshot, form: Form, sources: Sequence[SegmentID]) -> tuple[tuple[str, int], ...]:
+def needed_end(books: LedgerSnapshot, needs: Needs, promised_ms: int) -> int:
+    """The epoch from which rent is of no use to an object, because another part of it has ended; EPOCH_MAX if in doubt."""
+    end = own_end(books, needs)
+    if end is None or books.rules < Rules.V10 or (books.budget is not None and books.budget.limit):
+        return EPOCH_MAX
+    for sponsor in (each for at in needs for each in paying(books.segments[at])):
+        contract = books.contracts.get(sponsor.contract)
+        # Renewals may keep the object longer, and a shorter copy would use up money that renews other objects.
+        if contract is None or contract.escrow > contract.reserved or sponsor.contract in books.endowments:
+            return EPOCH_MAX
+    return max(end, books.params.epoch_of(promised_ms))
+
+
+def payers_of(
+    books: LedgerSnapshot, form: Form, sources: Sequence[SegmentID], epochs_max: int = EPOCH_MAX
+) -> tuple[tuple[str, int], ...]:
     """The names of the contracts that pay for the new segment, with their terms in epochs. The first one stores it.
 
     The ledger selects nodes in a contract's own lane. So if holders have moved the sources to the other lane, a contract of
@@ -68,7 +83,7 @@ def payers_of(books: LedgerSnapshot, form: Form, sources: Sequence[SegmentID]) -
     for identifier in form.contracts:
         contract, end = books.contracts[identifier], max(each.end_epoch for each in sponsors if each.contract == identifier)
         least = contract.term_epochs if books.rules < Rules.V10 else 1
-        epochs[contract.class_name] = max(least, end - books.epoch)
+        epochs[contract.class_name] = max(least, min(epochs_max, end - books.epoch))
     first = next((each for each in epochs if storage_role(each) == form.role), contract_class(form.class_name, *form.geometry))
     return tuple(({first: max(epochs.values())} | epochs).items())
 
@@ -95,14 +110,18 @@ def obstacle(books: LedgerSnapshot, entry: Segment | None, used: Collection[byte
     return ""
 
 
-def may_replace(books: LedgerSnapshot, new: SegmentID, old: SegmentID) -> bool:
-    """Whether `new` survives as many losses, and is paid as long by each of the publisher's contracts and each endowment."""
+def may_replace(books: LedgerSnapshot, new: SegmentID, old: SegmentID, end_max: int = EPOCH_MAX) -> bool:
+    """Whether `new` survives as many losses, and is paid as long by each of the publisher's contracts and each endowment.
+    `end_max`: the `needed_end` of the objects that switch to it.
+    """
     before, after = books.segments.get(old), books.segments.get(new)
     kept = {each.contract: each for each in paying(after)}
     if after is None or not kept or (before is not None and after.loss_tolerance < before.loss_tolerance):
         return False
     return all(
-        (same := kept.get(each.contract)) is not None and same.end_epoch >= each.end_epoch and (same.sealed or not each.sealed)
+        (same := kept.get(each.contract)) is not None
+        and same.end_epoch >= min(end_max, each.end_epoch)
+        and (same.sealed or not each.sealed)
         for each in paying(before)
         if each.contract in books.contracts or each.contract in books.endowed
     )

@@ -17,6 +17,7 @@ from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
 from dds.primitives.units import MIB, SEGMENT_ENTRIES_MAX
 from dds.protocol.quote import SEGMENT_FRAME_BYTES
+from dds.wire.ledger import EPOCH_MAX
 from dds.wire.manifest import Body, Run, SegmentRow
 
 WASTE_PART: Final = 4  # repacking starts when more than a quarter of the paid bytes could be saved,
@@ -39,6 +40,7 @@ class Candidate:
     price: int  # per MiB-epoch, as it was paid
     epochs_left: int
     is_purged: bool = False  # it holds removed data, and is repacked even if that saves nothing
+    epochs_needed: int = EPOCH_MAX  # until the last of its objects ends
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +65,7 @@ class Repack:
 
     sources: tuple[Candidate, ...]
     fragment_bytes: int  # of the new segment
-    epochs: int  # its term, which never ends before that of a source
+    epochs: int  # its term, which lasts as long as a source is both paid and needed
     cost: int  # its rent and fee
     saving: int  # the sources' rent that is refunded or never falls due
 
@@ -163,11 +165,12 @@ def _groups(chosen: Sequence[Candidate], bytes_max: int) -> Iterator[list[Candid
 
 def _priced(group: Sequence[Candidate], terms: Terms) -> Repack:
     size = terms.fragment_bytes(sum(each.live_bytes for each in group))
-    epochs = max(1 if terms.keeps_end else terms.term_epochs, *(each.epochs_left for each in group))
+    useful = min(max(each.epochs_left for each in group), max(each.epochs_needed for each in group))
+    epochs = max(1 if terms.keeps_end else terms.term_epochs, useful)
     quote = quote_rent(terms.params, rent(size, terms.price, epochs))
     saving = sum(rent(each.paid_bytes, each.price, max(0, each.epochs_left - OVERLAP_EPOCHS)) for each in group)
     if terms.renews:
-        saving += sum(rent(each.paid_bytes, terms.price, epochs - each.epochs_left) for each in group)
+        saving += sum(rent(each.paid_bytes, terms.price, max(0, epochs - each.epochs_left)) for each in group)
     return Repack(tuple(group), size, epochs, quote.rent + quote.fee, saving)
 
 

@@ -27,7 +27,16 @@ from dds.client.maintenance.compaction._other_homes import (
     segments_of,
 )
 from dds.client.maintenance.compaction.repack import Repacked, Repacking, changed
-from dds.client.maintenance.compaction.usage import UNFINISHED, Job, Survey, may_hold_dead, plan_jobs, survey, unmeasured
+from dds.client.maintenance.compaction.usage import (
+    UNFINISHED,
+    Job,
+    Survey,
+    may_hold_dead,
+    needed_ends,
+    plan_jobs,
+    survey,
+    unmeasured,
+)
 from dds.client.objects._settling import shares_catalog
 from dds.client.objects.home_terms import MANIFESTS_PATIENCE_S, HomeTerms, all_contents, contents_near, load_terms
 from dds.client.objects.removal import Release, holders_of, needed_segments
@@ -152,6 +161,8 @@ class Compaction:
         seen = await survey(self.network, self.catalog, found, MANIFESTS_PATIENCE_S, only)
         if await self._learn(found, seen, None if near is None else MANIFESTS_PATIENCE_S):
             seen = await survey(self.network, self.catalog, found, MANIFESTS_PATIENCE_S, only)
+        if found.books is not None:
+            seen.ends = await asyncio.to_thread(needed_ends, self.catalog, found.books, found.needs)
         if (self.purge or self.due) and found.books is not None:
             self._examined = set(self.due) - (await asyncio.to_thread(self.catalog.terms.needed, self.due) - seen.users.keys())
             self._to_purge = {at: why for at, why in may_hold_dead(found.books, seen).items() if self.purge or at in self.due}
@@ -295,11 +306,14 @@ class Compaction:
         return dates
 
     async def _require_unchanged(self, job: Job, repacked: Repacked) -> None:
-        """Check that no object changed during the copy, and that the new segments are as safe and paid as long as the old."""
+        """Check that no object changed during the copy, and that the new segments are as safe, and paid long enough."""
         sources = [each.segment_id for each in job.repack.sources]
-        books = await read_books(self.ledger, self.network.key.public, [*sources, *repacked.stored], self.network.now_ms)
+        before = {each.content: each.before for each in repacked.switches}
+        segments = [*sources, *repacked.stored, *(at for each in before.values() for at in each)]
+        books = await read_books(self.ledger, self.network.key.public, segments, self.network.now_ms)
+        end = max((await asyncio.to_thread(needed_ends, self.catalog, books, before)).values())
         is_kept = all(
-            paying(books.segments[old]) and may_replace(books, new, old) for old in sources for new in repacked.stored
+            paying(books.segments[old]) and may_replace(books, new, old, end) for old in sources for new in repacked.stored
         )
 
         def is_same() -> bool:
@@ -327,10 +341,19 @@ class Compaction:
         books = await read_books(self.ledger, self.network.key.public, segments, self.network.now_ms)
         holders, published = await holders_of(self.network, self.ledger, books, segments), []
 
+        def former_needs(cid: CID) -> dict[SegmentID, Need]:
+            """Without the segments of the last repack, whose own end must not count as the object's."""
+            manifest = parse_stored(self.catalog.care.manifest(cid))
+            meta = {row.segment_id for row in (manifest.meta.segments if manifest else ())}
+            target = max((pending[cid] - meta) & retiring.keys(), key=retiring.__getitem__, default=None)
+            return {at: need for at, need in needs[cid].items() if at != target and at not in meta}
+
+        ends = await asyncio.to_thread(lambda: needed_ends(self.catalog, books, {cid: former_needs(cid) for cid in needs}))
+
         async def publish(cid: CID) -> None:
             changing = needs.get(cid, {}).keys() & retiring.keys()
             old, new = changing - pending[cid], max(changing & pending[cid], key=retiring.__getitem__, default=None)
-            if old and new and not any(may_replace(books, new, weakest) for weakest in old):
+            if old and new and not any(may_replace(books, new, weakest, ends[cid]) for weakest in old):
                 self._problems.append(
                     f"{cid_text(cid)} was renewed, endowed or moved during its repack, so both copies stay: renew it, or "
                     "put it again"

@@ -14,7 +14,7 @@ from typing import Final
 
 from dds.client.discovery.network import Network
 from dds.client.discovery.resolver import Found, Resolver
-from dds.client.objects.home_terms import LIST_PATIENCE_S, HomeTerms, contract_of, remembered_segment
+from dds.client.objects.home_terms import LIST_PATIENCE_S, HomeNeeds, HomeTerms, contract_of, remembered_segment
 from dds.client.objects.listing import HomeList
 from dds.client.payment.put_terms import PRICE_SLACK_PPM
 from dds.client.read.content_blocks import ContentBlocks
@@ -32,7 +32,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.money import share_ppm
-from dds.protocol._replacement import Form, form_of, obstacle, payers_of, paying
+from dds.protocol._replacement import Form, form_of, needed_end, obstacle, payers_of, paying
 from dds.protocol.compaction import Candidate, Repack, Terms, plan_repacks
 from dds.protocol.contract_choice import DEFAULT_NAMES
 from dds.protocol.quote import put_quote
@@ -40,6 +40,7 @@ from dds.protocol.terms import LedgerSnapshot
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.fragments.manifest_order import parse_stored
 from dds.wire.api import ContentReply
+from dds.wire.ledger import EPOCH_MAX
 from dds.wire.manifest import INLINE_BODY_BYTES_MAX, Body, Manifest, encode_body
 from dds.wire.segment import INDEX_ROW_BYTES
 
@@ -65,6 +66,7 @@ class Survey:
     contracts: dict[CID, bytes] = field(default_factory=dict)  # the contract that each object was put under
     manifest_bytes: dict[CID, int] = field(default_factory=dict)  # body sizes of the manifests that were read
     meta: set[SegmentID] = field(default_factory=set)  # segments of manifest sections, replaced with their manifests
+    ends: dict[CID, int] = field(default_factory=dict)  # from `needed_ends`
 
 
 @dataclass(frozen=True, slots=True)
@@ -222,6 +224,15 @@ async def with_sizes(network: Network, catalog: Catalog, found: HomeTerms, liste
     return replace(listed, contents=rows, live_bytes=live, paid_bytes=paid)
 
 
+def needed_ends(catalog: Catalog, books: LedgerSnapshot, needs: HomeNeeds) -> dict[CID, int]:
+    """Return each object's `needed_end`."""
+    promised = catalog.keeping.promised(needs)
+    return {
+        cid: needed_end(books, {at: need.stripes for at, need in each.items()}, promised.get(cid, 0))
+        for cid, each in needs.items()
+    }
+
+
 def plan_jobs(found: HomeTerms, seen: Survey, bytes_max: int, purged: Collection[SegmentID] = ()) -> list[Job]:
     """Plan jobs that copy at most `bytes_max` in total. A segment is merged only with others of its newest object. The
     `purged` ones are repacked even if that saves nothing.
@@ -239,7 +250,10 @@ def plan_jobs(found: HomeTerms, seen: Survey, bytes_max: int, purged: Collection
         )
         if is_plain or segment_id in purged:
             paid, left = rent.sponsored_bytes(entry.stripes, sponsor.stripes), sponsor.end_epoch - books.epoch
-            candidate = Candidate(segment_id, live.size_bytes, live.blocks, paid, sponsor.price, left, segment_id in purged)
+            needed = max(seen.ends.get(note.cid, EPOCH_MAX) for note in seen.users[segment_id]) - books.epoch
+            candidate = Candidate(
+                segment_id, live.size_bytes, live.blocks, paid, sponsor.price, left, segment_id in purged, needed
+            )
             families.setdefault((seen.users[segment_id][0].cid, form), []).append(candidate)
     jobs, order = [], {note.cid: at for at, note in enumerate(found.notes)}
     for (_, form), candidates in families.items():
@@ -251,7 +265,8 @@ def plan_jobs(found: HomeTerms, seen: Survey, bytes_max: int, purged: Collection
                 bytes_max -= repack.live_bytes
                 users = {note for each in repack.sources for note in seen.users[each.segment_id]}
                 contents, sizes = sorted(users, key=lambda note: order[note.cid]), [seen.manifest_bytes[n.cid] for n in users]
-                payers = payers_of(books, form, [each.segment_id for each in repack.sources])
+                needed = max(each.epochs_needed for each in repack.sources)
+                payers = payers_of(books, form, [each.segment_id for each in repack.sources], needed)
                 cost_max = sum(_cost_max(replace(repack, epochs=epochs), terms, sizes) for _, epochs in payers)
                 jobs.append(Job(repack, form.contracts[0], contents, cost_max, form, payers))
     return jobs
