@@ -1,13 +1,16 @@
 """A new version, a repack, a move and a second name keep what was promised: on the real programs in virtual time."""
 
 import asyncio
+import re
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
 from dds.apps.cli import main as cli
+from dds.client.sites.endowed_term import match_endowment
 from dds.harness.sim.tester.world import DAY_S
-from dds.primitives.money import format_tokens
+from dds.primitives.money import TOKEN, format_tokens
 from tests.sim.test_everyday_output import DATE
 from tests.sim.test_names import PHOTO, Owner
 from tests.sim.test_own_terms import balance, days, fund, publish, put, row
@@ -87,6 +90,28 @@ async def a_strangers_gift_does_not_bind_the_publisher(world):
     assert await balance(it) > 0.99 * 10**9
 
 
+async def a_blog_is_endowed_with_a_tenth_of_the_account(world):
+    def post(number):
+        return (
+            it.users.write({"index.html": Random(1).randbytes(200_000), "post.html": b"%d" % number}, "blog"),
+            "--name",
+            "blog",
+        )
+
+    it, _ = await begin(world, 5)
+    patron = await endow_as_stranger(it, first := await publish(it, 1), "0.000001")
+    await it.dds(it.home, "wallet send", patron.account, format_tokens(await balance(it) - 10**9).split()[0], "--yes")
+    await it.dds(it.home, "endow", first["address"], "0.0001", "--yes")
+    promised = await days(it, first)
+    assert (await say(it, "publish", *post(1), "--term", "30d", "--yes")).count("is endowed until") == 1
+    (note,) = (await publish(it, 2))["notes"]
+    assert re.search(r"costs up to 0\.0001.* your account, which must hold 11 times", note)
+    live = await it.dds(it.home, "publish", *post(2), "--keep", "4", "--yes")
+    assert await days(it, live) >= promised > 3650 and not live["notes"]
+    (note,) = (await it.dds(it.home, "publish", *post(3), "--yes"))["notes"]
+    assert f"{first['content']}, but its endowment goes on" in note
+
+
 async def an_endowment_has_the_listed_date_and_stays_with_its_encoding(world):
     it, _ = await begin(world)
     stored = await put(it, "photo")
@@ -129,6 +154,7 @@ async def a_funded_object_is_moved_by_its_name(world):
         a_build_server_publishes_an_endowed_site,
         an_endowed_site_is_rolled_back,
         a_strangers_gift_does_not_bind_the_publisher,
+        a_blog_is_endowed_with_a_tenth_of_the_account,
         an_endowment_has_the_listed_date_and_stays_with_its_encoding,
         a_repack_ends_when_its_sources_did,
         a_funded_object_is_moved_by_its_name,
@@ -136,6 +162,13 @@ async def a_funded_object_is_moved_by_its_name(world):
 )
 def test_content_keeps_its_date_when_it_is_replaced(story, tmp_path):
     play(story, tmp_path)
+
+
+def test_an_endowment_beyond_max_cost_is_explained():
+    async def pay(confirm):
+        return confirm(SimpleNamespace(total=2 * TOKEN, balance=100 * TOKEN))
+
+    assert asyncio.run(match_endowment(pay, pytest.fail, 1, TOKEN)) == "that costs up to 2 ECHO, and max_cost allows 1 ECHO"
 
 
 async def a_weaker_copy_is_put_for_longer(world):

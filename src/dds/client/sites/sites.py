@@ -29,7 +29,15 @@ from dds.client.replicated.heads.names import TTL_S_MAX
 from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.session import ClientSession
 from dds.client.sites.address_quote import address_until_ms, with_address
-from dds.client.sites.endowed_term import endowed_until, match_endowment, read_live, warn_unmatched
+from dds.client.sites.endowed_term import (
+    copies_kept,
+    endowed_among,
+    endowed_until,
+    match_endowment,
+    read_live,
+    unmatched_until,
+    warn_unmatched,
+)
 from dds.client.sites.site_head import (
     LABEL_ENDING,
     SiteHead,
@@ -94,6 +102,7 @@ class Publication:
     stored: PutResult | None = None  # None for a rollback
     removed: list[CID] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
+    warned: list[str] = field(default_factory=list)  # those of the notes that were logged before the quote
 
 
 def site_of(name: str, head: SiteHead) -> Site:
@@ -143,7 +152,8 @@ async def _dates(client: ClientSession, head: SiteHead) -> tuple[int, int]:
         for copy in await _copies(network, live):  # the one above may be of a shorter put of the same files
             if copy and copy != set(needs):
                 end = max(end, end_of(await read_books(ledger, network.key.public, [anchor, *sorted(copy)], network.now_ms)))
-    return max(paid_until_ms(books.params, end), 0 if noted is None else noted.ends_ms), endowed_until(books, needs, anchor)
+    prepaid_ms = max(paid_until_ms(books.params, end), 0 if noted is None else noted.ends_ms)
+    return prepaid_ms, endowed_until(books, needs, anchor) or await unmatched_until(client, head, books, prepaid_ms)
 
 
 async def _copies(network: Network, content: CID) -> list[set[SegmentID]]:
@@ -215,7 +225,8 @@ async def publish(
             with_both = await with_address(client, head, options, ask)
             return await _store(client, source, name, following, progress, with_both, may_be_empty=may_be_empty)
 
-        stored = await _store_as_long(client, head, store, limiting, options.term, keep or head.history.keep, allowed)
+        copies = partial(copies_kept, client.catalog, source, options, keep or head.history.keep)
+        stored, warned = await _store_as_long(client, head, store, limiting, options.term, copies, allowed)
         if index:
             await client.index(stored.content)
         done = await _make_live(client, name, head, stored, options, keep, ttl_s)
@@ -225,7 +236,7 @@ async def publish(
         deposited = None if stored.payment.deposited is None else max(0, spent.debited)
         payment = structs.replace(stored.payment, until_ms=until_ms, deposited=deposited, **spent.reported)
         stored = replace(stored, payment=payment)
-    return replace(done, stored=stored)
+    return replace(done, stored=stored, notes=[*warned, *done.notes], warned=warned)
 
 
 async def _store_as_long(
@@ -234,25 +245,31 @@ async def _store_as_long(
     store: Callable[[int, Confirm], Awaitable[PutResult]],
     confirm: Confirm,
     term: str,
-    keep: int,
+    copies: Callable[[], int],
     allowed: int,
-) -> PutResult:
-    """Store a version until the site's endowed date, or else its prepaid date, or else for the `term` that the user named."""
+) -> tuple[PutResult, list[str]]:
+    """Store a version until the site's endowed date, or else its prepaid date, or else for the `term` that the user named.
+    Also returns the warnings that it has logged.
+    """
+    warned = []
     prepaid_ms, endowed_ms = await _dates(client, head)
     if endowed_ms > prepaid_ms:
-        if not term and (stored := await match_endowment(partial(store, endowed_ms), confirm, keep, allowed)):
-            return stored
+        outcome: PutResult | str = "you named a shorter term"
+        if not term:
+            outcome = await match_endowment(partial(store, endowed_ms), confirm, await asyncio.to_thread(copies), allowed)
+        if not isinstance(outcome, str):
+            return outcome, []
         (params,) = await client.ledger().find_many([(PARAMS, b"")])
         now_ms = client.network.now_ms()
         if not term or now_ms + parse_term(term, params.epoch_ms) * params.epoch_ms < endowed_ms:
-            warn_unmatched(head, endowed_ms, now_ms, has_term=bool(term))
+            warned.append(warn_unmatched(head, endowed_ms, now_ms, outcome))
     try:
-        return await store(prepaid_ms, confirm)
+        return await store(prepaid_ms, confirm), warned
     except InsufficientBalance as error:
         if not term:
             error.hint = f"{error.hint}; or name a shorter term than the site has, with --term"
             raise
-        return await store(0, confirm)
+        return await store(0, confirm), warned
 
 
 async def _use_build_catalog(client: ClientSession, head: SiteHead) -> None:
@@ -328,13 +345,16 @@ async def rollback(
     wanted = _version(head.history, name, number)
     await client.ls(CID(wanted.content))  # unlike `open`, this bypasses the home's caches
     until_ms = None
+    warned = []
     if client.network.configured_ledger() is not None:
         prepaid_ms, endowed_ms = await _dates(client, head)
         pay = partial(pay_for, client, name, CID(wanted.content), anchors=anchors_of(head))
         if endowed_ms > prepaid_ms:
-            until_ms = await match_endowment(partial(pay, endowed_ms), confirm, head.history.keep, await spendable())
-            if until_ms is None:
-                warn_unmatched(head, endowed_ms, client.network.now_ms())
+            outcome = await match_endowment(partial(pay, endowed_ms), confirm, 0, await spendable())
+            if isinstance(outcome, str):
+                warned.append(warn_unmatched(head, endowed_ms, client.network.now_ms(), outcome))
+            else:
+                until_ms = outcome
         until_ms = until_ms or await pay(prepaid_ms, confirm)
     on_ready()
 
@@ -344,7 +364,8 @@ async def rollback(
         await keep_anchors(client, head, PutOptions(), until_ms)
         return head.history.with_version(wanted.content, wanted.size_bytes, client.network.now_ms(), wanted.number)
 
-    return await _switch(client, name, head, change)
+    done = await _switch(client, name, head, change)
+    return replace(done, notes=[*warned, *done.notes], warned=warned)
 
 
 def _version(history: History, name: str, number: int | None) -> Version:
@@ -477,7 +498,9 @@ async def _switch(
     if not await asyncio.to_thread(lambda: all(map(client.catalog.content, kept))):
         return replace(done, notes=["old versions stay for now: they may share data with versions from another home"])
     try:
+        endowed = await endowed_among(client, dropped)
         plan = await client.remove(dropped, which=is_dropped)
     except DDSError as error:
         return replace(done, notes=[f"old versions stay until a later publication: {error.message}"])
-    return replace(done, removed=[each for each in dropped if each not in plan.staying])
+    notes = [f"the site has dropped {cid_text(each)}, but its endowment goes on keeping that version" for each in endowed]
+    return replace(done, removed=[each for each in dropped if each not in plan.staying], notes=notes)

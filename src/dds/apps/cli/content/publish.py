@@ -152,7 +152,7 @@ def tell_publication(session: Session, done: Publication, until: str | None = No
         lines.append(f"removed {counted(len(done.removed), 'old version')}; the site keeps {site.keep}")
     if url is not None:
         lines.append(f"link for readers: {url}")
-    for line in [*lines, dnslink_line(site), *(f"note: {note}" for note in done.notes)]:
+    for line in [*lines, dnslink_line(site), *(f"note: {note}" for note in done.notes if note not in done.warned)]:
         session.say(line)
 
 
