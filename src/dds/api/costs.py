@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 
 from dds.client.payment._read_quoter import ReadConsent
+from dds.client.payment.offers import Offer
 from dds.ledger_client.spending import Priced, spending_limit
 from dds.primitives.errors import InputError
 from dds.primitives.money import format_tokens, parse_tokens
@@ -34,7 +35,8 @@ def accepting(home: Home, max_cost: str | int | None, what: str) -> Iterator[Cal
 
     def confirm(offer: Priced) -> bool:
         cost = offer.total
-        if cost <= limit if limit is not None else home.client_config().accept_quotes:
+        is_free = isinstance(offer, Offer) and offer.is_free
+        if cost <= limit if limit is not None else is_free or home.client_config().accept_quotes:
             return True
         price = format_tokens(cost)
         unit = "an integer is in base units (10^-12 token) and a string in tokens: " if isinstance(max_cost, int) else ""

@@ -39,6 +39,11 @@ class Offer:
     def total(self) -> int:
         return self.quote.total
 
+    @property
+    def is_free(self) -> bool:
+        """Whether there is nothing to accept: no cost, no price for a stream, and no warning."""
+        return not (self.total or self.per_gib or self.narrowed or self.shortens_others)
+
 
 @dataclass(frozen=True, slots=True)
 class Reserved:

@@ -279,7 +279,7 @@ def publish(
     public-read. A running server is not disturbed. See also: dds site --help.
     """
     options = _options(class_name, k, m, term, max_price)
-    confirm = quote_prompt(session, accept=yes, question="Publish it for anyone to read?")
+    confirm = quote_prompt(session, accept=yes, question="Publish it for anyone to read?", even_if_free=True)
 
     async def work(client: ClientSession) -> Publication:
         from dds.client.buckets.publishing import files_of, publish_bucket

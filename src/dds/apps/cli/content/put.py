@@ -305,12 +305,16 @@ def parse_price_max(text: str) -> int | None:
     return price_per_mib_epoch(parse_tokens(text)) if text else None
 
 
-def quote_prompt(session: Session, *, accept: bool, question: str = "Store it?") -> Callable[[Offer], bool]:
+def quote_prompt(
+    session: Session, *, accept: bool, question: str = "Store it?", even_if_free: bool = False
+) -> Callable[[Offer], bool]:
     """A callback that accepts a quote by --yes, by the home's setting or by asking. A quote that is accepted in advance is
-    shown only with --verbose, because the summary states the cost."""
+    shown only with --verbose, because the summary states the cost. `even_if_free`: the question is about more than money."""
     accept = accept or session.open_home().client_config().accept_quotes
 
     def confirm(offer: Offer) -> bool:
+        if offer.is_free and not (accept or even_if_free):
+            return True
         is_asked = not (accept or session.json) and sys.stdin.isatty()
         teller = replace(session, quiet=session.quiet and not is_asked)
         for line in quote_lines(offer)[: None if session.verbose else 0 if accept else 1]:

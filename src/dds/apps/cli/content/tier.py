@@ -79,7 +79,7 @@ def move(
         raise InputError(
             "only a whole object can be moved, not a path inside it", hint=f"dds tier move {cid_text(root)} --to {to}"
         )
-    confirm = quote_prompt(session, accept=yes, question="Move it?")
+    confirm = quote_prompt(session, accept=yes, question="Move it?", even_if_free=True)
 
     async def work(client: ClientSession) -> tuple[MoveResult, str]:
         with progress_on(session) as report:
@@ -140,7 +140,7 @@ def run(session: Session, term: TermOption = "", max_price: MaxPriceOption = "",
 
     Objects under 'dds tier auto' are left to their holders. A move that fails is reported, and the others continue.
     """
-    confirm = quote_prompt(session, accept=yes, question="Move it?")
+    confirm = quote_prompt(session, accept=yes, question="Move it?", even_if_free=True)
 
     async def work(client: ClientSession) -> tuple[list[MoveResult], list[dict[str, object]]]:
         moved: list[MoveResult] = []
