@@ -47,7 +47,7 @@ async def settle(network: Network, catalog: Catalog, ledger: LedgerClient, *, is
             ]
             if kept.rent:
                 included = ", which the catalog's cost includes; a copy that was replaced is refunded" if is_shared else ""
-                notes.append(f"keeping the promised dates cost {format_tokens(kept.rent + kept.fee)}{included}")
+                notes.append(f"keeping the promised dates cost {format_tokens(kept.rent + kept.fee + kept.reserve)}{included}")
     with _noting_failure(notes):
         if due := await asyncio.to_thread(catalog.keeping.queued, network.now_ms()):
             books = await read_books(ledger, network.key.public, due, network.now_ms)

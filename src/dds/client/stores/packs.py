@@ -41,7 +41,7 @@ class InternalPacks:
 
     def __init__(self, network: Network, catalog: Catalog, storing: Storing) -> None:
         self._network, self._catalog, self._storing = network, catalog, storing
-        self.spent = 0  # base units of rent and fees
+        self.spent = 0  # base units of rent, fees and repair reserves
 
     async def store(self, name: str, blocks: Blocks, size: int, options: PutOptions, leaves_max: int = 0) -> PutResult:
         """See `Storing.put_blocks`."""
@@ -116,7 +116,7 @@ class InternalPacks:
     def count(self, result: PutResult | RenewalResult) -> None:
         """Add the cost of a put or a renewal to `spent`."""
         if (paid := result.payment if isinstance(result, PutResult) else result) is not None:
-            self.spent += paid.rent + paid.fee
+            self.spent += paid.rent + paid.fee + paid.reserve
 
     async def _terms(self, packs: Collection[CID], wanted: Collection[CID] = ()) -> HomeTerms:
         notes = await asyncio.to_thread(lambda: [note for cid in packs if (note := self._catalog.content(cid))])

@@ -108,6 +108,22 @@ class SyncState:
 
         return self._db.run("comparing the catalog with the network's", look)
 
+    def count_missing(self) -> int:
+        """Count the pending changes that other homes cannot learn from the ledger. A later end alone is not one: a listing
+        finds it whenever the ledger or a put of shared data has extended an object.
+        """
+
+        def is_missing(key: bytes, raw: bytes | None) -> bool:
+            base_raw = self._synced(key)[0]
+            if not (raw and base_raw and key.startswith(CONTENT_KEY)):
+                return True
+            base = decode_entry(base_raw)
+            ours = decode_entry(raw)
+            return is_changed(replace(base, ends_ms=max(base.ends_ms or 0, ours.ends_ms or 0)), ours)
+
+        changes = self.pending()
+        return self._db.run("counting pending changes", lambda: sum(is_missing(*each) for each in changes.items()))
+
     def apply(self, root: Root, changes: Changes, own: Mapping[CID, Entry], *, is_complete: bool, now_ms: int = 0) -> int:
         """Merge changes from the network, and return how many objects changed. `is_complete` marks a full catalog."""
 

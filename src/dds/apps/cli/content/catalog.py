@@ -56,7 +56,7 @@ def status(session: Session) -> None:
     home = session.open_home()
     mode, todo = catalog_mode(home), command_hint("catalog sync", session)
     with Catalog(home.catalog_file) as catalog:
-        pending = len(SyncState(catalog.database).pending())
+        pending = SyncState(catalog.database).count_missing()
     if not mode.is_on:
         text = f"this home does not keep its catalog on the network; to turn that on, run: {todo}"
     elif pending:

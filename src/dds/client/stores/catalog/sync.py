@@ -58,7 +58,7 @@ told = logging.getLogger(TOLD)
 class SyncResult:
     received: int  # objects that were added, changed or removed here
     sent: int  # changes
-    spent: int  # base units of rent and fees for the catalog itself, and for promises that a merge left unpaid
+    spent: int  # base units of rent, fees and reserves for the catalog itself, and for promises that a merge left unpaid
     notes: list[str] = field(default_factory=list)
 
 
@@ -78,7 +78,7 @@ class CatalogSync:
 
     async def pending(self) -> int:
         """Count the changes that only this home has."""
-        return len(await asyncio.to_thread(self._notes.pending))
+        return await asyncio.to_thread(self._notes.count_missing)
 
     async def pull(self, *, is_patient: bool = False) -> None:
         """Merge what other homes have written. Writes nothing to the network. `is_patient`: wait for the home as `sync` does.
@@ -274,7 +274,7 @@ class CatalogSync:
         if (ledger := self._network.configured_ledger()) is not None:
             with counting() as spent:
                 notes = await settle(self._network, self._catalog, ledger, is_shared=True)
-            self._packs.internal.spent += spent["rent"] + spent["fee"]
+            self._packs.internal.spent += spent.total()
             return notes
         await asyncio.to_thread(lambda: self._notes.note_checked(self._catalog.keeping.doubted()))
         return []

@@ -186,8 +186,7 @@ class Quotes:
                 self._world.history.fail(f"packing the posts of {user.name} {own.excess()}")
 
     def _check_catalog(self, command: str, program: Program, answer: Answer) -> None:
-        costs = self._catalogs.pop(program.process, Bill()).costs
-        spent = costs.total() - costs["repair-reserve"]  # which is refunded
+        spent = self._catalogs.pop(program.process, Bill()).costs.total()
         if spent and answer.ok and UNSYNCHRONIZED not in answer.stderr:
             told = sum(map(parse_tokens, CATALOG_COST.findall(answer.stderr)))
             if spent > (told := told + (answer.results[0]["spent"] if command == "catalog sync" else 0)):
