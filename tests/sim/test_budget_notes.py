@@ -1,6 +1,7 @@
 """A payment from an account that also renews says what it does to other objects' dates, before it is accepted."""
 
 import re
+from random import Random
 
 import pytest
 
@@ -8,7 +9,7 @@ from dds.primitives.ids import id_text
 from dds.primitives.money import format_tokens
 from tests.integration.client.test_unattended import set_limit
 from tests.sim.test_carrying_over import begin, say
-from tests.sim.test_own_terms import balance, days, put
+from tests.sim.test_own_terms import balance, days, fund, put
 from tests.support.virtual_time import play
 
 NOTE = "other objects may end earlier"
@@ -63,6 +64,19 @@ async def a_put_that_outgrows_the_limit_names_one_that_suffices(world):
     assert await days(it, photos) > 3650
 
 
+async def taking_a_removal_back_is_free_but_shares_the_escrow_again(world):
+    it, me = await begin(world)
+    photos = await put(it, "photos")
+    await fund(it)
+    path = it.users.write({"": Random(1).randbytes(900_000)}, "video")
+    for term in ("1y", "30d"):
+        before = await days(it, photos)
+        video = await it.dds(it.home, "put", path, "--term", term, "--yes")
+        assert await days(it, photos) < before / 2 and NOTE in video["payment"]["shortens_others"]
+        await me.rm(video["content"])
+    assert video["payment"]["rent"] == 0
+
+
 async def packing_reports_its_cost_and_an_erasure_stays_within_the_limit(world):
     it, _ = await begin(world)
     await it.dds(it.home, "catalog off")
@@ -81,6 +95,7 @@ async def packing_reports_its_cost_and_an_erasure_stays_within_the_limit(world):
     [
         a_put_tells_the_date_that_is_listed_afterwards,
         a_put_that_outgrows_the_limit_names_one_that_suffices,
+        taking_a_removal_back_is_free_but_shares_the_escrow_again,
         packing_reports_its_cost_and_an_erasure_stays_within_the_limit,
     ],
 )

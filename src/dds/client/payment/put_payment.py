@@ -422,7 +422,7 @@ class PutPayment:
             sponsored=spent.sponsored,
             until_ms=paid_until_ms(self.terms.params, min(ends)) if ends else self.terms.until_ms,
             deposited=self._payer.deposited,
-            shortens_others=self._shortens_others if spent.total else "",
+            shortens_others=self._shortens_others if spent.total or spent.sponsored else "",  # undoing a release is free
         )
 
     # -- existing segments ------------------------------------------------------------------------------------------------

@@ -19,6 +19,7 @@ from dds.client.write.reuse_paid import cached_segment, choose_copies
 from dds.client.write.stored_segments import Stored, StoredSegments
 from dds.client.write.survey import Survey
 from dds.erasure.geometry import SIZED_CLASSES
+from dds.ledger.rules.rates import leaving_bytes
 from dds.primitives.ids import ID_BYTES, SegmentID
 from dds.protocol._replacement import paying
 from dds.protocol._reuse import is_strong
@@ -83,11 +84,17 @@ def _missing(
     costs = [stored.share_cost(record, stripes) for record, stripes, _ in kept]
     ahead_epochs = -(-ahead_ms // payment.terms.params.epoch_ms)
     widths = [record.width for record, _, _ in kept] + [payment.geometry.n] * (new_bytes // payment.geometry.segment_bytes + 2)
+    # Their unrefunded rent may pay for the term, but they need renewals again.
+    released = {at for at in shared if (entry := states[at].entry) and payment.terms.contract in leaving_bytes(entry)}
     return Missing(
         packed_bytes=new_bytes,
         section_bytes=_section_bytes(widths, survey.runs + 2 * sum(map(len, copies.values()))),
         repack_bytes=_repack_bytes([(each.data_bytes, live) for each, _, live in kept], new_bytes) if is_replacing else 0,
-        extended=[list(record.stripes) for (record, _, _), cost in zip(kept, costs, strict=True) if cost],
+        extended=[
+            list(record.stripes)
+            for (record, _, _), cost in zip(kept, costs, strict=True)
+            if cost or record.segment_id in released
+        ],
         reuse_cost=sum(costs),
         reuse_cost_max=sum(stored.share_cost(record, stripes, ahead_epochs) for record, stripes, _ in kept),
         copies={each: copies.get(each, {}) for each in shared},
