@@ -280,8 +280,11 @@ class Devnet:
 
     def _signal(self, names: Sequence[str], number: signal.Signals) -> list[NodeStatus]:
         chosen = self._resolve(names)
-        for process in self._processes(chosen).values():
+        running = self._processes(chosen).values()
+        for process in running:
             processes.send(process, number)
+        if number == signal.SIGSTOP:
+            processes.wait_until_paused(running)
         return self._status_of(chosen)
 
     def _check_can_start_again(self, shape: Shape | None) -> None:

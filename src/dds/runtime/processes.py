@@ -32,6 +32,7 @@ from dds.runtime.ready import READY_BYTE, READY_FD
 NODE_MODULES: Final = ("dds.node.", "dds.devnet.", "dds.ledger_host.", "dds.runtime.")
 CONSOLE_TAIL_BYTES_MAX: Final = 2048
 POLL_S: Final = 0.02  # the system notifies a process only of its children's exit
+PAUSE_WAIT_S_MAX: Final = 30.0  # a process stops only once it gets a core, or has finished a write
 _DETACH: Final = "import os, sys; os.setsid(); os.execv(sys.argv[1], sys.argv[1:])"
 
 RUNNING, STOPPED, PAUSED, STARTING = "running", "stopped", "paused", "starting"  # process states shown to users
@@ -95,6 +96,14 @@ def send(process: psutil.Process, number: signal.Signals) -> None:
     """Send a signal, unless the process is gone or its pid has been reused."""
     with suppress(psutil.NoSuchProcess):
         process.send_signal(number)
+
+
+def wait_until_paused(processes: Iterable[psutil.Process]) -> None:
+    """After SIGSTOP, which takes effect later than it is sent. Returns after PAUSE_WAIT_S_MAX at the latest."""
+    deadline = time.monotonic() + PAUSE_WAIT_S_MAX
+    for process in processes:
+        while not (is_paused(process) or is_gone(process.pid)) and time.monotonic() < deadline:
+            time.sleep(POLL_S)
 
 
 def terminate(processes: Iterable[psutil.Process], *, grace_s: float) -> None:
