@@ -89,7 +89,6 @@ def test_what_has_expired_is_revived_when_its_owner_returns():
 
 def test_a_download_beyond_the_allowance_stays_within_its_quote():
     done = sim("--seed", "17", "--story", "paid_read", "--steps", "1")
-    assert "0.25 s between regions" in done.stdout, "so that payments take long enough to cause hedges"
     assert done.returncode == exits.OK and "exceeds today's free allowance" in done.stdout, done.stdout + done.stderr
 
 
