@@ -57,7 +57,7 @@ class UploadCache:
             for at in range(0, len(cids), CIDS_PER_QUERY):
                 some = cids[at : at + CIDS_PER_QUERY]
                 marks = ", ".join("?" * len(some))
-                query = f"SELECT cid, s.segment, entry FROM chunks c JOIN segments s ON s.id = c.segment WHERE cid IN ({marks})"  # noqa: S608
+                query = f"SELECT cid, s.segment, entry FROM chunks c JOIN segments s ON s.id = c.segment WHERE cid IN ({marks})"  # noqa: S608 - values are bound
                 for cid, segment, entry in self._db.execute(query, some):
                     found[CID(cid)] = Location(SegmentID(segment), entry)
             return found
