@@ -41,6 +41,7 @@ from dds.ledger.rules import (
     reencoding,
     renewal_budget,
     reservations,
+    restore_points,
     retrieval,
     rooms,
     roster,
@@ -91,6 +92,7 @@ from dds.wire.ledger import (
     HandOverHosts,
     Heartbeat,
     HostReady,
+    MarkRestorePoint,
     OpenContract,
     OpposeHosts,
     PauseIntake,
@@ -194,6 +196,7 @@ RULES: Final[dict[type, Rule]] = {
     RegisterHeld: recovery.register_held,
     ReviveSegment: recovery.revive_segment,
     ConvertAnchor: rooms.convert_anchor,
+    MarkRestorePoint: restore_points.mark_restore_point,
     Deposit: retrieval.deposit,
     RequestWithdrawal: retrieval.request_withdrawal,
     Withdraw: retrieval.withdraw,
@@ -252,6 +255,7 @@ BODIES_SINCE: Final[dict[type, int]] = {  # the first rules version that has eac
     **dict.fromkeys((PinSegments, ReleaseSegments, WidenRoom, ClaimShare, OpposeHosts, ProposePayout, VotePayout), Rules.V9),
     **dict.fromkeys((AnnounceAbsence, PauseIntake, Rebalance), Rules.V9),
     Pay: Rules.V10,
+    MarkRestorePoint: Rules.V10,
 }
 
 EPOCH_STEPS: Final[tuple[EpochStep, ...]] = (

@@ -13,6 +13,7 @@ from dds.wire.bodies.base import *
 from dds.wire.bodies.funding import *
 from dds.wire.bodies.hosts import *
 from dds.wire.bodies.paying import *
+from dds.wire.bodies.restoring import *
 from dds.wire.bodies.storage import *
 from dds.wire.bodies.witnesses import *
 
@@ -60,6 +61,7 @@ AnyBody = (
     | PinSegments
     | ReleaseSegments
     | ConvertAnchor
+    | MarkRestorePoint
     | Deposit
     | RequestWithdrawal
     | Withdraw

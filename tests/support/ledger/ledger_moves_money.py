@@ -118,6 +118,12 @@ def collect_pay(w: World, rng: Random) -> Attempt | None:
     return w.keys[rng.choice((node.operator, node.node_id))], wire.CollectPay(node.number)
 
 
+def mark_restore_point(w: World, rng: Random) -> Attempt | None:
+    if w.state.rules < Rules.V10:
+        return None
+    return rng.choice(w.publishers), wire.MarkRestorePoint(bytes(32), rng.randbytes(40))
+
+
 def set_renewing(w: World, rng: Random) -> Attempt | None:
     living = living_contracts(w)
     if not living or w.state.rules < 2:
