@@ -367,6 +367,10 @@ class Home:
         return self.root / "cache"
 
     @property
+    def alerts_dir(self) -> Path:
+        return self.root / "alerts"
+
+    @property
     def buckets_dir(self) -> Path:
         return self.root / "buckets"
 
