@@ -17,6 +17,7 @@ from dds.ledger.versions import Rules
 from dds.primitives.ids import ID_BYTES
 
 REMEMBERED_GRACES: Final = 4  # times `grace_ms`: a node that was offline keeps its share longer
+REMEMBERED_GRACES_V10: Final = 12  # nodes keep expired shares for 60 days
 
 
 def remember_ended(state: State, segment_id: bytes, segment: Segment) -> None:
@@ -24,7 +25,8 @@ def remember_ended(state: State, segment_id: bytes, segment: Segment) -> None:
     if state.rules < Rules.V8:
         return
     params, clock = state.params, (state.find(RENT) or Rent()).clock
-    until = clock + 1 + REMEMBERED_GRACES * params.grace_ms // params.epoch_ms
+    graces = REMEMBERED_GRACES_V10 if state.rules >= Rules.V10 else REMEMBERED_GRACES
+    until = clock + 1 + graces * params.grace_ms // params.epoch_ms
     contracts = state.find_all(CONTRACTS, [entry.contract for entry in segment.sponsors])
     is_removed = all(
         entry.course == Course.LEAVING or contract is None or contract.cancelled_epoch >= 0

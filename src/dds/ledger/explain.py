@@ -77,6 +77,7 @@ NAMES: Final[dict[str, str]] = {
     # tiering
     "budget-renewal": "paid for automatic renewal",
     "renewal-budget": "the renewal budget was set",
+    "notice-set": "the notice period of releases was set",
     "move-budget": "put into the tiering budget",
     "move-budget-returned": "taken out of the tiering budget",
     "moves-allowed": "the publisher allowed the holders to move the segment",

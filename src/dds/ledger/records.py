@@ -20,7 +20,7 @@ from dds.ledger.params import Params
 from dds.ledger.point_records import PointSeries, RestorePoint
 from dds.ledger.read_records import ReadFund, ReadOffers
 from dds.ledger.segment_records import *  # noqa: F403 - one import path for all records
-from dds.ledger.segment_records import Ended, HolderAsk, Segment, segment_fields
+from dds.ledger.segment_records import Ended, HolderAsk, Notice, Segment, segment_fields
 from dds.placement.roles import ASN, SSN
 from dds.placement.selection import RULES, Bend, described_bends
 from dds.primitives.hashing import tagged_hash
@@ -404,6 +404,7 @@ KNOWN_RULES: Final = Table(b"k", NumberOf)  # operator -> the newest rules that 
 ROLLBACKS: Final = Table(b"z", NumberOf)  # operator -> epoch of its last report; empty -> first epoch without recovery
 MOVE_BUDGETS: Final = Table(b"B", MoveBudget)  # publisher
 RENEWAL_BUDGETS: Final = Table(b"R", RenewalBudget)  # publisher
+NOTICES: Final = Table(b"N", Notice)  # publisher
 REFUSALS: Final = Table(b"J", Refusals)  # number_key of the epoch
 SURVEY: Final = Table(b"L", Survey, hot=True)  # identifier: empty
 LOCATION_VOTES: Final = Table(b"S", LocationVotes)  # number_key
@@ -416,7 +417,7 @@ TABLES: Final[tuple[Table[Any], ...]] = (
     CHAIN, PARAMS, ACCOUNTS, OPERATORS, NODES, STANDINGS, NUMBERS, CONTRACTS, RESERVATIONS, SEGMENTS, ENDOWMENTS, DEPOSITS,
     PAID, EPOCHS, PAGES, SPENT_EVIDENCE, UPGRADE, KNOWN_RULES,
     HOSTING, HOST_CHANGES, BALLOT, VOTERS, PAYOUTS, VERDICTS,
-    RENT, EARNINGS, TRAFFIC, CONVERTED, ENDED, SURVEY, LOCATION_VOTES,
+    RENT, EARNINGS, TRAFFIC, CONVERTED, ENDED, NOTICES, SURVEY, LOCATION_VOTES,
     ROLLBACKS, MOVE_BUDGETS, RENEWAL_BUDGETS, REFUSALS,
     ROSTERS, SEATS, EXCUSED, READ_FUNDS, READ_OFFERS, POINT_SERIES, RESTORE_POINTS,
 )  # fmt: skip
@@ -437,8 +438,8 @@ def encoded(record: Message) -> bytes:
     """A record's canonical bytes. Fields added by later rules are omitted while unused, so older records keep their bytes."""
     if type(record) is Segment:
         return _encoder.encode(segment_fields(record))
-    if type(record) is Ended:  # it has no pins
-        return _encoder.encode((astuple(record.segment)[:-1], *astuple(record)[1:]))
+    if type(record) is Ended and not record.segment.lapses:  # it has no pins
+        return _encoder.encode((astuple(record.segment)[:-2], *astuple(record)[1:]))
     if type(record) is Standing and not (record.steady or record.is_paused or record.absence or record.past_absences):
         return _encoder.encode(astuple(record)[: -4 if record.refusing_ppm else -5 if record.silent else -6])
     if type(record) is Reservation and not record.role:

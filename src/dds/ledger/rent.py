@@ -56,11 +56,17 @@ def more_time(segment: Segment, entry: SponsorEntry, stripes: int, end: int, tod
     """
     since = max(entry.start_epoch, segment.charged)
     left = end - since
-    paid = sponsored_bytes(segment.stripes, entry.stripes) * max(0, entry.end_epoch - since)
+    paid_end = max(entry.end_epoch, min(end, entry.prepaid_end))
+    paid = sponsored_bytes(segment.stripes, entry.stripes) * max(0, paid_end - since)
     size = sponsored_bytes(segment.stripes, stripes)
-    seals = _for_seals(segment, entry, today) * (end - max(since, entry.end_epoch))
+    seals = _for_seals(segment, entry, today) * (end - max(since, paid_end))
     price = -(-(paid * entry.price + (size * left - paid) * today + seals) // (size * left))
     return max(0, rent(size, price, left) + (1 if entry.part else 0) - entry.prepaid), price
+
+
+def is_prepaid(entry: SponsorEntry, stripes: int, end: int) -> bool:
+    """Whether a sponsorship has already bought `stripes` until `end`, even if it was released since."""
+    return not stripes & ~entry.stripes and end <= entry.prepaid_end
 
 
 def price_of(segment: Segment, entry: SponsorEntry, today: int) -> int:

@@ -69,6 +69,14 @@ class SponsorEntry(Message, frozen=True):
     aid: int = 0  # rules 7: money for that from the common repair reserve, to which the rest returns
     from_pool: int = 0  # rules 7: up to this much of prepaid and reserve is the endowment's, not the publisher's
     from_account: int = 0  # rules 10: up to this much of the publisher's part came from its account, and returns there
+    cut_epochs: int = 0  # rules 10: prepaid beyond the end of its notice
+    is_final: bool = False  # rules 10: it has a full notice, or is erased, so its end does not count as an expiry
+    kept_epochs: int = 0  # rules 10, if final: the part of the notice after `end_epoch`, which is unpaid
+
+    @property
+    def prepaid_end(self) -> int:
+        """Its end before it was released. Taking the release back is free up to there."""
+        return self.end_epoch + self.cut_epochs
 
     @property
     def account_money(self) -> int:
@@ -190,6 +198,23 @@ class Pins(Message, frozen=True):
     pins: tuple[bytes, ...]
 
 
+class Notice(Message, frozen=True):
+    """Rules 10: the notice period that an account has chosen (notice.py)."""
+
+    epochs: int
+    since_epoch: int
+    former_epochs: int  # holds until then
+
+
+class Lapse(Message, frozen=True):
+    """Rules 10: how long nodes keep the stripes of a sponsorship that has ended."""
+
+    publisher: bytes  # empty: several
+    stripes: int
+    until_epoch: int  # an epoch, not a value of the rent clock
+    is_final: bool  # as in SponsorEntry
+
+
 class Segment(Message, frozen=True):
     segment_root: bytes
     encoding_hash: bytes
@@ -213,6 +238,7 @@ class Segment(Message, frozen=True):
     tiering: Tiering | None = None  # rules 7
     room: RoomEntry | None = None  # rules 8
     pins: tuple[Pins, ...] = ()  # rules 9
+    lapses: tuple[Lapse, ...] = ()  # rules 10
 
 
 class Ended(Message, frozen=True):
@@ -256,7 +282,9 @@ def _tiering_fields(tiering: Tiering) -> list[Any]:
 
 
 def _sponsor_fields(entry: SponsorEntry) -> tuple[Any, ...]:
-    fields = astuple(entry)
+    if entry.is_final:
+        return astuple(entry)
+    fields = astuple(entry)[:-3]
     if entry.from_account:
         return fields
     unused = 1 if entry.from_pool else 2 if entry.ceiling or entry.aid else 4 if entry.sealed else 5

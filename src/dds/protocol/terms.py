@@ -9,16 +9,18 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from dataclasses import replace as replace_fields
 from typing import Final
 
 from msgspec.structs import replace
 
 from dds.ledger import rent
 from dds.ledger.months import month_price
+from dds.ledger.notice import unpaid_epochs
 from dds.ledger.params import Params
 from dds.ledger.records import Chain, Contract, Course, Holding, Segment, SponsorEntry
 from dds.ledger.rent import Quote, quote_rent
-from dds.ledger.rules.rates import is_rated
+from dds.ledger.rules.rates import is_rated, missing_rent
 from dds.ledger.rules.settlement import carried
 from dds.ledger.versions import Rules
 from dds.primitives.errors import UnavailableError
@@ -67,6 +69,7 @@ class LedgerSnapshot:
     rules: int = 1
     rules_epoch: int = 0  # since when they hold
     clock: int = 0  # the rent clock in `epoch`
+    notice_epochs: int = 0  # of a release by the publisher now; 0 before rules 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,6 +145,17 @@ def _segment_end(books: LedgerSnapshot, segment: Segment | None, stripes: int, *
     return None if stripes or not ends else min(ends)
 
 
+def restorable_end(books: LedgerSnapshot, needs: Needs) -> int | None:
+    """Rules 10: like `content_end`, plus the time for which nodes then keep the object unpaid."""
+
+    def kept(segment: Segment) -> Segment:
+        sponsors = (replace(each, end_epoch=each.end_epoch + unpaid_epochs(books.params, each)) for each in segment.sponsors)
+        return replace(segment, sponsors=tuple(sponsors))
+
+    segments = {at: kept(segment) for at in needs if (segment := books.segments.get(at))}
+    return content_end(replace_fields(books, segments=segments), needs)
+
+
 def is_unpaid(books: LedgerSnapshot, segment_id: SegmentID) -> bool:
     """Whether no sponsor pays for the segment any more."""
     segment = books.segments.get(segment_id)
@@ -201,16 +215,23 @@ def _pays(books: LedgerSnapshot, contract_id: bytes) -> bool:
 def _prepaying(
     books: LedgerSnapshot, segment_id: SegmentID, segment: Segment, own: Sequence[SponsorEntry], wish: Wish
 ) -> Step | None:
-    """Rules 10: one payment adds the missing stripes and time to the publisher's longest sponsorship."""
+    """Rules 10: one payment adds the missing stripes and time to the publisher's longest sponsorship.
+
+    A released one counts last, and is taken back even if its notice outlasts the wish: it would not be renewed.
+    """
     begins = books.epoch + 1
-    entry = max(own, key=lambda each: each.end_epoch, default=SponsorEntry(wish.contract, 0, 0, begins, begins, 0, 0))
+    new = SponsorEntry(wish.contract, 0, 0, begins, begins, 0, 0)
+    entry = max(own, key=lambda each: (each.course != Course.LEAVING, each.prepaid_end), default=new)
     missing = wish.stripes & ~entry.stripes
-    if not missing and entry.end_epoch >= wish.end_epoch:
+    if not missing and entry.end_epoch >= wish.end_epoch and entry.course != Course.LEAVING:
         return None
     _require_paying(books, entry.contract)
     end = max(wish.end_epoch, entry.end_epoch, entry.start_epoch + 1, begins)
-    cost = _cost(books, segment, entry, entry.stripes | missing, end)
     epochs = 0 if missing else end - entry.end_epoch
+    if rent.is_prepaid(entry, wish.stripes, end):  # whatever the price has become
+        cost = quote_rent(books.params, missing_rent(segment, entry, end))
+        return Step(segment_id, entry.contract, epochs, 0, cost, price=entry.price)
+    cost = _cost(books, segment, entry, entry.stripes | missing, end)
     return Step(segment_id, entry.contract, epochs, missing, cost, price=_price(books, segment, entry))
 
 

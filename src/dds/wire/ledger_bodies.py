@@ -60,6 +60,8 @@ AnyBody = (
     | ReviveSegment
     | PinSegments
     | ReleaseSegments
+    | SetNotice
+    | EraseSegments
     | ConvertAnchor
     | MarkRestorePoint
     | Deposit

@@ -7,11 +7,13 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from dds.erasure.geometry import built_in_contracts
+from dds.ledger.notice import notice_epochs
 from dds.ledger.records import (
     ACCOUNTS,
     CHAIN,
     CONTRACTS,
     ENDOWMENTS,
+    NOTICES,
     PARAMS,
     RENEWAL_BUDGETS,
     RENT,
@@ -63,7 +65,9 @@ async def read_books(
     found = await find_all(ledger, SEGMENTS, wanted)
     payers = dict.fromkeys(entry.contract for segment in found if segment is not None for entry in segment.sponsors)
     contracts = await find_all(ledger, CONTRACTS, list(payers))
-    params, chain, upgrade, rent = await ledger.find_many([(PARAMS, b""), (CHAIN, b""), (UPGRADE, b""), (RENT, b"")])
+    params, chain, upgrade, rent, chosen = await ledger.find_many(
+        [(PARAMS, b""), (CHAIN, b""), (UPGRADE, b""), (RENT, b""), (NOTICES, publisher)]
+    )
     if params is None or chain is None:
         raise UnavailableError("the ledger has no parameters yet", hint="check that it is initialized: dds ledger status")
     own = {
@@ -81,8 +85,9 @@ async def read_books(
     budget = await read_budget(ledger, publisher, own) if has_budgets(upgrade) else None
     entries, rules = dict(zip(wanted, later, strict=True)), upgrade or Upgrade()
     clock = 0 if rent is None else rent.clock
+    notice = notice_epochs(params, chosen, epoch) if rules.version >= Rules.V10 else 0
     return LedgerSnapshot(
-        params, chain, epoch, own, entries, endowments, endowed, budget, rules.version, rules.since_epoch, clock
+        params, chain, epoch, own, entries, endowments, endowed, budget, rules.version, rules.since_epoch, clock, notice
     )
 
 

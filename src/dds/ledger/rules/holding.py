@@ -17,12 +17,14 @@ from dds.ledger import inventory, money, queues, rent
 from dds.ledger.danger import can_await_absent, needed_shape
 from dds.ledger.ended import forget_ended, remember_ended
 from dds.ledger.faults import require
+from dds.ledger.notice import unpaid_epochs, with_lapse
 from dds.ledger.records import (
     CONTRACTS,
     SEGMENTS,
     Assignment,
     Contract,
     Holding,
+    Lapse,
     NodeStatus,
     Segment,
     SponsorEntry,
@@ -314,7 +316,8 @@ def _end_cancelled(state: State, segment: Segment) -> Segment:
         cancelled = _contract(state, entry).cancelled_epoch
         last = rent_of(state).clock if is_rated(segment) else max(entry.start_epoch, cancelled) + 1
         end = entry.end_epoch if cancelled < 0 or is_pools_alone(entry) else min(entry.end_epoch, last)
-        sponsors.append(entry if end == entry.end_epoch else replace(entry, end_epoch=end))
+        kept = entry.kept_epochs + entry.end_epoch - end if entry.is_final else 0  # the rest of a notice goes on unpaid
+        sponsors.append(entry if end == entry.end_epoch else replace(entry, end_epoch=end, kept_epochs=kept))
     return replace(segment, sponsors=tuple(sponsors))
 
 
@@ -328,6 +331,7 @@ def _end_sponsors(state: State, segment_id: bytes, segment: Segment) -> Segment:
         return segment
     for entry in ended:
         _return(state, segment_id, segment, entry)
+    segment = _with_lapses(state, segment, ended)
     sponsors = tuple(entry for entry in segment.sponsors if entry.end_epoch > until)
     if not sponsors:
         remember_ended(state, segment_id, segment)
@@ -341,6 +345,17 @@ def _end_sponsors(state: State, segment_id: bytes, segment: Segment) -> Segment:
         inventory.end_segment(state, segment_id)
         state.emit("segment-ended", segment=segment_id, detail="nobody sponsors it any more")
     return segment
+
+
+def _with_lapses(state: State, segment: Segment, ended: Sequence[SponsorEntry]) -> Segment:
+    """Rules 10: record how long nodes keep the stripes of these sponsorships."""
+    if state.rules < Rules.V10:
+        return segment
+    lapses = segment.lapses
+    for entry in sorted(ended, key=lambda each: unpaid_epochs(state.params, each)):  # a publisher's last one counts
+        until = state.epoch + unpaid_epochs(state.params, entry)
+        lapses = with_lapse(lapses, Lapse(_contract(state, entry).publisher, entry.stripes, until, entry.is_final), state.epoch)
+    return replace(segment, lapses=lapses)
 
 
 def _renew(state: State, segment_id: bytes, segment: Segment) -> Segment:

@@ -38,7 +38,7 @@ from dds.ledger.records import (
 )
 from dds.ledger.rent import sponsored_bytes, subsidy
 from dds.ledger.rules.gaps import covered, funded, parts, price_for
-from dds.ledger.rules.settlement import UNIT, closed_before
+from dds.ledger.rules.settlement import SPLIT, UNIT, closed_before
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
 from dds.primitives.money import MILLION
@@ -148,6 +148,13 @@ def charge_open_epochs(state: State, segment: Segment) -> Segment:
     for node, rate in sorted(rates(segment).items()):
         _owe(state, node, rate * epochs)
     return charged
+
+
+def missing_rent(segment: Segment, entry: SponsorEntry, end: int) -> int:
+    """What a sponsorship lacks to last until `end` at its own price. Rounded only once, so time that it has bought is free."""
+    epochs = end - max(entry.start_epoch, segment.charged)
+    due = entry.part + SPLIT * sponsored_bytes(segment.stripes, entry.stripes) * entry.price * epochs
+    return max(0, -(-due // UNIT) - entry.prepaid)
 
 
 def pay_part(state: State, entry: SponsorEntry) -> SponsorEntry:

@@ -12,7 +12,8 @@ from msgspec.structs import replace
 from dds.ledger import rent
 from dds.ledger._pins import pins_of, with_pins
 from dds.ledger.faults import Refused, require, require_ascending
-from dds.ledger.records import CONTRACTS, ENDOWMENTS, SEGMENTS, Contract, Course, Segment, SponsorEntry
+from dds.ledger.notice import notice_epochs
+from dds.ledger.records import CONTRACTS, ENDOWMENTS, NOTICES, SEGMENTS, Contract, Course, Segment, SponsorEntry
 from dds.ledger.rules.endowments import spend_due
 from dds.ledger.rules.funding import (
     Buyer,
@@ -25,7 +26,7 @@ from dds.ledger.rules.funding import (
     require_price,
 )
 from dds.ledger.rules.holding import touch, touch_living
-from dds.ledger.rules.rates import is_rated, keep
+from dds.ledger.rules.rates import is_rated, keep, missing_rent
 from dds.ledger.rules.settlement import carried, closed_before
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
@@ -57,7 +58,8 @@ def join(state: State, contract: Contract, body: Sponsor, buyer: Buyer | None = 
         require_end(end)
         if at is not None and _covers(segment.sponsors[at], stripes, end):
             return  # a repetition is free, whatever the price has become
-    require_price(contract, segment.price, buyer)
+    if buyer is None or at is None or not rent.is_prepaid(segment.sponsors[at], stripes, end):
+        require_price(contract, segment.price, buyer)
     if at is None:
         require_place(state, segment)
         if state.rules >= Rules.V9 and contract.publisher not in (sponsoring := _publishers(state, segment)):
@@ -91,7 +93,7 @@ def _covers(entry: SponsorEntry, stripes: int, end: int) -> bool:
 def unsponsor(state: State, tx: Tx, body: Unsponsor) -> None:
     """End a sponsorship with the present epoch, or with its first one if that is still to come: every sponsor pays something.
 
-    The remainder is refunded at the first settlement after that epoch is closed.
+    From rules 10 on, the notice period follows. The remainder is refunded when the last epoch is closed.
     """
     require_ascending(body.segments, "segments")
     own_contract(state, body.contract, tx.sender)
@@ -103,9 +105,24 @@ def _leave(state: State, contract_id: bytes, segment_id: bytes) -> None:
     segment, at = sponsored(state, contract_id, segment_id)
     entry = segment.sponsors[at]
     present = max(entry.start_epoch, segment.charged if is_rated(segment) else state.epoch)
+    if state.rules >= Rules.V10:
+        if entry.course != Course.LEAVING:  # a repetition changes nothing, even if the account's period has changed
+            _keep(state, segment_id, segment, at, entry := _with_notice(state, entry, present + 1))
+        detail = f"ends in {entry.end_epoch - segment.charged} epochs"
+        state.emit("unsponsored", contract=contract_id, segment=segment_id, detail=detail)
+        return
     end, course = min(entry.end_epoch, present + 1), Course.LEAVING if is_rated(segment) else entry.course
     _keep(state, segment_id, segment, at, replace(entry, end_epoch=end, course=int(course)))
     state.emit("unsponsored", contract=contract_id, segment=segment_id, detail="ends with this epoch")
+
+
+def _with_notice(state: State, entry: SponsorEntry, begins: int) -> SponsorEntry:
+    """If its prepaid time ends before the notice does, it expires then, so that nodes keep the data all the same."""
+    chosen = state.find(NOTICES, find_contract(state, entry.contract).publisher)
+    end = begins + notice_epochs(state.params, chosen, state.epoch)
+    if entry.end_epoch < end:
+        return replace(entry, course=int(Course.LEAVING))
+    return replace(entry, course=int(Course.LEAVING), end_epoch=end, cut_epochs=entry.end_epoch - end, is_final=True)
 
 
 def pin_segments(state: State, tx: Tx, body: PinSegments) -> None:
@@ -199,6 +216,8 @@ def _more_time(
 ) -> SponsorEntry:
     """Extend `entry` to pay for `stripes` until `end`: the addition at today's price, the rest at its old one."""
     amount, price = rent.more_time(segment, entry, stripes, end, state.chain.lane(segment.role).price)
+    if state.rules >= Rules.V10 and rent.is_prepaid(entry, stripes, end):
+        amount = missing_rent(segment, entry, end)
     paid = pay_rent(state, entry.contract, amount, segment_id, buyer=buyer)
     return replace(
         entry,
@@ -210,6 +229,9 @@ def _more_time(
         course=int(Course.PAID),
         from_pool=entry.pool_money,
         from_account=entry.account_money + paid.from_account,
+        cut_epochs=0,
+        is_final=False,
+        kept_epochs=0,
     )
 
 

@@ -160,7 +160,7 @@ class Sponsor(Body, frozen=True, tag=44):
 
 
 class Unsponsor(Body, frozen=True, tag=45):
-    """End the contract's sponsorship of these segments with the present epoch."""
+    """End the contract's sponsorship of these segments with the present epoch; from rules 10 on, after the notice period."""
 
     contract: ID
     segments: SegmentList
@@ -184,6 +184,18 @@ class ReleaseSegments(Body, frozen=True, tag=112):
     """Rules 9: remove the known pins. Where the sender has no other, its sponsorships end as by Unsponsor."""
 
     segments: Annotated[list[KnownPins], Meta(min_length=1, max_length=BATCH_MAX)]  # strictly ascending
+
+
+class SetNotice(Body, frozen=True, tag=37):
+    """Rules 10: choose how long the sender's releases take. A shorter period begins only after the present one."""
+
+    epochs: Annotated[int, Meta(ge=0, le=EPOCH_MAX)]
+
+
+class EraseSegments(Body, frozen=True, tag=38):
+    """Rules 10: what the sender has released or let expire here is kept for at most the default notice period from now."""
+
+    segments: SegmentList
 
 
 class ExtendSegments(Body, frozen=True, tag=46):

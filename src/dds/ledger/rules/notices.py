@@ -1,0 +1,67 @@
+"""Rules 10: an account chooses its notice period, and an erasure limits it.
+
+sponsors.py starts a notice, and holding.py ends it. Source: docs/spec/ledger.md, "The notice period".
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from dds.ledger.faults import require, require_ascending
+from dds.ledger.notice import NOTICE_MS_MAX, default_notice_epochs, notice_epochs, unpaid_epochs
+from dds.ledger.records import ENDED, NOTICES, SEGMENTS, Course, Notice, Segment, SponsorEntry
+from dds.ledger.rules.funding import find_contract
+from dds.ledger.rules.holding import touch
+from dds.ledger.rules.rates import keep
+from dds.ledger.state import State
+from dds.wire.ledger import EraseSegments, SetNotice, Tx
+
+
+def set_notice(state: State, tx: Tx, body: SetNotice) -> None:
+    """A shorter period waits for the present one, or whoever can release could also skip the notice."""
+    most = max(NOTICE_MS_MAX // state.params.epoch_ms, default_notice_epochs(state.params))
+    require(body.epochs <= most, "notice-too-long", f"a notice period lasts at most {most} epochs")
+    before = state.find(NOTICES, tx.sender)
+    present = notice_epochs(state.params, before, state.epoch)
+    if body.epochs >= present:
+        since = state.epoch
+    elif before is not None and body.epochs >= before.epochs:  # one at least as short is already waiting
+        since = before.since_epoch
+    else:
+        since = state.epoch + 1 + present
+    state.put(NOTICES, tx.sender, Notice(body.epochs, since, present))
+    state.emit("notice-set", account=tx.sender, detail=f"{body.epochs} epochs, from epoch {since} on")
+
+
+def erase_segments(state: State, tx: Tx, body: EraseSegments) -> None:
+    """It releases nothing, and skips whatever is not the sender's, so it is safe to repeat."""
+    require_ascending(body.segments, "segments")
+    for segment_id in body.segments:
+        if state.find(SEGMENTS, segment_id) is not None:
+            keep(state, segment_id, _erased(state, tx.sender, touch(state, segment_id)))
+        if (ended := state.find(ENDED, segment_id)) is not None:
+            state.put(ENDED, segment_id, replace(ended, segment=_erased(state, tx.sender, ended.segment)))
+
+
+def _erased(state: State, publisher: bytes, segment: Segment) -> Segment:
+    left = 1 + default_notice_epochs(state.params)
+    sponsors = tuple(
+        _limited(state, each, max(each.start_epoch, segment.charged) + left)
+        if each.course == Course.LEAVING and find_contract(state, each.contract).publisher == publisher
+        else each
+        for each in segment.sponsors
+    )
+    lapses = tuple(
+        replace(each, until_epoch=min(each.until_epoch, state.epoch + left), is_final=True)
+        if each.publisher == publisher
+        else each
+        for each in segment.lapses
+    )
+    return replace(segment, sponsors=sponsors, lapses=lapses)
+
+
+def _limited(state: State, entry: SponsorEntry, last: int) -> SponsorEntry:
+    """A released sponsorship whose stripes are kept, paid or not, at most until the rent clock is `last`."""
+    end = min(entry.end_epoch, last)
+    kept = min(unpaid_epochs(state.params, entry), last - end)
+    return replace(entry, end_epoch=end, cut_epochs=entry.prepaid_end - end, is_final=True, kept_epochs=kept)
