@@ -8,13 +8,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dds.client.discovery.upkeep import upkeep
 from dds.client.maintenance.compaction._other_homes import for_each
 from dds.client.maintenance.compaction.compaction import DAEMON_BYTES_MAX, Compaction
 from dds.client.objects._withdrawing import Withdrawal
+from dds.client.objects.erased_segments import limit_erased
 from dds.client.reader import silent
 from dds.client.results import Progress
 from dds.client.session import ClientSession
@@ -119,15 +120,19 @@ async def purge_due(
     catalog, network, now_ms = client.catalog, client.network, client.network.now_ms()
     only_erased = only_erased or not client.home.client_config().auto_compact
     due = await asyncio.to_thread(catalog.removed.due, now_ms, only_erased=only_erased)
-    if (ledger := network.configured_ledger()) is None or not due:
+    if (ledger := network.configured_ledger()) is None:
         return CompactionResult()
-    if not await asyncio.to_thread(catalog.terms.needed, due):
-        await asyncio.to_thread(catalog.removed.settle, due, (), now_ms, now_ms)
-        return CompactionResult()
+    result = CompactionResult()
     compaction = Compaction(network, catalog, ledger, client.home.spool_dir, bytes_max, progress=progress, due=due)
     try:
-        async with client.catalog_sync.releasing():
-            with quoted(confirm, may_pay_for_reads=True) as limiting:
-                return await compaction.run(due, limiting)
+        await limit_erased(network, catalog, ledger)  # first too, so that a repack that fails delays no other erasure
+        if await asyncio.to_thread(catalog.terms.needed, due):
+            async with client.catalog_sync.releasing():
+                with quoted(confirm, may_pay_for_reads=True) as limiting:
+                    result = await compaction.run(due, limiting)
+            await limit_erased(network, catalog, ledger)
+        elif due:
+            await asyncio.to_thread(catalog.removed.settle, due, (), now_ms, now_ms)
     except DDSError as error:
-        return CompactionResult(problems=[f"{error.message} ({error.hint})" if error.hint else error.message])
+        return replace(result, problems=[f"{error.message} ({error.hint})" if error.hint else error.message])
+    return result

@@ -191,7 +191,7 @@ def _contract_sums(tables: dict[bytes, dict[bytes, Any]], recount: _Recount) -> 
             yield f"{name}: counts {contract.segments} segments, sponsors {recount.sponsored[key]}"
         if contract.rent_bytes != recount.rent_bytes[key]:
             yield f"{name}: counts {contract.rent_bytes} bytes, sponsors {recount.rent_bytes[key]}"
-        if contract.leaving_bytes > leaving[key]:
+        if contract.leaving_bytes != leaving[key]:
             yield f"{name}: counts {contract.leaving_bytes} released bytes, has {leaving[key]}"
         if contract.reserved != earmarked[key]:
             yield f"{name}: {contract.reserved} reserved, its reservations earmark {earmarked[key]}"

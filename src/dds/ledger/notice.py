@@ -29,6 +29,10 @@ def default_notice_epochs(params: Params) -> int:
     return _scaled_epochs(params, NOTICE_MS)
 
 
+def notice_epochs_max(params: Params) -> int:
+    return max(NOTICE_MS_MAX // params.epoch_ms, default_notice_epochs(params))
+
+
 def expired_epochs(params: Params) -> int:
     """How long nodes keep what has ended without a full notice."""
     return _scaled_epochs(params, EXPIRED_MS)

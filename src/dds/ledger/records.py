@@ -145,7 +145,16 @@ class Contract(Message, frozen=True):
     endowed: int = 0  # the part of the escrow from its endowment, which may only pay rent
     renews: bool = False  # rules 2: its sponsorships renew automatically while the escrow lasts
     widest_m: int = 0  # rules 10: the most losses that a segment stored under it survives, if that is more than m
-    leaving_bytes: int = 0  # rules 10: of `rent_bytes`, at least this much is released and will not be renewed
+    leaving_bytes: int = 0  # rules 10: of `rent_bytes`, this much is under notice and will not be renewed
+    leaving_segments: int = 0  # rules 10: the same, of `segments`
+
+    @property
+    def staying_bytes(self) -> int:
+        return self.rent_bytes - self.leaving_bytes
+
+    @property
+    def staying_segments(self) -> int:
+        return self.segments - self.leaving_segments
 
     @property
     def withdrawable(self) -> int:

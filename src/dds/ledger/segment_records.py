@@ -69,6 +69,7 @@ class SponsorEntry(Message, frozen=True):
     aid: int = 0  # rules 7: money for that from the common repair reserve, to which the rest returns
     from_pool: int = 0  # rules 7: up to this much of prepaid and reserve is the endowment's, not the publisher's
     from_account: int = 0  # rules 10: up to this much of the publisher's part came from its account, and returns there
+    has_notice: bool = False  # it was released under rules 10, so its contract counts it as leaving
     cut_epochs: int = 0  # rules 10: prepaid beyond the end of its notice
     is_final: bool = False  # rules 10: it has a full notice, or is erased, so its end does not count as an expiry
     kept_epochs: int = 0  # rules 10, if final: the part of the notice after `end_epoch`, which is unpaid
@@ -282,9 +283,9 @@ def _tiering_fields(tiering: Tiering) -> list[Any]:
 
 
 def _sponsor_fields(entry: SponsorEntry) -> tuple[Any, ...]:
-    if entry.is_final:
+    if entry.has_notice:
         return astuple(entry)
-    fields = astuple(entry)[:-3]
+    fields = astuple(entry)[:-4]
     if entry.from_account:
         return fields
     unused = 1 if entry.from_pool else 2 if entry.ceiling or entry.aid else 4 if entry.sealed else 5

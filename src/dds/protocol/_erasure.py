@@ -18,4 +18,5 @@ MARGIN_MS: Final = 4 * DAY_MS  # for the repack, the end of the rent, and the no
 
 def gone_by_ms(now_ms: int, grace_ms: int) -> int:
     """When the bytes of an object that is erased now have left the disks."""
-    return now_ms + max(BATCH_MS + grace_ms + TRASH_MS + REWRITE_MS + MARGIN_MS, CACHE_IDLE_MS + 2 * DAY_MS)
+    kept_ms = grace_ms + max(grace_ms, TRASH_MS)  # the default notice period; before rules 10, grace and trash
+    return now_ms + max(BATCH_MS + kept_ms + REWRITE_MS + MARGIN_MS, CACHE_IDLE_MS + 2 * DAY_MS)

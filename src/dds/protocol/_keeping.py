@@ -11,7 +11,8 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from dds.ledger._pins import pins_of
-from dds.ledger.records import Course, SponsorEntry
+from dds.ledger.notice import default_notice_epochs, expired_epochs, unpaid_epochs
+from dds.ledger.records import Course, Segment, SponsorEntry
 from dds.ledger.rules.rates import is_rated
 from dds.ledger.versions import Rules
 from dds.primitives.cid import CID
@@ -20,7 +21,7 @@ from dds.primitives.ids import SegmentID
 from dds.protocol.renewal_forecast import after_renewals
 from dds.protocol.terms import LedgerSnapshot, Needs, Wish, content_end, own_end, plan_segment, wishes
 
-SLACK_EPOCHS: Final = 2  # equal terms may end this far apart; it is also the most that remains of a released term
+SLACK_EPOCHS: Final = 2  # equal terms may end this far apart; before rules 10, no more remains of a released term
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +79,28 @@ def running(books: LedgerSnapshot, segment_id: SegmentID) -> list[SponsorEntry]:
 def is_leaving(books: LedgerSnapshot, segments: Iterable[SegmentID]) -> bool:
     """Whether the publisher has released one of these segments under all its contracts."""
     return any({each.course for each in own_sponsors(books, at)} == {Course.LEAVING} for at in segments)
+
+
+def released_end(books: LedgerSnapshot, segment_id: SegmentID) -> int:
+    """The latest epoch until which nodes keep a segment for this publisher, if it is released now or was before."""
+    notice_end = books.epoch + SLACK_EPOCHS + books.notice_epochs
+    ends = (
+        notice_end
+        if each.end_epoch > notice_end and each in running(books, segment_id)
+        else each.end_epoch + unpaid_epochs(books.params, each)
+        for each in own_sponsors(books, segment_id)
+    )
+    return max(ends, default=books.epoch + expired_epochs(books.params))
+
+
+def outlasts_erasure(books: LedgerSnapshot, segment: Segment | None, publisher: bytes, *, is_own: bool) -> bool:
+    """Rules 10: whether nodes keep a segment for longer than an erasure allows, for this publisher or else for others."""
+    if segment is None or books.rules < Rules.V10:
+        return False
+    sponsors = [each for each in segment.sponsors if (each.contract in books.contracts) == is_own]
+    ends = [each.end_epoch + unpaid_epochs(books.params, each) for each in sponsors]
+    ends += [each.until_epoch for each in segment.lapses if (each.publisher == publisher) == is_own]
+    return max(ends, default=0) > books.epoch + SLACK_EPOCHS + default_notice_epochs(books.params)
 
 
 def covered_end(books: LedgerSnapshot, needs: Needs, end_max: int) -> int:

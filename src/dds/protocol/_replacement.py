@@ -76,15 +76,16 @@ def payers_of(
 ) -> tuple[tuple[str, int], ...]:
     """The names of the contracts that pay for the new segment, with their terms in epochs. The first one stores it.
 
-    The ledger selects nodes in a contract's own lane. So if holders have moved the sources to the other lane, a contract of
-    that lane comes first, and leaves when the others have joined.
+    Before rules 10, nodes are selected in a contract's own lane. So if holders have moved the sources, a contract of
+    their new lane comes first, and leaves when the others have joined.
     """
     sponsors, epochs = [each for source in sources for each in paying(books.segments[source])], {}
     for identifier in form.contracts:
         contract, end = books.contracts[identifier], max(each.end_epoch for each in sponsors if each.contract == identifier)
         least = contract.term_epochs if books.rules < Rules.V10 else 1
         epochs[contract.class_name] = max(least, min(epochs_max, end - books.epoch))
-    first = next((each for each in epochs if storage_role(each) == form.role), contract_class(form.class_name, *form.geometry))
+    other = next(iter(epochs)) if books.rules >= Rules.V10 else contract_class(form.class_name, *form.geometry)
+    first = next((each for each in epochs if storage_role(each) == form.role), other)
     return tuple(({first: max(epochs.values())} | epochs).items())
 
 

@@ -26,7 +26,8 @@ SMALL_BYTES: Final = 8 * MIB  # a segment is small below this much live data
 SMALL_BLOCKS: Final = SEGMENT_ENTRIES_MAX // 4  # and below this many live blocks
 SMALL_SEGMENTS_MAX: Final = 4  # per object: each costs a reader two requests per data fragment
 SEGMENT_OVERHEAD_BYTES: Final = MIB  # one more segment costs a reader about as much as this much data
-OVERLAP_EPOCHS: Final = 2  # in which both the old and the new segment are paid
+OVERLAP_EPOCHS: Final = 2  # in which both the old and the new segment are paid, besides the notice period
+PAYBACK_NOTICES: Final = 6  # renewed data is repacked if that pays off within so many notice periods after its term
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +54,7 @@ class Terms:
     term_epochs: int
     renews: bool
     keeps_end: bool = False  # rules 10: a repack need not buy a whole term
+    notice_epochs: int = 0  # for which the sources stay paid
 
     def fragment_bytes(self, live_bytes: int) -> int:
         """The space that a segment with this much live data takes on the nodes."""
@@ -169,9 +171,14 @@ def _priced(group: Sequence[Candidate], terms: Terms) -> Repack:
     useful = min(max(each.epochs_left for each in group), max(each.epochs_needed for each in group))
     epochs = max(1 if terms.keeps_end else terms.term_epochs, useful)
     quote = quote_rent(terms.params, rent(size, terms.price, epochs))
-    saving = sum(rent(each.paid_bytes, each.price, max(0, each.epochs_left - OVERLAP_EPOCHS)) for each in group)
+    overlap = OVERLAP_EPOCHS + terms.notice_epochs
+    saving = sum(rent(each.paid_bytes, each.price, max(0, each.epochs_left - overlap)) for each in group)
     if terms.renews:
         saving += sum(rent(each.paid_bytes, terms.price, max(0, epochs - each.epochs_left)) for each in group)
+    if terms.renews and all(each.epochs_needed > EPOCH_MAX // 2 for each in group):
+        # Its objects have no end. Within one monthly term, the notice would eat the saving, and the waste would stay for ever.
+        waste = max(0, sum(each.paid_bytes for each in group) - size)
+        saving += rent(waste, terms.price, PAYBACK_NOTICES * terms.notice_epochs)
     return Repack(tuple(group), size, epochs, quote.rent + quote.fee, saving)
 
 

@@ -84,12 +84,12 @@ def shortening(funds: Funds, chosen: bytes, stored_bytes: int, cost: int) -> str
         balance = max(0, books.budget.balance - held_back(books, books.budget))
     if balance:
         sharing = [each for each in funds.contracts.values() if each.renews or each is contract]
-    others = sum(each.rent_bytes for each in sharing)
+    others = sum(each.staying_bytes for each in sharing)
     if not (stored_bytes and others and money + balance):
         return ""
 
     def days(size: int, amount: int) -> int:
-        epochs = epochs_renewed(funds.params, replace(sharing[0], rent_bytes=size), funds.price, amount)
+        epochs = epochs_renewed(funds.params, replace(sharing[0], rent_bytes=size, leaving_bytes=0), funds.price, amount)
         return (epochs or 0) * funds.params.epoch_ms // DAY_MS
 
     before = days(others, money + balance)
@@ -103,7 +103,7 @@ def _outgrowing(books: LedgerSnapshot, chosen: bytes, stored_bytes: int) -> str:
     """A sentence if the budget's limit may not cover these bytes too: listings then count on none of its renewals."""
     assert books.budget is not None
     contracts = books.budget.contracts
-    used = [each for each in contracts.values() if each.renews and each.rent_bytes]
+    used = [each for each in contracts.values() if each.renews and each.staying_bytes]
     if not used:
         return ""
     contract = contracts.get(chosen) or replace(used[0], rent_bytes=0, leaving_bytes=0)
@@ -124,7 +124,7 @@ def draining(books: LedgerSnapshot, amount: int, prepaid: Mapping[bytes, Mapping
     poorer = dataclasses.replace(books.budget, balance=books.budget.balance - amount)
     outlooks = budget_outlook(books, books.budget), budget_outlook(with_ends(books, prepaid or {}), poorer)
     before, after = (max(0, each.horizon - books.epoch) * books.params.epoch_ms // DAY_MS for each in outlooks)
-    is_used = any(each.renews and each.rent_bytes for each in poorer.contracts.values())
+    is_used = any(each.renews and each.staying_bytes for each in poorer.contracts.values())
     if not is_used or after >= min(FORESEEABLE_DAYS, before - before // NOTICED_PART):
         return ""
     return f"other objects may end earlier, because your account also pays for their renewals{_change(before, after)}"

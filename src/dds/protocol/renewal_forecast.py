@@ -121,7 +121,7 @@ def _bill(params: Params, chain: Chain, contract: Contract, known: Sequence[_Kno
     for segment_id, segment, entry in known:
         size, price = rent.sponsored_bytes(segment.stripes, entry.stripes), chain.lane(segment.role).price
         unknown_bytes -= size
-        unknown_leaving -= size if entry.course == Course.LEAVING else 0
+        unknown_leaving -= size if entry.has_notice else 0
         if is_rated(segment) and entry.course != Course.LEAVING:
             epochs = renewal_epochs(segment_id, term_epochs)
             cost = quote_rent(params, rent.rent(size, rent.price_of(segment, entry, price), epochs))
@@ -129,7 +129,7 @@ def _bill(params: Params, chain: Chain, contract: Contract, known: Sequence[_Kno
             dues.append(Due(segment_id, entry.end_epoch, epochs, later + max(0, cost.reserve - entry.reserve), later))
     unknown_bytes -= max(0, unknown_leaving)
     unknown = rent.rent(max(0, unknown_bytes), chain.lane(storage_role(contract.class_name)).price, term_epochs)
-    rounding = max(0, contract.segments - len(known)) * ROUNDING_UNITS
+    rounding = max(0, contract.staying_segments - sum(not entry.has_notice for _, _, entry in known)) * ROUNDING_UNITS
     return _Bill(dues, now, term_epochs, quote_rent(params, unknown + rounding))
 
 
@@ -142,7 +142,7 @@ def _horizon(bills: Sequence[_Bill], money: int) -> int:
 
 def epochs_renewed(params: Params, contract: Contract, price: int, money: int) -> int | None:
     """How many epochs `money` renews everything that a contract pays for; None if it pays for nothing."""
-    cost = quote_rent(params, rent.rent(contract.rent_bytes, price, contract.term_epochs))
+    cost = quote_rent(params, rent.rent(contract.staying_bytes, price, contract.term_epochs))
     return money * contract.term_epochs // (cost.rent + cost.fee) if cost.rent else None
 
 

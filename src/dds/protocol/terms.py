@@ -344,12 +344,14 @@ def month_rents(books: LedgerSnapshot, contents: Sequence[Needs], sizes: Sequenc
 
 
 def last_epoch_end(books: LedgerSnapshot, entry: SponsorEntry) -> int:
-    """The end epoch of a sponsorship that is cancelled now: it still pays for the present epoch, or for its first one."""
-    return min(entry.end_epoch, max(entry.start_epoch, books.epoch) + 1)
+    """The end epoch of a sponsorship that is released now: it pays for the present epoch or its first one, and the notice."""
+    if entry.has_notice:
+        return entry.end_epoch
+    return min(end_of(books, entry), max(entry.start_epoch, books.epoch) + 1 + books.notice_epochs)
 
 
 def refund(books: LedgerSnapshot, segment: Segment, entry: SponsorEntry) -> int:
-    """The estimated refund for cancelling a sponsorship now, in base units; its last epochs are charged in full."""
+    """The estimated refund for releasing a sponsorship now, in base units; its last epochs are charged in full."""
     size = rent.sponsored_bytes(segment.stripes, entry.stripes)
     due = rent.rent(size, entry.price, max(0, last_epoch_end(books, entry) - settled_before(segment, entry)))
     return max(0, entry.prepaid - due) + entry.reserve

@@ -53,7 +53,7 @@ from tests.support.ledger.ledger_moves_money import (
     withdraw_escrow,
 )
 from tests.support.ledger.ledger_moves_patrons import claim_reads, endow_content, refund_reads, sponsor_reads, stop_reads
-from tests.support.ledger.ledger_moves_paying import pay
+from tests.support.ledger.ledger_moves_paying import erase_segments, pay, set_notice
 from tests.support.ledger.ledger_moves_recovery import register_held, report_rollback, revive_segment
 from tests.support.ledger.ledger_moves_storing import (
     add_receipts,
@@ -159,6 +159,8 @@ MOVES: Final[dict[str, tuple[Move, int]]] = {  # with how often
     "PinSegments": (pin_segments, 1),
     "ReleaseSegments": (release_segments, 1),
     "Pay": (pay, 30),
+    "SetNotice": (set_notice, 1),
+    "EraseSegments": (erase_segments, 2),
 }
 TIERING: Final = ("SetMoveBudget", "AllowMoves", "ForbidMoves", "VoteMoves", "BeginMove", "FinishMove")
 PATRONS: Final = ("SponsorReads", "ClaimReads", "StopReads", "RefundReads", "EndowContent")
@@ -177,6 +179,8 @@ SINCE: Final = {  # moves that are not tried under older rules
     "PinSegments": Rules.V9,
     "ReleaseSegments": Rules.V9,
     "Pay": Rules.V10,
+    "SetNotice": Rules.V10,
+    "EraseSegments": Rules.V10,
     **dict.fromkeys((*TIERING, *PATRONS, "ReportRefusals"), Rules.V7),
 }
 ANCHORS: Final = ("ConvertAnchor",)
@@ -359,7 +363,7 @@ def play_price_swings(seed: int, steps: int) -> World:
     settle_in(w, rng)
     left_out = (*RECOVERY, *PATRONS, *TIERING, *ANCHORS, "AllowWidening", "BoostSegment", "ReportRefusals", "ReportLocations")
     left_out += () if seed & 32 else ("Pay",)
-    names = [name for name in MOVES if name not in (*left_out, "PinSegments", "ReleaseSegments")]
+    names = [name for name in MOVES if name not in (*left_out, "PinSegments", "ReleaseSegments", "SetNotice", "EraseSegments")]
     for at in range(steps):
         if at % SWING_STEPS == 0:
             level = rng.choice((20_000, 60_000, 120_000))

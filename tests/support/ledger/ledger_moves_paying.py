@@ -1,4 +1,4 @@
-"""The move of a living ledger that pays from the account. What a move is: `ledger_moves.py`."""
+"""The moves of a living ledger that pay from the account, or change a notice. What a move is: `ledger_moves.py`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from dds.primitives.money import TOKEN
 from dds.wire import ledger as wire
 from tests.support.ledger.ledger_moves_money import Attempt
 from tests.support.ledger.ledger_moves_recovery import register_held, revive_segment
-from tests.support.ledger.ledger_moves_storing import reencode, register_segments, reserve, seal_stripes, sponsor
+from tests.support.ledger.ledger_moves_storing import reencode, register_segments, reserve, seal_stripes, sponsor, unsponsor
 from tests.support.ledger.ledger_world import World
 
 PURCHASES: Final = (reserve, reserve, register_segments, reencode, sponsor, seal_stripes, register_held, revive_segment)
@@ -30,3 +30,13 @@ def pay(w: World, rng: Random) -> Attempt | None:
         price_max = 4 * max(w.chain.lane(role).price for role in ("ssn", "asn"))
         return key, wire.Pay(purchase, price_max, TOKEN, end, rng.choice((0, rng.randint(1, 12))), class_name)
     return None
+
+
+def set_notice(w: World, rng: Random) -> Attempt | None:
+    found = unsponsor(w, rng) if w.state.rules >= Rules.V10 else None
+    return found and (found[0], wire.SetNotice(rng.randint(0, 6)))
+
+
+def erase_segments(w: World, rng: Random) -> Attempt | None:
+    found = unsponsor(w, rng) if w.state.rules >= Rules.V10 else None
+    return found and (found[0], wire.EraseSegments(found[1].segments))

@@ -31,11 +31,14 @@ from tests.unit.ledger.test_small_network_rules import ANCHOR, with_room
 
 ONE = sha256(b"one")
 END = 70  # later than any contract's term here
+NOTICE = 2  # epochs
 Case = tuple[Storage, Any]
 
 
 def opened(rules: int = Rules.V10, **terms: int) -> Storage:
-    ledger = Storage(params=small_params(reservation_epochs=2), storing_roles=("asn", "ssn"), rules=rules)
+    ledger = Storage(
+        params=small_params(reservation_epochs=2, grace_ms=small_params().epoch_ms), storing_roles=("asn", "ssn"), rules=rules
+    )
     ledger.open(**terms)
     return ledger
 
@@ -370,7 +373,7 @@ def refunds(ledger: Storage) -> list[int]:
     """Release the segment: what the account, the escrow and the endowment get."""
     before = funds(ledger)
     ledger.ok(ledger.anna, wire.Unsponsor(ledger.contract_id(), [ONE]))
-    ledger.pass_until(ledger.epoch + 5)
+    ledger.pass_until(ledger.epoch + sponsorship(ledger).end_epoch - rent_of(ledger.state).clock + 4)
     assert not is_stored(ledger)
     ledger.assert_sound()
     return [now - then for now, then in zip(funds(ledger), before, strict=True)]
@@ -380,7 +383,7 @@ def test_unused_rent_returns_to_the_account() -> None:
     ledger = opened()
     put(ledger, term_epochs=END)
     paid = quote(ledger, END)
-    used = quote(ledger, 2).rent
+    used = quote(ledger, 2 + NOTICE).rent
     account, escrow, _ = refunds(ledger)
     assert paid.rent - used <= account - paid.reserve < paid.rent and escrow == 0
 

@@ -190,11 +190,14 @@ class Check:
         names |= {row.event.contract async for row in self.ledger.all_events(account=publisher) if row.event.contract}
         contracts = zip(sorted(names), await find_all(self.ledger, CONTRACTS, sorted(names)), strict=True)
         counts = {
-            name: each.segments for name, each in contracts if each and each.publisher == publisher and each.cancelled_epoch < 0
+            name: each.staying_segments
+            for name, each in contracts
+            if each and each.publisher == publisher and each.cancelled_epoch < 0
         }
 
         def missing() -> Counter[bytes]:
-            return Counter(counts) - Counter(each.contract for at in books.segments for each in own_sponsors(books, at))
+            found = (each.contract for at in books.segments for each in own_sponsors(books, at) if not each.has_notice)
+            return Counter(counts) - Counter(found)
 
         for name in missing():
             known |= {SegmentID(row.event.segment) async for row in self.ledger.all_events(contract=name) if row.event.segment}

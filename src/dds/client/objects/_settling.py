@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Collection, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
 
 from dds.client.discovery.network import Network
+from dds.client.objects.erased_segments import limit_erased
 from dds.client.objects.home_terms import needs_of_home, present_need
 from dds.client.objects.removal import Release
 from dds.client.objects.renewal import RenewalResult, keep_until
@@ -54,6 +55,7 @@ async def settle(network: Network, catalog: Catalog, ledger: LedgerClient, *, is
             # Without pins, the home that dropped the reference may have stored something there again.
             certain = [at for at, is_own in due.items() if is_own or books.rules >= Rules.V9 or not running(books, at)]
             await Release(ledger, network.key, catalog, network, is_shared).run(certain)
+            await limit_erased(network, catalog, ledger)
     return notes
 
 

@@ -20,7 +20,7 @@ from dds.ledger.rules.content_endowments import endowed_contract_id
 from dds.primitives.cid import CID
 from dds.primitives.errors import FormatError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
-from dds.protocol._keeping import running
+from dds.protocol._keeping import outlasts_erasure, running
 from dds.protocol._replacement import paying
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog
@@ -96,6 +96,9 @@ class Withdrawal:
                 return False
             if payers and not self.stays:
                 self.stays = "others pay for a segment that holds it, so nodes keep its bytes while they do"
+            lasting = (outlasts_erasure(books, each, network.key.public, is_own=False) for each in books.segments.values())
+            if not self.stays and any(lasting):
+                self.stays = "others can still restore a segment that holds it, so nodes keep its bytes until then"
             held, known = await asyncio.to_thread(
                 lambda: (catalog.keeping.held(network.now_ms()), {*catalog.terms.needed(named), *catalog.keeping.queued()})
             )

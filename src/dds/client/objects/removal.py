@@ -31,7 +31,7 @@ from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.keys import SigningKey
 from dds.primitives.text import counted
-from dds.protocol._keeping import live_pins, may_be_claimed, running
+from dds.protocol._keeping import live_pins, may_be_claimed, released_end, running
 from dds.protocol._references import Reference
 from dds.protocol._replacement import paying
 from dds.protocol._reuse import absent_max
@@ -138,6 +138,8 @@ class Release:
                     catalog.remove_references(cid, partial(which, cid))
                 for segment in ending:
                     catalog.forget_segment(segment)  # so that a later put does not reuse it
+                kept_ms = {at: epoch_begins_ms(books.params, released_end(books, at)) for at in ending}
+                catalog.removed.note_released(kept_ms, self._now_ms())
                 keeping.forget_pins({at: pins.get(at, ()) for at in ending})
                 keeping.unqueue(ending | catalog.terms.needed(segments))
 
@@ -284,7 +286,7 @@ class Removal:
             unused = refund(books, segment, entry)
             back += unused
             to_account += unused if books.contracts[entry.contract].cancelled_epoch >= 0 else min(unused, entry.account_money)
-            others += any(each.contract not in books.contracts for each in segment.sponsors)
+            others += any(each.contract not in books.contracts for each in paying(segment))
         ends = [last_epoch_end(books, entry) for _, entry in paid]
         when = epoch_begins_ms(books.params, max(ends) + 1) if ends else None  # a node settles it then, or soon after
         names = sorted({books.contracts[entry.contract].class_name for _, entry in paid})

@@ -39,6 +39,7 @@ from dds.wire.ledger import (
     CancelReservations,
     ContentPart,
     Deposit,
+    EraseSegments,
     KnownPins,
     OpenContract,
     Pay,
@@ -242,6 +243,10 @@ class Executor:
         for contract in dict.fromkeys(entry.contract for _, entry in paid):
             segments: list[bytes] = sorted(segment for segment, entry in paid if entry.contract == contract)
             await self._in_batches(partial(Unsponsor, contract), segments)
+
+    async def erase(self, segments: Collection[SegmentID]) -> None:
+        """Rules 10: have nodes delete these released or expired segments within the default notice period."""
+        await self._in_batches(EraseSegments, sorted(map(bytes, segments)))
 
     async def _in_batches(self, body_of: Callable[[list[T]], AnyBody], items: list[T]) -> list[T]:
         """A refused batch is sent again item by item. Returns the items whose sponsorship has ended."""

@@ -129,7 +129,7 @@ async def _read_with_custom(
 
 def budget_state(books: LedgerSnapshot) -> Funded:
     budget = books.budget or Budget(0, 0, {})
-    used = [each for each in budget.contracts.values() if each.cancelled_epoch < 0 and each.rent_bytes]
+    used = [each for each in budget.contracts.values() if each.cancelled_epoch < 0 and each.staying_bytes]
     cost = _month_cost(books, budget)
     covered = max(0, budget_outlook(books, budget).horizon - books.epoch) * books.params.epoch_ms if cost else None
     skipped = [each.class_name for each in used if not each.renews]
@@ -156,7 +156,7 @@ def budget_problem(books: LedgerSnapshot, budget: Budget) -> str:
 
 def _month_cost(books: LedgerSnapshot, budget: Budget) -> int:
     rent = sum(
-        month_price(books.chain.lane(storage_role(each.class_name)).price, each.rent_bytes, books.params)
+        month_price(books.chain.lane(storage_role(each.class_name)).price, each.staying_bytes, books.params)
         for each in budget.contracts.values()
         if each.renews and each.cancelled_epoch < 0
     )

@@ -9,7 +9,7 @@ from typing import Final
 
 from dds.client.payment.put_terms import PutTerms
 from dds.ledger import rent
-from dds.ledger.records import Chain, Contract, Course, Segment
+from dds.ledger.records import Chain, Contract, Segment
 from dds.ledger.seals import first_term_price
 from dds.ledger.versions import Rules
 from dds.primitives.errors import DDSError, UnavailableError
@@ -37,7 +37,7 @@ def plan_reuse(terms: PutTerms, chain: Chain, segment: Segment | None, reused: R
     payers = dict.fromkeys(terms.payers, Contract(b"", "", 0, 0, terms.epochs, today))
     books = LedgerSnapshot(terms.params, chain, chain.epoch, payers, {at: segment}, rules=Rules.V10)
     own = [each for each in segment.sponsors if each.contract in payers and not stripes & ~each.stripes]
-    ends = [each.end_epoch + (each.course == Course.LEAVING) for each in own]  # only a payment takes a release back
+    ends = [each.end_epoch for each in own]
     end = max([chain.epoch + terms.epochs + (not own), *ends])  # a new sponsorship begins with the next epoch
     wish = Wish(stripes, end, terms.contract)
     return wish, plan_segment(books, at, wish)

@@ -141,7 +141,7 @@ class Replacement:
         if self._earlier is not None and self._earlier.books is not None:
             needed = await asyncio.to_thread(self.catalog.terms.needed, self._unused)
             if refund := unused_rent(self._earlier.books, set(self._unused) - needed):
-                self.notes.append(f"about {short_tokens(refund)} of unused rent is refunded when the earlier copy is released")
+                self.notes.append(f"about {short_tokens(refund)} of unused rent is refunded when the earlier copy has ended")
         if self.desk is not None and self.until_ms:
             self._count(await _extend(self.network, self.catalog, self.desk.ledger, content, self.until_ms))
 

@@ -427,6 +427,8 @@ class Reuse:
         stored = await self._stored.look(segment_id, _holders(segment), absent_max(m))
         if not stored.is_reusable(m) or not _is_present_encoding(stored, segment.record):
             return None
+        if stored.entry is not None and all(each.has_notice for each in stored.entry.sponsors):
+            return None  # it may hold erased data, and fingerprints outlive a withdrawal
         await self._fetcher.index(segment)
         if not await claim_if_borrowed(self._stored, self._catalog, segment_id, sorted(stored.confirmed)):
             return None

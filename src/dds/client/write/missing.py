@@ -19,7 +19,7 @@ from dds.client.write.reuse_paid import cached_segment, choose_copies
 from dds.client.write.stored_segments import Stored, StoredSegments
 from dds.client.write.survey import Survey
 from dds.erasure.geometry import SIZED_CLASSES
-from dds.ledger.rules.rates import leaving_bytes
+from dds.ledger.records import Course
 from dds.primitives.ids import ID_BYTES, SegmentID
 from dds.protocol._replacement import paying
 from dds.protocol._reuse import is_strong
@@ -85,7 +85,8 @@ def _missing(
     ahead_epochs = -(-ahead_ms // payment.terms.params.epoch_ms)
     widths = [record.width for record, _, _ in kept] + [payment.geometry.n] * (new_bytes // payment.geometry.segment_bytes + 2)
     # Their unrefunded rent may pay for the term, but they need renewals again.
-    released = {at for at in shared if (entry := states[at].entry) and payment.terms.contract in leaving_bytes(entry)}
+    sponsors = ((at, each) for at in shared if (entry := states[at].entry) for each in entry.sponsors)
+    released = {at for at, each in sponsors if each.contract == payment.terms.contract and each.course == Course.LEAVING}
     return Missing(
         packed_bytes=new_bytes,
         section_bytes=_section_bytes(widths, survey.runs + 2 * sum(map(len, copies.values()))),

@@ -47,6 +47,8 @@ def open_contract(state: State, tx: Tx, body: OpenContract) -> None:
         reservations=old.reservations if old else 0,  # keeps counting, so that no reservation id repeats
         segments=old.segments if old else 0,
         rent_bytes=old.rent_bytes if old else 0,
+        leaving_bytes=old.leaving_bytes if old else 0,
+        leaving_segments=old.leaving_segments if old else 0,
         swept=old.swept if old else 0,
         renews=state.rules >= Rules.V2,
     )

@@ -8,7 +8,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from dds.ledger.faults import require, require_ascending
-from dds.ledger.notice import NOTICE_MS_MAX, default_notice_epochs, notice_epochs, unpaid_epochs
+from dds.ledger.notice import default_notice_epochs, notice_epochs, notice_epochs_max, unpaid_epochs
 from dds.ledger.records import ENDED, NOTICES, SEGMENTS, Course, Notice, Segment, SponsorEntry
 from dds.ledger.rules.funding import find_contract
 from dds.ledger.rules.holding import touch
@@ -19,7 +19,7 @@ from dds.wire.ledger import EraseSegments, SetNotice, Tx
 
 def set_notice(state: State, tx: Tx, body: SetNotice) -> None:
     """A shorter period waits for the present one, or whoever can release could also skip the notice."""
-    most = max(NOTICE_MS_MAX // state.params.epoch_ms, default_notice_epochs(state.params))
+    most = notice_epochs_max(state.params)
     require(body.epochs <= most, "notice-too-long", f"a notice period lasts at most {most} epochs")
     before = state.find(NOTICES, tx.sender)
     present = notice_epochs(state.params, before, state.epoch)
@@ -64,4 +64,4 @@ def _limited(state: State, entry: SponsorEntry, last: int) -> SponsorEntry:
     """A released sponsorship whose stripes are kept, paid or not, at most until the rent clock is `last`."""
     end = min(entry.end_epoch, last)
     kept = min(unpaid_epochs(state.params, entry), last - end)
-    return replace(entry, end_epoch=end, cut_epochs=entry.prepaid_end - end, is_final=True, kept_epochs=kept)
+    return replace(entry, end_epoch=end, cut_epochs=entry.prepaid_end - end, has_notice=True, is_final=True, kept_epochs=kept)

@@ -27,7 +27,6 @@ from dds.ledger.records import (
     RENT,
     SEGMENTS,
     STANDINGS,
-    Course,
     Earning,
     Holding,
     Rent,
@@ -224,20 +223,21 @@ def keep(state: State, segment_id: bytes, segment: Segment) -> Segment:
 
 
 def leaving_bytes(segment: Segment | None) -> dict[bytes, int]:
-    """The sizes of the segment's released sponsorships, by contract."""
+    """The sizes of the segment's sponsorships that are under notice, by contract."""
     if segment is None:
         return {}
-    leaving = (each for each in segment.sponsors if each.course == Course.LEAVING)
+    leaving = (each for each in segment.sponsors if each.has_notice)
     return {each.contract: sponsored_bytes(segment.stripes, each.stripes) for each in leaving}
 
 
 def _count_leaving(state: State, before: dict[bytes, int], after: dict[bytes, int]) -> None:
-    """A forecast of renewals needs this, because no catalog lists a released segment."""
+    """Forecasts and recounts need this, because no catalog lists a released segment."""
     for identifier in sorted(before.keys() | after.keys()):
         if change := after.get(identifier, 0) - before.get(identifier, 0):
             contract = state.get(CONTRACTS, identifier, "no-such-contract", "contract")
-            size = max(0, contract.leaving_bytes + change)  # a release before rules 10 was not counted
-            state.put(CONTRACTS, identifier, replace(contract, leaving_bytes=size))
+            size = contract.leaving_bytes + change
+            count = contract.leaving_segments + (identifier in after) - (identifier in before)
+            state.put(CONTRACTS, identifier, replace(contract, leaving_bytes=size, leaving_segments=count))
 
 
 # -- nodes ------------------------------------------------------------------------------------------------------------------

@@ -120,9 +120,10 @@ def _with_notice(state: State, entry: SponsorEntry, begins: int) -> SponsorEntry
     """If its prepaid time ends before the notice does, it expires then, so that nodes keep the data all the same."""
     chosen = state.find(NOTICES, find_contract(state, entry.contract).publisher)
     end = begins + notice_epochs(state.params, chosen, state.epoch)
+    leaving = replace(entry, course=int(Course.LEAVING), has_notice=True)
     if entry.end_epoch < end:
-        return replace(entry, course=int(Course.LEAVING))
-    return replace(entry, course=int(Course.LEAVING), end_epoch=end, cut_epochs=entry.end_epoch - end, is_final=True)
+        return leaving
+    return replace(leaving, end_epoch=end, cut_epochs=entry.end_epoch - end, is_final=True)
 
 
 def pin_segments(state: State, tx: Tx, body: PinSegments) -> None:
@@ -229,6 +230,7 @@ def _more_time(
         course=int(Course.PAID),
         from_pool=entry.pool_money,
         from_account=entry.account_money + paid.from_account,
+        has_notice=False,
         cut_epochs=0,
         is_final=False,
         kept_epochs=0,

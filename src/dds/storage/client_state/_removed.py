@@ -2,13 +2,15 @@
 
     removed    per object and segment that held it: from when that segment is repacked, if other objects still need it
     erasures   per erased object whose manifests may still be served: the latest date that such a manifest can have
+    former     per segment and object that no longer needs it: until when nodes may keep it, once it is released
+    erased     the segments of erased objects, until the ledger is known to end them in time
 
 Part of the catalog (catalog.py); older releases ignore these tables. Source: docs/spec/erasure.md.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from dds.primitives.cid import CID
@@ -19,7 +21,18 @@ TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS removed(cid BLOB, segment BLOB, due_ms INT, is_erased INT, PRIMARY KEY(cid, segment)) "
     "WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS erasures(cid BLOB PRIMARY KEY, through_ms INT) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS former(segment BLOB, cid BLOB, until_ms INT, PRIMARY KEY(segment, cid)) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS erased(segment BLOB PRIMARY KEY) WITHOUT ROWID",
 )
+FORMER: Final = (  # triggers see every repack, second put, removal and merge
+    "CREATE INDEX IF NOT EXISTS former_by_cid ON former(cid)",
+    "CREATE INDEX IF NOT EXISTS former_by_end ON former(until_ms) WHERE until_ms IS NOT NULL",
+    "CREATE TRIGGER IF NOT EXISTS segment_left AFTER DELETE ON segment_users "
+    "BEGIN INSERT OR IGNORE INTO former VALUES (old.segment, old.cid, NULL); END",
+    "CREATE TRIGGER IF NOT EXISTS segment_joined AFTER INSERT ON segment_users "
+    "BEGIN DELETE FROM former WHERE segment = new.segment AND cid = new.cid; END",
+)
+_IS_UNUSED: Final = "NOT EXISTS (SELECT 1 FROM segment_users WHERE segment_users.segment = {}.segment)"
 
 
 class RemovedRecords:
@@ -27,11 +40,29 @@ class RemovedRecords:
         self._db = db
 
     def add(self, cid: CID, segments: Iterable[SegmentID], due_ms: int, *, is_erased: bool = False) -> None:
+        """An erasure also covers the segments that held the object earlier."""
+        if is_erased:
+            segments = [*segments, *(each for (each,) in self._rows("SELECT segment FROM former WHERE cid = ?", cid))]
+            self._write("REPLACE INTO erased VALUES (?)", [(each,) for each in segments])
         statement = (
             "INSERT INTO removed VALUES (?1, ?2, ?3, ?4) "
             "ON CONFLICT DO UPDATE SET due_ms = min(due_ms, ?3), is_erased = is_erased OR ?4"
         )
         self._write(statement, [(cid, segment, due_ms, is_erased) for segment in segments])
+        if is_erased:
+            self._write("DELETE FROM former WHERE cid = ?", [(cid,)])
+
+    def note_released(self, until_ms: Mapping[SegmentID, int], now_ms: int) -> None:
+        """Record until when nodes may keep these segments, and forget those that they have deleted."""
+        self._write("UPDATE former SET until_ms = ?2 WHERE segment = ?1", list(until_ms.items()))
+        self._write(f"DELETE FROM former WHERE until_ms < ? AND {_IS_UNUSED.format('former')}", [(now_ms,)])  # noqa: S608 - our own text
+
+    def erased_segments(self) -> list[SegmentID]:
+        """Omits those that a listed object needs: if it has expired, nodes must go on keeping it."""
+        return [each for (each,) in self._rows(f"SELECT segment FROM erased WHERE {_IS_UNUSED.format('erased')}")]  # noqa: S608 - our own text
+
+    def note_limited(self, segments: Iterable[SegmentID]) -> None:
+        self._write("DELETE FROM erased WHERE segment = ?", [(each,) for each in segments])
 
     def segments(self, cid: CID) -> list[SegmentID]:
         return [segment for (segment,) in self._rows("SELECT segment FROM removed WHERE cid = ?", cid)]
@@ -44,6 +75,9 @@ class RemovedRecords:
         """Record the outcome of a purge that began at `began_ms`. Later removals from the same segments stay due."""
         self._write("DELETE FROM removed WHERE segment = ? AND due_ms <= ?", [(each, began_ms) for each in clean])
         self._write("UPDATE removed SET due_ms = ?2 WHERE segment = ?1 AND due_ms < ?2", [(each, retry_ms) for each in left])
+        # One that stays in use has nothing erased in it, so a later removal gets its full notice.
+        is_clean = f"NOT {_IS_UNUSED.format('erased')} AND segment NOT IN (SELECT segment FROM removed)"  # noqa: S608 - our own text
+        self._write(f"DELETE FROM erased WHERE {is_clean}", [()])  # noqa: S608 - our own text
 
     def begin_erasure(self, cid: CID, through_ms: int) -> None:
         statement = "INSERT INTO erasures VALUES (?1, ?2) ON CONFLICT DO UPDATE SET through_ms = max(through_ms, ?2)"

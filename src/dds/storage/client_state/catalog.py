@@ -107,7 +107,7 @@ def _extend(db: sqlite3.Connection) -> None:
         add_table(db, statement)
     needs_index.add_index(db)
     with suppress(sqlite3.OperationalError):  # on a full or read-only disk, queries work without them
-        for statement in (*_INDEXES, *keeping_records.TRIGGERS):
+        for statement in (*_INDEXES, *keeping_records.TRIGGERS, *_removed.FORMER):
             db.execute(statement)
 
 

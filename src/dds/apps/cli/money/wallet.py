@@ -25,6 +25,7 @@ from dds.apps.cli.common.ledger_session import (
 )
 from dds.apps.cli.common.ledger_text import facts, table
 from dds.apps.cli.common.session import Session, command, command_hint, fields, group, plain
+from dds.apps.cli.money.notice import notice
 from dds.primitives.errors import InputError, LedgerRefused
 from dds.primitives.ids import account_text, id_text
 from dds.primitives.money import SYMBOL, format_tokens, parse_tokens
@@ -58,7 +59,7 @@ class Holdings:
 def app() -> typer.Typer:
     """The `wallet` group."""
     made = group("wallet", "Manage accounts, check balances and send tokens.")
-    for run in (new, show, send, deposit, withdraw, grant):
+    for run in (new, show, send, deposit, withdraw, grant, notice):
         command(made)(run)
     command(made, "list")(list_wallets)
     return made

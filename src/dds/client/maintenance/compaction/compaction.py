@@ -47,6 +47,7 @@ from dds.client.payment.offers import Confirm, accept
 from dds.client.results import Progress
 from dds.client.transfer.manifest import takes_manifest
 from dds.ledger.records import CONTRACTS, SEGMENTS, Course
+from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.outage import surviving_outages
 from dds.primitives.cid import CID, cid_text
@@ -231,11 +232,12 @@ class Compaction:
         if self.only_home or found.books is None:
             return
         if (unknown := await self._count_unknown(found.books)) > 0:
+            delay = "; what they have released counts for a few more epochs" if found.books.rules < Rules.V10 else ""
             raise UnavailableError(
                 f"this key pays for {counted(unknown, 'segment')} that this home does not know: another home may need what "
                 "compaction would release",
-                hint="run 'dds catalog sync' in the other homes; what they have released counts for a few more epochs. If no "
-                "other home stores with this key: dds compact --only-home",
+                hint=f"run 'dds catalog sync' in the other homes{delay}. If no other home stores with this key: "
+                "dds compact --only-home",
             )
 
     async def _count_unknown(self, books: LedgerSnapshot) -> int:
@@ -262,7 +264,9 @@ class Compaction:
             released = [(segment, each.contract, each.end_epoch) for segment, each in paid if each.course == Course.LEAVING]
             await asyncio.to_thread(journal.note_leaving, released, books.epoch)
             await asyncio.to_thread(journal.prune, [segment for segment, entry in entries.items() if entry is None])
-        sponsored: int = sum(each.segments for each in contracts if each is not None)
+        sponsored: int = sum(each.staying_segments for each in contracts if each is not None)
+        if books.rules >= Rules.V10:  # what any home has released is not counted, or a repack would wait for its notice
+            return sponsored - sum(not each.has_notice for _, each in paid)
         return sponsored - len(ours) - len(paid)
 
     # -- switching --------------------------------------------------------------------------------------------------------

@@ -36,10 +36,11 @@ from dds.client.write.put_segments import NewSegments
 from dds.client.write.stored_segments import StoredSegments
 from dds.client.write.widening import named_encoding
 from dds.erasure.compression import StoredBlock, store_block
-from dds.erasure.geometry import CLASSES, Geometry
+from dds.erasure.geometry import CLASSES, Geometry, contract_class
 from dds.erasure.segment_builder import ClosedSegment, SegmentBuilder
 from dds.ledger.records import Contract, contract_id
 from dds.ledger_client.client import LedgerClient
+from dds.placement.roles import storage_role
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.hashing import tagged_hash
@@ -228,14 +229,14 @@ class Repacking:
             PutPayment(
                 self.ledger,
                 self.network.key,
-                payer,
+                contract_class(name, *geometry) if at == 0 and form and storage_role(payer) != form.role else payer,
                 geometry,
                 str(epochs),
                 None,
                 self.confirm,
                 contract=contract_id(contract.publisher, payer),
             )
-            for payer, epochs in self.job.payers or [(contract.class_name, self.job.repack.epochs)]
+            for at, (payer, epochs) in enumerate(self.job.payers or [(contract.class_name, self.job.repack.epochs)])
         )
         await payment.begin(size, [each.nodes for each in await asyncio.to_thread(self.catalog.open_uploads, key)])
         stored = StoredSegments(self.network, payment)

@@ -259,7 +259,15 @@ def plan_jobs(found: HomeTerms, seen: Survey, bytes_max: int, purged: Collection
     for (_, form), candidates in families.items():
         contract = books.contracts[form.contracts[0]]
         price = books.chain.lane(form.role).price
-        terms = Terms(books.params, form.geometry, price, contract.term_epochs, contract.renews, books.rules >= Rules.V10)
+        terms = Terms(
+            books.params,
+            form.geometry,
+            price,
+            contract.term_epochs,
+            contract.renews,
+            books.rules >= Rules.V10,
+            books.notice_epochs,
+        )
         for repack in plan_repacks(candidates, terms, bytes_max):
             if repack.live_bytes <= bytes_max:
                 bytes_max -= repack.live_bytes

@@ -262,7 +262,7 @@ class Move:
             )
         if any(contract is None or contract.publisher != self.network.key.public for contract in contracts):
             raise InputError(
-                f"segment {id_text(segment_id)[:16]} cannot be moved: other publishers also pay for it",
+                f"segment {id_text(segment_id)[:16]} cannot be moved: other publishers also pay for it, or may restore it",
                 hint="put the content again with --dedup off to get a copy that is not shared",
             )
 
@@ -291,7 +291,8 @@ class Move:
         if self.desk is None or self.only is not None:  # an upgrade's plan states it
             return 0
         moving = [part.row.segment_id for part in parts if not part.is_there]
-        return unused_rent(await read_books(self.desk.ledger, self.network.key.public, moving, self.network.now_ms), moving)
+        books = await read_books(self.desk.ledger, self.network.key.public, moving, self.network.now_ms)
+        return unused_rent(replace(books, notice_epochs=0), moving)  # a replaced encoding has no notice
 
     def _standing(self, parts: Sequence[_Part]) -> SegmentStanding:
         names = tuple(dict.fromkeys(part.class_name for part in parts))

@@ -1,0 +1,55 @@
+"""`dds wallet notice`: shows or sets how long an account's removals can be undone. ledger/rules/notices.py has the rule."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, YesOption, confirm, with_ledger
+from dds.apps.cli.common.session import Session
+from dds.primitives.errors import InputError, UnavailableError
+
+
+def notice(
+    session: Session,
+    period: Annotated[str | None, typer.Argument(metavar="[PERIOD]", help="The new period, such as 30d; at most 1y.")] = None,
+    wallet: WalletOption = None,
+    yes: YesOption = False,
+) -> None:
+    """Show or set how long removed data stays paid and can be restored.
+
+    The default is 14 days. A longer period applies to removals from now on; a shorter one begins only after the present one.
+    """
+    from dds.ledger.notice import notice_epochs, notice_epochs_max
+    from dds.ledger.records import CHAIN, NOTICES, PARAMS, UPGRADE
+    from dds.ledger.versions import Rules
+    from dds.primitives.amounts import duration_text
+    from dds.protocol.quote import parse_term
+    from dds.protocol.terms import epoch_begins_ms
+    from dds.runtime.dates import date_text
+    from dds.wire.ledger import SetNotice
+
+    async def work(desk: LedgerSession) -> None:
+        params, upgrade = await desk.client.find_many([(PARAMS, b""), (UPGRADE, b"")])
+        if upgrade is None or upgrade.version < Rules.V10:
+            raise UnavailableError(f"a notice period requires ledger rules {Rules.V10}", hint="see: dds ledger status")
+        if period is not None:
+            epochs = parse_term(period, params.epoch_ms)
+            if epochs > notice_epochs_max(params):
+                raise InputError(f"a notice period of {period} is too long", hint="the longest is 1y")
+            span = duration_text(epochs * params.epoch_ms)
+            confirm(session, f"Pay for removed data for {span}, and then let nodes delete it?", yes=yes)
+            await desk.send(SetNotice(epochs))
+        chain, chosen = await desk.client.find_many([(CHAIN, b""), (NOTICES, desk.key.public)])
+        present_ms = notice_epochs(params, chosen, chain.epoch) * params.epoch_ms
+        result = {"notice_ms": present_ms, "next_notice_ms": None, "next_from_ms": None}
+        text = f"removed data stays paid and can be restored for {duration_text(present_ms)}"
+        if chosen is not None and chosen.since_epoch > chain.epoch:
+            next_ms = chosen.epochs * params.epoch_ms
+            from_ms = epoch_begins_ms(params, chosen.since_epoch)
+            result |= {"next_notice_ms": next_ms, "next_from_ms": from_ms}
+            text += f"; from {date_text(from_ms)} on, for {duration_text(next_ms)}"
+        session.result(result, text)
+
+    with_ledger(session, work, wallet=wallet)

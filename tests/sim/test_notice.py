@@ -1,0 +1,60 @@
+"""The notice period of a release, with production parameters, on the real programs in virtual time."""
+
+from random import Random
+
+from dds.harness.sim.tester._erasure import Erasures, _Erased
+from dds.harness.sim.tester.world import DAY_S
+from dds.primitives.cid import parse_cid
+from tests.sim.test_erasure import is_readable, put
+from tests.sim.test_small_networks import village
+from tests.support.virtual_time import play
+
+DAY_MS = 1000 * DAY_S
+
+
+async def chosen_period(world):
+    it = await village(world, 4, with_content=False)
+    assert (await it.dds(it.home, "wallet notice"))["notice_ms"] == 14 * DAY_MS
+    for period in "2y", "soon", "0":
+        assert not (await world.dds(it.home, "wallet notice", period, "--yes")).ok
+    await it.dds(it.home, "wallet notice", "30d", "--yes")
+    told = await it.dds(it.home, "wallet notice", "1d", "--yes")
+    assert (told["notice_ms"], told["next_notice_ms"]) == (30 * DAY_MS, DAY_MS)
+    content = await put(it, 1, "--term", "90d", size=3_000_000)
+    removed = await it.dds(it.home, "rm", content, "--yes")
+    await world.leap(29 * DAY_S)
+    assert await is_readable(world, it, content)
+    before = (await it.dds(it.home, "wallet show"))["balance"]
+    await world.leap(2 * DAY_S)
+    refund = (await it.dds(it.home, "wallet show"))["balance"] - before
+    assert abs(refund - removed["refund"]) < refund // 50, (refund, removed)
+    assert (await it.dds(it.home, "wallet notice"))["notice_ms"] == DAY_MS
+
+
+def test_the_stated_refund_arrives_after_the_chosen_period(tmp_path):
+    play(chosen_period, tmp_path)
+
+
+async def erased_in_time(world):
+    it = await village(world, 4, with_content=False)
+    await it.dds(it.home, "wallet notice", "200d", "--yes")
+    expired = await put(it, 0, "--term", "1d")
+    await world.leap(3 * DAY_S)
+    ending = await put(it, 1, "--term", "1d")
+    prepaid = await put(it, 2, "--term", "1y")
+    posts = [await put(it, seed, "--append-log") for seed in (3, 4, 5)]
+    await it.dds(it.home, "compact", "--yes")
+    await it.dds(it.home, "rm", posts[1], "--yes")
+    pack = (await it.dds(it.home, "compact", "--purge", "--yes"))["segments_before"]
+    assert pack == 1, "so an earlier segment has the first post too"
+    erased = []
+    for seed, content in enumerate([expired, ending, prepaid, posts[0]]):
+        date_ms = (await it.dds(it.home, "rm", content, "--erase", "--yes"))["gone_by_ms"]
+        assert date_ms <= world.now_ms() + 33 * DAY_MS
+        erased.append(_Erased(it.owner, parse_cid(content), Random(seed).randbytes(2000), date_ms))
+    for each in erased:
+        await Erasures(it.users, it.faults, None)._check_disks(each)
+
+
+def test_an_erasure_keeps_its_date_after_an_expiry_a_repack_or_with_a_long_notice(tmp_path):
+    play(erased_in_time, tmp_path)
