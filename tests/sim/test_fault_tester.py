@@ -32,7 +32,8 @@ LEFT_OUT = {
         devnet outage, devnet pause, devnet resume, devnet start, devnet up""",
     "it writes settings and keys on its own machine only": """
         cache clear, gateway reader, gateway token, ledger init, ledger invite, node alerts, node init,
-        network gateways, policy init, wallet grant, wallet new, wallet notice""",
+        network gateways, policy init, wallet grant, wallet new""",
+    "the oracle assumes the default period; test_notice.py plays others": "wallet notice",
     "it needs real sockets; the tester founds its network from a genesis, and nodes stake with `node join`": """
         network create, network invite, network join""",
     "it needs a replicated ledger or an archive host, and the tester has one embedded ledger": """

@@ -329,7 +329,7 @@ async def test_a_repair_restores_a_date_that_a_listing_has_since_shown_as_earlie
     async with two_homes(tmp_path) as (_, a, _):
         stored = await a.put(album(tmp_path / "album", 1), LONG)
         await a.ledger().submit(a.network.key, Unsponsor(stored.payment.contract, [segment_of(a, stored.content)]))
-        assert await days(a) == {stored.content: 0}
+        assert await days(a) == {stored.content: 14}  # the notice period
         with pytest.raises(InputError, match="not accepted"):
             await check_catalog(a, repair=True, confirm=lambda offer: False)
         assert (await check_catalog(a, repair=True)).extended == 1 and await days(a) == {stored.content: 400}

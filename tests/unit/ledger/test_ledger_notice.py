@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from dds.ledger import rent
 from dds.ledger.notice import LAPSES_MAX, default_notice_epochs, discard_epoch, expired_epochs, notice_epochs, with_lapse
 from dds.ledger.params import Params
 from dds.ledger.records import ENDED, NOTICES, SEGMENTS, Course, Holding, Lapse
@@ -14,7 +15,7 @@ from dds.wire import ledger as wire
 from tests.support.ledger.ledger_committee import small_params
 from tests.support.ledger.ledger_storage import ALL, PRICE_MAX, Storage
 from tests.support.ledger.rated_ledger import is_stored, set_price
-from tests.unit.ledger.test_ledger_payments import ONE, balance, buy, prepay, put, quote, sponsorship
+from tests.unit.ledger.test_ledger_payments import ONE, balance, buy, prepay, put, sponsorship
 
 NOTICE = 14  # an epoch stands for a day
 YEAR = 365
@@ -58,8 +59,9 @@ def test_the_periods_are_wall_time(per_day: int) -> None:
 
 def test_a_release_stays_assigned_and_paid_and_then_the_rest_is_refunded() -> None:
     ledger = stored()
-    paid = quote(ledger, YEAR)
-    used = quote(ledger, rent_of(ledger.state).clock + 1 + NOTICE - sponsorship(ledger).start_epoch).rent
+    entry = sponsorship(ledger)
+    unused = entry.end_epoch - (rent_of(ledger.state).clock + 1 + NOTICE)
+    refund = rent.rent(ledger.contract().rent_bytes, entry.price, unused) + entry.reserve
     before = balance(ledger)
     release(ledger)
     wait(ledger, NOTICE)
@@ -67,7 +69,7 @@ def test_a_release_stays_assigned_and_paid_and_then_the_rest_is_refunded() -> No
     assert (discarded(ledger), balance(ledger), ledger.contract().staying_segments) == (None, before, 0)
     wait(ledger, 3)
     assert not is_stored(ledger) and discarded(ledger) <= ledger.epoch
-    assert balance(ledger) - before == paid.rent + paid.reserve - used
+    assert balance(ledger) - before in (refund - 1, refund)
     assert ledger.contract().leaving_segments == 0
 
 

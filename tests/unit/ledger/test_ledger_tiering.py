@@ -46,7 +46,7 @@ class Tiered(Storage):
     """Anna has allowed moves of her one segment, which may go to the archive now."""
 
     def __init__(self, rules: int = Rules.V7) -> None:
-        params = small_params(reservation_epochs=LEASE, repair_turn_epochs=1)
+        params = small_params(reservation_epochs=LEASE, repair_turn_epochs=1, grace_ms=small_params().epoch_ms)
         super().__init__(12, params=params, storing_roles=("asn", "ssn"), rules=rules)
         self.open(term=TERM)
         self.store()
