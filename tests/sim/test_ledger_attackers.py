@@ -67,7 +67,6 @@ SELF_DEAL_LOSS_PPM = 5_600  # of the rent, at least: the fee of 2 % less the sub
 WITH_WITNESSES_LOSS_PPM = 1_600  # the same for one who is also paid the whole treasury
 SYBIL_PPM = 1_200_000  # of its share of the weights: draws are without replacement, so many small ones are drawn more often
 CARTEL_FACTOR = PRICE_MAX // PRICE  # who is among the 16 that must be had sets the price, up to the creators' own limits
-OWN_REPORT_PPM = 200_000  # of what a fault costs: another account of the same person is not known for one
 BEACONS_BY_WITHHOLDING = 2  # to choose from, for each secret kept back, at no_reveal_bond_ppm of the bond
 
 MALLORY, MALLET = key_of("publisher 0"), key_of("publisher 1")
@@ -559,12 +558,12 @@ def fraud_cost(reporter: SigningKey, *who: SigningKey) -> int:
     return before - arena.wealth(*who)
 
 
-def test_convicting_an_own_node_gives_back_at_most_the_reporters_fifth() -> None:
+def test_convicting_an_own_node_gives_nothing_back() -> None:
     node = key_of(f"node {WITNESSES}")
     in_full = fraud_cost(MALLORY, MALLORY, MALLET)
-    assert in_full > BOND * arena_params().fraud_bond_ppm // MILLION
+    assert in_full > BOND // len(ALL_HERS) * arena_params().fraud_bond_ppm // MILLION
     assert fraud_cost(node, MALLORY, MALLET, node) == in_full
-    assert fraud_cost(MALLET, MALLORY, MALLET) == pytest.approx(in_full * (MILLION - OWN_REPORT_PPM) / MILLION, abs=3)
+    assert fraud_cost(MALLET, MALLORY, MALLET) == in_full
 
 
 # -- sponsors ---------------------------------------------------------------------------------------------------------------

@@ -116,6 +116,15 @@ class Seat(Message, frozen=True):
     barred_until: int = 0  # epoch; an earlier heartbeat does not restore the seat
 
 
+class Fines(Message, frozen=True):
+    """Rules 10: what a node has cost its operator's bond (ledger/rules/fines.py)."""
+
+    total: int = 0
+    term_end: int = 0  # the epoch in which its last jail term ends; 0: it had none
+    term_part: int = 0  # its part of the bond when that term began
+    term_ppm: int = 0  # how much of that was taken
+
+
 class Run(Message, frozen=True):
     """Epochs first .. first + count - 1 were passed, each subsidised at `scale_ppm` of what is due."""
 
@@ -232,6 +241,8 @@ class EpochRecord(Message, frozen=True):
     revealed: int = 0  # bit i
     beacon: bytes = b""  # the seed of the epoch's challenges
     audited: bytes = b""  # bitmap of the node numbers that had something to prove
+    weights: tuple[int, ...] = ()  # rules 10: by committee position, its operator's earned votes
+    panel_weight: int = 0  # rules 10: those of all drawn operators, seated or not
 
 
 class LossVotes(Message, frozen=True):
@@ -342,7 +353,7 @@ def signed_networks(chain: Chain, upgrade: Upgrade | None) -> tuple[str, ...]:
 
 
 class Page(Message, frozen=True):
-    """Opaque bytes of a node's inventory (ledger/inventory.py)."""
+    """Opaque bytes, such as those of a node's inventory (ledger/inventory.py)."""
 
     data: bytes
 
@@ -409,6 +420,9 @@ EARNINGS: Final = Table(b"p", Earning)  # number_key
 ROSTERS: Final = Table(b"w", Roster, hot=True)  # storage role, plus a page number (u32) for a page
 SEATS: Final = Table(b"h", Seat, hot=True)  # number_key
 EXCUSED: Final = Table(b"y", NumberOf)  # operator -> the epoch by which it has earned back every excuse it used
+LAPSES: Final = Table(EXCUSED.prefix, NumberOf)  # number_key of a witness -> the epoch from which panels leave it out
+PASSED: Final = Table(b"W", Page)  # number_key of an open epoch, then a committee position (u8): that report's bitmap
+FINES: Final = Table(b"X", Fines)  # number_key
 KNOWN_RULES: Final = Table(b"k", NumberOf)  # operator -> the newest rules that its software supports
 ROLLBACKS: Final = Table(b"z", NumberOf)  # operator -> epoch of its last report; empty -> first epoch without recovery
 MOVE_BUDGETS: Final = Table(b"B", MoveBudget)  # publisher
@@ -427,7 +441,7 @@ TABLES: Final[tuple[Table[Any], ...]] = (
     PAID, EPOCHS, PAGES, SPENT_EVIDENCE, UPGRADE, KNOWN_RULES,
     HOSTING, HOST_CHANGES, BALLOT, VOTERS, PAYOUTS, VERDICTS,
     RENT, EARNINGS, TRAFFIC, CONVERTED, ENDED, NOTICES, SURVEY, LOCATION_VOTES,
-    ROLLBACKS, MOVE_BUDGETS, RENEWAL_BUDGETS, REFUSALS,
+    ROLLBACKS, MOVE_BUDGETS, RENEWAL_BUDGETS, REFUSALS, PASSED, FINES,
     ROSTERS, SEATS, EXCUSED, READ_FUNDS, READ_OFFERS, POINT_SERIES, RESTORE_POINTS,
 )  # fmt: skip
 BY_PREFIX: Final[dict[bytes, Table[Any]]] = {table.prefix: table for table in TABLES}
@@ -453,6 +467,8 @@ def encoded(record: Message) -> bytes:
         return _encoder.encode(astuple(record)[: -4 if record.refusing_ppm else -5 if record.silent else -6])
     if type(record) is Reservation and not record.role:
         return _encoder.encode(astuple(record)[: -1 if record.relaxed else -2 if record.asks else -3])
+    if type(record) is EpochRecord and not record.panel_weight:
+        return _encoder.encode(astuple(record)[:-2])
     if type(record) is Ballot:
         return _encoder.encode(
             [[each if each.objections_end or each.against else astuple(each)[:-2] for each in record.proposals]]

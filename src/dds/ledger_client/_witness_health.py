@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from dds.ledger_client.client import LedgerClient
 
 STALLED_EPOCHS: Final = 3  # consecutive epochs closed without a quorum; a restart of all witnesses costs fewer
+WAY_OUT: Final = "dds ledger appoint --self --advertise HOST:PORT --without-majority --force"
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +30,9 @@ class WitnessHealth:
     is_stalled: bool
     reseats_after_epochs: int = 0  # missed epochs until seats are reassigned at this turnout; 0: never
     last_reports: int | None = None  # in the last closed epoch; None: it had no committee
+    votes_percent: int | None = None  # of the earned votes, in the best of the last epochs; None: before rules 10
+    lacks_votes: bool = False  # so waiting does not help
+    missing: tuple[int, ...] = ()  # the present witnesses that reported on none of the last epochs
 
     def text(self) -> str:
         if not self.seats:
@@ -40,17 +44,24 @@ class WitnessHealth:
         """`roles` are those of the asking operator's node."""
         if not self.is_stalled:
             return None
-        found = (
-            f"{self.reports} of {self.seats} witnesses report, but {self.quorum} are needed: for at least "
-            f"{STALLED_EPOCHS} epochs no node was paid and no failure was detected"
-        )
-        todo = "start the witnesses that are down, or "
+        found = f"{self.reports} of {self.seats} witnesses report"
+        if self.reports < self.quorum:
+            found += f", but {self.quorum} are needed"
+        if self.lacks_votes and self.reports:
+            found += f"; they have {self.votes_percent} % of the earned votes, and need over half"
+        found += f": for at least {STALLED_EPOCHS} epochs no node was paid and no failure was detected"
+        if self.lacks_votes:
+            found += ". Meanwhile no term ends, and nodes repair provisionally"
+        named = f" ({', '.join(f'node {each}' for each in self.missing)})" if self.lacks_votes and self.missing else ""
+        todo = f"start the witnesses that are down{named}, or "
         if roles is None or "witness" in roles:
             todo += "make other nodes witnesses ('dds doctor' on such a node prints the command)"
         else:
             todo += f"make this node one: dds node set {roles_words([*roles, 'witness'])}"
         if self.reseats_after_epochs:
             todo += f"; offline witnesses lose their seats after {span_text(self.reseats_after_epochs, params)}"
+        if self.lacks_votes:
+            todo += f". If they are running, the ledger's host does not hear them. If they are gone for good: {WAY_OUT}"
         return Check("witnesses", "fail", found, todo)
 
 
@@ -68,19 +79,15 @@ async def dispute_alarm(
         DDSError: the ledger cannot be asked.
     """
     from dds.ledger.facts import was_audited
+    from dds.ledger.quorums import is_judged
     from dds.ledger.records import EPOCHS, Standing, number_key
     from dds.ledger.rules.standing import passes_in
-    from dds.ledger.rules.witnesses import quorum
 
     closed, found = _last_closed(epoch), standing or Standing()
     if closed.start <= 0 or found.missed_in_row or passes_in(found, closed.start, closed.stop)[0]:
         return None
     for record in await ledger.find_many([(EPOCHS, number_key(each)) for each in closed]):
-        if (
-            record is None
-            or not was_audited(record, number)
-            or record.reported.bit_count() < quorum(params, len(record.committee))
-        ):
+        if record is None or not was_audited(record, number) or not is_judged(record, params):
             return None
     text = f"the witnesses disagreed on the node's last {STALLED_EPOCHS} audits, so it was not paid for them"
     return Check("witnesses", "fail", text, "check node.log for witnesses that reject its responses")
@@ -97,9 +104,9 @@ async def read_witness_health(ledger: LedgerClient, params: Params, epoch: int) 
     Raises:
         DDSError: the ledger cannot be asked.
     """
+    from dds.ledger.quorums import has_most_votes, is_judged, quorum, weight_of
     from dds.ledger.records import EPOCHS, UPGRADE, number_key
-    from dds.ledger.rules.seats import EPOCH_STEPS, steps_of
-    from dds.ledger.rules.witnesses import quorum
+    from dds.ledger.rules.seats import EPOCH_STEPS, reporters_of, steps_in
     from dds.ledger.versions import Rules
 
     first = _last_closed(epoch).start
@@ -108,14 +115,27 @@ async def read_witness_health(ledger: LedgerClient, params: Params, epoch: int) 
     committee = records[0].committee if records and records[0] is not None else ()
     seats = len(committee)
     reported = [record for record in records if record is not None and record.reported]
-    is_judged = any(each.reported.bit_count() >= quorum(params, len(each.committee)) for each in reported)
+    has_verdict = any(is_judged(each, params) for each in reported)
+    has_panel = any(each is not None and each.panel_weight for each in records)
+    unseating = [each for each in reported if has_most_votes(each, each.reported)]
+    percents = [100 * weight_of(each, each.reported) // each.panel_weight for each in reported if each.panel_weight]
     reports = max((each.reported.bit_count() for each in reported), default=0)
-    recovers = reports > 0 and upgrade is not None and upgrade.version >= Rules.V7
-    wait = -(-params.unseat_epochs * EPOCH_STEPS // steps_of(reports, seats)) if recovers else 0
+    recovers = bool(unseating) and upgrade is not None and upgrade.version >= Rules.V7
+    wait = -(-params.unseat_epochs * EPOCH_STEPS // max(map(steps_in, unseating))) if recovers else 0
     closed = dict(zip(epochs, records, strict=True)).get(_last_closed(epoch)[-1])
     last = closed.reported.bit_count() if closed is not None and closed.committee else None
-    is_stalled = first > 0 and seats > 0 and not is_judged and await _any_joined_before(ledger, committee, first)
-    return WitnessHealth(seats, quorum(params, seats), reports, is_stalled, wait, last)
+    is_stalled = first > 0 and seats > 0 and not has_verdict and await _any_joined_before(ledger, committee, first)
+    return WitnessHealth(
+        seats,
+        quorum(params, seats),
+        reports,
+        is_stalled,
+        wait,
+        last,
+        votes_percent=max(percents, default=0) if has_panel else None,
+        lacks_votes=has_panel and not unseating,
+        missing=tuple(sorted(set(committee).difference(*map(reporters_of, reported)))),
+    )
 
 
 async def _any_joined_before(ledger: LedgerClient, numbers: Iterable[int], epoch: int) -> bool:

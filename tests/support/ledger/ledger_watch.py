@@ -56,6 +56,7 @@ class Watch:
         self.worth: dict[Life, tuple[int, int]] = {}  # most bytes, and most price, that it was ever worth
         self.born = 0
         self.votes: dict[int, Counter[int]] = defaultdict(Counter)  # epoch -> node -> votes
+        self.backing: dict[tuple[int, int], Fraction] = defaultdict(Fraction)  # by epoch and node: the votes that passed it
         self.reports: Counter[int] = Counter()
         self.open: dict[int, tuple[int, bytes]] = {}  # not closed yet: quorum, and the bitmap of who had something to prove
         self.lost: dict[int, set[int]] = defaultdict(set)  # by epoch: whose loss a quorum found
@@ -85,7 +86,10 @@ class Watch:
         self._segments(events, changed)
         self._epochs_only_grow()
 
-    def vote(self, epoch: int, passed: bytes, needed: int, audited: bytes) -> None:
+    def vote(self, epoch: int, passed: bytes, needed: int, audited: bytes, part: Fraction) -> None:
+        """`part`: the witness's part of the earned votes; all before rules 10."""
+        for number in _numbers(passed):
+            self.backing[epoch, number] += part
         self.reports[epoch] += 1
         self.open[epoch] = needed, audited
         self.votes[epoch].update(_numbers(passed))
@@ -97,6 +101,7 @@ class Watch:
             needed, audited = self.open.pop(epoch)
             if self.reports[epoch] >= needed:
                 fit = {number for number in _numbers(audited) if self.votes[epoch][number] >= needed}
+                fit = {number for number in fit if 2 * self.backing[epoch, number] > 1}
                 self.passed[epoch] = {each for each in fit - self.lost[epoch] if not self._was_caught(each, epoch, changed)}
 
     def _was_caught(self, number: int, epoch: int, changed: Changed) -> bool:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from fractions import Fraction
 from typing import Any
 
 import msgspec
@@ -202,7 +203,9 @@ class World:
         record = self.epoch_record(body.epoch)
         assert record is not None
         if body.is_vote:
-            self.watch.vote(body.epoch, body.passed, quorum(self.params, len(record.committee)), record.audited)
+            weights = dict(zip(record.committee, record.weights, strict=False))
+            part = Fraction(weights[self.state.node_number(witness)], record.panel_weight) if weights else Fraction(1)
+            self.watch.vote(body.epoch, body.passed, quorum(self.params, len(record.committee)), record.audited, part)
 
     def end_block(self, epochs: int = 0) -> None:
         """Make the open block durable; everything must be sound then. The next one begins so many epochs later."""

@@ -6,14 +6,12 @@ from msgspec.structs import replace
 from dds.ledger.machine import Context, apply_block
 from dds.ledger.money import balance
 from dds.ledger.params import Params
-from dds.ledger.records import Holding
 from dds.ledger.rules.upgrade import NEWEST
-from dds.ledger.rules.witnesses import committee_of
 from dds.primitives.hashing import sha256
 from dds.wire import ledger as wire
 from dds.wire.audit import LeafStatement, open_message, sign_answer
 from dds.wire.codec import decode, encode
-from dds.wire.evidence import InvalidAnswer, encode_evidence
+from dds.wire.evidence import InvalidAnswer, WitnessEquivocation, encode_evidence
 from dds.wire.signed import Signed
 from tests.support.ledger.ledger_committee import BOND, key_of, small_params
 from tests.support.ledger.ledger_storage import Storage
@@ -42,31 +40,52 @@ def test_a_node_key_withdraws_no_stake(ledger):
         ledger.ok(ledger.operators[4], body)
 
 
-def test_a_node_key_forfeits_nearly_the_whole_bond_and_rewards_its_thief(ledger):
+def robbed(ledger):
+    """The number of a holder whose key the thief has."""
     _, (victim, *_) = ledger.store()
     ledger.ok(ledger.anna, wire.Transfer(THIEF.public, 1))
-    root = ledger.segment().segment_root
-    false = encode(LeafStatement(SEGMENT, root, 0, 0, 0, b"false", sha256(b"false"), [], []))
     ledger.to_epoch(ledger.epoch + 8)
+    return victim
+
+
+def frame(ledger, victim, epoch):
+    false = encode(LeafStatement(SEGMENT, ledger.segment().segment_root, 0, 0, 0, b"false", sha256(b"false"), [], []))
+    answer = sign_answer(ledger.nodes[victim], ledger.state.chain.network, epoch, bytes(32), [false])
+    ledger.ok(THIEF, wire.SubmitEvidence(encode_evidence(InvalidAnswer(open_message(answer).signed, false))))
+
+
+def test_a_node_key_costs_one_fine_for_each_jail_term_and_rewards_no_thief(ledger):
+    victim = robbed(ledger)
+    reports = (wire.WitnessReport(ledger.epoch, passed, [], b"", b"") for passed in (b"\1", b"\2"))
+    both = (wire.sign_tx(ledger.nodes[victim], ledger.state.chain.network, 0, each) for each in reports)
+    ledger.ok(THIEF, wire.SubmitEvidence(encode_evidence(WitnessEquivocation(*both))))
+    assert ledger.operator(victim).bond == BOND * 95 // 100
     for past in range(ledger.epoch - 7, ledger.epoch):
-        answer = sign_answer(ledger.nodes[victim], ledger.state.chain.network, past, bytes(32), [false])
-        ledger.ok(THIEF, wire.SubmitEvidence(encode_evidence(InvalidAnswer(open_message(answer).signed, false))))
-    assert ledger.operator(victim).bond < BOND // 100
-    assert balance(ledger.state, THIEF.public) > BOND // 6
+        frame(ledger, victim, past)
+    ledger.to_epoch(free := ledger.operator(victim).jailed_until)
+    frame(ledger, victim, free - 1)
+    assert (ledger.operator(victim).bond, ledger.operator(victim).jailed_until) == (BOND // 2, free)
+    frame(ledger, victim, free)
+    assert ledger.operator(victim).bond == BOND // 4
+    assert balance(ledger.state, THIEF.public) == 1
 
 
-def test_enough_bonds_buy_a_quorum_of_witnesses_in_one_epoch(ledger):
-    _, holders = ledger.store()
-    bought, bond = [key_of(f"witness {number}") for number in range(8)], ledger.params.bond_min
-    for node in bought:
-        operator = key_of(node.public.hex())
+def test_a_retired_node_is_not_fined_again(ledger):
+    victim = robbed(ledger)
+    frame(ledger, victim, ledger.epoch)
+    ledger.ok(ledger.operators[victim], wire.RetireNode(victim))
+    ledger.to_epoch(free := ledger.operator(victim).jailed_until)
+    frame(ledger, victim, free)
+    assert (ledger.operator(victim).bond, ledger.operator(victim).jailed_until) == (BOND // 2, free)
+
+
+def test_a_node_key_never_costs_the_other_nodes_parts_of_the_bond(ledger):
+    victim = robbed(ledger)
+    operator = ledger.operators[victim]
+    for node in map(key_of, "abc"):
         consent = node.sign_tagged(wire.CONSENT_TAG, ledger.state.chain.network, operator.public)
-        ledger.ok(ledger.bert, wire.Transfer(operator.public, bond))
-        ledger.ok(operator, wire.Bond(bond, ["r"]))
         ledger.ok(operator, wire.RegisterNode(node.public, consent, ["witness"], "r", "s", 0, operator.public, 1, 9, 0))
-    ledger.to_epoch(ledger.epoch + 1)
-    assert len(committee_of(ledger.state, ledger.epoch)) == 12
-    invented = [wire.LossFound(holder, SEGMENT, holders.index(holder)) for holder in sorted(holders)]
-    for node in bought:
-        ledger.ok(node, wire.WitnessReport(ledger.epoch, b"", invented, b"", b""))
-    assert {each.state for each in ledger.segment().assignments} == {Holding.FREED}
+    for terms in range(1, 5):
+        frame(ledger, victim, ledger.epoch)
+        assert ledger.operator(victim).bond == BOND * 3 // 4 + (BOND // 4 >> terms)
+        ledger.to_epoch(ledger.operator(victim).jailed_until)

@@ -34,6 +34,7 @@ from dds.ledger.host_records import (
     starts_engine,
 )
 from dds.ledger.records import ACCOUNTS, BALLOT, HOST_CHANGES, HOSTING, ROLLBACKS, VOTERS, Account, NumberOf, number_key
+from dds.ledger.rules.seats import schedule_lapses
 from dds.ledger.rules.upgrade import operator_of
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
@@ -168,6 +169,8 @@ def appoint_host(state: State, _tx: Tx, body: AppointHost) -> None:
         "less than two thirds of the bond have signed it",
     )
     _put_in_force(state, before.hosts, change)
+    if is_declared and state.rules >= Rules.V10:
+        schedule_lapses(state, change.hosts.appointed_ms)
     until = state.epoch + state.params.recovery_epochs
     state.put(ROLLBACKS, b"", NumberOf(until))
     state.emit("recovery-open", detail=f"until epoch {until}")

@@ -7,6 +7,7 @@ others' absence counts. With the default `unseat_epochs`, they lose their seats 
     160 epochs   while more than a third does
     720 epochs   while anybody does
 
+From rules 10 on, only reports with most of the earned votes unseat anybody.
 Losing a seat carries no other penalty. Source: docs/spec/ledger.md, "Seats".
 """
 
@@ -19,14 +20,17 @@ from msgspec.structs import replace
 
 from dds.ledger import money
 from dds.ledger.params import Params
-from dds.ledger.records import SEATS, EpochRecord, NodeStatus, Seat, number_key
+from dds.ledger.quorums import has_most_votes, weight_of
+from dds.ledger.records import LAPSES, SEATS, EpochRecord, NodeStatus, NumberOf, Seat, number_key
 from dds.ledger.state import State
+from dds.ledger.versions import Rules
 from dds.primitives.money import share_ppm
 
 WITNESS_ROLE: Final = "witness"
 EPOCH_STEPS: Final = 72  # `Seat.unheard` counts in 1/72 of an epoch
 MINORITY_STEPS: Final = 9  # for an epoch in which more than a third of the committee reported, and less than half
 REMNANT_STEPS: Final = 2  # for one in which even fewer did
+EVEN_PERCENT_MAX: Final = 55  # of the votes: half of a committee with no more may be one side of an even split
 LOSSES_MAX: Final = 6  # counted losses; each doubles the wait for the next seat
 
 
@@ -43,15 +47,33 @@ def unheard_of(state: State, number: int) -> int:
     return (state.find(SEATS, number_key(number)) or Seat()).unheard
 
 
+def has_skipped(state: State, number: int) -> bool:
+    return (state.find(SEATS, number_key(number)) or Seat()).has_skipped
+
+
+def unheard_max(params: Params) -> int:
+    """The longest silence with which a witness keeps its seat."""
+    return params.unseat_epochs * EPOCH_STEPS - 1
+
+
 def steps_of(reports: int, seats: int) -> int:
     """How much an epoch with this many reports adds to the other witnesses' absence."""
     return EPOCH_STEPS if 2 * reports >= seats else MINORITY_STEPS if 3 * reports > seats else REMNANT_STEPS
 
 
+def steps_in(record: EpochRecord) -> int:
+    """`steps_of` this epoch. Rules 10: two halves rarely have equal votes, so a slight lead counts like a minority."""
+    reports = record.reported.bit_count()
+    is_slight = 0 < 100 * weight_of(record, record.reported) <= EVEN_PERCENT_MAX * record.panel_weight
+    return MINORITY_STEPS if is_slight and 2 * reports == len(record.committee) else steps_of(reports, len(record.committee))
+
+
 def count_absence(state: State, record: EpochRecord) -> None:
     """Count a closed epoch with at least one report. Witnesses outside its committee count too, since they send heartbeats."""
     params, reporters, active = state.params, reporters_of(record), int(NodeStatus.ACTIVE)
-    steps, nodes = steps_of(len(reporters), len(record.committee)), state.nodes()[: record.node_count]
+    steps = steps_in(record)
+    nodes = state.nodes()[: record.node_count]
+    may_unseat = has_most_votes(record, record.reported)
     numbers = [node.number for node in nodes if node.status == active and WITNESS_ROLE in node.roles]
     for number, found in zip(numbers, state.find_all(SEATS, map(number_key, numbers)), strict=True):
         if number in reporters:
@@ -60,6 +82,8 @@ def count_absence(state: State, record: EpochRecord) -> None:
         elif not is_unseated(found, params):
             seat = found or Seat()
             seat = replace(seat, unheard=seat.unheard + steps, has_skipped=seat.has_skipped or number in record.committee)
+            if not may_unseat:  # the count still decides which of an operator's witnesses sits
+                seat = replace(seat, unheard=min(seat.unheard, unheard_max(params)))
             state.put(SEATS, number_key(number), _unseat(state, number, seat) if is_unseated(seat, params) else seat)
 
 
@@ -72,6 +96,7 @@ def _unseat(state: State, number: int, seat: Seat) -> Seat:
 
 def hear(state: State, number: int) -> None:
     """Record a heartbeat. It does not make up for a missed report."""
+    cancel_lapse(state, number)
     seat = state.find(SEATS, number_key(number))
     if seat is None:
         return
@@ -81,6 +106,19 @@ def hear(state: State, number: int) -> None:
             state.emit("reseated", node=number)
     elif not seat.has_skipped:
         state.put(SEATS, number_key(number), Seat(losses=seat.losses))
+
+
+def schedule_lapses(state: State, appointed_ms: int) -> None:
+    """Rules 10, when survivors go on without a majority: witnesses that do not follow them in time stop counting."""
+    resumed = max(state.epoch, state.params.epoch_of(appointed_ms))  # the appointment's block has the old ledger's time
+    for node in state.nodes():
+        if WITNESS_ROLE in node.roles and state.find(LAPSES, number_key(node.number)) is None:
+            state.put(LAPSES, number_key(node.number), NumberOf(resumed + state.params.unseat_epochs))
+
+
+def cancel_lapse(state: State, number: int) -> None:
+    if state.rules >= Rules.V10 and state.find(LAPSES, number_key(number)) is not None:
+        state.delete(LAPSES, number_key(number))
 
 
 def pay(state: State, epoch: int, reporters: Sequence[int], seats: int) -> None:

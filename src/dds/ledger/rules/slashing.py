@@ -104,10 +104,16 @@ def take_unlocked(state: State, number: int, due: int, *, reason: str) -> None:
     if free:
         state.put_node(replace(node, pool_free=node.pool_free - free))
         _share_collateral(state, node.operator, free, (), Cause(reason, node=number))
-    found = state.find(OPERATORS, node.operator)
-    if found is not None:
-        stake = found.bond + sum(part.amount for part in found.unbonding)
-        _take_stake(state, node.operator, found, min(due - free, stake), (), Cause(reason, node=number))
+    take_stake(state, node.operator, due - free, Cause(reason, node=number))
+
+
+def take_stake(state: State, operator: bytes, due: int, cause: Cause) -> int:
+    """Burn up to `due` of an operator's bond, including what is unbonding. Returns the amount taken."""
+    found = state.find(OPERATORS, operator) or Operator()
+    stake = found.bond + sum(part.amount for part in found.unbonding)
+    amount = min(due, stake)
+    _take_stake(state, operator, found, amount, (), cause)
+    return amount
 
 
 def fault_node(state: State, number: int, ppm: int, reason: str, evidence: bytes = b"", *, since: int | None = None) -> None:

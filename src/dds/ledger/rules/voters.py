@@ -39,23 +39,42 @@ def bonds_of(state: State) -> tuple[dict[bytes, int], int]:
         if not is_gone(standing, params):
             bonds[node.operator] = operator.bond if operator else 0
             nodes += 1
-    return _earned(state, bonds) if state.rules >= Rules.V9 else bonds, nodes
+    return with_newcomers(*earned_by(state, bonds)) if state.rules >= Rules.V9 else bonds, nodes
 
 
-def _earned(state: State, bonds: dict[bytes, int]) -> dict[bytes, int]:
-    """Each node carries up to `bond_min` of its operator's bond, the longest-serving first."""
+def earned_by(state: State, bonds: dict[bytes, int]) -> tuple[Counter[bytes], Counter[bytes]]:
+    """The votes that these operators have through their established nodes, and through newcomers.
+
+    Each node carries up to `bond_min` of its operator's bond, the longest-serving first.
+    """
     params, unused, members, newcomers = state.params, dict(bonds), Counter[bytes](), Counter[bytes]()
     first, judged = state.node(0) if bonds else None, (state.find(VERDICTS) or Verdicts(0)).last_epoch
     service = [
         (*_service(node, standing, first or node, judged), node.operator)
         for node, _, standing in state.members()
-        if not is_gone(standing, params)
+        if node.operator in bonds and not is_gone(standing, params)
     ]
     for is_member, days, account in sorted(service, reverse=True):
         carried = min(unused[account], max(1, params.bond_min))
         unused[account] -= carried
-        (members if is_member else newcomers)[account] += -(-carried // FULL_DAYS) * days
-    allowed, claimed = members.total() * NEWCOMERS_PERCENT_MAX // (100 - NEWCOMERS_PERCENT_MAX), newcomers.total()
+        (members if is_member else newcomers)[account] += day_votes(carried) * days
+    return members, newcomers
+
+
+def day_votes(bond: int) -> int:
+    """The votes that a day of service earns a node that carries this much."""
+    return -(-bond // FULL_DAYS)
+
+
+def newcomers_max(established: int) -> int:
+    """The most votes or seats that newcomers get beside so many of the others."""
+    return established * NEWCOMERS_PERCENT_MAX // (100 - NEWCOMERS_PERCENT_MAX)
+
+
+def with_newcomers(members: Counter[bytes], newcomers: Counter[bytes]) -> dict[bytes, int]:
+    """Add the newcomers' votes, scaled down to their limit."""
+    allowed = newcomers_max(members.total())
+    claimed = newcomers.total()
     if 0 < allowed < claimed:
         newcomers = Counter({account: weight * allowed // claimed for account, weight in newcomers.items()})
     return dict(members + newcomers)

@@ -1,6 +1,6 @@
 """Witnesses: each epoch's committee, how its votes become verdicts, and the beacon that it generates.
 
-Selects the committee, validates reports, counts quorums and derives the next beacon. `standing.py` applies a verdict to a node;
+Records the committee, validates reports, counts quorums and derives the next beacon. `standing.py` applies a verdict to a node;
 the witnesses themselves verify the leaves (`proofs/audit.py`).
 Source: docs/spec/ledger.md, "Witnesses, audits, the beacon".
 
@@ -13,6 +13,8 @@ Source: docs/spec/ledger.md, "Witnesses, audits, the beacon".
 
 from __future__ import annotations
 
+from functools import cache
+from itertools import compress, zip_longest
 from typing import Final
 
 from msgspec.structs import replace
@@ -21,11 +23,11 @@ from dds.ledger._outages import after_verdict
 from dds.ledger.facts import was_audited
 from dds.ledger.faults import Refused, require
 from dds.ledger.inventory import all_leaves
-from dds.ledger.params import Params
+from dds.ledger.quorums import are_quorum, has_most_votes, is_judged, quorum
 from dds.ledger.records import (
     EPOCHS,
     EXCUSED,
-    SEATS,
+    PASSED,
     SEGMENTS,
     VERDICTS,
     EpochRecord,
@@ -33,22 +35,22 @@ from dds.ledger.records import (
     LossVotes,
     NodeStatus,
     NumberOf,
+    Page,
     number_key,
 )
 from dds.ledger.rules._absence import review_returns
+from dds.ledger.rules.committee import draw_committee
+from dds.ledger.rules.fines import fine
 from dds.ledger.rules.holding import end_due, release
 from dds.ledger.rules.presence import count_silence
 from dds.ledger.rules.rates import tick
-from dds.ledger.rules.seats import WITNESS_ROLE, count_absence, is_unseated, pay, reporters_of, unheard_of
+from dds.ledger.rules.seats import cancel_lapse, count_absence, pay, reporters_of
 from dds.ledger.rules.serving import close_refusals
-from dds.ledger.rules.slashing import take_bond
-from dds.ledger.rules.standing import is_suspended, record_miss, record_passes, score_ppm
+from dds.ledger.rules.slashing import Cause, take_bond
+from dds.ledger.rules.standing import record_miss, record_passes
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
-from dds.placement.selection import WEIGHT_MAX, Candidate, SpreadLimits, draw
 from dds.primitives.hashing import tagged_hash
-from dds.primitives.ids import NodeID
-from dds.primitives.money import MILLION, mul_div_ceil
 from dds.wire.ledger import LossFound, Tx, WitnessReport
 
 SECRET_BYTES: Final = 32
@@ -57,7 +59,6 @@ EXCUSES_SAVED_MAX: Final = 16  # unrevealed secrets; an outage costs one or two
 _BEACON_TAG: Final = b"dds/beacon/v1"
 _MIX_TAG: Final = b"dds/beacon-mix/v1"
 _COMMIT_TAG: Final = b"dds/beacon-commit/v1"
-_COMMITTEE_TAG: Final = b"dds/committee/v1"
 _ONE_BYTE_A_BIT: Final = tuple(bytes(byte >> bit & 1 for bit in range(8)) for byte in range(256))
 
 
@@ -81,11 +82,6 @@ def beacon_of(state: State, epoch: int) -> bytes:
         return record.beacon
     require(epoch >= state.epoch, "beacon-gone", f"the beacon of epoch {epoch} is not kept")
     return tagged_hash(_BEACON_TAG, state.chain.beacon_mix, number_key(epoch))
-
-
-def quorum(params: Params, members: int) -> int:
-    """How many of a committee have to agree."""
-    return mul_div_ceil(members, params.quorum_ppm, MILLION)
 
 
 def beacon_commitment(witness: bytes, secret: bytes) -> bytes:
@@ -150,10 +146,17 @@ def _count(state: State, body: WitnessReport, number: int) -> None:
         commits=commits,
     )
     state.put(EPOCHS, number_key(body.epoch), after)
+    if record.panel_weight:
+        state.put(PASSED, _report_key(body.epoch, place), Page(body.passed.rstrip(b"\0")))
+    cancel_lapse(state, number)
     detail = f"epoch {body.epoch}: {said.bit_count()} passed, {len(body.losses)} losses"
     state.emit("witness-report", node=number, detail=detail)
     for votes in found:
         _release_lost(state, body.epoch, record, votes)
+
+
+def _report_key(epoch: int, place: int) -> bytes:
+    return number_key(epoch) + bytes([place])
 
 
 def _with_votes(passes: bytes, bitmap: bytes, nodes: int) -> bytes:
@@ -171,14 +174,13 @@ def _with_losses(
     A vote is ignored unless its node has held that assignment since `epoch`: it may have been freed meanwhile.
     """
     votes = {(entry.node, entry.segment_id, entry.index): entry for entry in record.losses}
-    needed = quorum(state.params, len(record.committee))
     found = []
     for loss in said:
         if _was_held(state, loss, epoch):
             key = (loss.node, loss.segment_id, loss.index)
             before = votes.get(key) or LossVotes(loss.node, loss.segment_id, loss.index, 0)
             votes[key] = after = replace(before, votes=before.votes | 1 << place)
-            if before.votes.bit_count() < needed <= after.votes.bit_count():
+            if are_quorum(record, after.votes, state.params) and not are_quorum(record, before.votes, state.params):
                 found.append(after)
     return tuple(votes.values()), found
 
@@ -238,19 +240,18 @@ def _mix(state: State, epoch: int) -> None:
     told = [secret for at, secret in enumerate(record.commits) if record.revealed >> at & 1]
     state.set_chain(beacon_mix=tagged_hash(_MIX_TAG, state.chain.beacon_mix, number_key(epoch), *told))
     silent = [witness for at, witness in enumerate(record.committee) if record.commits[at] and not record.revealed >> at & 1]
+    if not has_most_votes(record, record.revealed):
+        return
     if len(silent) <= len(told):
+        ppm = state.params.no_reveal_bond_ppm
+        reason = f"beacon secret of round {epoch} not revealed"
         for number in silent:
             if _excuse(state, number, epoch):
                 continue
-            take_bond(
-                state,
-                state.node(number).operator,
-                state.params.no_reveal_bond_ppm,
-                (),
-                reason=f"beacon secret of round {epoch} not revealed",
-                evidence=b"",
-                node=number,
-            )
+            if state.rules >= Rules.V10:
+                fine(state, ppm, Cause(reason, node=number))
+            else:
+                take_bond(state, state.node(number).operator, ppm, (), reason=reason, evidence=b"", node=number)
 
 
 def _excuse(state: State, number: int, epoch: int) -> bool:
@@ -295,15 +296,18 @@ def _close(state: State, epoch: int) -> None:
     needed = quorum(state.params, len(record.committee))
     reports = record.reported.bit_count()
     if state.rules >= Rules.V7:
-        close_refusals(state, epoch, record, is_judged=reports >= max(1, needed))
+        close_refusals(state, epoch, record, is_judged=is_judged(record, state.params))
     if not record.reported:  # no reports: nothing to keep
         state.delete(EPOCHS, number_key(epoch))
         return
+    bitmaps = _take_bitmaps(state, epoch, record)
     if reports < needed:
         detail = f"epoch {epoch} is unknown: {reports} of {len(record.committee)} witnesses reported, {needed} are needed"
         state.emit("epoch-unknown", detail=detail)
+    elif not has_most_votes(record, record.reported):
+        state.emit("epoch-unknown", detail=f"epoch {epoch} is unknown: its reports have at most half of the earned votes")
     else:
-        _judge(state, epoch, record, needed)
+        _judge(state, epoch, record, needed, _outweighed(record, bitmaps, needed))
         if state.rules >= Rules.V9 and (verdicts := state.find(VERDICTS)) is not None:
             state.put(VERDICTS, b"", after_verdict(verdicts, epoch))
         if state.rules >= Rules.V2:
@@ -313,17 +317,41 @@ def _close(state: State, epoch: int) -> None:
     state.put(EPOCHS, number_key(epoch), replace(record, passes=b"", losses=()))
 
 
-def _judge(state: State, epoch: int, record: EpochRecord, needed: int) -> None:
+def _take_bitmaps(state: State, epoch: int, record: EpochRecord) -> dict[bytes, int]:
+    """Rules 10: delete the epoch's bitmaps of passes. Returns each distinct one, with a bit for each position that sent it."""
+    bitmaps: dict[bytes, int] = {}
+    for place in range(len(record.weights)):
+        if (found := state.find(PASSED, _report_key(epoch, place))) is not None:
+            bitmaps[found.data] = bitmaps.get(found.data, 0) | 1 << place
+            state.delete(PASSED, _report_key(epoch, place))
+    return bitmaps
+
+
+def _outweighed(record: EpochRecord, bitmaps: dict[bytes, int], needed: int) -> set[int]:
+    """Rules 10: the nodes whose verdict by seats, pass or miss, lacks most of the earned votes."""
+
+    @cache
+    def is_backed(said: tuple[int, ...]) -> bool:
+        passing = sum(compress(bitmaps.values(), said))
+        return has_most_votes(record, passing if passing.bit_count() >= needed else record.reported & ~passing)
+
+    by_node = zip_longest(*(_bits(each, record.node_count) for each in bitmaps), fillvalue=0)
+    return {number for number, said in enumerate(by_node) if not is_backed(said)}
+
+
+def _judge(state: State, epoch: int, record: EpochRecord, needed: int, outweighed: set[int]) -> None:
     """Record a pass or miss for every audited node, except those that have been faulted meanwhile."""
     scale_ppm = state.chain.subsidy_scale_ppm
-    lost = {votes.node for votes in record.losses if votes.votes.bit_count() >= needed}
+    lost = {votes.node for votes in record.losses if are_quorum(record, votes.votes, state.params)}
+    unpaid = lost | outweighed
     passes: list[int] = []
     missed: list[int] = []
     for node, had_leaves, votes in zip(state.nodes(), _bits(record.audited, record.node_count), record.passes, strict=False):
         if had_leaves and node.status != NodeStatus.FAULTED:
-            (passes if votes >= needed and node.number not in lost else missed).append(node.number)
+            (passes if votes >= needed and node.number not in unpaid else missed).append(node.number)
     record_passes(state, passes, epoch, scale_ppm)
     disputed = _disputed(state, record, [number for number in missed if number not in lost], needed)
+    disputed |= outweighed.intersection(missed) - lost
     for number in missed:
         if number in disputed:
             detail = f"audit of epoch {epoch} disputed: {record.passes[number]} of {len(record.committee)} witnesses passed it"
@@ -357,55 +385,16 @@ def open_epoch(state: State, ending: int, beginning: int) -> None:
     """
     for epoch in range(max(ending + 1, beginning - 1), beginning + 1):
         beacon = tagged_hash(_BEACON_TAG, state.chain.beacon_mix, number_key(epoch))
+        committee = draw_committee(state, epoch, beacon)
         record = EpochRecord(
-            committee=_draw_committee(state, epoch, beacon),
+            committee=committee.members,
+            weights=committee.weights,
+            panel_weight=committee.panel_weight,
             node_count=state.chain.nodes,
             beacon=beacon,
             audited=_audited(state),
         )
         state.put(EPOCHS, number_key(epoch), record)
-
-
-def _draw_committee(state: State, epoch: int, beacon: bytes) -> tuple[int, ...]:
-    """Sample one witness per operator, weighted by bond and squared score, without replacement."""
-    has_seats = state.rules >= Rules.V7  # older rules must not read seats: their evidence files lack those entries
-    weights = _fit_witnesses(state, epoch, with_unseated=not has_seats) or _fit_witnesses(state, epoch, with_unseated=True)
-    surplus = max(0, max((weight for _, weight in weights.values()), default=0).bit_length() - (WEIGHT_MAX.bit_length() - 1))
-    pool = [
-        Candidate(NodeID(number_key(number)), "", operator.hex(), "", max(1, weight >> surplus))
-        for operator, (number, weight) in weights.items()
-    ]
-    seats = min(len(pool), state.params.committee_max)
-    free = SpreadLimits(per_region=max(1, seats), per_operator=1, per_subnet=max(1, seats))
-    drawn = draw(pool, seats, free, tagged_hash(_COMMITTEE_TAG, beacon), spares=0)
-    return tuple(int.from_bytes(seat, "big") for seat in drawn.chosen)
-
-
-def _fit_witnesses(state: State, epoch: int, *, with_unseated: bool) -> dict[bytes, tuple[int, int]]:
-    """By operator: the number of the witness that stands for it, and its weight. That is its first eligible one.
-
-    Rules 9, after an epoch without a quorum: the one heard last. If nobody reported, no absence was counted: they take turns.
-    An operator has one seat whichever of its nodes fills it, so this needs no waiting.
-    """
-    fit: dict[bytes, list[tuple[int, int]]] = {}
-    params, may_replace = state.params, state.rules >= Rules.V9 and epoch >= REVEAL_DELAY
-    closed = _record(state, epoch - REVEAL_DELAY) if may_replace else None
-    is_stalled = may_replace and (closed is None or closed.reported.bit_count() < quorum(params, len(closed.committee)))
-    for node, operator, standing in state.members():
-        if (node.operator in fit and not is_stalled) or node.status != NodeStatus.ACTIVE or WITNESS_ROLE not in node.roles:
-            continue
-        if not with_unseated and is_unseated(state.find(SEATS, number_key(node.number)), params):
-            continue
-        if not with_unseated and standing.absence is not None:
-            continue
-        if operator is None or operator.jailed_until > epoch or is_suspended(standing, params, epoch):
-            continue
-        weight = operator.bond * score_ppm(standing, params) ** 2
-        if weight:
-            fit.setdefault(node.operator, []).append((node.number, weight))
-    if is_stalled and closed is not None:
-        return {name: min(its, key=lambda each: unheard_of(state, each[0])) for name, its in fit.items()}
-    return {name: its[epoch % len(its)] for name, its in fit.items()}
 
 
 def _audited(state: State) -> bytes:

@@ -9,15 +9,15 @@ from collections.abc import Iterable, Mapping
 
 from dds.ledger.danger import is_endangered
 from dds.ledger.params import Params
+from dds.ledger.quorums import is_judged
 from dds.ledger.records import EpochRecord
-from dds.ledger.rules.witnesses import quorum
 from dds.protocol.neighbours import NOBODY, Row
 from dds.protocol.repair.policy import VERDICT_EPOCHS, Urgency, urgency
 
 
 def has_quorum(records: Iterable[EpochRecord | None], params: Params) -> bool:
     """Whether enough witnesses have reported on any of these epochs."""
-    return any(each and each.reported.bit_count() >= max(1, quorum(params, len(each.committee))) for each in records)
+    return any(each and is_judged(each, params) for each in records)
 
 
 def due_indices(row: Row, silent_epochs: Mapping[int, int], params: Params) -> frozenset[int]:

@@ -18,8 +18,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from dds.ledger.params import Params
+from dds.ledger.quorums import are_quorum, quorum
 from dds.ledger.records import EpochRecord, Node, NodeStatus, Standing
-from dds.ledger.rules.witnesses import quorum
 from dds.ledger.versions import Rules
 from dds.protocol.repair.health import Member, member_of
 from dds.protocol.repair.policy import MASS_NODES_MIN, MASS_PPM, Policy, ppm
@@ -52,10 +52,11 @@ class Absences:
         """Take in one epoch's votes. `record` is None if the epoch was already closed, which discards its votes."""
         if len(self.members) > MEMBERS_MAX:
             self.members = {}
-        if record is None or record.reported.bit_count() < (needed := quorum(params, len(record.committee))):
+        if record is None or not are_quorum(record, record.reported, params):
             self._deaf_epochs, self._passed = self._deaf_epochs + 1, set()
             self._wants_all |= self._deaf_epochs % max(1, params.down_epochs) == 0
             return
+        needed = quorum(params, len(record.committee))
         audited = {8 * at + bit for at, byte in enumerate(record.audited) if byte for bit in range(8) if byte >> bit & 1}
         passed = {number for number, votes in enumerate(record.passes) if votes >= needed} & audited
         self._wants_all, self._deaf_epochs = False, 0

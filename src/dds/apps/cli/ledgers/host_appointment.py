@@ -206,6 +206,7 @@ async def _go_on(desk: LedgerSession, address: str, *, force: bool, yes: bool) -
     from dds.ledger_client.following import HostFollower
     from dds.ledger_client.survey import host_offer
     from dds.ledger_host.members import Member
+    from dds.protocol.host_chain import rank
     from dds.storage.homes.home import load_node_config
     from dds.storage.homes.keyfile import load_key
     from dds.storage.ledger_state.ledger_home import LedgerHome
@@ -215,11 +216,14 @@ async def _go_on(desk: LedgerSession, address: str, *, force: bool, yes: bool) -
     session, follower, nominee, network = desk.session, desk.client.follower, Member.parse(address.strip()), desk.client.network
     assert follower is not None
     await follower.look()
-    if not (follower.changes and follower.changes[-1].hosts.keys == {nominee.node_id}):
-        await _without_ledger(desk, force=force)
-        files = LedgerHome(ledger_service(desk.home).root)
-        key = load_key(files.key_file) if files.nomination_file.exists() else None
-        own = key if key is not None and key.public == nominee.node_id else None
+    files = LedgerHome(ledger_service(desk.home).root)
+    key = load_key(files.key_file) if files.nomination_file.exists() else None
+    own = key if key is not None and key.public == nominee.node_id else None
+    # The present host volunteers too, when most witnesses are gone. Its ledger then runs, but as a later generation.
+    is_present = follower.trust.signers.keys == {nominee.node_id}
+    is_later = is_present and not own and rank((await host_offer(str(nominee), network)).changes) > rank(follower.changes)
+    if own or is_later or not (follower.changes and is_present):
+        await _without_ledger(desk, force=force or is_present)
         async with PeerClient(None, network=network) as peers:
             found = await _nomination(peers, nominee) if own else Nomination((await host_offer(str(nominee), network)).changes)
             if not (own or (found.changes and is_by_survivors(found.changes[-1], network))):
@@ -242,6 +246,7 @@ async def _go_on(desk: LedgerSession, address: str, *, force: bool, yes: bool) -
         raise UnavailableError("this home follows the new host, but it does not serve yet", hint="see its log")
     session.result({"ledger": str(nominee), "appointed": True}, str(nominee))
     session.say(f"this home follows the new host; every other member runs: dds ledger appoint {nominee} --without-majority")
+    session.say("operators should do so within a day: after that, their nodes count as down")
     session.say("publishers then run: dds recover")
 
 

@@ -12,7 +12,7 @@ import socket
 import ssl
 import struct
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from dds.harness.sim.virtual.process import Machine, Process, Scheduler, resolve
@@ -41,6 +41,7 @@ class Network:
         self.machines: dict[str, Machine] = {}
         self.listeners: dict[tuple[str, int], Listener] = {}  # by the machine's address, whichever one was bound
         self._waiting: list[Callable[[], None]] = []
+        self._far_side: set[str] = set()  # addresses
         self._ports = FIRST_FREE_PORT
 
     def free_port(self) -> int:
@@ -54,13 +55,22 @@ class Network:
 
     def reconnect(self, machine: Machine) -> None:
         machine.is_connected = True
+        self._retransmit()
+
+    def split(self, machines: Iterable[Machine]) -> None:
+        """From now on these machines connect only to each other; none ends the split. All still reach the DHT."""
+        self._far_side = {each.ip for each in machines}
+        self._retransmit()
+
+    def _retransmit(self) -> None:
         waiting, self._waiting = self._waiting, []
         for deliver in waiting:
             deliver()
 
     def send(self, sender: Machine, receiver: Machine, at_s: float, deliver: Callable[[], None]) -> None:
         def arrive() -> None:
-            if sender is receiver or (sender.is_connected and receiver.is_connected):
+            is_same_side = (sender.ip in self._far_side) == (receiver.ip in self._far_side)
+            if sender is receiver or (is_same_side and sender.is_connected and receiver.is_connected):
                 deliver()
             else:
                 self._waiting.append(arrive)
