@@ -4,9 +4,10 @@ import asyncio
 
 import pytest
 
+from dds.client.alerts import channels
 from dds.harness.sim.tester._volunteers import CHORES
 from dds.harness.sim.tester.world import DAY_S, HOUR_S
-from dds.node._monitor import channels, monitor
+from dds.node._monitor import monitor
 from dds.primitives.ids import id_text, short_id
 from tests.sim.test_erasure import put
 from tests.sim.test_fault_tester import sim

@@ -18,6 +18,7 @@ from dds.client.reader import silent
 from dds.client.results import Progress
 from dds.client.session import ClientSession
 from dds.client.sites.site_parts import harm_to_buckets, harm_to_sites, site_parts
+from dds.client.undo.intent import on_purpose
 from dds.client.uploads.removal import harm_to_owners, record_uploads
 from dds.client.write.local_puts import held_here, notes_of
 from dds.ledger.records import PARAMS
@@ -91,7 +92,7 @@ async def remove(
         [cid for cid in contents if not erase or references[cid]],
         RemovalPlan([], 0, 0, 0, 0, None, [], []),
     )
-    async with recording(client, contents, erase=erase, wait_ms=0):
+    async with recording(client, contents, erase=erase, wait_ms=0), on_purpose(client, going):
         if listed or not erase:
             repack = (lambda plan: False) if erase else confirm_repack  # the purge does it
             plan = await client.remove(

@@ -14,6 +14,7 @@ from typing import Final, NoReturn
 
 from dds.client.discovery.pointers import is_indexed
 from dds.client.session import ClientSession
+from dds.client.undo.watch import watching
 from dds.client.uploads.keeper import Keeper, restore_takedowns
 from dds.client.uploads.store import read_owners
 from dds.gateway._admission import Admission
@@ -147,6 +148,7 @@ async def host_gateway(client: ClientSession, home: Home, settings: Settings) ->
         if (keeper is None or keeper.current is None) and catalog_mode(home).is_on:
             await _read_takedowns(client, admission)
         admission.is_ready.set()
+        await stack.enter_async_context(watching(client))
         yield Hosted(port, keeper, subscriptions, background, admission)
 
 

@@ -27,7 +27,7 @@ from typing import Final
 import msgspec
 
 from dds import __version__
-from dds.node._monitor.alerts import tell_failure
+from dds.client.alerts.delivery import tell_failure
 from dds.node.assembly import Assembly
 from dds.node.context import NodeContext
 from dds.node.keep.own_store import open_own_store, serve_until

@@ -111,6 +111,7 @@ def make_home(node: NodeContext) -> tuple[OriginPart | None, list[Part]]:
     if session is None or "origin" not in node.config.roles:
         return None, gateway if session is None else [session, *gateway]
     from dds.node.home.boosting import BoostJob
+    from dds.node.home.checking import DailyCheckJob
     from dds.node.home.compacting import CompactionJob
     from dds.node.home.lending import ConnectionLender
     from dds.node.home.packing import PackingJob
@@ -136,6 +137,7 @@ def make_home(node: NodeContext) -> tuple[OriginPart | None, list[Part]]:
         CompactionJob(session),
         PackingJob(session),
         CatalogSyncJob(session),
+        DailyCheckJob(session),
         ConnectionLender(session.home, node.peers.shared),
         *gateway,
     ]

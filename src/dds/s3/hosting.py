@@ -18,6 +18,7 @@ from dds.client.buckets.store import ROOM_BYTES, Store, open_store
 from dds.client.buckets.usage import describe, uploads_of
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
+from dds.client.undo.watch import watching
 from dds.ledger.records import PARAMS
 from dds.primitives._forwarding import or_released_fields
 from dds.primitives.errors import DDSError, NotFoundError, RemoteError, UnavailableError
@@ -259,6 +260,7 @@ async def hosting(client: ClientSession, settings: Settings) -> AsyncIterator[Ho
         hosted = Hosted(port, server.result(), keys, default_key, stores, obstacle)
         if not settings.is_replica:
             stack.push_async_callback(hosted.save_keys)
+        await stack.enter_async_context(watching(client))
         yield hosted
 
 

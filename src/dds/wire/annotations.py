@@ -36,6 +36,7 @@ class Purpose(StrEnum):
     HOOKS = "hooks"  # the segment's deduplication fingerprints
     BLOCKS = "blocks"  # its blocks of indexed content
     CLAIM = "claim"  # a second home of the publisher relies on it; no keys
+    REMOVED = "removed"  # a user has removed an object in it, although a head or an index leads there; no keys
 
 
 class PointersReply(Message, frozen=True):

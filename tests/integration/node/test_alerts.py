@@ -6,11 +6,11 @@ from datetime import date
 import pytest
 from aiohttp import web
 
-from dds.node._monitor.alerts import Alerts
+from dds.client.alerts.delivery import Alerts
 from dds.protocol._node_history import DAY_MS, Cap, NodeHistory, cap_reached, month_around
 from dds.protocol._verdict import Finding, clock_findings, space_findings
 from dds.runtime.http_server import listening
-from dds.storage.homes.home import NodeConfig, NodeHome, load_node_config
+from dds.storage.homes.home import NodeConfig, load_node_config
 
 FULL = {"disk": [Finding("disk-full", "the disk is full", "free some")]}
 WELL = {"disk": []}
@@ -32,7 +32,7 @@ async def test_a_problem_is_told_once_and_its_end_once_across_restarts_and_faile
     url, received, statuses = hook
 
     async def run(*checks):
-        alerts = Alerts(NodeHome(tmp_path), bytes(32))
+        alerts = Alerts(tmp_path, bytes(32))
         for each in checks:
             await alerts.update(NodeConfig("node", "net", alert_url=url), each)
         return [each["state"] for each in received]
@@ -48,7 +48,7 @@ async def test_a_problem_is_told_once_and_its_end_once_across_restarts_and_faile
 async def test_a_file_s_name_stays_text_in_both_channels(tmp_path, hook):
     name = f"$(touch {tmp_path}/run) `id` <!channel> @everyone \x1b[2J"
     command = f'cat > {tmp_path}/input; printf %s "$DDS_ALERT_MESSAGE" > {tmp_path}/variable'
-    alerts, config = Alerts(NodeHome(tmp_path), bytes(32)), NodeConfig("node", "net", alert_url=hook[0], alert_command=command)
+    alerts, config = Alerts(tmp_path, bytes(32)), NodeConfig("node", "net", alert_url=hook[0], alert_command=command)
     for _ in range(2):
         await alerts.update(config, {"content": [Finding("content-ends", name, "")]})
     (told,) = hook[1]

@@ -121,6 +121,11 @@ class Store(View):
         return self._journal.root.store
 
     @property
+    def layers(self) -> list[bytes]:
+        """The ContentIDs of its index."""
+        return [each.content for each in self._journal.root.layers]
+
+    @property
     def money_warning(self) -> str:
         """Why renewals may soon stop, as the writer last saw it; empty if they are paid for."""
         return self._terms.warning

@@ -126,6 +126,7 @@ class Release:
         async with releasing_segments(catalog):
             held = await asyncio.to_thread(keeping.held, self._now_ms())  # in this order: a put lists its object,
             pins = await asyncio.to_thread(keeping.pins, segments)  # and then turns its hold into known pins
+            held |= await asyncio.to_thread(catalog.checks.protected)  # an earlier release of these was a mistake
             unused = await self.unused(segments, going, which) - held
             books = await read_books(self.ledger, self.key.public, sorted(unused), self._now_ms)
             known = await self._known_pins(books, unused, pins)

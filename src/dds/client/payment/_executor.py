@@ -21,6 +21,7 @@ from dds.client.payment.put_terms import PRICE_HEADROOM, TERM, PutTerms
 from dds.ledger._pins import pins_of
 from dds.ledger.params import Params
 from dds.ledger.records import SEGMENTS, Chain, Contract, SponsorEntry
+from dds.ledger.rent import Quote
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient, TxDone
 from dds.ledger_client.spending import spendable
@@ -129,6 +130,15 @@ class Executor:
         for (_, _, end), group in groups.items():
             for at in range(0, len(group), BATCH_MAX):
                 await self._prepay(asked, group[at : at + BATCH_MAX], end)
+
+    async def take_back(self, books: LedgerSnapshot, released: Sequence[tuple[SegmentID, SponsorEntry]]) -> None:
+        """Rules 10: give released sponsorships their former ends, which is free and needs no plan. Refusals: as in `pay`."""
+        for contract in dict.fromkeys(entry.contract for _, entry in released):
+            entries = {at: entry for at, entry in released if entry.contract == contract}
+            asked = {at: Wish(entry.stripes, entry.prepaid_end, contract) for at, entry in entries.items()}
+            await self.pay(
+                books, asked, [Step(at, contract, 0, 0, Quote(0, 0, 0), price=entry.price) for at, entry in entries.items()]
+            )
 
     async def _prepay(self, asked: Mapping[SegmentID, Wish], steps: Sequence[Step], end: int) -> None:
         """All segments in one transaction or, if that is refused, one by one."""

@@ -20,10 +20,10 @@ import msgspec
 
 import dds
 from dds.client._own_node import HISTORY_FILE, catch_up, load_history
+from dds.client.alerts.channels import channels_of, ping
+from dds.client.alerts.delivery import PROCESS, Alerts
 from dds.ledger.versions import Rules
 from dds.ledger_client._node_standing import NodeStanding, read_standing
-from dds.node._monitor.alerts import PROCESS, Alerts
-from dds.node._monitor.channels import channels_of, ping
 from dds.node._monitor.outside import Outside
 from dds.node._monitor.traffic import Traffic
 from dds.node.context import NodeContext
@@ -49,7 +49,7 @@ from dds.runtime.workers import Wait, Worker
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.disk.fileops import disk_errors, write_atomic
 from dds.storage.fragments.store_identity import HINT
-from dds.storage.homes.home import Home, load_node_config
+from dds.storage.homes.home import load_node_config
 from dds.transport.routes import Request, Response, Route, refusal
 from dds.wire.ledger import PauseIntake
 
@@ -79,7 +79,7 @@ class Monitor(Part):
         self._node, self._ledger, self._health = node, ledger, health
         self.config, self._stamps = node.config, self._file_stamps()
         self._history, self._outside = load_history(node.files), Outside(node, dialback)
-        self.traffic, self._alerts = Traffic(node, self._history), Alerts(node.files, node.key.public)
+        self.traffic, self._alerts = Traffic(node, self._history), Alerts(node.files.root, node.key.public)
         self.traffic.record(self.config, wall_clock_ms())
         self.stats, self.disk_bytes = node.store.stats(), node.config.capacity_bytes
         self._found: dict[str, list[Finding]] = {}  # by source
@@ -271,12 +271,9 @@ class Monitor(Part):
                 self._is_unheard = True
 
     async def _find_notices(self) -> None:
-        from dds.node._monitor.notices import content_notices, vote_notices
+        from dds.node._monitor.notices import vote_notices
 
         try:
-            if "origin" in self.config.roles:
-                home = Home(self._node.files.root.parent)
-                self._notices["content"] = await asyncio.to_thread(content_notices, home, wall_clock_ms())
             if self._ledger is not None:
                 self._notices["votes"] = await vote_notices(self._ledger)
         except DDSError as error:

@@ -15,7 +15,7 @@ from pathlib import Path
 from dds.primitives.ids import SegmentID
 from dds.storage.client_state import _keeping_records as keeping_records
 from dds.storage.client_state import _needs_index as needs_index
-from dds.storage.client_state import _removed
+from dds.storage.client_state import _removed, check_records
 from dds.storage.client_state._sources import TABLE as SOURCES_TABLE
 from dds.storage.client_state._sources import Sources
 from dds.storage.client_state.compaction_journal import TABLES as COMPACTION_TABLES
@@ -103,6 +103,7 @@ def _extend(db: sqlite3.Connection) -> None:
         *_SYNC_TABLES,
         *keeping_records.TABLES,
         *_removed.TABLES,
+        *check_records.TABLES,
     ):  # older releases ignore them
         add_table(db, statement)
     needs_index.add_index(db)
@@ -149,6 +150,7 @@ class Catalog(ObjectRecords, UploadCache):
         self.posts, self.sources = PostIndex(self._db), Sources(self._db)
         self.keeping = keeping_records.KeepingRecords(self._db)
         self.removed = _removed.RemovedRecords(self._db)
+        self.checks = check_records.CheckRecords(self._db)
         self.compaction = CompactionJournal(self._db, self._db.run)
 
     @property

@@ -53,6 +53,7 @@ def doctor(
 ) -> None:
     """Diagnose problems with this machine, home, node and network.
 
+    Also runs the daily check, which cancels the release of data that is still needed.
     Exits with status 1 if a check fails, or with status 4 if the only failure is that the node is unreachable.
     """
     checks: list[Check] = []
@@ -74,6 +75,7 @@ def doctor(
 def examine(session: Session) -> Iterator[Check]:
     """Run all checks, cheap ones first, skipping those that depend on a failed one."""
     from dds.apps.cli.admin.doctor_node import examine_node
+    from dds.apps.cli.admin.doctor_releases import examine_releases
     from dds.storage.homes.home import NodeHome
 
     yield check_python()
@@ -90,6 +92,7 @@ def examine(session: Session) -> Iterator[Check]:
         return
     yield from check_keys(home)
     yield check_disk(home)
+    yield from examine_releases(home)  # first, because it may change the terms
     yield from check_contents(home)
     yield from check_node(session, home)
     yield from check_network(home)

@@ -38,15 +38,12 @@ def alerts(
 ) -> None:
     """Have the node tell you when something is wrong, and when it is over.
 
-    It also tells you when your content or its money runs out, and when a vote is open. Without an option, shows the settings.
+    It also tells you when your content or its money runs out, when much is removed, and when a vote is open. In a home without
+    a node, its S3 server or gateway sends the alerts about content. Without an option, shows the settings.
     A running node applies changes within a minute.
     """
-    from dds.storage.homes.home import write_node_config
-
-    files, config = load(session)
     given = {"alert_url": _checked(url), "alert_command": command, "heartbeat_url": _checked(heartbeat)}
-    changes: dict[str, Any] = {name: value or "" for name, value in given.items() if value is not None or off}
-    write_node_config(files.config_file, config := replace(config, **changes))
+    files, config = _change(session, {name: value or "" for name, value in given.items() if value is not None or off})
     shown = {  # the rest of each may be a secret
         "webhook": urlsplit(config.alert_url).hostname or "",
         "command": "set in node.toml" * bool(config.alert_command),
@@ -63,6 +60,25 @@ def alerts(
         session.say(f"try it with: {command_hint('node alerts --test', session)}")
 
 
+def _change(session: Session, changes: dict[str, Any]) -> tuple[NodeHome | None, NodeConfig]:
+    """A home without a node keeps the channels itself, until it has one."""
+    from dds.client.alerts.channels import channels_of, home_settings, save_home_settings
+    from dds.storage.homes.home import NodeConfig, NodeHome, write_node_config
+
+    home = session.open_home()
+    if channels_of(own := home_settings(home)):
+        changes = {"alert_url": own.alert_url, "alert_command": own.alert_command} | changes
+    has_node = home.node.config_file.exists() or NodeHome(home.root).config_file.exists()
+    if has_node or changes.get("heartbeat_url") or not home.config_file.exists():
+        files, config = load(session)
+        write_node_config(files.config_file, config := replace(config, **changes))
+        save_home_settings(home, "", "")
+        return files, config
+    config = NodeConfig("home", home.client_config().network, directory=str(home.root), **changes)
+    save_home_settings(home, config.alert_url, config.alert_command)
+    return None, config
+
+
 def _checked(url: str | None) -> str | None:
     """The error does not quote the URL, which may hold a secret."""
     from dds.storage.disk.config_file import checked
@@ -76,13 +92,22 @@ def _checked(url: str | None) -> str | None:
     raise InputError("that is not a valid URL", hint="it begins with https:// or http://, and has no spaces; '' removes it")
 
 
-def _try(files: NodeHome, config: NodeConfig) -> dict[str, str]:
-    from dds.node._monitor.channels import Alert, channels_of, ping
+def _try(files: NodeHome | None, config: NodeConfig) -> dict[str, str]:
+    from dds.client.alerts.channels import Alert, channels_of, ping
     from dds.storage.disk.clock import wall_clock_ms
     from dds.storage.homes.keyfile import load_key
 
-    node = id_text(load_key(files.key_file).public)
-    alert = Alert("test", "test", "alerts from this node arrive here", "", None, node, config.network, wall_clock_ms())
+    node = "" if files is None else id_text(load_key(files.key_file).public)
+    alert = Alert(
+        "test",
+        "test",
+        f"alerts from this {'node' if node else 'home'} arrive here",
+        "",
+        None,
+        node,
+        config.network,
+        wall_clock_ms(),
+    )
     sends, failures = {name: partial(send, alert) for name, send in channels_of(config).items()}, {}
     if config.heartbeat_url:
         sends["heartbeat"] = partial(ping, config.heartbeat_url)

@@ -12,6 +12,7 @@ from contextlib import suppress
 from functools import cache
 from typing import Any, Final
 
+from dds.client.payment._executor import Executor
 from dds.engines.embedded import EmbeddedEngine
 from dds.engines.replica import Replica
 from dds.harness.sim.ledger import decoded
@@ -34,6 +35,7 @@ from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.pack_members import all_manifests
 from dds.wire.manifest import Manifest, open_manifest
 
+CANCELLED: Final = "the daily check cancels the release of live data"
 MANIFESTS_MAX: Final = 16  # of one object on one node
 PAUSES_S: Final = (40.0, 320.0)  # before further looks: servers and daemons finish their work and synchronize in this time
 
@@ -78,6 +80,15 @@ class Payments:
         self._needed: dict[User, set[bytes]] = defaultdict(set)  # segments that were needed since the last audit
         _note_instances(FragmentStore, self._stores, self._world)
         _note_instances(EmbeddedEngine, self._engines, self._world)
+        take_back = Executor.take_back
+
+        async def reporting(executor: Executor, books: Any, released: Any) -> None:
+            """The daily check must not hide a bug. After an interruption, a home may rightly still list what was removed."""
+            if released and any(user.is_tidy and user.account == id_text(executor.key.public) for user in users.all):
+                self._world.history.fail(f"{self._world.scheduler.current.name}: {CANCELLED}")
+            await take_back(executor, books, released)
+
+        patch(Executor, take_back=reporting)
 
     def _books(self) -> Books:
         assert self._world.ledger.daemon is not None

@@ -13,20 +13,37 @@ import signal
 import subprocess
 from collections.abc import Callable
 from contextlib import closing, suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from functools import partial
 from typing import Final, Literal
 from urllib.parse import unquote, urlsplit
 
+import msgspec
+
 from dds import __version__
-from dds.primitives.errors import UnavailableError
+from dds.primitives.errors import ConfigError, UnavailableError
 from dds.primitives.ids import SHORT_ID_CHARS
 from dds.primitives.text import printable
-from dds.storage.homes.home import NodeConfig
+from dds.storage.disk.fileops import disk_errors, write_atomic
+from dds.storage.homes.home import Home, NodeConfig, load_node_config, private_directory
 
 TIMEOUT_S: Final = 20.0
 NOT_FOUND: Final = 127  # the shell's exit status
 TEXT_CHARS_MAX: Final = 1900  # Discord takes 2,000
+SETTINGS_FILE: Final = "channels.json"  # not config.toml, which is copied into backups and build homes
+
+
+@dataclass(frozen=True, slots=True)
+class HomeChannels:
+    """The settings of a home without a node, named as in NodeConfig."""
+
+    network: str = ""
+    alert_url: str = field(default="", repr=False)
+    alert_command: str = field(default="", repr=False)
+    directory: str = ""
+
+
+Settings = NodeConfig | HomeChannels
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,13 +53,14 @@ class Alert:
     found: str
     todo: str
     until_ms: int | None
-    node: str
+    node: str  # empty: a home without one
     network: str
     time_ms: int
 
     @property
     def title(self) -> str:
-        return f"DDS node {self.node[:SHORT_ID_CHARS]} on {self.network}: {self.state}"
+        sender = f"node {self.node[:SHORT_ID_CHARS]}" if self.node else "home"
+        return f"DDS {sender} on {self.network}: {self.state}"
 
     @property
     def message(self) -> str:
@@ -110,7 +128,31 @@ def run_command(command: str, directory: str, alert: Alert) -> None:
         raise UnavailableError(f"the command exited with status {process.returncode}{why}")
 
 
-def channels_of(config: NodeConfig) -> dict[str, Callable[[Alert], None]]:
+def home_settings(home: Home) -> Settings:
+    """Return the channels of the home's node if it has any, and else the home's own. Raises LocalError."""
+    if home.node.config_file.exists() and channels_of(config := load_node_config(home.node.config_file)):
+        return config
+    if not (path := home.alerts_dir / SETTINGS_FILE).exists():
+        return HomeChannels()
+    try:
+        url, command = msgspec.json.decode(path.read_bytes(), type=tuple[str, str])
+    except (OSError, msgspec.DecodeError):
+        raise ConfigError(f"cannot read {path}", hint="delete it, and run 'dds node alerts' again") from None
+    return HomeChannels(home.client_config().network, url, command, str(home.root))
+
+
+def save_home_settings(home: Home, url: str, command: str) -> None:
+    """Raises LocalError."""
+    path = home.alerts_dir / SETTINGS_FILE
+    if url or command:
+        private_directory(home.alerts_dir)
+        write_atomic(path, msgspec.json.encode((url, command)))
+    else:
+        with disk_errors(f"deleting {path}"):
+            path.unlink(missing_ok=True)
+
+
+def channels_of(config: Settings) -> dict[str, Callable[[Alert], None]]:
     found: dict[str, Callable[[Alert], None]] = {}
     if config.alert_url:
         found["webhook"] = partial(call_webhook, config.alert_url)

@@ -1,4 +1,4 @@
-"""Tells the operator of each finding once, and once more when it is over, also across restarts.
+"""Tells an operator or an owner of each finding once, and once more when it is over, also across restarts.
 
 A delivery that fails is repeated at the next check. Source: docs/manual/monitoring.md, "Alerts".
 """
@@ -9,11 +9,12 @@ import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import Final, Literal
 
 import msgspec
 
-from dds.node._monitor.channels import Alert, channels_of
+from dds.client.alerts.channels import Alert, Settings, channels_of
 from dds.primitives.errors import ConfigError, DDSError, UnavailableError
 from dds.primitives.ids import id_text
 from dds.protocol._verdict import Finding
@@ -27,14 +28,16 @@ FILE_NAME: Final = "alerts.json"
 # As warnings, these come and go, or the operator chose them.
 QUIET: Final = frozenset({"price", "missed-audits", "away", "capacity"})
 PROCESS: Final = "process"  # the source of a fatal error
+EVENTS: Final = "events"  # begins the sources of things that have happened, and so are never over
 
 Told = dict[str, Finding]  # by "source/code"
 _log: Final = logging.getLogger("dds.alerts")
 
 
 class Alerts:
-    def __init__(self, files: NodeHome, node_id: bytes) -> None:
-        self._path, self._node = files.root / FILE_NAME, id_text(node_id)
+    def __init__(self, directory: Path, node_id: bytes) -> None:
+        self._path = directory / FILE_NAME
+        self._node = id_text(node_id) if node_id else ""
         self._told: dict[str, Told] = {}  # by channel
         self._before: Told | None = None
         self._is_saved = True
@@ -42,7 +45,13 @@ class Alerts:
         with suppress(OSError, msgspec.DecodeError):
             self._told = msgspec.json.decode(self._path.read_bytes(), type=dict[str, Told])
 
-    async def update(self, config: NodeConfig, sources: Mapping[str, Sequence[Finding]]) -> None:
+    async def tell(self, config: Settings, sources: Mapping[str, Sequence[Finding]]) -> None:
+        """As `update`, for findings that need no second check."""
+        self._before = None
+        for _ in range(2):
+            await self.update(config, sources)
+
+    async def update(self, config: Settings, sources: Mapping[str, Sequence[Finding]]) -> None:
         """A change counts once two checks in a row have seen it. Nothing is concluded about a source that is missing."""
         now = {f"{name}/{each.code}": each for name, found in sources.items() for each in found}
         now = {key: each for key, each in now.items() if each.is_problem or each.code not in QUIET}
@@ -57,8 +66,9 @@ class Alerts:
                         await self._send(send, config, now[key], "problem" if now[key].is_problem else "warning")
                         told[key], self._is_saved = now[key], False
                 for key in sorted(told.keys() - now.keys() - before.keys()):
-                    if key.partition("/")[0] in sources:
+                    if (source := key.partition("/")[0]) in sources:
                         await self._send(send, config, told[key], "resolved")
+                    if source in sources or source == EVENTS:
                         del told[key]
                         self._is_saved = False
             except UnavailableError as error:
@@ -75,7 +85,7 @@ class Alerts:
         self._is_saved = True
 
     async def _send(
-        self, send: Callable[[Alert], None], config: NodeConfig, each: Finding, state: Literal["problem", "warning", "resolved"]
+        self, send: Callable[[Alert], None], config: Settings, each: Finding, state: Literal["problem", "warning", "resolved"]
     ) -> None:
         alert = Alert(state, each.code, each.found, each.todo, each.until_ms, self._node, config.network, wall_clock_ms())
         await asyncio.to_thread(send, alert)
@@ -92,9 +102,6 @@ async def tell_failure(config: NodeConfig, files: NodeHome, error: DDSError) -> 
     if not channels_of(config) or error.fields.get("in_use"):
         return
     with suppress(DDSError):
-        alerts = Alerts(files, load_key(files.key_file).public)
+        alerts = Alerts(files.root, load_key(files.key_file).public)
         alerts.save()
-        for _ in range(2):
-            await alerts.update(
-                config, {PROCESS: [Finding("stopped", f"the node has stopped: {error.message}", error.hint or "")]}
-            )
+        await alerts.tell(config, {PROCESS: [Finding("stopped", f"the node has stopped: {error.message}", error.hint or "")]})

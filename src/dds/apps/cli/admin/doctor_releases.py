@@ -1,0 +1,55 @@
+"""The part of `dds doctor` that runs the daily check, and shows the owner's recent alerts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import asdict
+from typing import Final
+
+from dds.apps.cli.common.checks import Check, Grade
+from dds.apps.cli.common.session import printable, run_async
+from dds.client.alerts.notices import read_notices
+from dds.client.session import open_client
+from dds.client.undo.daily_check import Coverage, check_releases
+from dds.client.undo.watch import has_content
+from dds.primitives.errors import DDSError
+from dds.runtime.dates import date_text
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.homes.catalog_mode import catalog_mode
+from dds.storage.homes.home import Home
+
+SETTLE_S: Final = 10.0  # shorter than the daemon's, because somebody waits
+READING_S: Final = 120.0
+AGAIN: Final = "run 'dds doctor' again later; a daemon or server repeats this check by itself"
+
+
+def examine_releases(home: Home) -> Iterator[Check]:
+    try:
+        if _is_paying(home):
+            yield _graded(run_async(_check(home)))
+    except DDSError as error:
+        yield Check("releases", "warn", f"unknown whether anything that is needed is released: {error.message}", AGAIN)
+    for each in read_notices(home, wall_clock_ms()):
+        yield Check("alert", "warn", printable(f"{date_text(each.since_ms)}: {each.found}"), each.todo, {"code": each.code})
+
+
+def _is_paying(home: Home) -> bool:
+    if not (home.config_file.exists() and home.client_config().ledger):
+        return False
+    if not home.catalog_file.exists():
+        return catalog_mode(home).is_on
+    with Catalog(home.catalog_file) as catalog:
+        return has_content(home, catalog)
+
+
+async def _check(home: Home) -> Coverage | None:
+    async with open_client(home) as client:
+        return await check_releases(client, settle_s=SETTLE_S, reading_s=READING_S)
+
+
+def _graded(coverage: Coverage | None) -> Check:
+    if coverage is None:
+        return Check("releases", "ok", "not checked: before ledger rules 10, a release has no notice period")
+    grade: Grade = "warn" if coverage.unknown or coverage.cancelled else "ok"
+    return Check("releases", grade, printable(coverage.text()), AGAIN if coverage.unknown else "", asdict(coverage))

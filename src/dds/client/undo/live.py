@@ -1,0 +1,187 @@
+"""Lists what is live: the home's objects, and all that its catalog's head, its sites and its stores lead to.
+
+References supply only the names of sites and stores. What those need is read from the network, so an object that was
+wrongly taken off the list is still found. Source: docs/spec/daily-check.md, "What is live".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Iterable, Iterator, Sequence
+from contextlib import aclosing
+from dataclasses import dataclass
+from itertools import islice
+from typing import Final
+
+from dds.client.buckets.store import DEFAULT_STORE, ROOM_BYTES, open_store
+from dds.client.payment.books import read_books
+from dds.client.session import ClientSession
+from dds.client.sites.site_head import find_site, label_of
+from dds.client.stores.catalog.sync import LABEL as CATALOG_LABEL
+from dds.client.stores.posts import choice as posts
+from dds.client.uploads import store as uploads
+from dds.content.anchors import ANCHOR_ROOMS, ROOT_DATA_BYTES
+from dds.ledger.records import Course
+from dds.primitives.cid import CID
+from dds.primitives.errors import DDSError
+from dds.primitives.ids import NodeID, SegmentID
+from dds.protocol._references import ADDRESS_PREFIX, Role
+from dds.protocol.log_anchor import is_anchor_size
+from dds.protocol.uploads import STORE_NAME, Owners
+from dds.storage.client_state.catalog import ContentNote
+from dds.storage.client_state.term_records import RenewalState
+from dds.storage.homes.catalog_mode import catalog_mode
+from dds.wire.buckets import LABEL_ENDING
+from dds.wire.catalog import open_root
+from dds.wire.heads import Anchor
+
+PAGE_OBJECTS: Final = 500
+FROM_INDEX: Final = (Role.PACK, Role.INDEX, Role.CATALOG)  # a stale home lists them after their writer has replaced them
+
+
+@dataclass(frozen=True, slots=True)
+class Live:
+    content: CID
+    name: str  # for the owner
+    holders: Sequence[NodeID] = ()
+    put_ms: int = 0
+    promised_ms: int = 0
+    segment: SegmentID | None = None  # of an anchor, which follows from its key
+    may_be_removed: bool = True  # on purpose, although something still leads to it
+    may_be_gone: bool = False  # an old version, which nobody renews
+    has_other_payer: bool = False  # a site's build key, or its owner
+
+
+class LiveObjects:
+    """One walk. The counts and `gaps` are complete when `pages` has ended."""
+
+    def __init__(self, client: ClientSession) -> None:
+        self._client = client
+        self._catalog = client.catalog
+        self._is_shared = catalog_mode(client.home).is_on
+        self._site_names: set[str] = set()
+        # By store: the sizes of its listed logs. A server acknowledges writes before the catalog lists anything.
+        self._rooms: dict[str, set[int]] = {DEFAULT_STORE: set(), STORE_NAME: set()}
+        self.sites = 0
+        self.stores = 0
+        self.ended = 0  # objects whose term is over
+        self.gaps: list[str] = []  # what could not be read
+
+    async def pages(self) -> AsyncGenerator[list[Live], None]:
+        last = None
+        while notes := await asyncio.to_thread(self._catalog.contents, after=last, limit=PAGE_OBJECTS):
+            yield await asyncio.to_thread(self._listed, notes)
+            last = notes[-1]
+        for what, source in self._sources():
+            try:
+                async with aclosing(source):
+                    async for page in source:
+                        yield await asyncio.to_thread(self._unlisted, page)
+            except DDSError as error:
+                self.gaps.append(f"{what}: {error.message}")
+
+    def _sources(self) -> Iterator[tuple[str, AsyncGenerator[list[Live], None]]]:
+        yield "the log of small objects", self._of_posts()
+        if self._is_shared:
+            yield "the catalog", self._of_catalog()
+        for name in sorted(self._site_names):
+            yield f"the site {name}", self._of_site(name)
+        for name, rooms in sorted(self._rooms.items()):
+            for room_bytes in sorted(rooms) or [uploads.ROOM_BYTES if name == STORE_NAME else ROOM_BYTES]:
+                yield f"the store {name}", self._of_store(name, room_bytes)
+
+    def _listed(self, notes: Sequence[ContentNote]) -> list[Live]:
+        contents = [note.cid for note in notes]
+        promised = self._catalog.keeping.promised(contents)
+        renewals = self._catalog.terms.kept(contents)
+        now_ms = self._client.network.now_ms()
+        page = []
+        for note in notes:
+            self._note_owners(note)
+            if note.role in FROM_INDEX:
+                continue
+            promised_ms = promised.get(note.cid, 0)
+            if note.cid in renewals and renewals[note.cid].state == RenewalState.ENDED and promised_ms <= now_ms:
+                self.ended += 1
+                continue
+            # No pin protects an anchor, so without a shared catalog its removal elsewhere leaves it listed here.
+            may_be_removed = note.role.is_exclusive and not self._is_shared
+            page.append(Live(note.cid, note.name, note.holders, note.put_ms, promised_ms, may_be_removed=may_be_removed))
+        return page
+
+    def _note_owners(self, note: ContentNote) -> None:
+        for each in note.references:
+            if each.role in (Role.ADDRESS, Role.VERSION) and not each.owner.startswith(ADDRESS_PREFIX):
+                self._site_names.add(each.owner)
+            elif each.role.is_of_buckets:
+                rooms = self._rooms.setdefault(each.owner, set())
+                if each.role == Role.STORE_LOG and is_anchor_size(note.size_bytes):
+                    rooms.add((note.size_bytes - ROOT_DATA_BYTES) // ANCHOR_ROOMS)
+
+    def _unlisted(self, page: Sequence[Live]) -> list[Live]:
+        """Leave out what `_listed` has covered, what is still in the log, and what is being erased."""
+        catalog = self._catalog
+        done = {note.cid for note in catalog.contents_of(each.content for each in page) if note.role not in FROM_INDEX}
+        done.update(catalog.removed.erasures())
+        return [each for each in page if each.content not in done and not catalog.posts.get(each.content)]
+
+    async def _is_kept(self, anchor: Anchor) -> bool:
+        """Whether a head or log counts. One that is released and unlisted was removed, and so was all that it leads to."""
+        network = self._client.network
+        books = await read_books(self._client.ledger(), network.key.public, [anchor.segment], network.now_ms)
+        if (entry := books.segments[anchor.segment]) is None:
+            return False
+        is_paid = any(each.course != Course.LEAVING for each in entry.sponsors)
+        return is_paid or await asyncio.to_thread(self._catalog.content, anchor.content) is not None
+
+    async def _of_posts(self) -> AsyncGenerator[list[Live], None]:
+        if await asyncio.to_thread(self._catalog.posts.unpacked, 1):
+            key = self._client.logs.key(posts.LABEL, posts.ROOM_BYTES)
+            anchor = await asyncio.to_thread(lambda: key.anchor)
+            yield [Live(anchor.content, "the log of small objects", segment=anchor.segment)]
+
+    async def _of_catalog(self) -> AsyncGenerator[list[Live], None]:
+        key = self._client.heads.key(CATALOG_LABEL)
+        if (record := await self._client.heads.resolve(key.name)) is not None:
+            packs = open_root(key.signer.seed, record.note).packs
+            anchor = Live(key.anchor.content, "the catalog", segment=key.anchor.segment, may_be_removed=False)
+            yield [anchor, *(Live(CID(each.content), "the catalog", may_be_removed=False) for each in packs)]
+
+    async def _of_site(self, name: str) -> AsyncGenerator[list[Live], None]:
+        if not await self._is_kept(self._client.heads.key(label_of(name)).anchor):
+            return
+        history = (await find_site(self._client, name)).history
+        if history.parent and history.is_revoked:  # a build key's home, whose owner has taken the site back
+            return
+        self.sites += 1
+        yield [
+            Live(
+                CID(each.content), f"version {each.number} of {name}", may_be_gone=at > 0, has_other_payer=bool(history.parent)
+            )
+            for at, each in enumerate(history.versions)
+        ]
+
+    async def _of_store(self, name: str, room_bytes: int) -> AsyncGenerator[list[Live], None]:
+        key = self._client.logs.key(name + LABEL_ENDING, room_bytes)
+        if not await self._is_kept(await asyncio.to_thread(lambda: key.anchor)):
+            return
+        async with open_store(self._client, name, read_only=True, partial=True, room_bytes=room_bytes) as store:
+            self.stores += 1
+            self.gaps += [f"the store {name}: {each}" for each in store.missing]
+            packs = set(store.layers)
+            for count, (_, piece) in enumerate(store.pieces()):  # not the packs' counters, on which releases rest
+                if piece.pack and piece.uses:
+                    packs.add(piece.pack)
+                if not count % PAGE_OBJECTS:
+                    await asyncio.sleep(0)
+            for page in _paged(Live(CID(each), f"a pack of the store {name}") for each in sorted(packs)):
+                yield page
+            if name == STORE_NAME:
+                for page in _paged(Live(each, f"the upload {subject}") for each, subject in Owners(store).needed()):
+                    yield page
+
+
+def _paged(objects: Iterable[Live]) -> Iterator[list[Live]]:
+    rest = iter(objects)
+    while page := list(islice(rest, PAGE_OBJECTS)):
+        yield page

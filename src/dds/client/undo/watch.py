@@ -1,0 +1,160 @@
+"""Watches over a home for as long as its daemon, S3 server or gateway runs: the daily check, and the owner's alerts.
+
+Several programs may watch one home. Locks and due times on its disk make them do each thing once, also across restarts.
+Source: docs/spec/daily-check.md; docs/manual/monitoring.md, "Alerts".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Final, NoReturn
+
+from dds.client.alerts.channels import channels_of, home_settings
+from dds.client.alerts.delivery import EVENTS, Alerts
+from dds.client.alerts.notices import read_notices
+from dds.client.objects.health import look, troubles
+from dds.client.objects.home_terms import LIST_PATIENCE_S
+from dds.client.objects.listing import scope
+from dds.primitives.errors import DDSError
+from dds.primitives.text import and_more
+from dds.protocol._verdict import Finding
+from dds.runtime.dates import date_text
+from dds.runtime.logs import event
+from dds.runtime.tasks import cancel_all
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.compaction_journal import try_lock
+from dds.storage.client_state.term_records import DAY_MS
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.homes.catalog_mode import catalog_mode
+from dds.storage.homes.home import Home, private_directory
+from dds.storage.homes.keyfile import load_key
+
+if TYPE_CHECKING:
+    from dds.client.session import ClientSession
+
+POLL_S: Final = 60.0  # of the wall clock; timers stop while the machine sleeps
+RETRY_MS: Final = 10 * 60_000  # after a check that failed or was interrupted
+INCOMPLETE_RETRY_MS: Final = DAY_MS // 4
+INCOMPLETE_MS_MAX: Final = 3 * DAY_MS  # then the owner is told
+CONTENT_EVERY_MS: Final = 3_600_000
+DUE: Final = "daily-check"  # names of times in the catalog
+INCOMPLETE_SINCE: Final = "daily-check-incomplete"
+
+_log: Final = logging.getLogger("dds.home")
+
+
+def has_content(home: Home, catalog: Catalog) -> bool:
+    """Whether there may be anything to check. Blocks."""
+    return bool(catalog.contents(limit=1) or catalog.posts.unpacked(1)) or catalog_mode(home).is_on
+
+
+class Watch:
+    """Call `check` and `tell` every POLL_S. Both raise DDSError."""
+
+    def __init__(self, home: Home, client: Callable[[], AbstractAsyncContextManager[ClientSession]]) -> None:
+        self._home = home
+        self._client = client
+        self._content_ms = 0
+        self._failures: dict[str, str] = {}
+
+    async def check(self, catalog: Catalog, now_ms: int) -> None:
+        """Run the daily check if it is due."""
+        if catalog.refusal or not await asyncio.to_thread(self._is_due, catalog, now_ms):
+            return
+        with try_lock(self._home.root / "daily-check.lock", shared=False) as is_held:
+            if is_held:
+                await self._check(catalog, now_ms)
+
+    def _is_due(self, catalog: Catalog, now_ms: int) -> bool:
+        """A time more than a day ahead comes from a wrong clock."""
+        return not now_ms < catalog.care.due_ms(DUE) <= now_ms + DAY_MS and has_content(self._home, catalog)
+
+    async def _check(self, catalog: Catalog, now_ms: int) -> None:
+        from dds.client.undo.daily_check import check_releases  # a daemon without content never loads the whole client
+
+        care = catalog.care
+        await asyncio.to_thread(care.set_due, DUE, now_ms + RETRY_MS)
+        await asyncio.to_thread(lambda: care.set_due(INCOMPLETE_SINCE, care.due_ms(INCOMPLETE_SINCE) or now_ms))
+        async with self._client() as client:
+            coverage = await check_releases(client)
+            if (ledger := client.network.configured_ledger()) is not None:  # a server has no other way to learn of an expiry
+                await look(client.network, catalog, ledger, now_ms, LIST_PATIENCE_S, health=False, summed=True)
+        self._content_ms = 0
+        is_complete = coverage is None or not coverage.unknown
+        if coverage is not None:
+            event(_log, logging.INFO if is_complete else logging.WARNING, "daily check", **asdict(coverage))
+        if is_complete:
+            await asyncio.to_thread(care.set_due, INCOMPLETE_SINCE, 0)
+        await asyncio.to_thread(care.set_due, DUE, now_ms + (DAY_MS if is_complete else INCOMPLETE_RETRY_MS))
+
+    async def tell(self, catalog: Catalog, now_ms: int) -> None:
+        """Deliver what the owner has not been told yet."""
+        home = self._home
+        settings = await asyncio.to_thread(home_settings, home)
+        if not channels_of(settings):
+            return
+        with try_lock(private_directory(home.alerts_dir) / "lock", shared=False) as is_held:
+            if not is_held:
+                return
+            sender = load_key(home.node.key_file).public if home.node.key_file.exists() else b""
+            alerts = Alerts(home.alerts_dir, sender)
+            alerts.failures = self._failures
+            await alerts.tell(settings, await asyncio.to_thread(self._findings, catalog, now_ms))
+            self._failures = alerts.failures
+
+    def _findings(self, catalog: Catalog, now_ms: int) -> dict[str, list[Finding]]:
+        found = {
+            f"{EVENTS}/{each.about}/{each.since_ms}/{each.code}": [Finding(each.code, each.found, each.todo)]
+            for each in read_notices(self._home, now_ms)
+        }
+        found["check"] = []
+        if 0 < (since_ms := catalog.care.due_ms(INCOMPLETE_SINCE)) < now_ms - INCOMPLETE_MS_MAX:
+            text = f"the daily check has not covered everything since {date_text(since_ms)}"
+            found["check"] = [Finding("check-incomplete", text, "run: dds doctor", is_problem=False)]
+        if self._failures or abs(now_ms - self._content_ms) >= CONTENT_EVERY_MS:
+            self._content_ms = now_ms
+            found["content"] = _content_findings(self._home, catalog, now_ms)
+        return found
+
+
+def _content_findings(home: Home, catalog: Catalog, now_ms: int) -> list[Finding]:
+    """One for each kind of trouble, from the last recorded terms and health."""
+    own = scope(catalog, summed=True)
+    found = troubles(catalog, now_ms, is_paid=bool(home.client_config().ledger), of=own)
+    found = [each for each in found if each.todo and each.code != "unsure"]
+    kinds = {code: [each for each in found if each.code == code] for code in sorted({each.code for each in found})}
+    return [
+        Finding(
+            f"content-{code}",
+            f"{and_more(alike[0].name, sum(own.count(each.content) for each in alike))}: {alike[0].says}",
+            alike[0].todo + ("; 'dds list' shows all" if len(alike) > 1 else ""),
+            is_problem=code != "ends",
+        )
+        for code, alike in kinds.items()
+    ]
+
+
+@asynccontextmanager
+async def watching(client: ClientSession) -> AsyncIterator[None]:
+    """For a server: watch its home in the background."""
+
+    async def repeat(step: Callable[[Catalog, int], Awaitable[None]]) -> NoReturn:
+        while True:
+            await asyncio.sleep(POLL_S)
+            try:
+                await step(client.catalog, wall_clock_ms())
+            except DDSError as error:
+                event(_log, logging.INFO, "watching the home failed", error=error)
+            except Exception:  # a bug must end neither the server nor the checks
+                _log.exception("watching the home failed")
+
+    watch = Watch(client.home, lambda: nullcontext(client))
+    tasks = [asyncio.create_task(repeat(step)) for step in (watch.check, watch.tell)]
+    try:
+        yield
+    finally:
+        await cancel_all(tasks)
