@@ -67,7 +67,7 @@ async def everyday_commands(world, rules):
     await v.dds(v.home, "export", draft, "-o", car := world.root / "draft.car")
     before = await balance()
     removal = await say("rm", draft, "--yes")
-    await world.leap(3 * DAY_S)  # until the ledger has settled it
+    await world.leap((15 if rules >= Rules.V10 else 3) * DAY_S)  # until the ledger has settled it
     await world.pass_epochs(2)
     assert "refund: about" in removal
     assert ("returns to your account" in removal) == (await balance() > before) == (rules >= Rules.V10), removal

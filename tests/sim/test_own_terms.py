@@ -71,10 +71,11 @@ async def commands_beside_funded_photos(world):
     paid = money - await balance(it)
     await it.dds(it.home, "rm", scratch["content"], video["content"], "--yes")
     assert await days(it, photos) >= date - 35  # at once, although the ledger still counts their segments
+    await world.leap(14 * DAY_S)  # the notice period
     await world.pass_epochs(6)
     assert await contracts(it) == before
     assert money - await balance(it) < paid / 10
-    assert await days(it, photos) >= date - 1
+    assert await days(it, photos) >= date - 14 - 1
 
 
 def test_puts_and_renewals_leave_the_contract_alone_and_are_refunded_to_the_account(tmp_path):

@@ -39,7 +39,7 @@ async def the_long_version_is_removed(world, payer):
     assert await days(it, new) >= before
     assert (repack["cost"] < old["payment"]["rent"] / 100) == (payer == "nobody")
     if payer == "nobody":
-        await world.leap(2 * DAY_S)
+        await world.leap(15 * DAY_S)  # the notice period
         assert await balance(it) - money > old["payment"]["rent"]
 
 

@@ -156,7 +156,10 @@ class Writer:
         return {
             content
             for content, segments in self._segments.items()
-            if all(any(entry.end_epoch > 2 for entry in self.paid.segment(each).sponsors) for each in segments)
+            if all(
+                any(entry.end_epoch > 2 and not entry.has_notice for entry in self.paid.segment(each).sponsors)
+                for each in segments
+            )
         }
 
 

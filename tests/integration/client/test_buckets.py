@@ -42,7 +42,9 @@ from tests.support.patience import HANG_S
 def paid_bytes(paid: PaidNetwork, client: ClientSession, segments: set[bytes]) -> int:
     """Of the home's objects, after checking that the ledger charges for no other of `segments`."""
     needs = client.catalog.terms.needs()
-    charged = {each for each in segments if any(entry.end_epoch > 2 for entry in paid.segment(each).sponsors)}
+    charged = {
+        each for each in segments if any(entry.end_epoch > 2 and not entry.has_notice for entry in paid.segment(each).sponsors)
+    }
     assert charged <= {segment for each in needs.values() for segment in each}
     return sum(note.size_bytes for note in client.catalog.named("bucket/*"))
 

@@ -153,7 +153,7 @@ async def test_an_automatically_tiered_segment_keeps_its_lane_and_contract(
             await work(paid, start_tiering(paid, stack)[0], [it.old])
             assert geometry(paid, it.old) == "6+6"
         new = await it.purge()
-        assert "'dds tier auto' again" in caplog.text if is_archived else new.tiering.after_epochs == 1
+        assert "'dds tier auto' again" not in caplog.text and new.tiering.after_epochs == 1
 
 
 async def test_every_contract_of_a_segment_pays_for_the_new_one(tmp_path: Path) -> None:

@@ -140,7 +140,8 @@ async def test_a_release_is_taken_back_without_new_money(tmp_path, rules, lackin
         before = balance(paid)
         await keep_promises(a.network, a.catalog, a.ledger(), [content])
         assert is_paid(paid, segment) and (balance(paid), spent(a)) == (before, 0)
-        assert 370 < (await days(a))[content] < 400  # a quote allows for a price rise
+        kept = (await days(a))[content]
+        assert kept == 400 if rules == 10 else 370 < kept < 400  # before rules 10, a quote allows for a price rise
         if lacking == "limit":
             set_limit(a.home, TOKEN)
             await keep_promises(a.network, a.catalog, a.ledger(), [content])

@@ -85,7 +85,8 @@ class ContractStanding:
 
     def lasts(self, params: Params) -> int | None:
         """Epochs that the escrow can pay for beyond what is prepaid, fee and reserve included; None: it pays for nothing."""
-        cost = mul_div_ceil(self.rent, MILLION + params.fee_ppm + params.repair_reserve_ppm, MILLION)
+        renewed = self.rent - sum(item.rent for item in self.paying if item.released)
+        cost = mul_div_ceil(renewed, MILLION + params.fee_ppm + params.repair_reserve_ppm, MILLION)
         return self.free // cost if cost else None
 
 
