@@ -34,6 +34,7 @@ if TYPE_CHECKING:
         Stored,
     )
     from dds.api.sync import SyncClient, SyncFile
+    from dds.api.undo import RemovedContent, Restored
     from dds.client.results import Progress
     from dds.primitives.errors import (
         ConfigError,
@@ -66,13 +67,13 @@ __all__ = [
     "AuditProblem", "Audited", "Client", "Compacted", "ConfigError", "CorruptError", "DDSError", "DiskFullError", "Endowed",
     "Entry", "Erased", "File", "FormatError", "HomeContent", "InputError", "IntegrityError", "LedgerRefused", "LimitError",
     "LinkDown", "LocalError", "Moved", "NoEntryError", "NotEnoughFragments", "NotEnoughNodes", "NotFoundError",
-    "PaymentRequired", "PrivateError", "Progress", "Published", "Quote", "RemoteError", "Renewed", "Repaired",
-    "SourceChangedError", "Sponsorship", "Stat", "StorageError", "Stored", "SyncClient", "SyncFile", "UnavailableError",
-    "UnsupportedVersion", "__version__",
+    "PaymentRequired", "PrivateError", "Progress", "Published", "Quote", "RemoteError", "RemovedContent", "Renewed", "Repaired",
+    "Restored", "SourceChangedError", "Sponsorship", "Stat", "StorageError", "Stored", "SyncClient", "SyncFile",
+    "UnavailableError", "UnsupportedVersion", "__version__",
 ]  # fmt: skip
 
 # Searched in this order, the cheapest import first.
-_MODULES = ("primitives.errors", "api.results", "client.results", "api.file", "api.client", "api.sync")
+_MODULES = ("primitives.errors", "api.results", "api.undo", "client.results", "api.file", "api.client", "api.sync")
 
 
 def __getattr__(name: str) -> object:

@@ -325,7 +325,7 @@ async def renew_and_remove(dds, page, tmp_path):
 
     before = ends()
     await page.get_by_role("button", name=f"Remove {MARKUP}").click()
-    await expect(page.get_by_role("dialog")).to_contain_text("cannot be undone")
+    await expect(page.get_by_role("dialog")).to_contain_text("can be restored")
     await page.keyboard.press("Escape")
     await confirm(page, "Renew site blog", "costs at most", "Renewed for", tmp_path)
     after = ends()

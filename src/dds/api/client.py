@@ -15,6 +15,7 @@ import logging
 import os
 from collections.abc import AsyncGenerator, Callable, Generator, Sequence
 from contextlib import AsyncExitStack, aclosing, suppress
+from datetime import datetime
 from os import PathLike
 from pathlib import Path
 from typing import Any, Final, Self, Unpack
@@ -52,6 +53,7 @@ from dds.api.results import (
     stored_of,
 )
 from dds.api.shutdown import abandon
+from dds.api.undo import RemovedContent, Restored, removed_of, restored_of, time_ms_of
 from dds.client import session as core
 from dds.client.links import link_text, parse_path
 from dds.client.named_links import find_name
@@ -263,6 +265,49 @@ class Client:
             )
         cost = 0 if plan.compaction is None else plan.compaction.cost
         return None if plan.erasure is None else Erased(moment(plan.erasure.gone_by_ms), plan.erasure.staying, cost)
+
+    async def removed(
+        self, name: str | None = None, *, pattern: str | None = None, limit: int | None = None
+    ) -> list[RemovedContent]:
+        """List what `restore` can bring back, the latest removal first. The arguments select as in `list`."""
+        from dds.client.undo.removed import find_removed
+
+        found = await find_removed(self._opened()[0])
+        for note in found.notes:
+            logging.getLogger(TOLD).warning("%s", note)
+        return [*map(removed_of, found.select(Selection(name, pattern, limit)))]
+
+    async def restore(
+        self,
+        *names: str,
+        at: str | datetime | None = None,
+        erased: bool = False,
+        term: str = "",
+        dry_run: bool = False,
+        max_cost: str | int | None = None,
+    ) -> Restored:
+        """Undo the last removal of each name, site, ContentID or pattern. With `at` ("2 hours ago"), undo all their removals
+        since, or the whole home's, and publish the sites' versions of that time. `erased` includes erased objects. Each gets
+        its former date back, or else `term`. What fails is reported in `Restored.problems`; repeating the call is safe.
+
+        Raises:
+            InputError: a name is unknown or erased, or the price is not accepted. NotFoundError: it is too late for a name.
+        """
+        from dds.client.undo.restoring import restore
+
+        client, home = self._opened()
+        at_ms = time_ms_of(at, client.network.now_ms())
+        with accepting(home, max_cost, "restoring") as confirm:
+            done = await restore(
+                client,
+                names,
+                at_ms=at_ms,
+                erased=erased,
+                term=checked_term(term),
+                dry_run=dry_run,
+                confirm=lambda plan: not plan.total or confirm(plan),
+            )
+        return restored_of(done)
 
     async def compact(
         self, *, purge: bool = False, max_cost: str | int | None = None, progress: Callable[[Progress], None] = _silent

@@ -15,6 +15,7 @@ import os
 import threading
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Sequence
 from contextlib import suppress
+from datetime import datetime
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, Unpack
@@ -38,6 +39,7 @@ from dds.api.results import (
     Stored,
 )
 from dds.api.shutdown import abandon, at_end
+from dds.api.undo import RemovedContent, Restored
 from dds.primitives.errors import InputError
 from dds.primitives.units import KIB
 from dds.storage.homes.home import home_path
@@ -257,6 +259,22 @@ class SyncClient:
     ) -> Erased | None:
         """As `Client.remove`."""
         return self._run(self._client.remove(*contents, force=force, max_cost=max_cost, erase=erase, name=name))
+
+    def removed(self, name: str | None = None, *, pattern: str | None = None, limit: int | None = None) -> list[RemovedContent]:
+        """As `Client.removed`."""
+        return self._run(self._client.removed(name=name, pattern=pattern, limit=limit))
+
+    def restore(
+        self,
+        *names: str,
+        at: str | datetime | None = None,
+        erased: bool = False,
+        term: str = "",
+        dry_run: bool = False,
+        max_cost: str | int | None = None,
+    ) -> Restored:
+        """As `Client.restore`."""
+        return self._run(self._client.restore(*names, at=at, erased=erased, term=term, dry_run=dry_run, max_cost=max_cost))
 
     def compact(
         self, *, purge: bool = False, max_cost: str | int | None = None, progress: Callable[[Progress], None] = lambda _: None

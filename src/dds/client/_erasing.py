@@ -11,6 +11,8 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from msgspec.structs import replace
+
 from dds.client.discovery.upkeep import upkeep
 from dds.client.maintenance.compaction._other_homes import for_each
 from dds.client.maintenance.compaction.compaction import DAEMON_BYTES_MAX, Compaction
@@ -55,6 +57,7 @@ async def recording(
                 segments += [segment for segment, _ in catalog.lookup([cid]).values()] if erase and not segments else []
                 catalog.removed.add(cid, segments, now_ms + (wait_ms if erase else PURGE_AFTER_MS), is_erased=erase)
                 if erase:
+                    catalog.deleted.add(replace(each, is_erased=True) for each in catalog.deleted.of(cid))
                     catalog.removed.begin_erasure(cid, max(now_ms, 0 if note is None else note.put_ms + REPACKS_MS_MAX))
 
     is_finished = False
@@ -65,6 +68,8 @@ async def recording(
         if not catalog.refusal:
             now_ms = client.network.now_ms()
             await asyncio.to_thread(catalog.database.batch, "recording a removal", lambda: record(now_ms, is_finished))
+            if erase and await asyncio.to_thread(lambda: any(map(catalog.deleted.of, contents))):
+                client.batching.changed()
 
 
 @upkeep

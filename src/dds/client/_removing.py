@@ -19,12 +19,13 @@ from dds.client.results import Progress
 from dds.client.session import ClientSession
 from dds.client.sites.site_parts import harm_to_buckets, harm_to_sites, site_parts
 from dds.client.undo.intent import on_purpose
+from dds.client.undo.removed import examine
 from dds.client.uploads.removal import harm_to_owners, record_uploads
 from dds.client.write.local_puts import held_here, notes_of
 from dds.ledger.records import PARAMS
 from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID, RAW, cid_text, codec_of
-from dds.primitives.errors import InputError
+from dds.primitives.errors import DDSError, InputError
 from dds.primitives.text import counted, valid_name
 from dds.protocol._erasure import gone_by_ms
 from dds.protocol._references import SHARED_PREFIX, Reference, Role, puts, united, version_of
@@ -96,12 +97,31 @@ async def remove(
         if listed or not erase:
             repack = (lambda plan: False) if erase else confirm_repack  # the purge does it
             plan = await client.remove(
-                listed, confirm=lambda plan: confirm(explained(plan)), progress=progress, which=which, confirm_repack=repack
+                listed,
+                confirm=lambda plan: confirm(explained(plan)),
+                progress=progress,
+                which=which,
+                confirm_repack=repack,
+                is_undoable=True,
             )
         elif not confirm(plan):
             raise InputError("nothing was erased", hint="pass --yes to confirm")
     plan = explained(plan)
-    return await _erase(client, contents, plan, confirm_repack, progress) if erase else plan
+    if erase:
+        plan = await _erase(client, contents, plan, confirm_repack, progress)
+    return await _with_undo(client, plan)
+
+
+async def _with_undo(client: ClientSession, plan: RemovalPlan) -> RemovalPlan:
+    deleted = client.catalog.deleted
+    tombstones = await asyncio.to_thread(
+        lambda: [each for cid, names in plan.names.items() for each in deleted.of(cid) if each.entry.name in names]
+    )
+    try:
+        found = await examine(client, tombstones)
+    except DDSError:  # the removal stands
+        return replace(plan, restorable=tombstones)
+    return replace(plan, restorable=found.tombstones, restorable_until_ms=min(found.until_ms.values(), default=None))
 
 
 async def _erase(

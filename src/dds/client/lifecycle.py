@@ -108,6 +108,8 @@ class Lifecycle:
         releasing: Callable[[], AbstractAsyncContextManager[None]],
         which: Which = every,
         confirm_repack: Callable[[CompactionResult], bool] = lambda plan: True,
+        *,
+        is_undoable: bool = False,
     ) -> RemovalPlan:
         """`releasing` wraps the part that needs the network."""
         queued = await asyncio.to_thread(held_here, self._home, contents)
@@ -130,8 +132,9 @@ class Lifecycle:
             if not contents:
                 return here
         async with releasing():
+            put_again = [each for each in held if each not in only_here]
             plan = await self._remove_stored(
-                contents, confirm, progress, [each for each in held if each not in only_here], which, confirm_repack
+                contents, confirm, progress, put_again, which, confirm_repack, is_undoable=is_undoable
             )
         return replace(plan, contents=[*(note for note in here.contents if note.cid not in contents), *plan.contents])
 
@@ -143,12 +146,15 @@ class Lifecycle:
         put_again: Sequence[HeldPut],
         which: Which = every,
         confirm_repack: Callable[[CompactionResult], bool] = lambda plan: True,
+        *,
+        is_undoable: bool = False,
     ) -> RemovalPlan:
         chosen, ledger = await asyncio.to_thread(self._own, contents), self._ledger
         async with using_segments(self._catalog):
             found = await load_terms(self.network, self._catalog, ledger, chosen, wanted=contents)
             removal = Removal(ledger, self.network.key, self._catalog, found, chosen, confirm, which, self.network)
             removal.is_shared = catalog_mode(self._home).is_on
+            removal.is_undoable = is_undoable
             plan = await removal.run(self.network.now_ms())
         await give_up(self._home, self.network, put_again)
         if plan.shared and self._home.client_config().auto_compact:

@@ -310,10 +310,11 @@ class ClientSession(ContentWriter):
         progress: Callable[[Progress], None] = silent,
         which: Which = lambda content, reference: True,
         confirm_repack: Callable[[CompactionResult], bool] = lambda plan: True,
+        is_undoable: bool = False,
     ) -> RemovalPlan:
         """Stop paying for objects and remove them from this home. Data that its other objects need stays paid, and is compacted
         if that saves money; a failed compaction is only reported in the result. `which` selects the references to remove;
-        an object with others stays. What a user asks for goes through `removing.remove`.
+        an object with others stays. `is_undoable`: leave tombstones. What a user asks for goes through `removing.remove`.
 
         Raises:
             InputError: an object is not this home's, or the plan was declined.
@@ -322,10 +323,12 @@ class ClientSession(ContentWriter):
         self._catalog.check_writable()
 
         async def remove_stored(stored: Sequence[CID], confirm: Callable[[RemovalPlan], bool]) -> RemovalPlan:
-            return await self._own_terms().remove(stored, confirm, progress, self.catalog_sync.releasing, which, confirm_repack)
+            return await self._own_terms().remove(
+                stored, confirm, progress, self.catalog_sync.releasing, which, confirm_repack, is_undoable=is_undoable
+            )
 
         if await self._log.involves(contents):
-            return await self.posts.remove(contents, confirm, remove_stored, which)
+            return await self.posts.remove(contents, confirm, remove_stored, which, is_undoable=is_undoable)
         return await remove_stored(contents, confirm)
 
     @upkeep

@@ -52,12 +52,12 @@ def _on_the_clock(clock: re.Match[str], now_ms: int, zone: tzinfo | None) -> dat
     is_utc = zone_name in ("utc", "gmt", "z")
     zone = UTC if is_utc else zone
     if day is None or day in _DAYS_BACK:
-        date = datetime.fromtimestamp(now_ms // 1000, zone) - timedelta(days=_DAYS_BACK.get(day, 0))
+        date = datetime.fromtimestamp(now_ms // 1000, zone) - timedelta(days=_DAYS_BACK.get(day or "today", 0))
     else:
         date = datetime.fromisoformat(day)
     hour = int(hours) if half is None else int(hours) % 12 + 12 * (half == "pm")
     for fold in (0, 1):  # the zone's name tells the two apart when summer time ends
-        moment = date.replace(hour=hour, minute=int(minutes), second=int(seconds or 0), tzinfo=zone, fold=fold)
+        moment: datetime = date.replace(hour=hour, minute=int(minutes), second=int(seconds or 0), tzinfo=zone, fold=fold)
         if zone_name is None or is_utc or zone_name.upper() == moment.astimezone(zone).tzname():
             return moment
     raise ValueError(zone_name)

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from dds.protocol._references import Reference, Role, decode_references, encode_references, puts, united, with_promises
 from dds.wire._pins import join_pins, split_pins
-from dds.wire.catalog import Changes, Entry, Pack, Root
+from dds.wire.catalog import Changes, Entry, Pack, Root, decode_tombstone
 
 T = TypeVar("T")
 END_DRIFT_MS_MAX: Final = 7 * 86_400_000  # a smaller change of an end date is not uploaded: the ledger has the exact one
@@ -64,7 +64,7 @@ def merge(base: Entry | None, ours: Entry | None, theirs: Entry | None) -> Entry
     if merged is not theirs or theirs.references is None:
         until_ms = max(promised_ms(ours), promised_ms(theirs))
         merged = replace(merged, promised_ms=until_ms if until_ms > (merged.ends_ms or 0) else 0)
-    merged = _with_references(merged, _references(base, ours, theirs))
+    merged = with_references(merged, _references(base, ours, theirs))
     return replace(merged, promises=None) if ours.promises is None and theirs.promises is None else merged
 
 
@@ -73,7 +73,7 @@ def references_of(entry: Entry) -> tuple[Reference, ...]:
     return with_promises(found, promised_ms(entry))
 
 
-def _with_references(entry: Entry, references: Sequence[Reference]) -> Entry:
+def with_references(entry: Entry, references: Sequence[Reference]) -> Entry:
     name, several, promises = encode_references(references, entry.size_bytes, entry.put_ms, entry.name)
     return replace(entry, name=name, references=several, promises=promises)
 
@@ -98,7 +98,7 @@ def _after_removal(base: Entry, entry: Entry) -> Entry:
     """A put under a new name keeps the object, but does not bring back the names that were removed."""
     references = references_of(entry)
     left = _stated_since(base, entry, references)
-    return _with_references(entry, left) if 0 < len(left) < len(references) else entry
+    return with_references(entry, left) if 0 < len(left) < len(references) else entry
 
 
 def _references(base: Entry | None, ours: Entry, theirs: Entry) -> tuple[Reference, ...]:
@@ -131,6 +131,16 @@ def _of_older_release(base: Entry | None, ours: Entry, theirs: Entry) -> tuple[R
 def merge_pins(base: bytes | None, ours: bytes | None, theirs: bytes | None) -> bytes:
     before, here, there = split_pins(base), split_pins(ours), split_pins(theirs)
     return join_pins([*(pin for pin in here if pin not in before), *(pin for pin in there if pin in here or pin not in before)])
+
+
+def merge_tombstones(base: bytes | None, ours: bytes | None, theirs: bytes | None) -> bytes | None:
+    """Where both homes have changed one, an erasure wins, and then the later removal."""
+
+    def rank(raw: bytes) -> tuple[bool, int]:
+        tombstone = decode_tombstone(raw)
+        return tombstone.is_erased, tombstone.removed_ms
+
+    return _pick(base, ours, theirs, max(filter(None, (theirs, ours)), key=rank, default=None))
 
 
 def _pick(base: T, ours: T, theirs: T, on_conflict: T) -> T:

@@ -26,11 +26,13 @@ PACK_BYTES_MAX: Final = GIB  # before compression: about four million entries
 CONTENT_KEY: Final = b"c"  # then a ContentID; the value is an Entry
 PRIVATE_NAME_KEY: Final = b"n"  # then a name that was put privately; the value is empty
 PINS_KEY: Final = b"p"  # then a SegmentID; the value is its known pins, concatenated
+TOMBSTONE_KEY: Final = b"r"  # then a ContentID and a name; the value is a Tombstone
 _NONCE: Final = bytes(12)  # every message has its own key
 
 Changes = dict[bytes, bytes | None]
 Several = tuple[tuple[str, str, str], ...]  # role, owner and name of each reference; empty if the name is the only one
 Promises = tuple[tuple[str, int, int], ...]  # for each of those: its name, when it was put, and until when it is promised
+PackPointers = tuple[tuple[bytes, bytes], ...]  # a restore point: the ContentID and a holder of each pack
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -54,6 +56,20 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     promises: Promises | None = None  # None: written by a release in which a put replaces the name of an earlier one
 
 
+class Tombstone(msgspec.Struct, frozen=True, array_like=True):
+    """One removed reference."""
+
+    content: bytes
+    removed_ms: int
+    entry: Entry  # as it was, with only this reference and its promise
+    is_erased: bool = False
+    published_ms: tuple[int, ...] = ()  # when rollbacks published this version of a site again
+
+    @property
+    def key(self) -> bytes:
+        return TOMBSTONE_KEY + self.content + self.entry.name.encode()
+
+
 class Pack(msgspec.Struct, frozen=True, array_like=True):
     content: bytes
     changes: int
@@ -74,11 +90,13 @@ with building_lock:
     _ENTRY: Final = msgspec.msgpack.Decoder(Entry)
     _SEVERAL: Final = msgspec.msgpack.Decoder(Several)
     _PROMISES: Final = msgspec.msgpack.Decoder(Promises)
+    _TOMBSTONE: Final = msgspec.msgpack.Decoder(Tombstone)
+    _POINTERS: Final = msgspec.msgpack.Decoder(PackPointers)
     _ROOT: Final = msgspec.msgpack.Decoder(Root)
     _CHANGES: Final = msgspec.msgpack.Decoder(Changes)
 
 
-def encode(value: Entry | Root | Changes | Several | Promises) -> bytes:
+def encode(value: Entry | Root | Changes | Several | Promises | Tombstone | PackPointers) -> bytes:
     return msgspec.msgpack.encode(value)
 
 
@@ -92,6 +110,14 @@ def decode_several(raw: bytes | None) -> Several:
 
 def decode_promises(raw: bytes | None) -> Promises:
     return _decode(_PROMISES, raw) if raw else ()
+
+
+def decode_tombstone(raw: bytes) -> Tombstone:
+    return _decode(_TOMBSTONE, raw)
+
+
+def decode_pointers(raw: bytes) -> PackPointers:
+    return _decode(_POINTERS, raw)
 
 
 def decode_root(raw: bytes) -> Root:

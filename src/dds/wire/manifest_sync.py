@@ -16,6 +16,7 @@ from dds.wire.manifest import SIGNED_MANIFEST_BYTES_MAX
 
 COMPARE_PATH: Final = "/v1/manifests/compare"
 HELD_PATH: Final = "/v1/manifests/held"
+OWN_PATH: Final = "/v1/manifests/own"
 ITEMS_MAX: Final = 256  # segments or objects in a request, manifests in a reply
 DIGEST_BYTES: Final = 16
 REQUEST_BYTES_MAX: Final = 16 * KIB
@@ -37,6 +38,14 @@ class CompareReply(Message, frozen=True):
     held: Annotated[list[bool], Meta(max_length=ITEMS_MAX)]  # for each segment: whether the node holds a share of it
     manifests: Annotated[list[bytes], Meta(max_length=ITEMS_MAX)]  # signed; of segments whose digest differs
     after: Cursor  # empty: there are no more
+
+
+class OwnRequest(Message, frozen=True):
+    content: Annotated[bytes, Meta(max_length=48)]
+
+
+class OwnReply(Message, frozen=True):
+    manifests: Annotated[list[bytes], Meta(max_length=ITEMS_MAX)]  # the caller's, signed; withdrawn ones too
 
 
 class HeldRequest(Message, frozen=True):

@@ -34,7 +34,7 @@ _EPILOG: Final = "\n\n".join(
 DAILY: Final = ("put", "publish", "get", "list", "stat", "renew", "rm", "doctor")
 SECTIONS: Final = {  # the headings of `dds --help`
     "Transfer": ("put", "publish", "get", "ls", "cid", "import", "export", "gateway", "s3", "cache"),
-    "Your content": ("list", "stat", "renew", "rm", "compact", "index", "site", "catalog", "daemon", "key"),
+    "Your content": ("list", "stat", "renew", "rm", "restore", "compact", "index", "site", "catalog", "daemon", "key"),
     "Durability": ("audit", "repair", "recover", "plan", "policy", "tier", "placement"),
     "Payments": ("wallet", "market", "contract", "endow", "sponsor", "explain", "verify-evidence"),
     "Networks": ("network", "node", "service", "stake", "ledger", "fund", "devnet"),
@@ -55,6 +55,7 @@ COMMANDS: Final = {
     "recover": "content.recover",
     "audit": "content.audit",
     "rm": "content.rm",
+    "restore": "content.restore",
     "compact": "content.compact",
     "index": "content.index",
     "ls": "content.ls",

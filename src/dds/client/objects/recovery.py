@@ -298,7 +298,9 @@ class Recovering:
         balance = await require_balance(self.ledger, self.network.key, deposit)
         rows = [Renewed(each.note.cid, each.note.name, None, paid_until_ms(books.params, each.end_epoch)) for each in lost]
         term_ms = (max(each.end_epoch for each in lost) - books.epoch) * books.params.epoch_ms
-        rent_due, fee, reserve = (sum(each) for each in zip(*((c.rent, c.fee, c.reserve) for c in costs), strict=True))
+        rent_due = sum(each.rent for each in costs)
+        fee = sum(each.fee for each in costs)
+        reserve = sum(each.reserve for each in costs)
         offer = RenewalOffer(rows, term_ms, rent_due, fee, reserve, deposit, balance, shortens_others=draining(books, deposit))
         if not self.confirm(offer):
             raise InputError("the quote was not accepted: nothing has changed", hint="accept it with --yes")

@@ -23,6 +23,7 @@ from dds.client.payment._executor import Executor
 from dds.client.payment._holds import releasing_segments
 from dds.client.payment.books import active_holders, find_all, read_books
 from dds.ledger._pins import pins_of
+from dds.ledger.notice import EXPIRED_MS
 from dds.ledger.records import CONTRACTS, SEGMENTS, UPGRADE, SponsorEntry
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
@@ -36,12 +37,15 @@ from dds.protocol._references import Reference
 from dds.protocol._replacement import paying
 from dds.protocol._reuse import absent_max
 from dds.protocol.compaction import CompactionResult
+from dds.protocol.restoring import tombstone_life_ms, tombstones_of
 from dds.protocol.terms import LedgerSnapshot, epoch_begins_ms, last_epoch_end, refund
 from dds.runtime.dates import iso_text
 from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.storage.client_state.sync_state import SyncState
 from dds.storage.disk.clock import wall_clock_ms
 from dds.wire._pins import PIN_BYTES, UNRECORDED
 from dds.wire.annotations import Annotation, Purpose
+from dds.wire.catalog import Tombstone
 
 NAMED_MAX: Final = 3  # objects named in one message
 
@@ -83,6 +87,8 @@ class RemovalPlan:
     names: Mapping[CID, Sequence[str]] = field(default_factory=dict)  # those that a user's removal takes from each object
     warnings: Sequence[str] = ()  # what that user may not expect to lose, one sentence each
     keeps_rent: bool = False  # some of `staying` is prepaid
+    restorable: Sequence[Tombstone] = ()  # set afterwards
+    restorable_until_ms: int | None = None  # the earliest of theirs, if it is known
 
     @property
     def notes(self) -> list[str]:
@@ -241,6 +247,7 @@ class Removal:
     which: Which = every
     network: Network | None = None
     is_shared: bool = False
+    is_undoable: bool = False  # it leaves tombstones
 
     async def run(self, now_ms: int) -> RemovalPlan:
         """
@@ -252,6 +259,7 @@ class Removal:
         staying = {cid: left for cid in going if (left := [each for each in references[cid] if not self.which(cid, each)])}
         if self.ledger is None or books is None:  # on an unpaid network, nodes keep everything
             plan = self._confirmed(replace(self._plan(None, [], 0), staying=staying))
+            await asyncio.to_thread(self._leave_tombstones, now_ms)
             for cid in going:
                 await asyncio.to_thread(catalog.remove_references, cid, partial(self.which, cid))
             return plan
@@ -264,9 +272,19 @@ class Removal:
         elsewhere = await release.relied_on_elsewhere(books, unused)
         plan = self._plan(books, sponsorships(books, unused - elsewhere), len(own - unused))
         plan = self._confirmed(replace(plan, elsewhere=len(elsewhere), staying=staying, keeps_rent=bool(staying)))
+        await asyncio.to_thread(self._leave_tombstones, now_ms)  # first, so that no release is without its way back
         await release.run(own - foreign, going, self.which)
         await asyncio.to_thread(catalog.keeping.unqueue, foreign)
         return plan
+
+    def _leave_tombstones(self, now_ms: int) -> None:
+        if not self.is_undoable:
+            return
+        entries = SyncState(self.catalog.database).entries([note.cid for note in self.chosen])
+        found = (tombstones_of(cid, entry, partial(self.which, cid), now_ms) for cid, entry in entries.items())
+        self.catalog.deleted.add(chain(*found))
+        books = self.found.books
+        self.catalog.deleted.prune(now_ms - (EXPIRED_MS if books is None else tombstone_life_ms(books)))
 
     def _segments(self, contents: Iterable[CID]) -> set[SegmentID]:
         return {segment for cid in contents for segment in self.found.needs.get(cid, ())}

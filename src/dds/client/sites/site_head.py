@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
 from typing import Final
+
+from msgspec.structs import replace
 
 from dds.client.replicated.heads.keys import HeadKey, derive_key
 from dds.client.replicated.heads.names import TTL_S
@@ -117,6 +120,17 @@ async def write_head(
     path = path or f"/ipfs/{cid_text(CID(history.versions[0].content))}"
     record = await client.heads.update(head.key, head.record, path, note=encode(history), ttl_s=ttl_s or head.ttl_s)
     return SiteHead(head.key, record, history)
+
+
+async def note_rollbacks(client: ClientSession, history: History, dropped: Collection[CID]) -> None:
+    """Keep in their tombstones when dropped versions were live again, which only the history knew."""
+    deleted = client.catalog.deleted
+    for version in history.versions:
+        if version.restores and version.content in dropped:
+            found = await asyncio.to_thread(deleted.of, CID(version.content))
+            dated = [replace(each, published_ms=(version.published_ms, *each.published_ms)) for each in found]
+            await asyncio.to_thread(deleted.add, dated)
+            client.batching.changed()
 
 
 async def change_site(

@@ -44,6 +44,7 @@ from dds.client.sites.site_head import (
     anchors_of,
     change_site,
     find_site,
+    note_rollbacks,
     read_head,
     require_published,
     require_unrevoked,
@@ -499,7 +500,8 @@ async def _switch(
         return replace(done, notes=["old versions stay for now: they may share data with versions from another home"])
     try:
         endowed = await endowed_among(client, dropped)
-        plan = await client.remove(dropped, which=is_dropped)
+        plan = await client.remove(dropped, which=is_dropped, is_undoable=True)
+        await note_rollbacks(client, before.history, dropped)
     except DDSError as error:
         return replace(done, notes=[f"old versions stay until a later publication: {error.message}"])
     notes = [f"the site has dropped {cid_text(each)}, but its endowment goes on keeping that version" for each in endowed]

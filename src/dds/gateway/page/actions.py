@@ -1,4 +1,4 @@
-"""Renews, removes and rolls back from the page: makes the same client calls as the commands, and words their messages.
+"""Renews, removes, restores and rolls back from the page: makes the client calls of the commands, and words their messages.
 
 Each action asks for consent before it changes anything (changes.py).
 """
@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from dds.client import _removing as removing
 from dds.client._receipts import refund_text, sources_text, stored_until
@@ -15,11 +15,13 @@ from dds.client.objects.stored_until import at_least_text
 from dds.client.session import ClientSession
 from dds.client.sites import sites
 from dds.client.sites.by_address import renew_with_sites
+from dds.client.undo import restoring, wording
+from dds.client.undo.removed import find_removed
 from dds.gateway.errors import Refusal
 from dds.gateway.page.changes import Consent, Proposal
 from dds.gateway.page.sites import OwnSite, address_cost, own_sites, removal_effects, retention_effects
 from dds.primitives.amounts import duration_text
-from dds.primitives.cid import CID
+from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.money import about_tokens, short_tokens
 from dds.primitives.text import counted
@@ -28,6 +30,8 @@ from dds.protocol._references import Role, foremost
 if TYPE_CHECKING:
     from dds.client.objects.removal import RemovalPlan
     from dds.client.objects.renewal import RenewalOffer, Renewed
+
+REMOVED_SHOWN_MAX: Final = 200  # rows
 
 
 async def renew(
@@ -101,6 +105,36 @@ async def _remove(
     return ["Removed.", *_refund_lines(plan), *(f"Not compacted: {each}. See: dds compact" for each in problems)]
 
 
+async def list_removed(client: ClientSession) -> dict[str, object]:
+    found = await find_removed(client)
+    rows = [
+        {
+            "content": cid_text(row.content),
+            "title": wording.title(row),
+            "size_bytes": row.size_bytes,
+            "erased": row.erased,
+            "removed_ms": row.removed_ms,
+            "until_ms": row.restorable_until_ms,
+        }
+        for row in found.rows(found.tombstones[:REMOVED_SHOWN_MAX])
+    ]
+    return {"removed": rows, "more": len(found.tombstones) - len(rows), "notes": found.notes}
+
+
+async def restore(
+    client: ClientSession, names: Sequence[str], consent: Consent, *, at_ms: int | None = None, erased: bool = False
+) -> list[str]:
+    def confirm(plan: restoring.Restore) -> bool:
+        effects = [*wording.effect_lines(plan), *plan.problems]
+        return consent.require(Proposal(plan.total, effects, [wording.quote_line(plan), *plan.notes]))
+
+    done = await restoring.restore(client, names, at_ms=at_ms, erased=erased, confirm=confirm)
+    if done.problems:
+        raise UnavailableError(f"not restored: {'; '.join(done.problems)}", hint="trying again is safe")
+    changes = counted(len(done.objects) or len(done.sites), "object")
+    return [f"Restored {changes}." if done.objects or done.sites else "There is nothing to restore.", *done.notes]
+
+
 async def roll_back(client: ClientSession, name: str, number: int, consent: Consent) -> list[str]:
     site = await sites.show_site(client, name)
     effects = [f"Version {number} is published again and replaces version {site.versions[0].number}.", *retention_effects(site)]
@@ -144,7 +178,9 @@ def _term_line(client: ClientSession, row: Renewed, verb: str = "is", until: str
 def _data_effects(plan: RemovalPlan, *, is_paid: bool) -> list[str]:
     if not is_paid:
         return ["It leaves this home's list. Nodes on this unpaid network keep the data, so its links go on working."]
-    lines = ["Rent stops and nodes will delete the data. Its links stop working. This cannot be undone."] * bool(plan.segments)
+    lines = ["Rent stops and nodes will delete the data. Until then, it can be restored under Recently removed."] * bool(
+        plan.segments
+    )
     if plan.others_pay:
         lines.append(f"Others also pay for {counted(plan.others_pay, 'segment')}, which will stay on the network.")
     if plan.shared:

@@ -137,9 +137,12 @@ class _PageRoutes:
             case "GET", ["sites"]:
                 async with asyncio.timeout(PATIENCE_S):
                     return {"sites": [site_json(each) for each in await own_sites(self._client, SITES_SHOWN_MAX)]}
+            case "GET", ["removed"]:
+                async with asyncio.timeout(PATIENCE_S):
+                    return await actions.list_removed(self._client)
             case "GET", ["blobs"] if self.moderation is not None:
                 return await self.moderation.listing(request.query.get("q", ""))
-            case "POST", ["contents" | "sites" | "blobs" | "keys", *_]:
+            case "POST", ["contents" | "sites" | "blobs" | "keys" | "times", *_]:
                 action, title = self._action(names, request.query.get("term", "")), request.query.get("title", "")
                 async with asyncio.timeout(PATIENCE_S):
                     return (await self._changes.propose(title[:TITLE_CHARS_MAX], action)).status
@@ -153,6 +156,10 @@ class _PageRoutes:
                 return partial(actions.renew, self._client, [read_spelled_cid(content)[0]], term)
             case ["contents", content, "remove"]:
                 return partial(actions.remove, self._client, read_spelled_cid(content)[0])
+            case ["contents", content, "restore" | "restore-erased" as how]:
+                return partial(actions.restore, self._client, [content], erased=how != "restore")
+            case ["times", time, "restore"] if (at_ms := _decimal(time)) is not None:
+                return partial(actions.restore, self._client, [], at_ms=at_ms)
             case ["blobs", digest, "take-down"] if self.moderation is not None:
                 return partial(self.moderation.take_down, digest)
             case ["keys", key, "block" | "block-and-erase" as how] if self.moderation is not None:

@@ -8,8 +8,9 @@ from __future__ import annotations
 from typing import Final
 
 from dds.ledger.faults import require
+from dds.ledger.notice import notice_epochs
 from dds.ledger.point_records import PointSeries, RestorePoint, point_id, series_id
-from dds.ledger.records import POINT_SERIES, RESTORE_POINTS
+from dds.ledger.records import NOTICES, POINT_SERIES, RESTORE_POINTS
 from dds.ledger.state import State
 from dds.wire.ledger import MarkRestorePoint, Tx
 
@@ -20,7 +21,8 @@ PRUNED_MAX: Final = 16  # points that one transaction deletes
 def mark_restore_point(state: State, tx: Tx, body: MarkRestorePoint) -> None:
     name = series_id(tx.sender, body.scope)
     series = state.find(POINT_SERIES, name) or PointSeries()
-    first = _prune(state, name, series, state.epoch - 2 * state.params.grace_ms // state.params.epoch_ms)
+    period = notice_epochs(state.params, state.find(NOTICES, tx.sender), state.epoch)
+    first = _prune(state, name, series, state.epoch - period)
     # A full series refuses the new point, so that a flood cannot push out the ones before it.
     require(series.end - first < POINTS_MAX, "too-many-points", f"at most {POINTS_MAX} restore points in one notice period")
     state.put(RESTORE_POINTS, point_id(name, series.end), RestorePoint(state.epoch, body.note))

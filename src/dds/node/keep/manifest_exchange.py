@@ -20,7 +20,7 @@ from dds.storage.fragments._manifest_fallbacks import is_fallback
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.manifest_anchors import Anchored, anchored, catch_up, digest_of
 from dds.storage.fragments.manifest_index import Rank
-from dds.storage.fragments.pack_members import members
+from dds.storage.fragments.pack_members import all_manifests, members
 from dds.storage.fragments.pointers import pointed_to
 from dds.transport.routes import Request, Response, Route, message_response, rpc_route
 from dds.wire.annotations import (
@@ -31,17 +31,21 @@ from dds.wire.annotations import (
     Purpose,
     pointer_key,
 )
+from dds.wire.api import CONTENT_REPLY_BYTES_MAX, MANIFESTS_PER_CONTENT_MAX, MANIFESTS_PER_REPLY_MAX
 from dds.wire.manifest_sync import (
     COMPARE_PATH,
     COMPARE_REPLY_BYTES_MAX,
     HELD_PATH,
     ITEMS_MAX,
+    OWN_PATH,
     PAGE_BYTES,
     REQUEST_BYTES_MAX,
     CompareReply,
     CompareRequest,
     HeldReply,
     HeldRequest,
+    OwnReply,
+    OwnRequest,
 )
 
 
@@ -71,6 +75,10 @@ class ManifestExchange:
             assert request.peer is not None  # the route requires it
             return await asyncio.get_running_loop().run_in_executor(self._pool, self._held, request.peer, asked.contents)
 
+        async def own(request: Request, asked: OwnRequest) -> OwnReply:
+            assert request.peer is not None  # the route requires it
+            return await asyncio.get_running_loop().run_in_executor(self._pool, self._own, request.peer, CID(asked.content))
+
         async def pointers(request: Request) -> Response:
             purpose, block = request.params["purpose"], parse_cid(request.params["cid"])
             if purpose not in list(Purpose):
@@ -91,6 +99,9 @@ class ManifestExchange:
                 peer_required=True,
             ),
             rpc_route(HELD_PATH, HeldRequest, held, max_body_bytes=most, peer_required=True),
+            rpc_route(
+                OWN_PATH, OwnRequest, own, max_body_bytes=most, max_reply_bytes=CONTENT_REPLY_BYTES_MAX, peer_required=True
+            ),
             Route("GET", POINTERS_PATH + "/{purpose}/{cid}", pointers, max_reply_bytes=POINTERS_REPLY_BYTES_MAX),
         ]
 
@@ -127,6 +138,12 @@ class ManifestExchange:
             return self._is_served(content) and not all(map(self._service.is_withdrawn, found))
 
         return HeldReply([has(CID(content)) for content in contents])
+
+    def _own(self, publisher: bytes, content: CID) -> OwnReply:
+        """Only its publisher gets a withdrawn manifest, to undo the erasure."""
+        self._service.check_refused(content=content)
+        found = all_manifests(self._store, content, MANIFESTS_PER_REPLY_MAX)
+        return OwnReply([raw for raw in found if own_manifest(raw).publisher == publisher][:MANIFESTS_PER_CONTENT_MAX])
 
     def _pointers(self, purpose: Purpose, block: CID) -> PointersReply:
         self._service.check_refused(content=block)

@@ -83,6 +83,11 @@ class RemovedRecords:
         statement = "INSERT INTO erasures VALUES (?1, ?2) ON CONFLICT DO UPDATE SET through_ms = max(through_ms, ?2)"
         self._write(statement, [(cid, through_ms)])
 
+    def cancel(self, restored: Iterable[CID]) -> None:
+        rows = [(each,) for each in restored]
+        self._write("DELETE FROM removed WHERE cid = ?", rows)
+        self._write("DELETE FROM erasures WHERE cid = ?", rows)
+
     def erasures(self) -> dict[CID, int]:
         return dict(self._rows("SELECT cid, through_ms FROM erasures"))
 

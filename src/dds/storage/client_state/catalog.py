@@ -15,7 +15,7 @@ from pathlib import Path
 from dds.primitives.ids import SegmentID
 from dds.storage.client_state import _keeping_records as keeping_records
 from dds.storage.client_state import _needs_index as needs_index
-from dds.storage.client_state import _removed, check_records
+from dds.storage.client_state import _removed, check_records, tombstones
 from dds.storage.client_state._sources import TABLE as SOURCES_TABLE
 from dds.storage.client_state._sources import Sources
 from dds.storage.client_state.compaction_journal import TABLES as COMPACTION_TABLES
@@ -104,11 +104,12 @@ def _extend(db: sqlite3.Connection) -> None:
         *keeping_records.TABLES,
         *_removed.TABLES,
         *check_records.TABLES,
+        tombstones.TABLE,
     ):  # older releases ignore them
         add_table(db, statement)
     needs_index.add_index(db)
     with suppress(sqlite3.OperationalError):  # on a full or read-only disk, queries work without them
-        for statement in (*_INDEXES, *keeping_records.TRIGGERS, *_removed.FORMER):
+        for statement in (*_INDEXES, tombstones.INDEX, *keeping_records.TRIGGERS, *_removed.FORMER):
             db.execute(statement)
 
 
@@ -151,6 +152,7 @@ class Catalog(ObjectRecords, UploadCache):
         self.keeping = keeping_records.KeepingRecords(self._db)
         self.removed = _removed.RemovedRecords(self._db)
         self.checks = check_records.CheckRecords(self._db)
+        self.deleted = tombstones.Tombstones(self._db)
         self.compaction = CompactionJournal(self._db, self._db.run)
 
     @property

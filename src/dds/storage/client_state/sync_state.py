@@ -20,10 +20,11 @@ from dds.primitives.cid import CID
 from dds.primitives.ids import ID_BYTES, SegmentID
 from dds.protocol._erasure import PURGE_AFTER_MS
 from dds.protocol._references import Role
-from dds.protocol.catalog import descends, is_changed, is_stored_again, merge, merge_pins, references_of
+from dds.protocol.catalog import descends, is_changed, is_stored_again, merge, merge_pins, merge_tombstones, references_of
 from dds.storage.client_state._keeping_records import KeepingRecords
 from dds.storage.client_state._removed import RemovedRecords
 from dds.storage.client_state.term_records import OWN_PREFIX, unpack_needs
+from dds.storage.client_state.tombstones import Tombstones
 from dds.storage.client_state.touched_keys import set_touched, touched_keys
 from dds.storage.disk.database import Database
 from dds.wire._pins import join_pins, split_pins
@@ -31,6 +32,7 @@ from dds.wire.catalog import (
     CONTENT_KEY,
     PINS_KEY,
     PRIVATE_NAME_KEY,
+    TOMBSTONE_KEY,
     Changes,
     Entry,
     Root,
@@ -76,6 +78,7 @@ class SyncState:
 
     def __init__(self, db: Database) -> None:
         self._db, self._keeping = db, KeepingRecords(db)
+        self._tombstones = Tombstones(db)
 
     def root(self) -> Root | None:
         """Return None if this home has never read or written a root."""
@@ -97,13 +100,13 @@ class SyncState:
         return self._db.run("listing the catalog's packs", lambda: self._entries("WHERE c.name GLOB ?", OWN_PREFIX + "*"))
 
     def pending(self, *, with_pins: bool = False) -> Changes:
-        """Return the changes that the network does not have yet. Deleted pins wait for another change."""
+        """Return the changes that the network does not have yet. Deleted pins and tombstones wait for another change."""
 
         def look() -> Changes:
             self._db.check_intact()
             with self._db.snapshot():  # a pin must not be seen without the object that it was set for
                 changes = self._differences()[0]
-            others = {key: value for key, value in changes.items() if not key.startswith(PINS_KEY)}
+            others = {key: value for key, value in changes.items() if not key.startswith((PINS_KEY, TOMBSTONE_KEY))}
             return changes if with_pins and (others or any(changes.values())) else others
 
         return self._db.run("comparing the catalog with the network's", look)
@@ -139,6 +142,8 @@ class SyncState:
             count = sum(self._receive(key, value, released, now_ms) for key, value in pins_first)
             pending, lost = self._differences()
             set_touched(self._db, [*pending, *lost])
+            for key in [key for key in lost if key.startswith(TOMBSTONE_KEY)]:
+                self._tombstones.set_value(key, lost.pop(key))
             for cid, entry in [*((CID(key[1:]), decode_entry(value)) for key, value in lost.items()), *own.items()]:
                 if self._entry(cid) is None:
                     self._write(cid, None, entry)
@@ -156,6 +161,21 @@ class SyncState:
                     self._write(cid, None, entry)
 
         self._db.batch("recording another home's objects", write)
+
+    def entries(self, contents: Iterable[CID]) -> dict[CID, Entry]:
+        """Omits the objects that are not listed."""
+        return self._db.run("looking up objects", lambda: {cid: entry for cid in contents if (entry := self._entry(cid))})
+
+    def relist(self, entries: Mapping[CID, Entry]) -> None:
+        """Record restored objects. They are in doubt, so that their promises are kept even if the restore is killed."""
+
+        def write() -> None:
+            for cid, entry in entries.items():
+                self._db.execute("UPDATE synced SET is_removed = 0 WHERE key = ?", (CONTENT_KEY + cid,))
+                self._write(cid, self._entry(cid), entry)
+                self._keeping.doubt(cid)
+
+        self._db.batch("recording restored objects", write)
 
     def reset(self) -> None:
         """Mark everything as pending, because the network has no catalog."""
@@ -238,9 +258,11 @@ class SyncState:
             elif key.startswith(PINS_KEY):
                 rows = self._db.execute("SELECT pins FROM pins WHERE segment = ?", (key[1:],)).fetchall()
                 changes.update((key, pins or None) for (pins,) in rows if (pins or None) != base)
+            elif key.startswith(TOMBSTONE_KEY) and (tombstone := self._tombstones.value(key)):
+                changes.update({key: tombstone} if tombstone != base else {})
             elif is_removed:
                 changes[key] = None
-            elif key.startswith(CONTENT_KEY) and entry is None and base is not None:
+            elif key.startswith((CONTENT_KEY, TOMBSTONE_KEY)) and entry is None and base is not None:
                 lost[key] = base
             elif key.startswith(PRIVATE_NAME_KEY) and base is None:
                 changes.update((key, b"") for _ in self._db.execute("SELECT 1 FROM guarded WHERE name = ?", (key[1:],)))
@@ -256,6 +278,8 @@ class SyncState:
             self._note(key, value)
             self._keeping.set_pins({segment: split_pins(pins)})
             return False
+        if key.startswith(TOMBSTONE_KEY):
+            self._tombstones.set_value(key, merge_tombstones(base_raw, self._tombstones.value(key), value))
         if not key.startswith(CONTENT_KEY):
             if value is not None and key.startswith(PRIVATE_NAME_KEY):
                 self._db.execute("REPLACE INTO guarded VALUES (?)", (key[1:],))

@@ -17,11 +17,11 @@ _KEYS: Final = {  # for each table that an entry depends on, the kind and the re
     **dict.fromkeys(("refs", "promises"), _CONTENT),
     "pins": f"x'{PINS_KEY.hex()}', {{row}}.segment",
     "guarded": _NAME,
-    "synced": "substr({row}.key, 1, 1), substr({row}.key, 2)",
+    **dict.fromkeys(("synced", "tombstones"), "substr({row}.key, 1, 1), substr({row}.key, 2)"),
 }
 _ALL: Final = " UNION ".join(
     f"SELECT {_KEYS[table].format(row=table)} FROM {table}"  # noqa: S608 - our own names
-    for table in ("contents", "guarded", "synced", "pins")
+    for table in ("contents", "guarded", "synced", "pins", "tombstones")
 )
 
 
@@ -31,7 +31,9 @@ def touched_keys(db: Database) -> list[bytes]:
 
 
 def is_tracked(db: Database) -> bool:
-    return db.execute("SELECT 1 FROM sqlite_master WHERE type = 'trigger' AND name = 'pins_delete'").fetchone() is not None
+    return (
+        db.execute("SELECT 1 FROM sqlite_master WHERE type = 'trigger' AND name = 'tombstones_delete'").fetchone() is not None
+    )
 
 
 def set_touched(db: Database, keys: list[bytes]) -> None:

@@ -53,6 +53,9 @@ def list_contents(
         str | None, typer.Option("--pattern", metavar="PATTERN", help="Only names that match, as in a shell: '*.jpg'.")
     ] = None,
     limit: Annotated[int | None, typer.Option("--limit", metavar="N", help="Only the N newest objects.")] = None,
+    removed: Annotated[
+        bool, typer.Option("--removed", help="List what 'dds restore' can bring back instead, and until when.")
+    ] = False,
 ) -> None:
     """List your objects with their health, cost and end date.
 
@@ -63,6 +66,11 @@ def list_contents(
     from dds.storage.client_state.catalog import LOSS_ADVICE
     from dds.storage.disk.database import damaged_copies
 
+    if removed:
+        from dds.apps.cli.content.restore import list_removed
+
+        list_removed(session, Selection(name, pattern, limit))
+        return
     is_pattern = name and pattern is None and any(mark in name for mark in "*?[") and not objects_named(session, name)
     selection = Selection(None, name, limit) if is_pattern else Selection(name, pattern, limit)
     summed = selection == EVERYTHING and not session.json and sys.stdout.isatty()

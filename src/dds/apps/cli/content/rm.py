@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Annotated
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
@@ -26,6 +26,8 @@ from dds.primitives.text import counted, valid_name
 if TYPE_CHECKING:
     from dds.client.objects.removal import Erasure, RemovalPlan
     from dds.client.session import ClientSession
+
+UNDO_NAMES_MAX: Final = 8  # in the command that undoes a removal
 
 
 def register(app: typer.Typer) -> None:
@@ -54,7 +56,8 @@ def rm(
 
     A name removes only that name: content that you also put under another one stays. A ContentID removes all its names.
 
-    A removed object stays readable by its ContentID for two weeks or more. --erase ends that, also after an earlier removal.
+    For two weeks a removed object stays paid and readable by its ContentID, and 'dds restore' brings it back. --erase takes
+    it offline at once, also after an earlier removal.
     """
     if not contents:
         raise InputError("no object to remove was given", hint="list your objects with: dds list")
@@ -107,12 +110,15 @@ def rm(
         "unread": plan.unread,
         "readable_in_log": plan.in_log,
         "compaction": None if plan.compaction is None else compaction_json(plan.compaction),
+        "undo": _undo_command(session, plan, contents),
+        "restorable_until_ms": plan.restorable_until_ms,
     }
     if plan.erasure is not None:
         _show_erasure(session, data, plan, plan.erasure)
         return
     session.result(data, "\n".join(f"removed {cid_text(cid)}  {printable(each)}" for cid, each in _removed_names(plan).items()))
-    if plan.in_log:
+    _show_undo(session, data, plan)
+    if plan.in_log and not plan.restorable:
         session.say(
             f"note: {contents_text(plan.in_log)} will stay readable by ContentID until the append log is packed; "
             f"to pack it now, run: {command_hint('compact', session)}"
@@ -125,6 +131,32 @@ def rm(
             session.say(summary(plan.compaction, "repacked"))
         for problem in plan.compaction.problems:
             session.say(f"note: not compacted: {problem}; see: {command_hint('compact', session)}")
+
+
+def _undo_command(session: Session, plan: RemovalPlan, given: Sequence[str]) -> str | None:
+    """Name each object as the user did, or else by its ContentID. Many are named by the time of their removal."""
+    import shlex
+
+    from dds.protocol.restoring import site_of
+    from dds.runtime.dates import iso_text
+
+    if not plan.restorable:
+        return None
+    typed = {each.rstrip("/") for each in given if each == printable(each) and not each.startswith("-")}
+    names = ((site_of(each) or each.entry.name, cid_text(CID(each.content))) for each in plan.restorable)
+    words = [*dict.fromkeys(name if name in typed else content for name, content in names)]
+    if len(words) > UNDO_NAMES_MAX:
+        words = ["*", "--at", iso_text(min(each.removed_ms for each in plan.restorable))]
+    erased = ["--erased"] * any(each.is_erased for each in plan.restorable)
+    return command_hint(shlex.join(["restore", *words, *erased]), session)
+
+
+def _show_undo(session: Session, data: Mapping[str, object], plan: RemovalPlan) -> None:
+    from dds.runtime.dates import date_text
+
+    if data["undo"]:
+        until = "" if plan.restorable_until_ms is None else f" until {date_text(plan.restorable_until_ms)}"
+        session.say(f"to undo this{until}, run: {data['undo']}")
 
 
 def _removed_names(plan: RemovalPlan) -> dict[CID, str]:
@@ -144,6 +176,7 @@ def _show_erasure(session: Session, data: Mapping[str, object], plan: RemovalPla
     session.result({**data, **erased, "staying": erasure.staying, "problems": erasure.problems}, lines)
     if date_ms is not None:
         session.say(f"gateways and edges stop serving it within a day, and its bytes leave the disks by {date_text(date_ms)}")
+    _show_undo(session, data, plan)
     for line in erasure.staying:
         session.say(f"note: {printable(line)}")
     if erasure.problems:
@@ -159,7 +192,7 @@ def describe(plan: RemovalPlan, *, erase: bool = False, verbose: bool = False) -
     lines = [f"{contents_text(len(plan.contents))} will be removed from this home; local files are not touched"]
     if erase:
         lines = lines if plan.contents else ["this home does not list it; whatever this key has stored of it is erased"]
-        lines.append("nodes stop serving your copy now, and it cannot be recovered; others' copies are not affected")
+        lines.append("nodes stop serving your copy now; others' copies are not affected")
     elif plan.segments:
         lines.append(
             f"rent stops for {segments_text(plan.segments)} and nodes will delete the data, which stays readable until then; "

@@ -73,9 +73,11 @@ class CatalogPacks:
         return options
 
     async def read(self, pack: Pack) -> bytes:
-        holders = pack.entry.holders
+        return await self.read_from(pack.content, pack.entry.holders)
+
+    async def read_from(self, content: bytes, holders: bytes) -> bytes:
         hints = [NodeID(holders[at : at + ID_BYTES]) for at in range(0, len(holders), ID_BYTES)]
-        return await self.internal.read(CID(pack.content), hints, PACK_BYTES_MAX)
+        return await self.internal.read(CID(content), hints, PACK_BYTES_MAX)
 
     async def release(self, packs: Collection[CID]) -> None:
         """A pack is random bytes, so it shares no segment with other objects."""

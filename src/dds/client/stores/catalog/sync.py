@@ -10,8 +10,8 @@ import asyncio
 import logging
 import os
 import random
-from collections.abc import AsyncIterator, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
@@ -26,6 +26,7 @@ from dds.client.payment.dependency_offers import CATALOG_WORK
 from dds.client.replicated.heads.heads import NOTE_BYTES_MAX, Heads
 from dds.client.replicated.heads.holders import ledger_group
 from dds.client.stores.catalog.packs import ANCHOR_REFERENCE, CatalogPacks
+from dds.client.stores.catalog.points import CatalogPoints
 from dds.client.write.storing import Storing
 from dds.ledger_client.spending import counting, separately
 from dds.ledger_client.unattended import unattended
@@ -38,7 +39,19 @@ from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
 from dds.storage.homes.home import Home
-from dds.wire.catalog import CONTENT_KEY, PINS_KEY, SALT_BYTES, Changes, Pack, Root, decode_entry, open_pack, open_root, seal
+from dds.wire.catalog import (
+    CONTENT_KEY,
+    PINS_KEY,
+    SALT_BYTES,
+    TOMBSTONE_KEY,
+    Changes,
+    Pack,
+    Root,
+    decode_entry,
+    open_pack,
+    open_root,
+    seal,
+)
 from dds.wire.ipns import Record
 
 LABEL: Final = "catalog"
@@ -51,6 +64,7 @@ UNATTENDED_S_MAX: Final = 120.0  # how long a command waits for an automatic syn
 SYNC_HINT: Final = "run 'dds catalog sync'"
 REBUILD_HINT: Final = "try again later; if that part is lost for good, run: dds catalog sync --rebuild"
 
+log = logging.getLogger(__name__)
 told = logging.getLogger(TOLD)
 
 
@@ -67,6 +81,7 @@ class CatalogSync:
         self._network, self._catalog, self._home, self._heads = network, catalog, home, heads
         self._key, self._notes = heads.key(LABEL), SyncState(catalog.database)
         self._packs, self._received = CatalogPacks(network, catalog, self._notes, home, storing), 0
+        self.points = CatalogPoints(network, catalog)
 
     async def is_on(self) -> bool:
         """Whether the catalog is on the network. An undecided home asks the ledger, and turns it on if its identity has one."""
@@ -131,6 +146,10 @@ class CatalogSync:
             yield
             async with _reporting_failure():
                 report(await self._sync())
+
+    async def read_pack(self, content: bytes, holders: bytes) -> Changes:
+        """Read a pack of a restore point. Raises as `pull`."""
+        return await asyncio.to_thread(open_pack, self._key.signer.seed, await self._packs.read_from(content, holders))
 
     def _locked(self, wait_s: float) -> AbstractAsyncContextManager[None]:
         self._catalog.check_writable()
@@ -209,14 +228,21 @@ class CatalogSync:
             await asyncio.to_thread(self._notes.reset)
         changes, known = await self._changes(), await asyncio.to_thread(self._notes.root)
         is_due = rebuild or await asyncio.to_thread(lambda: self._notes.is_unconfirmed() or bool(self._unused(known)))
-        if not changes and (record is None or not is_due):
+        needs_point = False
+        with _postponing_point():
+            needs_point = await self.points.is_due(known, has_changes=bool(changes))
+        if not changes and (record is None or not (is_due or needs_point)):
             return 0
         if record is None:
             await self._packs.create_anchor(self._key)
         else:
             await self._packs.revive(self._key.anchor.content)
         writer = await asyncio.to_thread(self._notes.writer)
-        root, note = await self._fit(next_root(known or Root(os.urandom(GENERATION_BYTES)), writer, changes))
+        root = next_root(known or Root(os.urandom(GENERATION_BYTES)), writer, changes)
+        if known is not None and needs_point:
+            with _postponing_point():
+                root = await self._with_point(known, writer, changes)
+        root, note = await self._fit(root)
         await asyncio.to_thread(self._notes.begin, changes)
         update = partial(self._heads.update, self._key, record, f"/ipfs/{cid_text(self._key.anchor.content)}", note=note)
         try:
@@ -231,7 +257,15 @@ class CatalogSync:
         await asyncio.to_thread(self._notes.commit, root, changes)
         if unused := await asyncio.to_thread(self._unused, root):  # only now can no earlier update bring them back
             await self._packs.release(unused)
-        return sum(not key.startswith(PINS_KEY) for key in changes)
+        return sum(not key.startswith((PINS_KEY, TOMBSTONE_KEY)) for key in changes)
+
+    async def _with_point(self, known: Root, writer: bytes, changes: Changes) -> Root:
+        """Return the next root, whose packs are a restore point. It still has what these changes remove: they may be wrong."""
+        root = next_root(known, writer, {key: value for key, value in changes.items() if value is not None})
+        if root.tail:
+            root = await self._pack_tail(root)
+        await self.points.mark(root.packs)
+        return replace(root, tail={key: None for key, value in changes.items() if value is None})
 
     async def _changes(self) -> Changes:
         """Return the pending changes, with each object's segments if its manifest is readable: releases elsewhere need them."""
@@ -258,14 +292,18 @@ class CatalogSync:
         root = replace(root, packs=packs, anchor=own.get(self._key.anchor.content))
         if len(note := await self._seal(root)) <= NOTE_BYTES_MAX:
             return root, note
+        root = await self._pack_tail(root)
+        return root, await self._seal(root)
+
+    async def _pack_tail(self, root: Root) -> Root:
+        packs = root.packs
         kept = packs_kept(packs, len(root.tail))
         merged = overlay([*await self._read(packs[kept:]), root.tail], is_complete=not kept)
         packs = packs[:kept]
         if merged:
             content = await self._packs.store(await self._seal(merged))
             packs.append(Pack(content, len(merged), (await asyncio.to_thread(self._notes.own))[content]))
-        root = replace(root, packs=packs, tail={})
-        return root, await self._seal(root)
+        return replace(root, packs=packs, tail={})
 
     async def _seal(self, value: Root | Changes) -> bytes:
         return await asyncio.to_thread(seal, self._key.signer.seed, os.urandom(SALT_BYTES), value)
@@ -288,6 +326,15 @@ async def _reporting_failure() -> AsyncIterator[None]:
     except (DDSError, TimeoutError) as error:
         why = _with_remedy(error) if isinstance(error, DDSError) else "it took too long"
         told.warning("the catalog on the network may lack this change (%s); %s", why, SYNC_HINT)
+
+
+@contextmanager
+def _postponing_point() -> Iterator[None]:
+    """A restore point needs the ledger, money and room on nodes. An update of the head must work without them."""
+    try:
+        yield
+    except DDSError as error:
+        log.warning("the catalog's restore point is postponed: %s", error.message)
 
 
 def _with_remedy(error: DDSError) -> str:

@@ -170,11 +170,17 @@ class Posts:
         catalog.posts.replace(end, [*missing, *(each.row for each in posts)], known)
 
     async def remove(
-        self, contents: Sequence[CID], confirm: Callable[[RemovalPlan], bool], remove_stored: RemoveStored, which: Which = every
+        self,
+        contents: Sequence[CID],
+        confirm: Callable[[RemovalPlan], bool],
+        remove_stored: RemoveStored,
+        which: Which = every,
+        *,
+        is_undoable: bool = False,
     ) -> RemovalPlan:
         """See `ClientSession.remove`. Removing the anchor first packs the remaining posts."""
         if await self.anchor() not in contents:
-            return await self._remove(contents, confirm, remove_stored, which)
+            return await self._remove(contents, confirm, remove_stored, which, is_undoable=is_undoable)
         if (found := await self.log.logs.salvage(self.log.key)) is not None and found.gaps and found.silent:
             raise LogIncomplete(_missing(found.gaps, []), hint=GAP_HINT)
         with suppress(NotFoundError):  # it has expired
@@ -188,7 +194,13 @@ class Posts:
         return plan
 
     async def _remove(
-        self, contents: Sequence[CID], confirm: Callable[[RemovalPlan], bool], remove_stored: RemoveStored, which: Which = every
+        self,
+        contents: Sequence[CID],
+        confirm: Callable[[RemovalPlan], bool],
+        remove_stored: RemoveStored,
+        which: Which = every,
+        *,
+        is_undoable: bool = False,
     ) -> RemovalPlan:
         def find_posts() -> tuple[list[PostRow], set[CID]]:
             rows = [row for content in dict.fromkeys(contents) if (row := self._catalog.posts.get(content))]
@@ -210,7 +222,10 @@ class Posts:
             raise InputError("nothing was removed", hint="pass --yes to confirm")
         if staying:
             await self._withdraw_names({content: going[content] for content in staying})
-        if (gone := [row for row in rows if row.cid not in staying]) and not await self._withdraw(gone):
+        gone = [row for row in rows if row.cid not in staying]
+        if is_undoable and (only_logged := unpacked.intersection(row.cid for row in gone)):
+            await self._store_for_undo(only_logged)
+        if gone and not await self._withdraw(gone):
             plan = replace(plan, in_log=len(gone))
 
         def is_packed(content: CID) -> bool:
@@ -218,8 +233,17 @@ class Posts:
             return note is not None and any(which(content, each) for each in note.references)
 
         if packed := await asyncio.to_thread(lambda: [row.cid for row in rows if is_packed(row.cid)]):
-            await remove_stored(packed, lambda plan: True)  # another process packed them meanwhile
+            await remove_stored(packed, lambda plan: True)  # also those that another process has packed meanwhile
         return with_logged(plan)
+
+    async def _store_for_undo(self, contents: Collection[CID]) -> None:
+        """A log has no notice period, so its posts first get the segment that their quotes cover, apart from the others."""
+        try:
+            async with only_packing(self._catalog, LOCK_WAIT_S):
+                posts = [each for each in self.log.posts_in((await self.log.salvage()).records) if each.content in contents]
+                await self._store(await self._still_to_store(posts), lambda amount, term_ms: False)
+        except DDSError as error:
+            told.warning("the removal of small objects from the log cannot be undone: %s", error.message)
 
     async def _withdraw_names(self, going: Mapping[CID, Sequence[str]]) -> None:
         """Remove these names of posts that have others. Raises as `_withdraw`."""

@@ -130,7 +130,7 @@ async function drawMine(place) {
   if (!uploads.firstChild) await Upload.takeUp();
   if (!document.querySelector("dialog")) await Change.takeUp();
   const signOut = () => (sessionStorage.removeItem("token"), location.reload());
-  fill(place, el("h1", null, "My content"), dropZone(), uploads, siteNames, shared, list, el("div", { class: "row" }, button("Sign out", signOut)));
+  fill(place, el("h1", null, "My content"), dropZone(), uploads, siteNames, shared, list, removedSection(), el("div", { class: "row" }, button("Sign out", signOut)));
 }
 
 function segmentView({ id, k, n, live, holders }) {

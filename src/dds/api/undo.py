@@ -1,0 +1,58 @@
+"""The results of `Client.removed` and `Client.restore`, and their `at` argument."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+from typing import TYPE_CHECKING
+
+from dds.api.results import moment
+from dds.primitives.cid import cid_text
+from dds.primitives.errors import InputError
+from dds.primitives.moments import parse_moment
+
+if TYPE_CHECKING:
+    from dds.client.undo.removed import RemovedRow
+    from dds.client.undo.restoring import Restore
+
+
+@dataclass(frozen=True, slots=True)
+class RemovedContent:
+    """A removed name, or a version or the address of a site."""
+
+    content: str
+    name: str
+    size_bytes: int
+    site: str | None
+    erased: bool
+    removed: datetime | None
+    restorable_until: datetime | None  # None if that is unknown, as on a network without a ledger
+
+
+@dataclass(frozen=True, slots=True)
+class Restored:
+    """The result of `restore`; with `dry_run`, its plan."""
+
+    contents: list[RemovedContent]
+    sites: dict[str, str]  # the ContentID that each site shows again
+    cost: int  # base units; with `dry_run`, the quote
+    notes: list[str]
+    problems: list[str]  # what does not come back, and why
+
+
+def time_ms_of(at: str | datetime | None, now_ms: int) -> int | None:
+    if not isinstance(at, str | datetime | None):
+        raise InputError("at must be a string or a datetime", hint='for example at="2 hours ago"')
+    return None if at is None else parse_moment(at if isinstance(at, str) else at.isoformat(timespec="milliseconds"), now_ms)
+
+
+def removed_of(row: RemovedRow) -> RemovedContent:
+    until = moment(row.restorable_until_ms)
+    return RemovedContent(
+        cid_text(row.content), row.name, row.size_bytes, row.site or None, row.erased, moment(row.removed_ms), until
+    )
+
+
+def restored_of(done: Restore) -> Restored:
+    sites = {each.site: cid_text(each.content) for each in done.sites}
+    return Restored([*map(removed_of, done.objects)], sites, done.total, done.notes, done.problems)

@@ -1,0 +1,123 @@
+"""`dds restore` and `dds list --removed`: bring back what was removed or replaced."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from dds.apps.cli.common.asking import ask_yes
+from dds.apps.cli.common.session import Session, command, command_hint, printable, with_client
+from dds.primitives.cid import cid_text
+from dds.primitives.errors import UnavailableError
+from dds.primitives.text import counted
+from dds.primitives.units import human_bytes
+from dds.runtime.dates import date_text
+
+if TYPE_CHECKING:
+    from dds.client.session import ClientSession
+    from dds.client.undo.restoring import Restore
+    from dds.storage.client_state._selection import Selection
+
+
+def register(app: typer.Typer) -> None:
+    command(app)(restore)
+
+
+def restore(
+    session: Session,
+    names: Annotated[
+        list[str] | None, typer.Argument(metavar="[NAME]...", help="Names, sites, ContentIDs or patterns such as '*.jpg'.")
+    ] = None,
+    at: Annotated[
+        str | None,
+        typer.Option(
+            "--at", metavar="TIME", help="Go back to this time: '2 hours ago', 'yesterday 18:00', '2027-01-16 14:05'."
+        ),
+    ] = None,
+    erased: Annotated[bool, typer.Option("--erased", help="Also bring back what 'dds rm --erase' has erased.")] = False,
+    term: Annotated[
+        str, typer.Option(metavar="TERM", help="Pay for this long, instead of until the objects' former dates.")
+    ] = "",
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the plan and its quote, and change nothing.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Accept the plan and its quote without asking.")] = False,
+) -> None:
+    """Bring back removed objects, or an earlier state.
+
+    A name undoes its last removal. --at undoes all removals since that time, and publishes each site's version of that time
+    again: for the given names, or for the whole home. No content is uploaded, and nothing newer is removed.
+
+    'dds list --removed' shows what can come back, and until when. For expired objects use 'dds renew'.
+    """
+    from dds.client.undo import restoring
+    from dds.client.undo.wording import plan_lines, result_lines
+    from dds.primitives.moments import parse_moment
+    from dds.storage.disk.clock import wall_clock_ms
+
+    at_ms = None if at is None else parse_moment(at, wall_clock_ms())
+    shown = set[str]()
+
+    def show_notes(found: Restore) -> None:
+        for line in (*(f"note: {each}" for each in found.notes), *(f"warning: {each}" for each in found.problems)):
+            if line not in shown:
+                shown.add(line)
+                session.say(printable(line))
+
+    def confirm(plan: Restore) -> bool:
+        for line in plan_lines(plan):
+            session.say(printable(line))
+        show_notes(plan)
+        return yes or (not session.json and sys.stdin.isatty() and ask_yes("Restore?"))
+
+    async def work(client: ClientSession) -> Restore:
+        return await restoring.restore(
+            client, names or (), at_ms=at_ms, erased=erased, term=term, dry_run=dry_run, confirm=confirm
+        )
+
+    if at_ms is not None:
+        session.say(f"going back to {date_text(at_ms)}")
+    done = with_client(session, work)
+    data = {
+        "dry_run": dry_run,
+        "at_ms": at_ms,
+        "restored": done.objects,
+        "sites": done.sites,
+        "cost": done.total,
+        "ends_ms": {cid_text(content): end_ms for content, end_ms in done.ends_ms.items()},
+        "notes": done.notes,
+        "problems": done.problems,
+    }
+    session.result(data, [*map(printable, plan_lines(done) if dry_run else result_lines(done))])
+    show_notes(done)
+    if done.problems and not dry_run:
+        raise UnavailableError(
+            f"{counted(len(done.problems), 'object')} did not come back", hint="repeating the command is safe"
+        )
+
+
+def list_removed(session: Session, selection: Selection) -> None:
+    from dds.apps.cli.common.ledger_text import table
+    from dds.client.undo.removed import find_removed
+    from dds.client.undo.wording import title
+
+    found = with_client(session, find_removed)
+    rows = found.select(selection)
+    cells = [
+        [
+            printable(title(row)),
+            human_bytes(row.size_bytes),
+            date_text(row.put_ms),
+            date_text(row.removed_ms),
+            "?" if row.restorable_until_ms is None else date_text(row.restorable_until_ms),
+            cid_text(row.content),
+        ]
+        for row in rows
+    ]
+    head = ["name", "size", "stored on", "removed on", "restorable until", "ContentID"]
+    empty = "no removed object matches" if found.tombstones else "there is no removed object to restore"
+    session.result({"removed": rows, "notes": found.notes}, table(head, cells, right=(1,)) if rows else empty)
+    if rows:
+        session.say(f"to bring one back, run: {command_hint('restore NAME', session)}; for all since a time, use --at")
+    for note in found.notes:
+        session.say(f"note: {printable(note)}")

@@ -1,0 +1,64 @@
+"""The catalog's restore points. Each names the packs that held the whole catalog at one moment.
+
+A replaced pack stays for the notice period like any released object, so nothing is copied. sync.py makes the packs.
+Source: docs/spec/undo.md, "Restore points".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from dds.client.discovery.network import Network
+from dds.client.objects.restore_points import RestorePoints
+from dds.primitives.errors import FormatError
+from dds.primitives.ids import ID_BYTES
+from dds.storage.client_state.catalog import Catalog
+from dds.wire.catalog import Pack, PackPointers, Root, decode_pointers, encode
+
+SCOPE: Final = "catalog"
+ROUND: Final = "restore-point"
+INTERVAL_MS: Final = 86_400_000
+
+
+class CatalogPoints:
+    """All methods raise as `RestorePoints`."""
+
+    def __init__(self, network: Network, catalog: Catalog) -> None:
+        self._network = network
+        self._catalog = catalog
+        self._points = RestorePoints(network, SCOPE)
+
+    async def is_due(self, root: Root | None, *, has_changes: bool) -> bool:
+        """Whether the catalog has changed since the last point of any home, and that point or the catalog is a day old."""
+        now_ms = self._network.now_ms()
+        if root is None or (root.anchor is not None and 0 <= now_ms - root.anchor.put_ms < INTERVAL_MS):
+            return False
+        if 0 < await asyncio.to_thread(self._catalog.care.due_ms, ROUND) - now_ms <= INTERVAL_MS:
+            return False
+        if not await self._points.is_supported():
+            return False
+        newest = await self._points.newest()
+        if newest is not None and now_ms < newest.time_ms + INTERVAL_MS:
+            await asyncio.to_thread(self._catalog.care.set_due, ROUND, newest.time_ms + INTERVAL_MS)
+            return False
+        marked = [content for content, _ in _pointers(newest.note)] if newest else []
+        return has_changes or any(root.tail.values()) or marked != [each.content for each in root.packs]
+
+    async def mark(self, packs: Sequence[Pack]) -> None:
+        await self._points.mark(encode(tuple((each.content, each.entry.holders[:ID_BYTES]) for each in packs)))
+
+    async def since(self, time_ms: int) -> list[tuple[int, PackPointers]]:
+        """The points that were the newest at some moment from a time on, oldest first, each with the last such moment."""
+        points = await self._points.read()
+        ends_ms = [*(each.time_ms for each in points[1:]), self._network.now_ms()]
+        return [(end_ms, _pointers(each.note)) for each, end_ms in zip(points, ends_ms, strict=False) if end_ms >= time_ms]
+
+
+def _pointers(note: bytes) -> PackPointers:
+    """A note that makes no sense must not hide the points before it."""
+    with suppress(FormatError):
+        return decode_pointers(note)
+    return ()

@@ -1,0 +1,183 @@
+"""Finds what was removed and can still come back: by the tombstones, and by the restore points where those are missing.
+
+Source: docs/spec/undo.md, "What can come back".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from dds.client.objects.home_terms import present_need
+from dds.client.payment.books import find_all, read_books
+from dds.client.session import ClientSession
+from dds.ledger.records import ENDED
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import UnavailableError
+from dds.primitives.text import valid_name
+from dds.primitives.units import CID_BYTES
+from dds.protocol._keeping import is_leaving
+from dds.protocol._references import Role
+from dds.protocol.restoring import reference_of, restorable_until, site_of, tombstones_of
+from dds.protocol.terms import LedgerSnapshot, epoch_begins_ms, is_unpaid
+from dds.storage.client_state._selection import Selection
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.sync_state import SyncState
+from dds.storage.client_state.term_records import unpack_needs
+from dds.wire.catalog import CONTENT_KEY, TOMBSTONE_KEY, Changes, Tombstone, decode_entry, decode_tombstone
+
+
+@dataclass(frozen=True, slots=True)
+class RemovedRow:
+    """One removed name, version or address."""
+
+    content: CID
+    name: str
+    kind: str
+    size_bytes: int
+    role: Role
+    site: str  # empty unless it is a version or an address
+    private: bool
+    erased: bool
+    put_ms: int
+    removed_ms: int  # at the latest, if only a restore point has it
+    restorable_until_ms: int | None  # None: there is no ledger, or the object's segments are unknown
+
+
+@dataclass(frozen=True, slots=True)
+class Removed:
+    tombstones: list[Tombstone]  # the latest removal first
+    until_ms: dict[bytes, int]  # by ContentID, where it is known
+    gone: list[Tombstone]  # their time is over
+    notes: list[str]
+
+    def rows(self, tombstones: Iterable[Tombstone]) -> list[RemovedRow]:
+        return [_row(each, self.until_ms.get(each.content)) for each in tombstones]
+
+    def select(self, selection: Selection) -> list[RemovedRow]:
+        named = self.tombstones if selection.name is None else called(self.tombstones, selection.name)
+        pattern = Selection(pattern=selection.pattern)
+        return [row for row in self.rows(named) if pattern.matches(row.name, row.kind)][: selection.limit]
+
+
+def called(tombstones: Sequence[Tombstone], text: str) -> list[Tombstone]:
+    """Those with this name, site or ContentID; if there are none, those that match it as a pattern."""
+    name = valid_name(text).rstrip("/")
+    exact = [each for each in tombstones if name and name in (each.entry.name, site_of(each), cid_text(CID(each.content)))]
+    return exact or [each for each in tombstones if Selection(pattern=text).matches(each.entry.name, each.entry.kind)]
+
+
+async def find_removed(client: ClientSession) -> Removed:
+    """Raises RemoteError or UnavailableError if the ledger does not answer, or a restored home cannot read its catalog."""
+    is_shared = not client.catalog.refusal and await client.catalog_sync.is_on()
+    notes = await client.refresh_catalog(to_list=True)
+    tombstones = await asyncio.to_thread(client.catalog.deleted.since)
+    if is_shared and (ledger := client.network.configured_ledger()) is not None:
+        books = await read_books(ledger, client.network.key.public, (), client.network.now_ms)
+        tombstones += await _in_points(client, books, tombstones, notes)
+    return await examine(client, sorted(tombstones, key=lambda each: (-each.removed_ms, each.entry.name)), notes)
+
+
+async def examine(client: ClientSession, tombstones: Sequence[Tombstone], notes: Sequence[str] = ()) -> Removed:
+    """Ask the ledger which of these can come back. One whose reference is listed again, and paid, is left out."""
+    network = client.network
+    tombstones, listed = await asyncio.to_thread(_with_last_copies, client.catalog, tombstones)
+    if (ledger := network.configured_ledger()) is None:
+        return Removed([each for each in tombstones if each.key not in listed], {}, [], [*notes])
+    needs = {each.content: unpack_needs(each.entry.needs or b"") for each in tombstones}
+    books = await read_books(ledger, network.key.public, (at for each in needs.values() for at in each), network.now_ms)
+    missing = [at for at, each in books.segments.items() if each is None]
+    ended = {at: each for at, each in zip(missing, await find_all(ledger, ENDED, missing), strict=True) if each}
+    segments = {**books.segments, **{at: each.segment for at, each in ended.items()}}
+    found = Removed([], {}, [], [*notes])
+    for each in tombstones:
+        stripes = {at: present_need(need, segments[at]).stripes for at, need in needs[each.content].items()}
+        # A removal or a restore may have stopped halfway.
+        if each.key in listed and not is_leaving(books, stripes) and not any(is_unpaid(books, at) for at in stripes):
+            continue
+        if stripes and (until := restorable_until(books, ended, stripes)) <= books.epoch:
+            found.gone.append(each)
+            continue
+        found.tombstones.append(each)
+        if stripes:
+            found.until_ms[each.content] = epoch_begins_ms(books.params, until)
+    return found
+
+
+def _with_last_copies(catalog: Catalog, tombstones: Sequence[Tombstone]) -> tuple[list[Tombstone], set[bytes]]:
+    """An object may have been repacked since it lost a name. Also returns the keys of the references that are listed."""
+    copies = {CID(each.content): each.entry for each in sorted(tombstones, key=lambda each: each.removed_ms)}
+    copies |= SyncState(catalog.database).entries(copies)
+    found = []
+    listed = set()
+    for each in tombstones:
+        content = CID(each.content)
+        if any(one.key == reference_of(each).key for one in catalog.references(content)):
+            if catalog.content(content) is None:
+                continue  # it is a post again
+            if not each.is_erased or copies[content].put_ms != each.entry.put_ms:  # else its manifest may still be withdrawn
+                listed.add(each.key)
+        copy = copies[content]
+        entry = replace(each.entry, needs=copy.needs, class_name=copy.class_name, tier=copy.tier, holders=copy.holders)
+        found.append(replace(each, entry=entry))
+    return found, listed
+
+
+async def _in_points(
+    client: ClientSession, books: LedgerSnapshot, known: Sequence[Tombstone], notes: list[str]
+) -> list[Tombstone]:
+    """What an earlier catalog had and this one has lost without a trace, as through a bug or an overwritten head."""
+    sync = client.catalog_sync
+    packs = dict[bytes, Changes]()
+    found = dict[bytes, Tombstone]()
+    for end_ms, pointers in await sync.points.since(client.network.now_ms() - books.notice_epochs * books.params.epoch_ms):
+        state = Changes()
+        for content, holders in pointers:
+            if content not in packs:
+                try:
+                    packs[content] = await asyncio.to_thread(_unlisted, client.catalog, await sync.read_pack(content, holders))
+                except UnavailableError as error:
+                    packs[content] = {}
+                    notes.append(f"a part of a restore point cannot be read, so this may be incomplete: {error.message}")
+            state |= packs[content]
+        # An object's key sorts first, so a tombstone's exact time and erasure override it.
+        found |= {each.key: each for key in sorted(state) for each in _tombstones_in(key, state[key], end_ms)}
+    erased = {each.content for each in known if each.is_erased}
+    for each in known:
+        found.pop(each.key, None)
+    return [replace(each, is_erased=each.is_erased or each.content in erased) for each in found.values()]
+
+
+def _unlisted(catalog: Catalog, changes: Changes) -> Changes:
+    of_objects = (key for key in changes if key.startswith((CONTENT_KEY, TOMBSTONE_KEY)))
+    return {key: changes[key] for key in of_objects if catalog.content(CID(key[1 : 1 + CID_BYTES])) is None}
+
+
+def _tombstones_in(key: bytes, value: bytes | None, end_ms: int) -> list[Tombstone]:
+    if value is not None and key.startswith(TOMBSTONE_KEY):
+        return [decode_tombstone(value)]
+    if value is not None and key.startswith(CONTENT_KEY):  # a store replaces its packs all the time, and has its own points
+        return tombstones_of(CID(key[1:]), decode_entry(value), lambda each: not each.role.is_of_buckets, end_ms)
+    return []
+
+
+def _row(tombstone: Tombstone, until_ms: int | None) -> RemovedRow:
+    entry = tombstone.entry
+    reference = reference_of(tombstone)
+    _, kind, size_bytes = entry.private or (b"", entry.kind, entry.size_bytes)
+    return RemovedRow(
+        content=CID(tombstone.content),
+        name=reference.name,
+        kind=kind,
+        size_bytes=size_bytes,
+        role=reference.role,
+        site=site_of(tombstone),
+        private=entry.private is not None,
+        erased=tombstone.is_erased,
+        put_ms=reference.put_ms or entry.put_ms,
+        removed_ms=tombstone.removed_ms,
+        restorable_until_ms=until_ms,
+    )

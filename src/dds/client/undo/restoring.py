@@ -1,0 +1,254 @@
+"""Restores removed objects and earlier versions of sites, for the command line, Python and the page alike.
+
+It lists them, pays for their segments again, confirms their manifests and then moves the sites' heads. Nothing is uploaded
+or removed. The tombstones go last, so an interrupted restore can be repeated. Source: docs/spec/undo.md, "Restoring".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from dataclasses import dataclass, field, replace
+
+from msgspec import structs
+
+from dds.client._erasing import purge_due
+from dds.client.discovery.resolver import Resolver, own_manifest
+from dds.client.discovery.upkeep import upkeep
+from dds.client.maintenance.compaction._other_homes import for_each
+from dds.client.maintenance.compaction.compaction import UNLIMITED_BYTES
+from dds.client.objects._settling import relying
+from dds.client.objects.recovery import Recovering, RecoveryResult
+from dds.client.objects.renewal import RenewalOffer
+from dds.client.objects.segment_lock import using_segments
+from dds.client.payment._executor import Executor
+from dds.client.payment.books import read_books
+from dds.client.session import ClientSession
+from dds.client.sites.site_head import SiteHead, change_site, find_site
+from dds.client.undo.choosing import Choice, SiteChange
+from dds.client.undo.manifests import publish_again
+from dds.client.undo.removed import RemovedRow, find_removed
+from dds.ledger.versions import Rules
+from dds.ledger_client.spending import quoted
+from dds.ledger_client.unattended import unattended
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import DDSError, InputError
+from dds.primitives.ids import SegmentID
+from dds.protocol._references import version_of
+from dds.protocol.restoring import restored_entry
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.sync_state import SyncState
+from dds.storage.client_state.term_records import unpack_needs
+from dds.storage.disk.fileops import disk_errors
+from dds.storage.disk.scratch import make_scratch
+from dds.wire.catalog import Entry, Tombstone
+from dds.wire.site_history import History
+
+
+@dataclass(frozen=True, slots=True)
+class Restore:
+    """What a restore will do, or has done."""
+
+    objects: list[RemovedRow]
+    sites: list[SiteChange]
+    total: int  # base units: the quote, and afterwards the cost
+    ends_ms: dict[CID, int]  # until when each is then prepaid
+    notes: list[str]
+    problems: list[str]  # what cannot come back, or has not
+
+
+@upkeep
+async def restore(
+    client: ClientSession,
+    names: Sequence[str] = (),
+    *,
+    at_ms: int | None = None,
+    erased: bool = False,
+    term: str = "",
+    dry_run: bool = False,
+    confirm: Callable[[Restore], bool] = lambda plan: True,
+) -> Restore:
+    """Undo the last removal of each name, ContentID or pattern. With `at_ms`, undo all their removals since, or the whole
+    home's, and publish the sites' versions of that time. Each object gets its former date back, or else `term`.
+
+    Raises:
+        InputError: a name is unknown or erased, the account has too little, or the plan was declined. Nothing has changed.
+        NotFoundError: it is too late for a name. RemoteError, UnavailableError: repeat it.
+    """
+    if not names and at_ms is None:
+        raise InputError("give a name or a time to restore", hint="see what can come back: dds list --removed")
+    client.catalog.check_writable()
+    choice = Choice(client, await find_removed(client), at_ms, erased)
+    await choice.make(names)
+    work = _Restoring(client, choice, term)
+    plan = await work.plan()
+    if dry_run or not (plan.objects or plan.sites):
+        return plan
+    with quoted(confirm) as limiting:
+        if not limiting(plan):
+            raise InputError("nothing was restored", hint="pass --yes to confirm")
+        done = await work.run(lambda offer: offer.total <= plan.total or limiting(replace(plan, total=offer.total)))
+    return replace(done, notes=[*done.notes, *await work.purge_erased()])
+
+
+@dataclass(slots=True)
+class _Restoring:
+    client: ClientSession
+    choice: Choice
+    term: str
+    _tombstones: dict[CID, list[Tombstone]] = field(default_factory=dict)
+    _ends_ms: dict[CID, int] = field(default_factory=dict)  # of all that is to come back
+    _problems: list[str] = field(default_factory=list)
+    _has_erased_neighbours: bool = False
+
+    async def plan(self) -> Restore:
+        for each in self.choice.tombstones:
+            self._tombstones.setdefault(CID(each.content), []).append(each)
+        self._ends_ms = {cid: max(each.entry.promised_ms for each in some) for cid, some in self._tombstones.items()}
+        for site in self.choice.sites.values():
+            self._ends_ms[site.content] = max(site.until_ms, self._ends_ms.get(site.content, 0))
+        if not self._ends_ms or self.client.network.configured_ledger() is None:
+            return self._outcome(0)
+        offer = await self._quote()
+        if offer is None:
+            return self._outcome(0)
+        quoted_ms = {row.content: row.after_ms or 0 for row in offer.contents}
+        for content in sorted(self._ends_ms.keys() - quoted_ms.keys()):
+            self._fail(content, "too few of its holders answer, or they have deleted it")
+        self._ends_ms = quoted_ms
+        return self._outcome(offer.total, offer.shortens_others)
+
+    async def _quote(self) -> RenewalOffer | None:
+        """Plan the payment in a scratch catalog: whatever the home's own lists, its daemon would keep."""
+        offers = list[RenewalOffer]()
+
+        def decline(offer: RenewalOffer) -> bool:
+            offers.append(offer)
+            return False
+
+        with disk_errors("making a scratch directory"):
+            directory = await asyncio.to_thread(make_scratch, self.client.home.spool_dir)
+        try:
+            with await asyncio.to_thread(Catalog, directory / "catalog.sqlite") as scratch:
+                await asyncio.to_thread(lambda: SyncState(scratch.database).relist(self._entries()))
+                await self._pay(scratch, decline)
+        except InputError:
+            if not offers:
+                raise
+        finally:
+            await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
+        return next(iter(offers), None)
+
+    async def run(self, confirm: Callable[[RenewalOffer], bool]) -> Restore:
+        client = self.client
+        catalog = client.catalog
+        network = client.network
+        ledger = network.configured_ledger()
+        paid = RecoveryResult([], 0, 0, 0)
+        async with using_segments(catalog), relying(network, catalog, ledger) as hold:
+            entries = await asyncio.to_thread(self._entries)
+            segments = {at for entry in entries.values() for at in unpack_needs(entry.needs or b"")}
+            await hold.add(segments)
+            # Listed before it is paid, so that the home never pays for what it has no record of.
+            await asyncio.to_thread(catalog.database.batch, "recording a restore", lambda: self._relist(segments))
+            client.batching.changed()
+            if ledger is not None:
+                if (await read_books(ledger, network.key.public, (), network.now_ms)).rules >= Rules.V9:
+                    await Executor(ledger, network.key).pin(hold, segments)  # another home may be about to release them
+                paid = await self._pay(catalog, confirm)
+        await for_each([*self._ends_ms], self._confirm_manifest)
+        for site in self.choice.sites.values():
+            if site.content in self._ends_ms:
+                await self._publish(site)
+        await asyncio.to_thread(catalog.deleted.drop, self._left())
+        client.batching.changed()
+        return self._outcome(paid.rent + paid.fee + paid.reserve, *paid.notes)
+
+    async def purge_erased(self) -> list[str]:
+        """An erased object's bytes must not stay because something in the same segment came back. Returns notes."""
+        if not self._has_erased_neighbours:
+            return []
+        with unattended(self.client.catalog.path, "purging removed data"):
+            purged = await purge_due(self.client, bytes_max=UNLIMITED_BYTES, only_erased=True)
+        return [f"a segment still holds erased data: {each}; run: dds compact --purge" for each in purged.problems]
+
+    def _entries(self) -> dict[CID, Entry]:
+        """Omits a version that only a build key lists."""
+        entries = SyncState(self.client.catalog.database).entries(self._ends_ms)
+        for content in self._ends_ms.keys() & self._tombstones.keys():
+            entry = restored_entry(entries.get(content), self._tombstones[content])
+            other_names_ms = entry.promised_ms if content in entries else 0
+            entries[content] = structs.replace(entry, promised_ms=max(other_names_ms, self._ends_ms[content]))
+        return entries
+
+    def _relist(self, segments: set[SegmentID]) -> None:
+        catalog = self.client.catalog
+        SyncState(catalog.database).relist(self._entries())
+        catalog.compaction.prune(segments)
+        catalog.removed.cancel(self._ends_ms)
+        for each in catalog.deleted.since():
+            shared = segments.intersection(unpack_needs(each.entry.needs or b""))
+            if each.is_erased and shared and not catalog.references(CID(each.content)):
+                catalog.removed.add(CID(each.content), shared, self.client.network.now_ms(), is_erased=True)
+                self._has_erased_neighbours = True
+
+    async def _pay(self, catalog: Catalog, confirm: Callable[[RenewalOffer], bool]) -> RecoveryResult:
+        own = await asyncio.to_thread(catalog.contents_of, self._ends_ms)
+        foreign = sorted(self._ends_ms.keys() - {note.cid for note in own})
+        term = "" if catalog is self.client.catalog else self.term  # the quote has fixed the dates
+        paying = Recovering(self.client.network, catalog, self.client.ledger(), term, confirm, {**self._ends_ms})
+        result = await paying.run(own, foreign)
+        for row in result.contents:
+            if row.problem is not None:
+                self._fail(row.content, row.problem)
+        self._ends_ms |= result.ends_ms
+        return result
+
+    async def _confirm_manifest(self, content: CID) -> None:
+        network = self.client.network
+        catalog = self.client.catalog
+        try:
+            if (note := await asyncio.to_thread(catalog.content, content)) is None:
+                await self.client.ls(content)
+            elif any(each.is_erased for each in self._tombstones.get(content, ())):
+                await publish_again(network, catalog, note)
+            elif not note.role.is_exclusive:
+                with closing(Resolver(network)) as resolver:
+                    await own_manifest(network, resolver, note)
+        except DDSError as error:
+            self._fail(content, f"it is listed and paid again, but not readable yet: {error.message}")
+
+    async def _publish(self, site: SiteChange) -> None:
+        """Unlike a rollback, this releases no version that the history then drops: it may be newer than the restored one."""
+        client = self.client
+
+        async def change(head: SiteHead) -> History:
+            return head.history.with_version(site.content, site.size_bytes, client.network.now_ms(), site.number)
+
+        adopted = cid_text(site.content)
+        await asyncio.to_thread(client.catalog.add_reference, site.content, version_of(site.site), instead_of=adopted)
+        try:
+            await change_site(client, site.site, await find_site(client, site.site), change)
+        except DDSError as error:
+            self._fail(site.content, error.message)
+
+    def _fail(self, content: CID, why: str) -> None:
+        self._ends_ms.pop(content, None)
+        names = ", ".join(each.entry.name for each in self._tombstones.get(content, ()))
+        self._problems.append(f"{names or cid_text(content)}: {why}")
+
+    def _left(self) -> list[Tombstone]:
+        return [each for each in self.choice.tombstones if each.content in self._ends_ms]
+
+    def _outcome(self, total: int, *notes: str) -> Restore:
+        choice = self.choice
+        return Restore(
+            choice.removed.rows(self._left()),
+            [each for each in choice.sites.values() if each.content in self._ends_ms],
+            total,
+            {content: end_ms for content, end_ms in self._ends_ms.items() if end_ms},
+            [*dict.fromkeys(filter(None, [*choice.removed.notes, *choice.notes, *notes]))],
+            [*choice.problems, *self._problems],
+        )

@@ -1,0 +1,29 @@
+// What was removed and can still come back (actions.py). It is loaded when its section is opened.
+
+function removedRow({ content, title, size_bytes, erased, removed_ms, until_ms }) {
+  return [
+    [shown(title), el("div", { class: "q" }, bytesText(size_bytes))],
+    timeText(removed_ms),
+    until_ms ? timeText(until_ms) : "",
+    changeButton("Restore", shown(title), `contents/${content}/${erased ? "restore-erased" : "restore"}`),
+  ];
+}
+
+function removedSection() {
+  const place = el("div");
+  const draw = () => keepDrawn(place, CONTENTS_MS, async () => {
+    const { removed, more, notes } = await askHome("removed");
+    return [
+      removed.length ? table(["Name", "Removed", "Restorable until", "Actions"], removed.map(removedRow)) : quiet("There is no removed object to restore."),
+      more > 0 && quiet(`Not shown: ${count(more, "earlier removal")}. dds list --removed shows all.`),
+      notes.map((note) => quiet(note)),
+    ];
+  }).catch((error) => fill(place, problem(error)));
+  const time = el("input", { type: "datetime-local", step: "1", required: "" });
+  const goBack = () => {
+    const ms = new Date(time.value).getTime();
+    new Change(`Go back to ${timeText(ms)}`, `times/${ms}/restore`, "Restore").propose();
+  };
+  return el("details", { ontoggle: () => place.firstChild || draw() }, el("summary", null, "Recently removed"), place,
+    form(goBack, el("label", null, "Files and sites as they were at ", time), el("button", null, "Go back")));
+}

@@ -1,0 +1,65 @@
+"""The tombstones of removed references: all that a restore needs to list an object again.
+
+    tombstones   per object and reference: its key and value in the catalog on the network (wire/catalog.py), and its time
+
+Part of the catalog (catalog.py); older releases ignore the table. Source: docs/spec/undo.md, "Tombstones".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from dds.primitives.cid import CID
+from dds.storage.disk.database import Database
+from dds.wire.catalog import TOMBSTONE_KEY, Tombstone, decode_tombstone, encode
+
+TABLE: Final = "CREATE TABLE IF NOT EXISTS tombstones(key BLOB PRIMARY KEY, removed_ms INT, value BLOB)"
+INDEX: Final = "CREATE INDEX IF NOT EXISTS tombstones_ms ON tombstones(removed_ms)"
+
+
+class Tombstones:
+    def __init__(self, db: Database) -> None:
+        self._db = db
+
+    def add(self, tombstones: Iterable[Tombstone]) -> None:
+        """Each replaces an earlier one for the same reference."""
+        rows = [(each.key, each.removed_ms, encode(each)) for each in tombstones]
+        self._db.write("recording a removal", lambda: self._db.executemany("REPLACE INTO tombstones VALUES (?, ?, ?)", rows))
+
+    def since(self, time_ms: int = 0) -> list[Tombstone]:
+        """List the removals from a time on, the latest first. A reference may have been put again since."""
+        return self._select("removed_ms >= ? ORDER BY removed_ms DESC, key", time_ms)
+
+    def of(self, content: CID) -> list[Tombstone]:
+        return self._select("key >= ? AND key < ?", TOMBSTONE_KEY + content, TOMBSTONE_KEY + content + b"\xff")
+
+    def drop(self, tombstones: Iterable[Tombstone]) -> None:
+        keys = [(each.key,) for each in tombstones]
+
+        def write() -> None:
+            self._db.executemany("DELETE FROM tombstones WHERE key = ?", keys)
+            self._db.executemany("UPDATE synced SET is_removed = 1 WHERE key = ?", keys)
+
+        if keys:
+            self._db.write("deleting records of removals", write)
+
+    def prune(self, before_ms: int) -> None:
+        self.drop(self._select("removed_ms < ?", before_ms))
+
+    # For sync_state.py, inside an operation
+
+    def value(self, key: bytes) -> bytes | None:
+        row = self._db.execute("SELECT value FROM tombstones WHERE key = ?", (key,)).fetchone()
+        return None if row is None else bytes(row[0])
+
+    def set_value(self, key: bytes, value: bytes | None) -> None:
+        if value is None:
+            self._db.execute("DELETE FROM tombstones WHERE key = ?", (key,))
+        else:
+            self._db.execute("REPLACE INTO tombstones VALUES (?, ?, ?)", (key, decode_tombstone(value).removed_ms, value))
+
+    def _select(self, where: str, *values: object) -> list[Tombstone]:
+        query = f"SELECT value FROM tombstones WHERE {where}"  # noqa: S608 - values are bound
+        rows = self._db.run("listing removed objects", lambda: self._db.execute(query, values).fetchall())
+        return [decode_tombstone(value) for (value,) in rows]

@@ -1,0 +1,201 @@
+"""`dds restore` and `dds list --removed`, on the real programs in virtual time."""
+
+import asyncio
+import shlex
+from random import Random
+
+import pytest
+
+from dds import Client
+from dds.harness.sim.tester.world import DAY_S
+from dds.runtime.dates import iso_text
+from dds.storage.client_state.tombstones import Tombstones
+from dds.wire.catalog import SALT_BYTES, Root, seal
+from tests.sim.test_carrying_over import begin, say
+from tests.sim.test_erasure import is_readable
+from tests.sim.test_names import Owner
+from tests.sim.test_own_terms import balance, days, publish
+from tests.sim.test_small_networks import village
+from tests.support.virtual_time import play
+
+
+def data(seed, size=200_000):
+    return Random(seed).randbytes(size)
+
+
+async def removed(it, *words, home=None):
+    return (await it.dds(home or it.home, "list", "--removed", *words))["removed"]
+
+
+async def wait_days(world, count):
+    await world.leap(count * DAY_S)
+    await world.pass_epochs(2)
+
+
+async def now(world):
+    await asyncio.sleep(2)
+    moment = iso_text(world.now_ms())
+    await asyncio.sleep(2)
+    return moment
+
+
+async def page_of(it, site):
+    it.world.connect(reader := it.world.new_host(it.users.write({}, "reader").name))
+    await it.dds(reader, "get", site["address"], "-o", out := it.users.write({}, "out"))
+    return (out / "index.html").read_bytes()
+
+
+async def undo(it, removal, home=None):
+    _, *words, _, _ = shlex.split(removal["undo"])  # without `dds` and `--home PATH`
+    return await it.dds(home or it.home, *words, "--yes")
+
+
+async def a_script_removes_everything(world, options):
+    it, me = await begin(world)
+    files = {"photo": data(1), "diary": data(2), "note": data(3, 900), "brief": data(4)}
+    photo = await me.put("photo", files["photo"], "--term", "10y")
+    await me.put("diary", files["diary"], "--private", "--term", "1y")
+    await me.put("note", files["note"], "--append-log", "--term", "1y")
+    await me.put("brief", files["brief"], "--term", "3d")
+    await me.put("unwanted", data(5), "--term", "1y")
+    await me.rm("unwanted")
+    site = await publish(it, 6, "--term", "1y")
+    before = await now(world)
+    for name in (*files, "blog"):
+        assert (await me.rm(name, "--force", *options))["restorable_until_ms"] >= world.now_ms() + 14 * DAY_S * 1000
+    await me.put("photo", data(7), "--term", "1y")
+    await wait_days(world, 13)
+    home = it.home = me.home = await it.users.restore(it.owner)
+    assert {row["name"] for row in await removed(it)} == {*files, "unwanted", "site/blog", "blog.site.head"}
+    if options:
+        assert not (await it.dds(home, "restore", "--at", before, "--yes"))["restored"]
+        assert "--erased" in await say(it, "restore", "diary", "--yes", status=2)
+        assert not await is_readable(world, it, photo["content"])
+    words = "restore", "--at", before, *["--erased"] * len(options)
+    money = await balance(it)
+    plan = await it.dds(home, *words, "--dry-run")
+    assert not (await world.dds(home, *words)).ok
+    assert (await balance(it), await me.names()) == (money, ["photo", "posts.log"])
+    done = await it.dds(home, *words, "--yes")
+    assert 0 < done["cost"] <= plan["cost"] < photo["payment"]["rent"] // 50
+    assert [row["name"] for row in await removed(it)] == ["unwanted"]
+    await wait_days(world, 20)
+    assert not await removed(it)
+    assert "time to restore it is over" in await say(it, "restore", "unwanted", "--yes", status=1)
+    assert await me.get(photo["content"]) == files["photo"]
+    assert {name: await me.get(name) for name in files} == {**files, "photo": data(7)}
+    assert await page_of(it, site) == data(6)
+    assert await days(it, photo) > 3600
+    await it.dds(home, "catalog check")
+
+
+@pytest.mark.parametrize("options", [(), ("--erase",)])
+def test_a_new_machine_restores_a_home_on_day_13(tmp_path, options):
+    play(a_script_removes_everything, tmp_path, options)
+
+
+async def removals_are_undone_as_printed(world, rules):
+    it = await village(world, 4, with_content=False, rules=rules)
+    me = Owner(world, it)
+    await it.dds(it.home, "catalog off")
+    stored = await me.put("it's a photo", data(1), "--term", "2y")
+    await me.put("copy", data(1))
+    many = [f"{number}.txt" for number in range(9)]
+    for name in many:
+        await me.put(name, name.encode(), "--append-log")
+    names = await me.names()
+    for what in (["copy"], ["it's a photo"], [stored["content"]], many):
+        await asyncio.sleep(2)
+        removal = await me.rm(*what)
+        await world.pass_epochs(4)
+        assert await me.names() != names
+        await undo(it, removal)
+        assert await me.names() == names
+        assert not await removed(it)
+    assert "is stored" in await say(it, "restore", "copy", "--yes")
+    assert "list --removed" in await say(it, "restore", "cpy", "--yes", status=2)
+    await wait_days(world, 20)
+    assert await me.get("copy") == data(1)
+    assert await me.get("8.txt") == b"8.txt"
+    assert await days(it, stored) > 700
+
+
+@pytest.mark.parametrize("rules", [9, 10])
+def test_rm_prints_the_command_that_undoes_it(tmp_path, rules):
+    play(removals_are_undone_as_printed, tmp_path, rules)
+
+
+async def a_build_overwrites_a_site(world):
+    it, _ = await begin(world)
+    good = await publish(it, 1, "--keep", "2", "--term", "2y")
+    await publish(it, 2)
+    await it.dds(it.home, "site rollback", "blog", "--yes")
+    before = await now(world)
+    for seed in (3, 4, 5):
+        await publish(it, seed, "--keep", "1")
+    after = await now(world)
+    await wait_days(world, 13)
+    it.home = await it.users.restore(it.owner)
+    for moment, seed in ((before, 1), (after, 5), (before, 1)):
+        await it.dds(it.home, "restore", "blog", "--at", moment, "--yes")
+        assert await page_of(it, good) == data(seed)
+    await wait_days(world, 20)
+    assert await page_of(it, good) == data(1)
+    assert await days(it, good) > 690
+
+
+def test_a_site_goes_back_beyond_its_history(tmp_path):
+    play(a_build_overwrites_a_site, tmp_path)
+
+
+async def the_catalog_is_wiped(world):
+    async def overwrite():
+        async with Client(it.home.home.root) as client:
+            heads = client._opened()[0].heads
+            key = heads.key("catalog")
+            empty = seal(key.signer.seed, bytes(SALT_BYTES), Root(b"stranger"))
+            await heads.update(key, await heads.resolve(key.name), f"/ipfs/{first['content']}", note=empty)
+
+    async def restore():
+        async with Client(home.home.root) as client:
+            assert {each.name for each in await client.removed()} == {"diary", "photo"}
+            done = await client.restore(at="13 days", max_cost="0.01")
+            assert (len(done.contents), done.problems) == (2, [])
+
+    it, me = await begin(world)
+    first = await me.put("photo", data(1), "--term", "1y")
+    await me.put("diary", data(2), "--private", "--term", "1y")
+    await wait_days(world, 1)
+    Tombstones.add = lambda self, tombstones: None
+    await me.rm("diary")
+    await world.embed(it.home, "overwrite").call(overwrite())
+    await wait_days(world, 12)
+    home = me.home = await it.users.restore(it.owner)
+    assert not await me.names()
+    await world.embed(home, "restore").call(restore())
+    await wait_days(world, 20)
+    assert (await me.get("photo"), await me.get("diary")) == (data(1), data(2))
+
+
+def test_a_restore_point_outlasts_an_overwritten_head(tmp_path):
+    play(the_catalog_is_wiped, tmp_path)
+
+
+async def a_restore_is_killed(world):
+    it, me = await begin(world)
+    stored = await me.put("photo", data(1), "--term", "1y")
+    await me.rm("photo", "--erase")
+    began_s = world.scheduler.now_s
+    await it.dds(it.home, "restore", "photo", "--erased", "--yes")
+    whole_s = world.scheduler.now_s - began_s
+    for step in range(1, 12):
+        await me.rm("photo", "--erase")
+        assert not await is_readable(world, it, stored["content"])
+        await world.dds(it.home, "restore", "photo", "--erased", "--yes", kill_after_s=whole_s * step / 12)
+        await it.dds(it.home, "restore", "photo", "--erased", "--yes")
+        assert await is_readable(world, it, stored["content"])
+        assert await days(it, stored) > 360
+
+
+def test_a_killed_restore_is_finished_by_repeating_it(tmp_path):
+    play(a_restore_is_killed, tmp_path)
