@@ -211,6 +211,19 @@ class Owners:
         found = ((key, upload) for key, _ in self.users() if (upload := self.upload(key, digest)) is not None)
         return [] if (blob := self.blob(digest)) is None else list(islice(found, blob.owners))
 
+    def all_uploads(self) -> Iterator[tuple[str, Upload]]:
+        """Each with its key."""
+        names = (name.split("/") for name, _ in self._view.settings_under(_OWNED))
+        return ((key, found) for key, digest in names if (found := self.upload(key, digest)) is not None)
+
+    def known_digests(self) -> set[str]:
+        """Of the blobs that are owned, deleted or taken down."""
+        return {*(digest for digest, _ in self.blobs()), *map(self.blob_digest, self.refused())}
+
+    def is_refused(self, content: bytes, digest: str) -> bool:
+        names = content, cid_from_digest(bytes.fromhex(digest), RAW)
+        return any(self._view.setting(_REFUSED + name.hex()) is not None for name in names)
+
     def refused(self) -> list[CID]:
         return [CID(bytes.fromhex(name)) for name, _ in self._view.settings_under(_REFUSED)]
 
@@ -266,21 +279,32 @@ class Changes(Owners):
     def add(self, policy: Policy, key: str, digest: str, new: Blob) -> tuple[Upload, bool]:
         """Make the key an owner of a stored blob. Also returns whether it was none before. The first owner's type stays."""
         self.check_access(policy, key)
-        names = new.content, cid_from_digest(bytes.fromhex(digest), RAW)
-        if any(self._view.setting(_REFUSED + name.hex()) is not None for name in names):
+        if self.is_refused(new.content, digest):
             raise NotAdmitted("this blob is on this gateway's denylist")
         if (found := self.upload(key, digest)) is not None:
             return found, False
         blob = before if (before := self.blob(digest)) is not None and before.owners else replace(new, owners=0, deleted_ms=0)
-        size, now_s, is_first = charged_bytes(blob.size), self._now_ms // 1000, not blob.owners
-        self.check_room(policy, key, size, size * is_first)
+        size = charged_bytes(blob.size)
+        self.check_room(policy, key, size, 0 if blob.owners else size)
+        return self._add_owner(key, digest, blob, self._now_ms // 1000), True
+
+    def restore(self, owners: list[tuple[str, Upload]]) -> None:
+        """Give one blob whose rows were lost back to its keys, whatever their quotas. A blocked key gets nothing."""
+        digest = owners[0][1].digest
+        blob = replace(owners[0][1].blob, owners=0)
+        if self.blob(digest) is None and not self.is_refused(blob.content, digest):
+            for key, upload in owners:
+                if self.user(key).access is not Access.BLOCKED:
+                    blob = self._add_owner(key, digest, blob, upload.uploaded_s).blob
+
+    def _add_owner(self, key: str, digest: str, blob: Blob, now_s: int) -> Upload:
         self._set(_BLOB + digest, blob := replace(blob, owners=blob.owners + 1))
         if blob.size > CHUNK_BYTES:
             self._transaction.set_setting(_DIGEST + blob.content.hex(), bytes.fromhex(digest))
         self._set(f"{_OWNED}{key}/{digest}", Owned(now_s))
         self._transaction.set_setting(f"{_LISTED}{key}/{_place(now_s, digest)}", b"")
-        self._count(key, size, 1, in_total=is_first)
-        return Upload(digest, blob, now_s), True
+        self._count(key, charged_bytes(blob.size), 1, in_total=blob.owners == 1)
+        return Upload(digest, blob, now_s)
 
     def delete(self, key: str, digest: str) -> None:
         """Raises NotOwned."""

@@ -18,12 +18,12 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from dds import platforms
 from dds.primitives.errors import CorruptError, InputError, LimitError
 from dds.s3.core.request import is_bucket_name
 from dds.s3.core.rights import AccessKey, Rights
-from dds.storage.disk.fileops import close_locked, disk_errors, write_atomic
+from dds.storage.disk.fileops import disk_errors, write_atomic
 from dds.storage.homes.home import Home, private_directory
+from dds.storage.homes.server_lock import KEYS_DIRECTORY, is_served, server_lock
 
 if TYPE_CHECKING:
     from dds.client.buckets.store import Store
@@ -42,7 +42,8 @@ _DECODER: Final = msgspec.json.Decoder(AccessKey)
 
 class Keys:
     def __init__(self, home: Home) -> None:
-        self._directory = home.root / "s3-keys"
+        self._home = home
+        self._directory = home.root / KEYS_DIRECTORY
         self._found: dict[str, tuple[object, AccessKey | None]] = {}  # by ID, with the state of its file before it was read
 
     def find(self, key_id: str) -> AccessKey | None:
@@ -105,27 +106,11 @@ class Keys:
     @contextmanager
     def served(self) -> Iterator[None]:
         """Marks the home as having a running server."""
-        with self._locked(shared=True):
+        with server_lock(self._home, shared=True):
             yield
 
     def is_served(self) -> bool:
-        with self._locked(shared=False) as is_free:
-            return not is_free
-
-    @contextmanager
-    def _locked(self, *, shared: bool) -> Iterator[bool]:
-        with disk_errors(f"opening {self._directory}"):
-            fd = platforms.open(private_directory(self._directory), os.O_RDONLY)
-        try:
-            try:
-                platforms.lock(fd, shared=shared, wait=shared)
-            except OSError:
-                is_locked = False
-            else:
-                is_locked = True
-            yield is_locked
-        finally:
-            close_locked(fd)
+        return is_served(self._home)
 
     def default(self, now_ms: int) -> AccessKey | None:
         """The key with full rights that is created once; None after it was revoked."""

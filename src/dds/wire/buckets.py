@@ -42,6 +42,10 @@ PART: Final = b"m"  # then the upload's id and the part's number in two bytes
 PIECE: Final = b"p"  # then its id
 PACK: Final = b"k"  # then its ContentID
 TOTALS: Final = b"t"
+FORMER: Final = b"x"  # then the key of a removed bucket, piece or pack; for an object, see `version_key`
+FORGOTTEN: Final = b"f"  # the value is the time of the latest such row that was dropped
+TIME_BYTES: Final = 6
+SERIAL_BYTES: Final = 4
 
 
 class Bucket(msgspec.Struct, frozen=True, array_like=True):
@@ -108,6 +112,20 @@ class Totals(msgspec.Struct, frozen=True, array_like=True):
     size_bytes: int = 0
 
 
+class Former(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """What a row held until `ended_ms`."""
+
+    ended_ms: int
+    value: bytes  # empty: the key had no object, and a restore gave it one
+
+
+class PointNote(msgspec.Struct, frozen=True, array_like=True):
+    """The note of a store's restore point."""
+
+    stored_ms: int  # of the newest layer
+    layers: list[bytes]  # ContentIDs, oldest first
+
+
 class Commit(msgspec.Struct, frozen=True, array_like=True):
     """Changes that take effect together. In the log it may take several records."""
 
@@ -135,7 +153,7 @@ class Progress(msgspec.Struct, frozen=True, array_like=True):
 with building_lock:
     _DECODERS: Final[dict[type, msgspec.msgpack.Decoder[Any]]] = {
         kind: msgspec.msgpack.Decoder(kind)
-        for kind in (Bucket, Object, Upload, Part, Piece, Pack, Totals, Commit, Root, Progress)
+        for kind in (Bucket, Object, Upload, Part, Piece, Pack, Totals, Former, PointNote, Commit, Root, Progress)
     }
 
 
@@ -150,6 +168,11 @@ def bucket_key(bucket: str) -> bytes:
 
 def object_key(bucket: str, key: str) -> bytes:
     return OBJECT + text_bytes(f"{bucket}\0{key}")
+
+
+def version_key(row: bytes, ended_ms: int, serial: int) -> bytes:
+    """`row`: the object's key in the index. `serial` orders the versions that ended in one millisecond."""
+    return FORMER + row + b"\0" + ended_ms.to_bytes(TIME_BYTES) + serial.to_bytes(SERIAL_BYTES)
 
 
 def upload_key(bucket: str, rest: str) -> bytes:

@@ -18,7 +18,8 @@ from dds.client.buckets.packs import BucketPacks
 from dds.client.buckets.terms import Terms
 from dds.primitives._forwarding import or_released
 from dds.protocol.buckets.changes import Transaction
-from dds.protocol.buckets.view import View
+from dds.protocol.buckets.errors import OutOfMoney
+from dds.protocol.buckets.history import History
 from dds.runtime.tasks import cancel_all
 from dds.storage.client_state.bucket_index import BucketIndex
 from dds.wire.catalog import Pack as Layer
@@ -51,18 +52,25 @@ class Checkpoints:
         """
         if self._task is None or self._task.done():
             self._task = asyncio.create_task(self._make())
-        await asyncio.shield(self._task)
+        try:
+            await asyncio.shield(self._task)
+        except OutOfMoney:
+            self._journal.is_out_of_money = True
+            raise
+        self._journal.is_out_of_money = False
 
     async def close(self) -> None:
         await cancel_all([] if self._task is None else [self._task])
 
     async def _make(self) -> None:
-        journal, view = self._journal, View(self._index)
+        journal, view = self._journal, History(self._index)
         cut = await journal.cut()
         root, until_ms = cut.root, await self._terms.log_end_ms()
-        logged = [each for each in self._index.logged_pieces(cut.stamp) if (piece := view.piece(each)) and not piece.pack]
-        if logged:
-            await journal.commit(await self._bodies.pack(self._read(logged), until_ms), is_checkpoint=True)
+        logged = [each for each in self._index.logged_pieces(cut.stamp) if view.is_logged(each)]
+        live = [each for each in logged if view.piece(each)]
+        removed = [each for each in logged if not view.piece(each)]  # their pack is released, and lasts for the notice period
+        for pieces in filter(None, (live, removed)):
+            await journal.commit(await self._bodies.pack(self._read(pieces), until_ms), is_checkpoint=True)
         widen = root.is_narrow and await self._packs.can_widen()
         until = self._index.stamp  # includes the moves, so the next layer need not repeat them
         with self._packs.draft() as draft:

@@ -27,7 +27,7 @@ from dds.protocol.buckets.changes import Overlay, Transaction
 from dds.protocol.buckets.continuity import InDoubt, Stretch, Verdict, compare, is_taken_over
 from dds.protocol.buckets.errors import Fenced, Outdated
 from dds.storage.client_state.bucket_index import BucketIndex
-from dds.wire.buckets import Commit, Root, root_of, seal, to_records
+from dds.wire.buckets import BUCKET, OBJECT, SETTING, Commit, Root, root_of, seal, to_records
 from dds.wire.catalog import SALT_BYTES
 from dds.wire.log import RECORD_BYTES_MAX
 
@@ -42,6 +42,7 @@ BATCH_EXTRA_BYTES: Final = 4 * KIB  # for encryption and the log's own framing
 MOVE_BYTES: Final = 128  # log space reserved for packing each logged piece
 CHECKPOINT_BYTES: Final = 16 * KIB  # reserved for the rest of the commit that moves them
 BODY_EIGHTHS: Final = 7  # the share of the log that bodies may fill: deletes must work when no checkpoint can be paid for
+REQUEST_EIGHTHS: Final = 6  # the share that one request may fill with its history; half of the log without
 
 
 class NoRoom(UnavailableError):
@@ -81,6 +82,8 @@ class Journal:
         self.lacks_changes = False  # holders have lost a part of the log, so only a checkpoint makes the index durable again
         self.start = self._losses = 0
         self._in_doubt, self._contested_until = InDoubt(), 0
+        self.is_out_of_money = False  # the last checkpoint could not be paid for
+        self.changed_stamp = 0  # of the last change to an object, bucket or setting that only the log has; 0: there is none
 
     @property
     def is_root_final(self) -> bool:
@@ -143,6 +146,8 @@ class Journal:
             self._in_doubt = self._in_doubt._replace(root=None)
             self.root, self.lacks_changes = root, False
             self.start = self._contested_until = cut.position
+            if self.changed_stamp <= cut.stamp:
+                self.changed_stamp = 0
             self.advanced.set()
 
     async def _settle(self) -> None:
@@ -229,10 +234,16 @@ class Journal:
         size, room = transaction.size_bytes + MOVE_BYTES * len(transaction.bodies), self._log.room_bytes
         if is_checkpoint or not size:
             return size
-        if 2 * size > room:
+        if 2 * (size - transaction.history_bytes) > room or size > room * REQUEST_EIGHTHS // 8:
             raise LimitError(f"this request changes {size:,} bytes of the bucket index", hint="change less at once")
-        limit = room * BODY_EIGHTHS // 8 if transaction.bodies else room - CHECKPOINT_BYTES
-        if self.lacks_changes or self._used_bytes() + batched_bytes + size + BATCH_EXTRA_BYTES > limit:
+        used = self._used_bytes() + batched_bytes + BATCH_EXTRA_BYTES
+        limit = room * BODY_EIGHTHS // 8
+        if not transaction.bodies:
+            if self.is_out_of_money and used + size > limit:  # history would use up the room that deletions need
+                size -= transaction.history_bytes
+                transaction.drop_history()
+            limit = room - CHECKPOINT_BYTES
+        if self.lacks_changes or used + size > limit:
             raise NoRoom("the log of the buckets is full")
         return size
 
@@ -247,6 +258,8 @@ class Journal:
             self._stop(error)
             raise
         self._logged += len(commit.bodies)
+        if any(row.startswith((OBJECT, BUCKET, SETTING)) for row in commit.changes):
+            self.changed_stamp = self._index.stamp
 
     async def _reopen(self, *, may_be_fenced: bool = False) -> bool:
         """Reopen the log, and return whether the commit that was in doubt has taken effect."""

@@ -16,6 +16,8 @@ from enum import Enum, auto
 from typing import Final, Self
 from weakref import WeakSet
 
+from msgspec.structs import replace as replace_fields
+
 from dds import platforms
 from dds.client.objects._paid import paid_ends
 from dds.client.objects.dependencies import INDEX_MARK
@@ -199,6 +201,10 @@ class BucketPacks:
             if (name := layer.entry.name).count("/") == self._prefix().count("/"):
                 reference = Reference(Role.INDEX, self._name, _layer_name(name))
                 await asyncio.to_thread(self._client.catalog.add_reference, CID(layer.content), reference)
+
+    def as_own(self, pack: Pack) -> Pack:
+        """Name a pack after this writer. An earlier writer, or one of another store, then leaves it alone."""
+        return replace_fields(pack, entry=replace_fields(pack.entry, name=self._own_name()))
 
     async def revive(self, contents: Collection[bytes]) -> None:
         """Revive the expired packs. Sends nothing if all are known to be paid.

@@ -28,6 +28,8 @@ from dds.client.buckets.finding import Finder, Found
 from dds.client.buckets.journal import MOVE_BYTES, Journal
 from dds.client.buckets.layers import Layers
 from dds.client.buckets.packs import BucketPacks
+from dds.client.buckets.points import StorePoints
+from dds.client.buckets.removals import RemovalWatch
 from dds.client.buckets.terms import Terms
 from dds.client.buckets.upkeep import Upkeep
 from dds.client.replicated.log.keys import LogKey
@@ -38,13 +40,14 @@ from dds.primitives.errors import DDSError, InputError, LimitError, LocalError, 
 from dds.primitives.units import MIB
 from dds.protocol.buckets.changes import Condition, Data, Transaction, cut
 from dds.protocol.buckets.errors import Damaged, InvalidArgument, NoSuchKey, NoSuchUpload
+from dds.protocol.buckets.history import History
 from dds.protocol.buckets.salvage import lost_buckets
 from dds.protocol.buckets.view import PARTS_MAX, View
 from dds.runtime.file_streams import Span
 from dds.runtime.tasks import cancel_all, finished
 from dds.storage.client_state.bucket_index import BucketIndex
 from dds.storage.homes.home import private_directory
-from dds.wire.buckets import LABEL_ENDING, SETTING, TOTALS, Bucket, Extent, Object, Part, Progress, Upload, seal
+from dds.wire.buckets import LABEL_ENDING, SETTING, TOTALS, Bucket, Extent, Object, Pack, Part, Progress, Upload, seal
 from dds.wire.catalog import SALT_BYTES
 
 T = TypeVar("T")
@@ -103,7 +106,13 @@ class Store(View):
         self._terms = terms = Terms(client, key, packs.options)
         self._checkpoints = Checkpoints(index, self._journal, packs, self._bodies, self._layers, terms)
         pieces_max = pack_pieces_max(room_bytes)
-        self._upkeep = Upkeep(self, self._journal, self._checkpoints, packs, self._bodies, terms, pieces_max=pieces_max)
+        self.history = History(index)
+        self.points = StorePoints(client, index, self._journal, packs)
+        self._removals = RemovalWatch(client, self.history)
+        self._has_upkeep = False
+        self._upkeep = Upkeep(
+            self, self._journal, self._checkpoints, packs, self._bodies, terms, pieces_max=pieces_max, points=self.points
+        )
         self._tasks: list[asyncio.Task[None]] = []
 
     @property
@@ -179,7 +188,7 @@ class Store(View):
         journal.follow(found.stretch, found.commits)  # applying a commit twice changes nothing
         return True
 
-    async def take_over(self) -> None:
+    async def take_over(self, *, upkeep: bool = True) -> None:
         """Become the writer, for `open_store`. A running writer is fenced only if the whole store is readable."""
         finder, journal = self._finder, self._journal
         if (found := await finder.look()) is None and await finder.revive():
@@ -200,8 +209,11 @@ class Store(View):
         await self._load_complete(found)
         journal.follow(found.stretch, found.commits)
         await self._packs.adopt(self.packs())
-        await self._upkeep.provide_budget()
-        works = journal.run(), self._upkeep.keep_log_short(), self._upkeep.run(), self._keep_progress()
+        if upkeep:
+            await self._upkeep.provide_budget()
+        self._has_upkeep = upkeep
+        chores = (self._upkeep.keep_log_short(), self._upkeep.run(), self._removals.run()) if upkeep else ()
+        works = journal.run(), *chores, self._keep_progress()
         self._tasks = [asyncio.create_task(work) for work in works]
 
     async def list_in_catalog(self) -> None:
@@ -209,6 +221,14 @@ class Store(View):
         if not self.is_writer:
             self._packs.writer = self._journal.root
             await self._packs.adopt(self.packs())
+
+    def has_body(self, piece: bytes) -> bool:
+        """Whether the log has a piece's bytes."""
+        return bool(self._index.body(piece))
+
+    def own_pack(self, pack: Pack) -> Pack:
+        """See `BucketPacks.as_own`."""
+        return self._packs.as_own(pack)
 
     async def _load_complete(self, found: Found) -> None:
         if missing := found.missing or await self._layers.load(found.stretch.root):
@@ -233,6 +253,9 @@ class Store(View):
         if self.is_writer:
             await asyncio.to_thread(self._save_progress)
         await self._journal.close()
+        if self._has_upkeep:
+            with suppress(LocalError):  # the copy of the index has failed
+                await self._removals.check()
 
     def status(self) -> Status:
         totals = self.totals()
@@ -387,7 +410,9 @@ class Store(View):
     async def commit(self, change: Callable[[Transaction], T]) -> T:
         """Run `change` in order with all others, and return its result once it is durable."""
         self._check_writer()
-        return await self._checkpoints.commit(change)
+        result, vacated = await self._checkpoints.commit(lambda transaction: (change(transaction), transaction.vacated))
+        self._removals.note(vacated)
+        return result
 
     def _check_writer(self) -> None:
         if not self.is_writer:
@@ -406,12 +431,14 @@ async def open_store(
     ask_ledger: bool = True,
     partial: bool = False,
     room_bytes: int = ROOM_BYTES,
+    upkeep: bool = True,
 ) -> AsyncIterator[Store]:
     """Open a store as its writer, creating it if needed and fencing the previous writer. `read_only` opens a snapshot instead.
 
     Without `ask_ledger`, a snapshot is read from the nodes that claim to hold the log, as on a network that has no ledger.
     With `partial`, a snapshot of a damaged store has the readable part, and `Store.missing` says what it lacks.
     `options` gives the class, term and price limit of packs. Stores that differ in `name` or `room_bytes` are unrelated.
+    Without `upkeep`, a writer releases, compacts and renews nothing, and makes a checkpoint only when the log is full.
 
     Raises:
         InputError: the name is invalid. OutOfMoney. UnavailableError, RemoteError: the log cannot be read or opened now.
@@ -422,5 +449,5 @@ async def open_store(
         index = stack.enter_context(closing(BucketIndex(private_directory(client.home.spool_dir))))
         store = Store(client, key, index, BucketPacks(client, name, options or PutOptions()), room_bytes)
         stack.push_async_callback(store.close)
-        await (store.load(ask_ledger=ask_ledger, partial=partial) if read_only else store.take_over())
+        await (store.load(ask_ledger=ask_ledger, partial=partial) if read_only else store.take_over(upkeep=upkeep))
         yield store

@@ -16,8 +16,9 @@ from dds.client.buckets.bodies import Bodies
 from dds.client.buckets.checkpoints import Checkpoints
 from dds.client.buckets.journal import Journal
 from dds.client.buckets.packs import BucketPacks
+from dds.client.buckets.points import StorePoints
 from dds.client.buckets.terms import Terms
-from dds.primitives.errors import DDSError
+from dds.primitives.errors import DDSError, LedgerRefused
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.compaction import packs_to_compact
 from dds.protocol.buckets.view import View
@@ -31,6 +32,7 @@ SCAN_PIECES_MAX: Final = 2000  # scanned between yields to the event loop
 LIMIT_SETTING: Final = "renew-limit"  # the renewal budget's limit, if a server chose it
 LIMIT_BYTES: Final = 16
 NARROW: Final = "some data was stored while nodes were down: keep this server running, which repacks it when enough are back"
+NO_HISTORY: Final = "once the log is full, deletions are not recorded for 'dds restore' until the account has tokens again"
 
 
 class Upkeep:
@@ -44,10 +46,12 @@ class Upkeep:
         terms: Terms,
         *,
         pieces_max: int,
+        points: StorePoints | None = None,
     ) -> None:
         """`pieces_max` limits a pack, so that the change that moves its pieces fits into the log."""
         self._view, self._journal, self._checkpoints, self._packs, self._bodies = view, journal, checkpoints, packs, bodies
         self._terms, self._pieces_max, self._one = terms, pieces_max, asyncio.Lock()
+        self._points = points
         self.warnings: dict[str, str] = {}  # by failed task
         self._endowed: set[bytes] = set()  # packs that compaction has had to leave
 
@@ -73,6 +77,11 @@ class Upkeep:
                     self._warn("narrow", NARROW)
                 else:
                     self.warnings.pop("narrow", None)
+            await self._run_task("the daily checkpoint of the buckets", self._checkpoint_daily)
+            if self._journal.is_out_of_money:
+                self._warn("history", NO_HISTORY)
+            else:
+                self.warnings.pop("history", None)
             await self._run_task("releasing deleted data", self._release)
             if self._terms.is_paid:
                 await self._run_task("renewing the buckets", self._renew)
@@ -125,6 +134,10 @@ class Upkeep:
     def _layers(self) -> set[bytes]:
         return {layer.content for layer in self._journal.root.layers}
 
+    async def _checkpoint_daily(self) -> None:
+        if self._points is not None and (await self._points.prune() or await self._points.needs_checkpoint()):
+            await self._checkpoints.make()
+
     async def _release(self) -> None:
         if await self._release_unused():
             await self._checkpoints.make()
@@ -144,6 +157,13 @@ class Upkeep:
             return (dead | stray, False) if journal.is_root_final else (dead, bool(stray))
 
         unused, is_waiting = await self._checkpoints.commit(find_unused)
+        if self._points is not None:
+            try:
+                await self._points.mark()  # first: the newest point must not name a released layer
+            except LedgerRefused as error:  # deleting must end the rent all the same
+                self._warn("point", f"the ledger refused a restore point of the buckets: {error.message}")
+            else:
+                self.warnings.pop("point", None)
         await self._packs.release(unused)
         recorded = [content for content in unused if self._view.pack(content)]
         for at in range(0, len(recorded), self._pieces_max):
@@ -177,8 +197,11 @@ class Upkeep:
         """An endowed pack stays, because a copy would not have the endowment."""
         packs = dict(self._view.packs())
         self._endowed &= packs.keys()
+        if not packs_to_compact(packs, self._pieces_max, widen=widen):  # an idle round asks the ledger nothing
+            return set()
+        has_notice = self._points is not None and await self._points.is_supported()
         while True:
-            chosen = packs_to_compact(packs, self._pieces_max, widen=widen)
+            chosen = packs_to_compact(packs, self._pieces_max, widen=widen, has_notice=has_notice)
             if not (endowed := await self._packs.endowed(chosen)):
                 return chosen
             self._endowed |= endowed

@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from dds.client._erasing import purge_due, recording, withdraw_queued
+from dds.client.alerts.notices import is_large_removal, leave_notice
 from dds.client.buckets.packs import paying
 from dds.client.buckets.repair import RepairReport, repair_store
 from dds.client.buckets.store import Store, open_store
@@ -40,6 +41,7 @@ from dds.primitives.cid import CID, RAW, cid_from_digest, cid_of
 from dds.primitives.errors import ConfigError, DDSError, InputError, RemoteError
 from dds.primitives.ids import ID_BYTES, SegmentID
 from dds.primitives.ipns_names import key_text
+from dds.primitives.text import counted
 from dds.primitives.units import CHUNK_BYTES, MIB, human_bytes
 from dds.protocol._erasure import BATCH_MS
 from dds.protocol._references import Role, stated
@@ -65,6 +67,7 @@ from dds.protocol.uploads import (
 )
 from dds.storage.client_state.catalog import ContentNote
 from dds.storage.client_state.post_index import PostRow
+from dds.storage.client_state.term_records import DAY_MS
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
 from dds.storage.trees.source import BuiltTree, compute_cid
@@ -393,7 +396,9 @@ class Uploads:
     async def _deletions(self) -> dict[str, Blob]:
         """Return the deleted blobs that are not erased yet, and forget those of long ago."""
         old, deleted, now_ms = list[str](), dict[str, Blob](), self._client.network.now_ms()
+        recent = []  # the sizes of those that were deleted within a day
         for count, (digest, blob) in enumerate(self.owners.blobs(), 1):
+            recent += [blob.size] * (blob.deleted_ms > now_ms - DAY_MS)
             old += [digest] * (blob.is_erased and is_forgettable(blob, now_ms))
             if not (blob.owners or blob.is_erased):
                 deleted[digest] = blob
@@ -404,6 +409,11 @@ class Uploads:
         for at in range(0, len(old), ROWS_AT_ONCE):
             await self.commit(partial(Changes.forget, digests=old[at : at + ROWS_AT_ONCE]))
         self._is_new = False
+        total = self.owners.total()
+        if is_large_removal(len(recent), sum(recent), total.objects, total.used_bytes):
+            text = f"deleted from the gateway within a day: {counted(len(recent), 'upload')} ({human_bytes(sum(recent))})"
+            todo = "they are being erased; if neither you nor their owners meant that, stop the gateway"
+            await asyncio.to_thread(leave_notice, self._client.home, "large-removal", text, todo, now_ms, about="the uploads")
         return deleted
 
     def _queue_purge(self, blob: Blob) -> None:
@@ -422,7 +432,7 @@ async def _content_of(received: Received) -> CID:
 
 
 @contextmanager
-def _in_own_terms() -> Iterator[None]:
+def in_own_terms() -> Iterator[None]:
     """A bucket store's errors speak of the S3 server."""
     try:
         yield
@@ -446,7 +456,7 @@ async def open_uploads(client: ClientSession, policy: Policy) -> AsyncIterator[U
         raise ConfigError("uploads need this home's catalog on the network", hint="run: dds catalog sync")
     if mode == CatalogMode.UNSET:
         await asyncio.to_thread(set_catalog_mode, client.home, CatalogMode.RESTORING)
-    with _in_own_terms():
+    with in_own_terms():
         async with open_store(client, STORE_NAME, room_bytes=ROOM_BYTES) as store:
             with suppress(DDSError):  # the first upload tries again
                 await client.posting.prepare(OPTIONS)
@@ -457,7 +467,7 @@ async def open_uploads(client: ClientSession, policy: Policy) -> AsyncIterator[U
 async def read_owners(client: ClientSession, *, or_without_ledger: bool = False) -> AsyncIterator[Owners]:
     """Read a snapshot, without disturbing a gateway. One read without the ledger may be outdated. Raises as `open_store`."""
     snapshot = partial(open_store, client, STORE_NAME, read_only=True, room_bytes=ROOM_BYTES)
-    with _in_own_terms():
+    with in_own_terms():
         async with AsyncExitStack() as stack:
             try:
                 store = await stack.enter_async_context(snapshot())
@@ -474,5 +484,5 @@ async def repair_owners(client: ClientSession, confirm: Callable[[RepairReport],
     def recount(transaction: Transaction) -> None:
         Changes(transaction, client.network.now_ms()).recount(os.urandom(TAG_BYTES))
 
-    with _in_own_terms():
+    with in_own_terms():
         return await repair_store(client, STORE_NAME, confirm=confirm, room_bytes=ROOM_BYTES, amend=recount)

@@ -1,7 +1,8 @@
 """Turns requests into changes of the bucket index. No I/O; time and ids are arguments.
 
 Pieces are reference-counted: objects and parts refer to them, and a copy only adds a reference. A piece is removed with its
-last reference, and its bytes are then dead in their pack. Source: docs/spec/buckets.md, "Pieces and packs".
+last reference, and its bytes are then dead in their pack. What a change removes or replaces goes into the history.
+Source: docs/spec/buckets.md, "Pieces and packs" and "History".
 """
 
 from __future__ import annotations
@@ -18,9 +19,10 @@ from msgspec.structs import replace
 
 from dds.primitives.units import KIB, MIB
 from dds.protocol.buckets import errors
-from dds.protocol.buckets.view import PARTS_MAX, Rows, View
+from dds.protocol.buckets.history import History
+from dds.protocol.buckets.view import PARTS_MAX, Rows
 from dds.wire import buckets as wire
-from dds.wire.buckets import Bucket, Extent, Object, Pack, Part, Piece, Totals, Upload, decode, text_bytes
+from dds.wire.buckets import Bucket, Extent, Former, Object, Pack, Part, Piece, Totals, Upload, decode, text_bytes
 from dds.wire.catalog import Changes
 from dds.wire.catalog import Pack as Layer
 
@@ -79,7 +81,7 @@ class Overlay:
         return [(key, value) for key, value in sorted(merged.items()) if value is not None][:limit]
 
 
-class Transaction(View):
+class Transaction(History):
     """One request. If a method raises, the transaction is dropped."""
 
     def __init__(self, rows: Rows, now_ms: int) -> None:
@@ -87,6 +89,8 @@ class Transaction(View):
         super().__init__(overlay)
         self.changes, self._now_ms = overlay.changes, now_ms
         self.bodies: dict[bytes, bytes] = {}
+        self.history_bytes = 0  # the part of `size_bytes` that only a restore needs
+        self.vacated: set[str] = set()  # the buckets in which objects were deleted or overwritten
 
     @property
     def size_bytes(self) -> int:
@@ -118,7 +122,7 @@ class Transaction(View):
             raise errors.BucketNotEmpty(f"the bucket {name!r} is not empty", hint="delete its objects first")
         for upload in [decode(Upload, value) for _, value in self._under(wire.upload_key(name, ""))]:
             self.abort_upload(name, upload.key, upload.id)
-        self.changes[wire.bucket_key(name)] = None
+        self._remove(wire.bucket_key(name))
 
     # -- objects ----------------------------------------------------------------------------------------------------------
 
@@ -134,6 +138,7 @@ class Transaction(View):
 
     def set_meta(self, bucket: str, key: str, meta: Mapping[str, str | None]) -> Object:
         current = self.head(bucket, key)
+        self._record_version(bucket, key)
         return self._set(wire.object_key(bucket, key), replace(current, meta=_checked_meta(_updated(current.meta, meta))))
 
     def delete(self, bucket: str, keys: Sequence[str], condition: Condition | None) -> None:
@@ -161,6 +166,8 @@ class Transaction(View):
         if current is not None:
             self._use(current.extents, -1)
             self._count(current, -1)
+            self._record_version(bucket, key)
+            self.vacated.add(bucket)
         return current is not None
 
     def _count(self, counted: Object, sign: int) -> None:
@@ -230,6 +237,9 @@ class Transaction(View):
                 self._leave_pack(piece)
                 self._set(wire.PIECE + piece_id, replace(piece, pack=content, block=block, position=position))
                 sizes.append(piece.size)
+            elif (former := self.former(wire.PIECE + piece_id)) is not None:
+                moved = replace(decode(Piece, former.value), pack=content, block=block, position=position)
+                self._set(wire.FORMER + wire.PIECE + piece_id, replace(former, value=wire.encode(moved)))
         self._set(wire.PACK + content, replace(pack, live=sum(sizes), pieces=len(sizes)))
 
     def retire_layers(self, layers: Iterable[Layer]) -> None:
@@ -238,7 +248,8 @@ class Transaction(View):
             self._set(wire.PACK + layer.content, Pack(layer.entry.size_bytes, 0, layer.entry))
 
     def forget_packs(self, contents: Iterable[bytes]) -> None:
-        self.changes.update((wire.PACK + content, None) for content in contents)
+        for content in contents:
+            self._remove(wire.PACK + content)
 
     def _add(self, data: Data) -> None:
         for piece_id, piece in data.pieces.items():
@@ -258,11 +269,59 @@ class Transaction(View):
                 self._set(wire.PIECE + piece_id, replace(piece, uses=uses))
             else:
                 self._leave_pack(piece)
-                self.changes[wire.PIECE + piece_id] = None
+                self._remove(wire.PIECE + piece_id)
 
     def _leave_pack(self, piece: Piece) -> None:
         if piece.pack and (pack := self.pack(piece.pack)) is not None:
             self._set(wire.PACK + piece.pack, replace(pack, live=pack.live - piece.size))
+
+    # -- history ----------------------------------------------------------------------------------------------------------
+
+    def restore_bucket(self, name: str, bucket: Bucket) -> None:
+        self._set(wire.bucket_key(name), bucket)
+
+    def restore_pack(self, content: bytes, pack: Pack) -> None:
+        """Record a released pack again. It is dead until an object is restored from it."""
+        if self.pack(content) is None:
+            self._set(wire.PACK + content, replace(pack, live=0))
+
+    def restore(self, bucket: str, key: str, old: Object, pieces: Mapping[bytes, Piece]) -> None:
+        """Make an earlier version the current one. The packs of its pieces must be recorded and paid for."""
+        for piece_id, planned in pieces.items():
+            if self.piece(piece_id) is not None:
+                continue
+            # A checkpoint may have packed it since the restore was planned.
+            piece = planned if planned.pack else self.last_known(Piece, wire.PIECE + piece_id)
+            if piece is not None and (pack := self.pack(piece.pack)) is not None:
+                self._set(wire.PACK + piece.pack, replace(pack, live=pack.live + piece.size))
+            elif piece is None or piece.pack:
+                raise errors.NoSuchKey(f"the data of {key[:100]!r} was released during the restore")
+            self._set(wire.PIECE + piece_id, replace(piece, uses=0))
+        if self.current(bucket, key) is None:  # the object keeps its date, which would hide that it was absent
+            self._record_version(bucket, key)
+        self._replace_object(bucket, key, old, None)
+
+    def drop_history(self) -> None:
+        for row in [each for each in self.changes if each.startswith(wire.FORMER)]:
+            del self.changes[row]
+        self.history_bytes = 0
+
+    def _record_version(self, bucket: str, key: str) -> None:
+        row = wire.object_key(bucket, key)
+        serial = 0
+        while self._rows.get(free := wire.version_key(row, self._now_ms, serial)) is not None:
+            serial += 1
+        self._record(free, self._rows.get(row) or b"")
+
+    def _remove(self, row: bytes) -> None:
+        if (value := self._rows.get(row)) is not None:
+            self._record(wire.FORMER + row, value)
+        self.changes[row] = None
+
+    def _record(self, row: bytes, value: bytes) -> None:
+        encoded = wire.encode(Former(self._now_ms, value))
+        self.changes[row] = encoded
+        self.history_bytes += len(row) + len(encoded) + ROW_BYTES
 
     def _set(self, key: bytes, value: S) -> S:
         self.changes[key] = wire.encode(value)

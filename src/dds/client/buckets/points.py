@@ -1,0 +1,128 @@
+"""A store's restore points: marks them, limits the history to the notice period, and reads a point's index.
+
+Source: docs/spec/buckets.md, "History".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing, suppress
+from typing import Final
+
+from dds.client.buckets.journal import Journal
+from dds.client.buckets.layers import Layers
+from dds.client.buckets.packs import BucketPacks
+from dds.client.discovery.network import Network
+from dds.client.objects.restore_points import RestorePoints
+from dds.client.payment.books import read_books
+from dds.client.session import ClientSession
+from dds.ledger.notice import NOTICE_MS
+from dds.ledger.records import CHAIN, PARAMS
+from dds.ledger.versions import Rules
+from dds.primitives.errors import FormatError, UnavailableError
+from dds.protocol.buckets.history import History
+from dds.protocol.terms import epoch_begins_ms
+from dds.runtime.dates import date_text
+from dds.storage.client_state.bucket_index import BucketIndex
+from dds.storage.client_state.term_records import DAY_MS
+from dds.storage.homes.home import private_directory
+from dds.wire.buckets import FORGOTTEN, FORMER, OBJECT, TIME_BYTES, PointNote, decode, encode
+
+SCAN_ROWS_MAX: Final = 500  # between yields to the event loop
+
+
+async def restorable_ms(network: Network) -> int:
+    """How long a deletion can be undone: the account's notice period, or before rules 10 the nodes' grace."""
+    if (ledger := network.configured_ledger()) is None:
+        return NOTICE_MS
+    books = await read_books(ledger, network.key.public, [], network.now_ms)
+    return books.notice_epochs * books.params.epoch_ms if books.rules >= Rules.V10 else books.params.grace_ms
+
+
+class StorePoints:
+    """All methods raise RemoteError or UnavailableError if the ledger is unreachable."""
+
+    def __init__(self, client: ClientSession, index: BucketIndex, journal: Journal, packs: BucketPacks) -> None:
+        self._client = client
+        self._index = index
+        self._journal = journal
+        self._packs = packs
+        self._series = RestorePoints(client.network, f"{journal.key.label}/{journal.key.room_bytes}")
+        self._marked = b""
+        self._started_ms = client.network.now_ms()
+        self._pruned_ms = 0
+
+    async def is_supported(self) -> bool:
+        return await self._series.is_supported()
+
+    async def needs_checkpoint(self) -> bool:
+        """Whether only the log has some change, and the last checkpoint is a day old."""
+        if not self._journal.changed_stamp:
+            return False
+        if layers := self._journal.root.layers:
+            last_ms = layers[-1].entry.put_ms
+        else:
+            last_ms = min([self._started_ms, *(each.created_ms for each in History(self._index).buckets().values())])
+        return self._client.network.now_ms() - last_ms >= DAY_MS and await self.is_supported()
+
+    async def mark(self) -> None:
+        """Record the root's layers on the ledger, unless the newest point has them. Also raises LedgerRefused."""
+        if not (layers := self._journal.root.layers):
+            return
+        note = encode(PointNote(layers[-1].entry.put_ms, [each.content for each in layers]))
+        if note == self._marked or not await self.is_supported():
+            return
+        newest = await self._series.newest()
+        if newest is None or newest.note != note:
+            await self._series.mark(note)
+        self._marked = note
+
+    async def prune(self) -> bool:
+        """Once a day, drop the history from before the notice period. Returns whether that included an object.
+
+        This bypasses the log, so it needs no room there. The next checkpoint makes it durable.
+        """
+        now_ms = self._client.network.now_ms()
+        if now_ms - self._pruned_ms < DAY_MS or not self._index.scan(FORMER, FORMER + b"\xff", 1):
+            return False
+        before_ms = await self._ledger_ms(now_ms) - await restorable_ms(self._client.network)
+        history = History(self._index)
+        has_objects = False
+        for count, (row, ended_ms) in enumerate(history.ends(), 1):
+            # Read it again: a piece may have been restored and removed once more since the scan.
+            if ended_ms < before_ms and (former := history.former(row[len(FORMER) :])) and former.ended_ms < before_ms:
+                self._index.apply({row: None}, {})
+                if row.startswith(FORMER + OBJECT):
+                    has_objects = True
+                    self._index.apply({FORGOTTEN: max(ended_ms, history.forgotten_ms()).to_bytes(TIME_BYTES)}, {})
+            if not count % SCAN_ROWS_MAX:
+                await asyncio.sleep(0)
+        self._pruned_ms = now_ms
+        return has_objects
+
+    async def _ledger_ms(self, now_ms: int) -> int:
+        """A clock that runs ahead must not shorten the history."""
+        if (ledger := self._client.network.configured_ledger()) is None:
+            return now_ms
+        params, chain = await ledger.find_many([(PARAMS, b""), (CHAIN, b"")])
+        return min(now_ms, epoch_begins_ms(params, chain.epoch))
+
+    async def read(self) -> list[PointNote]:
+        """Oldest first."""
+        notes = []
+        for point in await self._series.read():
+            with suppress(FormatError):  # one bad point must not hide the others
+                notes.append(decode(PointNote, point.note))
+        return notes
+
+    @asynccontextmanager
+    async def open(self, note: PointNote) -> AsyncIterator[History]:
+        """Load a point's index. Raises UnavailableError if one of its layers cannot be read."""
+        with closing(BucketIndex(private_directory(self._client.home.spool_dir))) as index:
+            layers = Layers(self._journal.key.signer.seed, index, self._packs)
+            with index.applying():
+                for content in note.layers:
+                    if problem := await layers.read(content, lambda changes: index.apply(changes, {})):
+                        raise UnavailableError(f"the restore point of {date_text(note.stored_ms)} cannot be read: {problem}")
+            yield History(index)

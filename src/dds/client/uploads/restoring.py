@@ -1,0 +1,58 @@
+"""Gives uploads back to their owners after the store has lost their rows. Source: docs/spec/uploads.md, "Restoring"."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from functools import partial
+
+from dds.client.buckets.store import open_store
+from dds.client.session import ClientSession
+from dds.client.uploads.store import ROOM_BYTES, ROWS_AT_ONCE, in_own_terms
+from dds.primitives.cid import CID
+from dds.protocol._references import Role
+from dds.protocol.buckets.changes import Transaction
+from dds.protocol.uploads import STORE_NAME, Changes, Owners, Upload
+
+LostBlob = list[tuple[str, Upload]]  # each of its owners, with that key's upload
+
+
+async def find_lost(client: ClientSession, at_ms: int) -> list[LostBlob]:
+    """Return the blobs that had owners in the restore points from that moment on, have no row now, and are still stored.
+
+    Raises:
+        UnavailableError: a point cannot be read, and may record a deletion. As `open_store`.
+    """
+    lost: dict[str, LostBlob] = {}
+    with in_own_terms():
+        async with open_store(client, STORE_NAME, read_only=True, room_bytes=ROOM_BYTES) as store:
+            notes = await store.points.read()
+            first = max((number for number, each in enumerate(notes) if each.stored_ms <= at_ms), default=0)
+            # The newest index that knows a blob decides, so a deletion or a takedown hides all earlier owners.
+            known = Owners(store).known_digests()
+            for note in reversed(notes[first:]):
+                async with store.points.open(note) as index:
+                    for key, upload in Owners(index).all_uploads():
+                        if known.isdisjoint((upload.digest, Owners(store).blob_digest(CID(upload.blob.content)))):
+                            lost.setdefault(upload.digest, []).append((key, upload))
+                    known |= Owners(index).known_digests()
+
+    def is_stored(blob: LostBlob) -> bool:
+        """A sweep has removed a deleted blob from the catalog, even if the record of the deletion is lost."""
+        return any(each.role == Role.UPLOAD for each in client.catalog.references(CID(blob[0][1].blob.content)))
+
+    await client.refresh_catalog(to_list=True)
+    return await asyncio.to_thread(lambda: [*filter(is_stored, lost.values())])
+
+
+async def restore_owners(client: ClientSession, lost: Sequence[LostBlob]) -> None:
+    """Takes over the store, which stops a running gateway. Raises as `open_store`."""
+
+    def restore(some: Sequence[LostBlob], transaction: Transaction) -> None:
+        for blob in some:
+            Changes(transaction, client.network.now_ms()).restore(blob)
+
+    with in_own_terms():
+        async with open_store(client, STORE_NAME, room_bytes=ROOM_BYTES, upkeep=False) as store:
+            for at in range(0, len(lost), ROWS_AT_ONCE):
+                await store.commit(partial(restore, lost[at : at + ROWS_AT_ONCE]))
