@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from msgspec.structs import replace
+from msgspec import structs
 
 from dds.client.discovery.upkeep import upkeep
 from dds.client.maintenance.compaction._other_homes import for_each
@@ -57,7 +57,7 @@ async def recording(
                 segments += [segment for segment, _ in catalog.lookup([cid]).values()] if erase and not segments else []
                 catalog.removed.add(cid, segments, now_ms + (wait_ms if erase else PURGE_AFTER_MS), is_erased=erase)
                 if erase:
-                    catalog.deleted.add(replace(each, is_erased=True) for each in catalog.deleted.of(cid))
+                    catalog.deleted.add(structs.replace(each, is_erased=True) for each in catalog.deleted.of(cid))
                     catalog.removed.begin_erasure(cid, max(now_ms, 0 if note is None else note.put_ms + REPACKS_MS_MAX))
 
     is_finished = False

@@ -28,4 +28,9 @@ async def limit_erased(network: Network, catalog: Catalog, ledger: LedgerClient)
         if outlasts_erasure(books, books.segments[at] or (ended and ended.segment), publisher, is_own=True):
             lasting.append(at)
     await Executor(ledger, network.key).erase(lasting)
+    interrupted = await asyncio.to_thread(catalog.removed.interrupted)
+    for end in sorted(set(interrupted.values())):
+        await Executor(ledger, network.key).erase(
+            [at for at in released if interrupted.get(at) == end], max(0, end - books.epoch)
+        )
     await asyncio.to_thread(catalog.removed.note_limited, released)

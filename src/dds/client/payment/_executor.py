@@ -36,6 +36,7 @@ from dds.storage.disk.clock import wall_clock_ms
 from dds.wire._pins import PIN_BYTES
 from dds.wire.ledger import (
     BATCH_MAX,
+    EPOCH_MAX,
     AnyBody,
     CancelReservations,
     ContentPart,
@@ -254,9 +255,9 @@ class Executor:
             segments: list[bytes] = sorted(segment for segment, entry in paid if entry.contract == contract)
             await self._in_batches(partial(Unsponsor, contract), segments)
 
-    async def erase(self, segments: Collection[SegmentID]) -> None:
+    async def erase(self, segments: Collection[SegmentID], epochs_max: int = EPOCH_MAX) -> None:
         """Rules 10: have nodes delete these released or expired segments within the default notice period."""
-        await self._in_batches(EraseSegments, sorted(map(bytes, segments)))
+        await self._in_batches(partial(EraseSegments, epochs_max=epochs_max), sorted(map(bytes, segments)))
 
     async def _in_batches(self, body_of: Callable[[list[T]], AnyBody], items: list[T]) -> list[T]:
         """A refused batch is sent again item by item. Returns the items whose sponsorship has ended."""

@@ -122,7 +122,10 @@ class Choice:
             head = await find_site(self.client, site)
             listed = await asyncio.to_thread(self.client.catalog.referred, Role.VERSION, site)
             others = [Version(0, note.cid, note.size_bytes, note.put_ms) for note in listed]
-            others += [version for each in versions.values() for version in _versions(each)]
+            recorded = await asyncio.to_thread(
+                lambda: [each for note in listed for each in self.client.catalog.deleted.of(note.cid)]
+            )
+            others += [one for each in (*versions.values(), *recorded) if site_of(each) == site for one in _versions(each)]
             wanted = wanted or live_at(head.history, others, self.at_ms or 0)
             if wanted is None:
                 self.notes.append(f"the site {site} stays as it is: no version of that time is known")

@@ -35,9 +35,10 @@ from dds.ledger_client.spending import quoted
 from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError
-from dds.primitives.ids import SegmentID
+from dds.protocol._keeping import own_sponsors, running
 from dds.protocol._references import version_of
 from dds.protocol.restoring import restored_entry
+from dds.protocol.terms import LedgerSnapshot
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.client_state.term_records import unpack_needs
@@ -151,18 +152,22 @@ class _Restoring:
             entries = await asyncio.to_thread(self._entries)
             segments = {at for entry in entries.values() for at in unpack_needs(entry.needs or b"")}
             await hold.add(segments)
+            books = None if ledger is None else await read_books(ledger, network.key.public, sorted(segments), network.now_ms)
             # Listed before it is paid, so that the home never pays for what it has no record of.
-            await asyncio.to_thread(catalog.database.batch, "recording a restore", lambda: self._relist(segments))
+            await asyncio.to_thread(catalog.database.batch, "recording a restore", lambda: self._relist(books))
             client.batching.changed()
-            if ledger is not None:
-                if (await read_books(ledger, network.key.public, (), network.now_ms)).rules >= Rules.V9:
+            if ledger is not None and books is not None:
+                if books.rules >= Rules.V9:
                     await Executor(ledger, network.key).pin(hold, segments)  # another home may be about to release them
                 paid = await self._pay(catalog, confirm)
         await for_each([*self._ends_ms], self._confirm_manifest)
         for site in self.choice.sites.values():
             if site.content in self._ends_ms:
                 await self._publish(site)
-        await asyncio.to_thread(catalog.deleted.drop, self._left())
+        # One that records rollbacks is part of its site's history, and is hidden while its version is listed.
+        await asyncio.to_thread(
+            catalog.deleted.drop, [each for each in self._left() if each.is_erased or not each.published_ms]
+        )
         client.batching.changed()
         return self._outcome(paid.rent + paid.fee + paid.reserve, *paid.notes)
 
@@ -183,16 +188,22 @@ class _Restoring:
             entries[content] = structs.replace(entry, promised_ms=max(other_names_ms, self._ends_ms[content]))
         return entries
 
-    def _relist(self, segments: set[SegmentID]) -> None:
+    def _relist(self, books: LedgerSnapshot | None) -> None:
         catalog = self.client.catalog
         SyncState(catalog.database).relist(self._entries())
-        catalog.compaction.prune(segments)
         catalog.removed.cancel(self._ends_ms)
+        if books is None:
+            return
+        catalog.compaction.prune(books.segments)
+        released = {at for at in books.segments if not running(books, at)}
         for each in catalog.deleted.since():
-            shared = segments.intersection(unpack_needs(each.entry.needs or b""))
+            shared = released.intersection(unpack_needs(each.entry.needs or b""))
             if each.is_erased and shared and not catalog.references(CID(each.content)):
                 catalog.removed.add(CID(each.content), shared, self.client.network.now_ms(), is_erased=True)
                 self._has_erased_neighbours = True
+        if books.rules >= Rules.V10:
+            ends = {at: max((each.end_epoch for each in own_sponsors(books, at)), default=0) for at in released}
+            catalog.removed.note_interrupted(ends)
 
     async def _pay(self, catalog: Catalog, confirm: Callable[[RenewalOffer], bool]) -> RecoveryResult:
         own = await asyncio.to_thread(catalog.contents_of, self._ends_ms)

@@ -36,15 +36,15 @@ def set_notice(state: State, tx: Tx, body: SetNotice) -> None:
 def erase_segments(state: State, tx: Tx, body: EraseSegments) -> None:
     """It releases nothing, and skips whatever is not the sender's, so it is safe to repeat."""
     require_ascending(body.segments, "segments")
+    left = 1 + min(body.epochs_max, default_notice_epochs(state.params))
     for segment_id in body.segments:
         if state.find(SEGMENTS, segment_id) is not None:
-            keep(state, segment_id, _erased(state, tx.sender, touch(state, segment_id)))
+            keep(state, segment_id, _erased(state, tx.sender, touch(state, segment_id), left))
         if (ended := state.find(ENDED, segment_id)) is not None:
-            state.put(ENDED, segment_id, replace(ended, segment=_erased(state, tx.sender, ended.segment)))
+            state.put(ENDED, segment_id, replace(ended, segment=_erased(state, tx.sender, ended.segment, left)))
 
 
-def _erased(state: State, publisher: bytes, segment: Segment) -> Segment:
-    left = 1 + default_notice_epochs(state.params)
+def _erased(state: State, publisher: bytes, segment: Segment, left: int) -> Segment:
     sponsors = tuple(
         _limited(state, each, max(each.start_epoch, segment.charged) + left)
         if each.course == Course.LEAVING and find_contract(state, each.contract).publisher == publisher

@@ -22,7 +22,7 @@ TABLES: Final = (
     "WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS erasures(cid BLOB PRIMARY KEY, through_ms INT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS former(segment BLOB, cid BLOB, until_ms INT, PRIMARY KEY(segment, cid)) WITHOUT ROWID",
-    "CREATE TABLE IF NOT EXISTS erased(segment BLOB PRIMARY KEY) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS erased(segment BLOB PRIMARY KEY, end_epoch INT) WITHOUT ROWID",
 )
 FORMER: Final = (  # triggers see every repack, second put, removal and merge
     "CREATE INDEX IF NOT EXISTS former_by_cid ON former(cid)",
@@ -43,7 +43,7 @@ class RemovedRecords:
         """An erasure also covers the segments that held the object earlier."""
         if is_erased:
             segments = [*segments, *(each for (each,) in self._rows("SELECT segment FROM former WHERE cid = ?", cid))]
-            self._write("REPLACE INTO erased VALUES (?)", [(each,) for each in segments])
+            self._write("INSERT OR IGNORE INTO erased VALUES (?, NULL)", [(each,) for each in segments])
         statement = (
             "INSERT INTO removed VALUES (?1, ?2, ?3, ?4) "
             "ON CONFLICT DO UPDATE SET due_ms = min(due_ms, ?3), is_erased = is_erased OR ?4"
@@ -60,6 +60,13 @@ class RemovedRecords:
     def erased_segments(self) -> list[SegmentID]:
         """Omits those that a listed object needs: if it has expired, nodes must go on keeping it."""
         return [each for (each,) in self._rows(f"SELECT segment FROM erased WHERE {_IS_UNUSED.format('erased')}")]  # noqa: S608 - our own text
+
+    def note_interrupted(self, end_epochs: Mapping[SegmentID, int]) -> None:
+        """Record when segments with erased data would have ended, had a restore not taken them back."""
+        self._write("UPDATE erased SET end_epoch = ?2 WHERE segment = ?1 AND end_epoch IS NULL", list(end_epochs.items()))
+
+    def interrupted(self) -> dict[SegmentID, int]:
+        return dict(self._rows("SELECT segment, end_epoch FROM erased WHERE end_epoch IS NOT NULL"))
 
     def note_limited(self, segments: Iterable[SegmentID]) -> None:
         self._write("DELETE FROM erased WHERE segment = ?", [(each,) for each in segments])
@@ -86,6 +93,7 @@ class RemovedRecords:
     def cancel(self, restored: Iterable[CID]) -> None:
         rows = [(each,) for each in restored]
         self._write("DELETE FROM removed WHERE cid = ?", rows)
+        self.settle((), (), 0, 0)  # their segments no longer count as erased
         self._write("DELETE FROM erasures WHERE cid = ?", rows)
 
     def erasures(self) -> dict[CID, int]:

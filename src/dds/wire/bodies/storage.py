@@ -196,6 +196,7 @@ class EraseSegments(Body, frozen=True, tag=38):
     """Rules 10: what the sender has released or let expire here is kept for at most the default notice period from now."""
 
     segments: SegmentList
+    epochs_max: Epoch = EPOCH_MAX  # less, if a restore has interrupted an erasure's notice
 
 
 class ExtendSegments(Body, frozen=True, tag=46):

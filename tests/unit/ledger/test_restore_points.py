@@ -1,0 +1,41 @@
+"""A key can only append to its restore points."""
+
+from dds.ledger.point_records import point_id, series_id
+from dds.ledger.records import POINT_SERIES, RESTORE_POINTS
+from dds.ledger.rules import restore_points
+from dds.wire.ledger import MarkRestorePoint, SetNotice
+from tests.unit.ledger.test_ledger_notice import NOTICE, stored, wait
+
+SCOPE = bytes(32)
+
+
+def mark(ledger, note):
+    return ledger.send(ledger.anna, MarkRestorePoint(SCOPE, note)).code
+
+
+def notes(ledger):
+    name = series_id(ledger.anna.public, SCOPE)
+    numbers = range(ledger.state.find(POINT_SERIES, name).end)
+    return [point.note for each in numbers if (point := ledger.state.find(RESTORE_POINTS, point_id(name, each)))]
+
+
+def test_a_point_stays_for_a_notice_period_after_it_is_superseded():
+    ledger = stored()
+    mark(ledger, b"old")
+    wait(ledger, 2 * NOTICE)
+    ledger.ok(ledger.anna, SetNotice(1))
+    mark(ledger, b"wrong")
+    wait(ledger, NOTICE)
+    mark(ledger, b"later")
+    assert notes(ledger) == [b"old", b"wrong", b"later"]
+    wait(ledger, 1)
+    mark(ledger, b"last")
+    assert notes(ledger) == [b"wrong", b"later", b"last"]
+
+
+def test_neither_a_flood_nor_a_stranger_pushes_a_point_out(monkeypatch):
+    monkeypatch.setattr(restore_points, "POINTS_MAX", 2)
+    ledger = stored()
+    ledger.ok(ledger.bert, MarkRestorePoint(SCOPE, b"another account's"))
+    assert [mark(ledger, note) for note in (b"good", b"flood", b"flood")] == ["", "", "too-many-points"]
+    assert notes(ledger) == [b"good", b"flood"]
