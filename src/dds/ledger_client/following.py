@@ -121,7 +121,8 @@ class HostFollower:
 
     def remember(self, voters: ProvenVoters) -> None:
         """Keep a proof of the voters under a head that its owner has accepted."""
-        self._keep(replace(self.trust, voters=voters))
+        if self.trust.voters is None or not self.trust.lacks_appointment(voters.hosting):
+            self._keep(replace(self.trust, voters=voters))
 
     def adopt(self, changes: Sequence[HostChange]) -> None:
         """Take a chain that needs no proof, such as the one in a host's own state, if it is the better one."""

@@ -5,7 +5,8 @@ one with the later appointment wins, and then the longer one.
 
 Signatures alone would let operators who once held the bond appoint a host from that old state. So an appointment must also have
 two thirds of the newest voters that anybody can prove, and it lapses if the ledger that it replaces has run on.
-Survivors without two thirds are followed only by a client whose user has accepted them, or whose configured hosts have.
+Survivors without two thirds are followed only by a client whose user has accepted them, or by a new one whose
+configured hosts have.
 Source: docs/spec/hosts.md, "Following".
 """
 
@@ -156,6 +157,10 @@ class Trust:
     def signers(self) -> Signers:
         return Signers.of(self.changes[-1].hosts) if self.changes else self.configured
 
+    def lacks_appointment(self, hosting: Hosting) -> bool:
+        """Whether this state names an appointment that the client has not followed."""
+        return hosting.present is not None and hosting.present.appointed_ms > rank(self.changes)[0]
+
     def opened(self, raw: bytes) -> ProvenVoters | None:
         """A proof of this ledger's voters, by anybody; None if it is none."""
         try:
@@ -192,12 +197,14 @@ def follow(trust: Trust, offers: Mapping[bytes, HostsOffer]) -> Trust:
         trust = replace(trust, configured=together)
     carried = {key: {digest_of(each) for each in offer.changes} for key, offer in offers.items()}
     counts = Counter(offer.changes for offer in offers.values() if rank(offer.changes) > rank(trust.changes))
+    # Such a member takes no host's word for survivors: the founder could appoint itself, to be rid of the other witnesses.
+    knew_founders = trust.voters is not None and trust.voters.hosting.present is None
     chains = [
         (chain, anchor)
         for chain, _ in counts.most_common()
         if trust.genesis in (None, chain[0].hosts.genesis)
         and (anchor := 1 if trust.changes else _anchor(trust, chain, carried))
-        and is_proven(chain, trust.network, trust.changes or chain[:anchor])
+        and is_proven(chain, trust.network, trust.changes or (() if knew_founders else chain[:anchor]))
     ]
     bases = [found for chain, _ in chains for each in chain if each.is_appointment and (found := trust.opened(each.base))]
     heard, refuted = _Heard(carried, shown, bases), set[int]()

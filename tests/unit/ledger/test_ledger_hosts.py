@@ -328,3 +328,13 @@ def test_survivors_without_two_thirds_are_followed_only_by_those_who_accept_them
         village.change("nats", HOSTS[1:4])
         assert followed(dataclasses.replace(member, changes=chain), village.offer()) == keys_of(HOSTS[1:4])
         assert followed(member, village.offer()) == {FOUNDER.public}
+
+
+def test_a_founder_that_appoints_itself_is_not_followed_by_its_members_unasked(village):
+    village.block()
+    member = village.member()
+    assert not village.block(own=[wire.AppointHost(village.appointment(FOUNDER, [FOUNDER])[-1], village.founders)])
+    offers = {FOUNDER.public: village.offer()}
+    hosting = village.member().voters.hosting
+    assert follow(member, offers).lacks_appointment(hosting)
+    assert not follow(village.stranger(), offers).lacks_appointment(hosting)
