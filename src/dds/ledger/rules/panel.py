@@ -55,7 +55,7 @@ def draw_panel(state: State, epoch: int, beacon: bytes) -> Panel:
 
 def _witnesses(state: State, epoch: int) -> list[Member]:
     """The bonded witnesses that have not left, are not gone, and have not lapsed after an appointment."""
-    found = [
+    found: list[Member] = [
         (node, operator, standing)
         for node, operator, standing in state.members()
         if WITNESS_ROLE in node.roles
