@@ -6,9 +6,10 @@ import pytest
 
 from dds.client.alerts import channels
 from dds.harness.sim.tester._volunteers import CHORES
-from dds.harness.sim.tester.world import DAY_S, HOUR_S
-from dds.node._monitor import monitor
+from dds.harness.sim.tester.world import CAPACITY_BYTES, DAY_S, HOUR_S
+from dds.node._monitor import channels, monitor
 from dds.primitives.ids import id_text, short_id
+from dds.storage.disk.fileops import FileOps
 from tests.sim.test_erasure import put
 from tests.sim.test_fault_tester import sim
 from tests.sim.test_small_networks import PHOTO, village
@@ -103,3 +104,39 @@ async def typed_by_a_volunteer(world):
 
 def test_printed_names_are_accepted_and_slips_change_nothing(tmp_path):
     play(typed_by_a_volunteer, tmp_path)
+
+
+async def a_disk_goes(world, is_first):
+    it, host = await village(world, 3, with_content=False), world.nodes[2]
+    told = await listen(it, host)
+    contents = [await put(it, 1, size=600_000)]
+    (second := host.machine.disk / "second").mkdir()
+    FileOps.free_bytes = lambda ops, path: 1 << (50 if "-disk-" in str(path.resolve()) else 45)
+    await it.dds(host, "node add-disk", second, "--capacity", CAPACITY_BYTES + 1, "--yes")
+    await asyncio.sleep(70)
+    contents.append(await put(it, 2, size=600_000))
+    disk = host.home.node.store_dir if is_first else second
+
+    async def served_alone():
+        world.connect(reader := world.new_host(it.users.write({}, "reader").name))
+        for each in world.nodes[:2]:
+            for file in each.home.node.store_dir.rglob("*.frag"):
+                file.unlink()
+        return [(await world.dds(reader, "get", each, "-o", it.users.write({}, "out"))).ok for each in contents]
+
+    unmounted = disk.rename(world.root / "unmounted")
+    await asyncio.sleep(240)
+    assert ("problem", "disk-missing") in told
+    assert f"the disk at {disk} is missing" in str((await world.dds(host, "node status")).results)
+    if is_first:
+        assert await served_alone() == [False, True]
+        unmounted.rename(disk)
+    else:
+        await it.dds(host, "node lost", "--rebuild")
+    await asyncio.sleep(300)
+    assert ("resolved", "disk-missing") in told and await served_alone() == [True, True]
+
+
+@pytest.mark.parametrize("is_first", [True, False])
+def test_a_running_node_names_a_missing_disk_and_serves_the_others(tmp_path, is_first):
+    play(a_disk_goes, tmp_path, is_first)

@@ -178,6 +178,7 @@ class Assembly:
                 context.metrics,
                 on_sweep=self._on_sweep,
                 recheck=recheck,
+                returned=context.announcer.announce_segment,
                 damaged=None if losses is None else losses.damaged,
             ),
             self._manifests,

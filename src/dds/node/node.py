@@ -56,7 +56,9 @@ from dds.runtime.tasks import cancel_all
 from dds.runtime.threads import LoopThreads
 from dds.runtime.workers import Worker, start_workers
 from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.fragments._disks import DiskMissingError
 from dds.storage.fragments.fragment_store import FragmentStore, Stats
+from dds.storage.fragments.store_identity import journal_copies
 from dds.storage.homes.home import (
     Home,
     NodeConfig,
@@ -64,6 +66,7 @@ from dds.storage.homes.home import (
     NodeState,
     Ports,
     keep_ports,
+    load_node_config,
     parse_host_port,
     private_directory,
 )
@@ -103,11 +106,7 @@ async def run_node(config: NodeConfig, home: Path, *, ready: Callable[[], None])
     log = log_to_file(files.log_file, config.log_level)
     try:
         with stop_requests() as asked:
-            async with open_node(config, files) as node:
-                node.say_ready()
-                ready()
-                await serve_until(asked, node.store)
-                event(_log, logging.INFO, "stopping", node=id_text(node.node_id))
+            await _serve(config, files, asked, ready)
         event(_log, logging.INFO, "stopped")
     except BaseException as error:
         event(_log, logging.ERROR, "node failed", error=error)
@@ -116,6 +115,21 @@ async def run_node(config: NodeConfig, home: Path, *, ready: Callable[[], None])
         raise
     finally:
         stop_logging(log)
+
+
+async def _serve(config: NodeConfig, files: NodeHome, asked: asyncio.Event, ready: Callable[[], None]) -> None:
+    try:
+        async with open_node(config, files) as node:
+            node.say_ready()
+            ready()
+            await serve_until(asked, node.store)
+            event(_log, logging.INFO, "stopping", node=id_text(node.node_id))
+        return
+    except DiskMissingError as error:
+        if not await asyncio.to_thread(journal_copies, files):
+            raise
+        event(_log, logging.ERROR, "restarting on the other disks", error=error)
+    await _serve(load_node_config(files.config_file), files, asked, lambda: None)
 
 
 @asynccontextmanager

@@ -5,6 +5,7 @@ import shutil
 import signal
 import subprocess
 import sys
+from dataclasses import replace
 from itertools import count
 from pathlib import Path
 from unittest.mock import patch
@@ -13,13 +14,25 @@ import pytest
 
 from dds.primitives.errors import ConfigError, DiskFullError, InputError, StorageError
 from dds.storage.disk.fileops import FileOps
-from dds.storage.fragments._disks import add_disk
+from dds.storage.fragments._disks import DiskMissingError, add_disk
 from dds.storage.fragments._moving import Move, clean_up
+from dds.storage.fragments.former_stores import FormerStores
+from dds.storage.fragments.fsck import fsck
 from dds.storage.fragments.image import build_image
-from dds.storage.fragments.store_identity import accept_next_store, check_store, note_store
+from dds.storage.fragments.returning_disks import use_returned_disks
+from dds.storage.fragments.store_identity import (
+    accept_next_store,
+    check_store,
+    fail_over,
+    find_given_up,
+    note_disks,
+    note_store,
+    own_salt,
+)
+from dds.storage.fragments.upkeep import Upkeep
 from dds.storage.homes.home import NodeHome
 from tests.support.pages import REPOSITORY
-from tests.support.storage.store_kit import OWNER, UPLOAD, content_of, open_store, raw_of, segment_of
+from tests.support.storage.store_kit import OWNER, SMALL, UPLOAD, content_of, open_store, raw_of, segment_of, sweep_all
 
 PACKED, ON_FIRST, ON_SECOND, LATER = (content_of(size, size) for size in (100, 20_000, 30_000, 40_000))
 
@@ -43,6 +56,7 @@ def two_disks(root):
         keep(store, ON_FIRST)
         assert [add_disk(files.store_dir, store.home.salt, root / "second") for _ in range(2)] == [True, False]
         store.home.find_disks()
+        note_disks(files)
         keep(store, ON_SECOND)
     assert len(list((root / "second").rglob("*.frag"))) == 1
     return files
@@ -95,11 +109,16 @@ def test_a_move_that_is_killed_at_any_step_loses_nothing_and_can_be_repeated(tmp
     subprocess.run([sys.executable, "-c", code], cwd=REPOSITORY, check=True)
 
 
-def test_a_disk_that_is_missing_stops_the_node_until_it_is_found_or_given_up(tmp_path):
+def test_a_store_works_without_a_missing_disk_until_it_is_found_or_given_up(tmp_path):
     files = two_disks(tmp_path)
     (tmp_path / "second").rename(elsewhere := tmp_path / "elsewhere")
     with pytest.raises(ConfigError, match="is its disk mounted"):
-        open_store(files.store_dir)
+        fsck(files.store_dir, repair=True)
+    with open_store(files.store_dir) as store:
+        keep(store, content_of("meanwhile", 20_000))
+        assert store.read(build_image(ON_FIRST).root) == ON_FIRST and not Upkeep(store).scrub_step()
+        with pytest.raises(DiskMissingError):
+            store.read(build_image(ON_SECOND).root)
     plan = Move.plan(files, elsewhere)
     assert plan.is_remounted
     plan.switch(int)
@@ -133,3 +152,120 @@ def test_what_the_node_stores_between_the_copy_and_the_switch_is_moved_too(tmp_p
     plan.switch(int)
     clean_up(files)
     assert_holds(files, PACKED, ON_FIRST, ON_SECOND, LATER)
+
+
+def run(files, *, adding=(), deleting=()):
+    """What a node does with its store between a start and a stop."""
+    fail_over(files)
+    with open_store(files.store_dir, config=replace(SMALL, trash_window_ms=0), ops=FirstIsFull()) as store:
+        note_store(files, store.home.salt)
+        use_returned_disks(store)
+        formers = FormerStores(store)
+        while formers.step() is not None:
+            pass
+        for data in adding:
+            keep(store, data)
+        for data in deleting:
+            store.release(segment_of([data]).segment_id, 0)
+        sweep_all(store)
+        return len(store.segments_after(b"", 100))
+
+
+def copies_of(root, data):
+    return sum(data in path.read_bytes() for path in root.rglob("*.frag"))
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+@pytest.mark.parametrize("is_given_up", [False, True])
+@pytest.mark.parametrize("name", ["node/store", "second"])
+def test_a_disk_that_returns_brings_back_all_but_what_was_deleted(tmp_path, name, is_given_up, is_deleted):
+    files = two_disks(tmp_path)
+    there, other = (ON_SECOND, ON_FIRST) if name == "second" else (ON_FIRST, ON_SECOND)
+    (tmp_path / name).rename(tmp_path / "unmounted")
+    if is_given_up:
+        accept_next_store(files)
+    run(files, adding=[LATER], deleting=[there] * is_deleted)
+    with open_store(files.store_dir) as store:
+        assert all(store.read(build_image(each).root) == each for each in (PACKED, other, LATER))
+    (tmp_path / "unmounted").rename(tmp_path / name)
+    assert run(files) == 4 - is_deleted and copies_of(tmp_path, there) == 1 - is_deleted
+    assert len(list(tmp_path.rglob("packs"))) == 2 and fsck(files.store_dir).clean
+    move(files, tmp_path / "new")
+    assert_holds(files, PACKED, other, LATER, *[there] * (not is_deleted))
+
+
+def test_a_first_disk_brings_back_what_the_copy_of_its_journal_had_missed(tmp_path):
+    files = two_disks(tmp_path)
+    missed = [content_of("small", 100), content_of("large", 20_000)]
+    for disk, adding in (tmp_path / "second", missed), (files.store_dir, [LATER]):
+        disk.rename(tmp_path / "unmounted")
+        run(files, adding=adding)
+        (tmp_path / "unmounted").rename(disk)
+    assert run(files) == 6 and copies_of(tmp_path, missed[1]) == 1
+    assert_holds(files, PACKED, ON_FIRST, ON_SECOND, LATER, *missed)
+
+
+def restore(files, backup):
+    shutil.rmtree(files.root)
+    backup.rename(files.root)
+
+
+@pytest.mark.parametrize("knows_disk", [False, True])
+def test_a_store_from_an_older_backup_takes_the_newer_shares_of_its_further_disk(tmp_path, knows_disk):
+    files = two_disks(tmp_path)
+    backup = shutil.copytree(files.root, tmp_path / "backup", symlinks=True)
+    run(files, adding=[LATER])
+    restore(files, backup)
+    if not knows_disk:
+        (files.store_dir / "disks/2").unlink()
+        add_disk(files.store_dir, own_salt(files), tmp_path / "second")
+    fsck(files.store_dir, repair=True)
+    assert run(files) == 4 and copies_of(tmp_path, LATER) == 1
+    assert_holds(files, PACKED, ON_FIRST, ON_SECOND, LATER)
+    assert fsck(files.store_dir).clean
+
+
+def test_a_move_that_is_repeated_from_a_backup_keeps_the_shares_of_both_stores(tmp_path):
+    (files := NodeHome(tmp_path / "node")).root.mkdir()
+    run(files, adding=[PACKED])
+    backup = shutil.copytree(files.root, tmp_path / "backup")
+    move(files, tmp_path)
+    run(files, adding=[LATER])
+    restore(files, backup)
+    run(files, adding=[ON_FIRST])
+    with pytest.raises(ConfigError, match="has newer data"):
+        move(files, tmp_path)
+    Move.plan(files, tmp_path).adopt()
+    assert run(files) == 3 and not (files.root / "store").exists()
+    assert_holds(files, PACKED, ON_FIRST, LATER)
+
+
+def test_a_further_disk_is_not_moved_over_its_newer_self(tmp_path):
+    files = two_disks(tmp_path)
+    shutil.copytree(tmp_path / "second", tmp_path / "backup", symlinks=True)
+    run(files, adding=[LATER])
+    (tmp_path / "second").rename(tmp_path / "new")
+    (tmp_path / "backup").rename(tmp_path / "second")
+    with pytest.raises(ConfigError, match="has newer data"):
+        move(files, tmp_path / "new", tmp_path / "second")
+    assert copies_of(tmp_path, LATER) == 1
+
+
+def test_the_only_store_is_taken_back_after_it_was_given_up(tmp_path):
+    (files := NodeHome(tmp_path / "node")).root.mkdir()
+    run(files, adding=[PACKED, ON_FIRST])
+    disk = files.store_dir.rename(tmp_path / "store")
+    open_store(tmp_path / "dds-store-of-another-node").close()
+    accept_next_store(files)
+    assert run(files, adding=[LATER]) == 1
+    assert find_given_up(files, tmp_path) == [disk] and run(files) == 3
+    assert_holds(files, PACKED, ON_FIRST, LATER)
+
+
+def test_files_are_no_leftovers_when_the_journal_is_gone(tmp_path):
+    (files := NodeHome(tmp_path / "node")).root.mkdir()
+    run(files, adding=[ON_FIRST])
+    shutil.rmtree(files.store_dir / "packs")
+    run(files)
+    fsck(files.store_dir, repair=True)
+    assert copies_of(tmp_path, ON_FIRST) == 1

@@ -48,6 +48,8 @@ from dds.runtime.supervisor import seconds_to_beat
 from dds.runtime.workers import Wait, Worker
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.disk.fileops import disk_errors, write_atomic
+from dds.storage.fragments._disks import MISSING_HINT, missing_disks
+from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.store_identity import HINT
 from dds.storage.homes.home import load_node_config
 from dds.transport.routes import Request, Response, Route, refusal
@@ -187,6 +189,7 @@ class Monitor(Part):
         try:
             with disk_errors("examining the disk"):
                 store.home.find_disks()
+                found["further-disks"] = _of_disks(store)
                 self.disk_bytes = max(0, store.device_free_bytes())
                 capacity_bytes = self.config.capacity_bytes
                 if self._is_shrinking:  # meanwhile it must still seal and rebuild its shares
@@ -286,6 +289,19 @@ class Monitor(Part):
             raw, self._saved_bytes = msgspec.json.encode(self._history), self.traffic.counted_bytes
             with suppress(DDSError):  # the totals stay in memory until the disk takes them
                 await asyncio.to_thread(write_atomic, self._node.files.root / HISTORY_FILE, raw)
+
+
+def _of_disks(store: FragmentStore) -> list[Finding]:
+    found = []
+    if missing := missing_disks(store.home.path, store.home.salt):
+        places = " and ".join(str(link.readlink().parent) for link in missing)
+        found.append(
+            Finding("disk-missing", f"the disk at {places} is missing; the node serves its other disks", MISSING_HINT, STORE)
+        )
+    if (failed := store.journal_copy.failed) is not None:
+        text = f"the journal cannot be copied to the disk at {failed.resolve().parent}"
+        found.append(Finding("journal-copy", text, "check that disk and its free space", STORE, is_problem=False))
+    return found
 
 
 def _of_parts(parts: Mapping[str, Any]) -> list[Finding]:

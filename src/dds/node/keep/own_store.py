@@ -1,7 +1,8 @@
 """Opens the store of a node, and notices when it goes away.
 
-A storing node runs only on its own store (storage/fragments/store_identity.py). When the disk vanishes the node stops: its open
-files are stale by then, and a service manager starts it again until the disk is back. Source: docs/manual/node.md.
+A storing node runs only on its own store (storage/fragments/store_identity.py). When the first disk vanishes its open files
+are stale, so the node stops. It starts again at once on a copy of the journal; without one, a service manager starts it until
+the disk is back. Source: docs/manual/node.md.
 """
 
 from __future__ import annotations
@@ -14,8 +15,9 @@ from dds.primitives.errors import ConfigError, StorageError
 from dds.runtime.supervisor import next_beat
 from dds.runtime.tasks import cancel_all
 from dds.storage.disk.fileops import FileOps
+from dds.storage.fragments._disks import DiskMissingError
 from dds.storage.fragments.fragment_store import FragmentStore, StoreConfig
-from dds.storage.fragments.store_identity import HINT, check_store, note_store
+from dds.storage.fragments.store_identity import HINT, check_store, fail_over, note_store
 from dds.storage.homes.home import NodeConfig, NodeHome
 
 CHECK_EVERY_S: Final = 5.0  # at first; doubled each time
@@ -31,7 +33,8 @@ def open_own_store(config: NodeConfig, files: NodeHome, ops: FileOps | None = No
     shape = StoreConfig(config.capacity_bytes, trash_window_ms=config.trash_window_s * 1000)
     if STORAGE_ROLES.isdisjoint(config.roles):
         return FragmentStore(files.store_dir, shape, ops=ops)
-    check_store(files)
+    fail_over(files)
+    check_store(files, all_disks=False)
     store = FragmentStore(files.store_dir, shape, ops=ops)
     try:
         note_store(files, store.home.salt)
@@ -45,7 +48,7 @@ async def serve_until(asked: asyncio.Event, store: FragmentStore) -> None:
     """Returns when `asked` is set.
 
     Raises:
-        StorageError: the store's disk went away first.
+        DiskMissingError: the store's first disk went away first.
     """
 
     async def gone() -> None:
@@ -60,4 +63,4 @@ async def serve_until(asked: asyncio.Event, store: FragmentStore) -> None:
     finally:
         await cancel_all(waits)
     if not asked.is_set():
-        raise StorageError(f"the store {store.home.path} disappeared or was replaced while the node was running", hint=HINT)
+        raise DiskMissingError(f"the store {store.home.path} disappeared or was replaced while the node was running", hint=HINT)

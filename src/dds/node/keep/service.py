@@ -29,6 +29,7 @@ from dds.primitives.hashing import Buffer
 from dds.primitives.ids import ID_BYTES, UPLOAD_ID_BYTES, FragmentRoot, NodeID, PublisherID, SegmentID, UploadID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import RECORD_BYTES_MAX, STRIPES_PER_SEGMENT_MAX
+from dds.storage.fragments._disks import DiskMissingError
 from dds.storage.fragments.commit import Committed, ManifestNote
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.image import ImageBuffer
@@ -307,7 +308,7 @@ class NodeService:
         try:
             self._check_fragment(root)
             return self._store.read_view(root, offset, length)
-        except (ContentRefused, CorruptError, NotFoundError):
+        except (ContentRefused, CorruptError, DiskMissingError, NotFoundError):
             return None
 
     def check_refused(self, *, content: CID | None = None, segment: SegmentID | None = None) -> None:

@@ -16,14 +16,19 @@ from functools import partial
 from typing import Final, TypeVar
 
 from dds.node.part import Part
+from dds.primitives.errors import DDSError
 from dds.primitives.ids import FragmentRoot, SegmentID, id_text
 from dds.primitives.units import KIB, MIB
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
 from dds.runtime.threads import LoopThreads
 from dds.runtime.workers import Wait, Worker
+from dds.storage.disk.fileops import disk_errors
+from dds.storage.fragments._disks import DISKS
+from dds.storage.fragments.former_stores import FormerStores
 from dds.storage.fragments.fragment_store import FragmentStore, Stats
 from dds.storage.fragments.reader import HoldKey
+from dds.storage.fragments.returning_disks import use_returned_disks
 from dds.storage.fragments.upkeep import SCRUB_ITEM_BYTES_MIN, SWEEP_ITEMS, Problem, Upkeep
 
 T = TypeVar("T")
@@ -72,12 +77,15 @@ class StoreKeeper(Part):
         on_sweep: Callable[[], Awaitable[None]],
         recheck: Recheck | None = None,
         damaged: Damaged | None = None,
+        returned: Callable[[SegmentID, int], None] = lambda segment, index: None,
     ) -> None:
         """`recheck` selects the trashed shares that may be deleted now; by default, all whose window is over. `damaged`
-        receives the shares that the scrub finds damaged.
+        receives the shares that the scrub finds damaged, and `returned` each one that comes back from a former store.
         """
         self._upkeep, self._pace, self._on_sweep, self._recheck = Upkeep(store), pace, on_sweep, recheck
         self._store, self._damaged = store, damaged
+        self._formers = FormerStores(store)
+        self._returned = returned
         self._thread = LoopThreads("upkeep", 1)
         self._swept = metrics.counter("dds_swept_total", "Expired fragments, purged holds, unlinked files.", "what")
         self._scrub_position: float | None = None
@@ -91,13 +99,33 @@ class StoreKeeper(Part):
     async def stop(self) -> None:
         """Wait for the running step, and start no other."""
         self._thread.shutdown(wait=True, cancel_futures=True)
+        self._formers.close()
 
     async def _sweep(self) -> Wait:
+        has_more = await self._tend_disks()
         swept = await self._step(self._upkeep.sweep_step, SWEEP_ITEMS, await self._approved())
         for what, count in (("expired", swept.expired), ("purged", swept.purged), ("unlinked", swept.unlinked)):
             self._swept.add(count, what)
         await self._on_sweep()
-        return Wait(self._pace.step_pause_s if swept.more else self._pace.sweep_every_s)
+        return Wait(self._pace.step_pause_s if swept.more or has_more else self._pace.sweep_every_s)
+
+    async def _tend_disks(self) -> bool:
+        """Returns whether more is waiting. A failure here must not stop the sweep."""
+        try:
+            is_copying, taken = await self._step(self._disks_step)
+        except DDSError as error:
+            event(_log, logging.WARNING, "cannot take shares back from a disk", error=error)
+            return False
+        for hold in taken or ():
+            self._returned(hold.segment, hold.place)
+        return is_copying or taken is not None
+
+    def _disks_step(self) -> tuple[bool, list[HoldKey] | None]:
+        with disk_errors("looking for disks"):
+            if not (self._store.home.path / DISKS).exists():
+                return False, None
+            use_returned_disks(self._store)
+        return self._store.journal_copy.step(), self._formers.step()
 
     async def _approved(self) -> Collection[HoldKey] | None:
         if self._recheck is None:

@@ -101,6 +101,7 @@ class OwnLosses(Part):
         async def step() -> None:
             nonlocal all_at, again_at, decision
             began_s, is_all = now(), now() >= all_at
+            is_all |= read_loss_decision(self._root) not in (None, decision)  # a disk may have been given up
             decision, again_at = read_loss_decision(self._root), began_s + FAILED_S
             epoch_s = await self.look(is_all=is_all)
             again_at = began_s + min(epoch_s, EPOCH_S_MAX if self._unlisted_in is None else UNLISTED_S)
@@ -123,7 +124,7 @@ class OwnLosses(Part):
         is_listed_now = self._unlisted_in is not None and chain.epoch > self._unlisted_in
         if is_all or is_listed_now:
             self.missing |= await self._all_missing(node)
-            if not self._has_checked and read_loss_decision(self._root) is not None:
+            if read_loss_decision(self._root) is not None:
                 self._damaged.update(await asyncio.to_thread(self._node.store.shares_on_lost_disks))
             if is_listed_now:
                 self._unlisted_in = None

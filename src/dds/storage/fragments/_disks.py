@@ -2,6 +2,8 @@
 
     disks/N         a link to a directory on another disk, whose file DISK names this store and N
     frags/DDDDDDD   a link to ../disks/N/DDDDDDD, for the directories that are there
+    disks/N.lost    a disk that was given up, and is used again if it returns
+    disks/former-*  a link to a former store (former_stores.py)
 
 Source: docs/spec/fragment-store.md, "Several disks".
 """
@@ -9,16 +11,29 @@ Source: docs/spec/fragment-store.md, "Several disks".
 from __future__ import annotations
 
 import os
+import secrets
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
-from dds.primitives.errors import ConfigError, InputError
+from dds.primitives.errors import ConfigError, InputError, StorageError
 from dds.storage.disk.fileops import FileOps, write_file_durably
 
 DISKS: Final = "disks"
 MARKER: Final = "DISK"
 DISKS_MAX: Final = 64
+COPY: Final = "journal"  # on a further disk (journal_copy.py)
+MISSING_HINT: Final = "mount it. If it is elsewhere: dds node move DIR. If it is lost: dds node lost --rebuild"
+
+
+class DiskMissingError(StorageError):
+    """A fragment is on a disk that may return, so it counts as neither lost nor damaged."""
+
+
+class Former(NamedTuple):
+    link: Path
+    salt: bytes
+    since: tuple[int, int]  # (pack, offset) up to which its journal is also the store's
 
 
 def added_disks(store: Path) -> list[Path]:
@@ -30,16 +45,27 @@ def added_disks(store: Path) -> list[Path]:
 
 def directory_name(salt: bytes, link: Path | None = None) -> str:
     """The name of the directory that a store, or its disk behind `link`, gets in a place that its operator has chosen."""
-    return f"dds-store-{salt.hex()}" + ("" if link is None else f"-disk-{link.name}")
+    return f"dds-store-{salt.hex()}" + ("" if link is None else f"-disk-{link.stem}")
+
+
+def is_mounted(link: Path, salt: bytes) -> bool:
+    with suppress(OSError):
+        return (link / MARKER).read_bytes() == directory_name(salt, link).encode()
+    return False
 
 
 def missing_disks(store: Path, salt: bytes) -> list[Path]:
-    def is_mounted(link: Path) -> bool:
-        with suppress(OSError):
-            return (link / MARKER).read_bytes() == directory_name(salt, link).encode()
-        return False
+    return [link for link in added_disks(store) if not is_mounted(link, salt)]
 
-    return [link for link in added_disks(store) if not is_mounted(link)]
+
+def lost_disks(store: Path) -> list[Path]:
+    return _links(store, "*.lost")
+
+
+def _links(store: Path, pattern: str) -> list[Path]:
+    with suppress(FileNotFoundError, NotADirectoryError):
+        return sorted(each for each in (store / DISKS).iterdir() if each.match(pattern) and each.suffix != ".new")
+    return []
 
 
 def require_disks(store: Path, salt: bytes) -> None:
@@ -47,7 +73,7 @@ def require_disks(store: Path, salt: bytes) -> None:
     for link in missing_disks(store, salt):
         raise ConfigError(
             f"a part of this node's store is not at {os.readlink(link)}: is its disk mounted?",
-            hint="mount it and restart the node. If it is elsewhere: dds node move DIR. If it is lost: dds node lost --rebuild",
+            hint=MISSING_HINT,
         )
 
 
@@ -58,10 +84,20 @@ def add_disk(store: Path, salt: bytes, place: Path) -> bool:
         return False
     if len(links) >= DISKS_MAX:
         raise InputError(f"a store has at most {DISKS_MAX} further disks")
+    for link in lost_disks(store):
+        if (place / directory_name(salt, link) / MARKER).exists():
+            set_link(link, place / directory_name(salt, link))
+            return True
     ops.make_directory(store / DISKS)
     ops.sync_directory(store)
-    used = (name.removesuffix(".lost") for name in os.listdir(store / DISKS))
-    link = store / DISKS / str(1 + max(map(int, filter(str.isdecimal, used)), default=1))
+    link = next_link(store)
+    # A store that was restored from a backup may have forgotten this disk. Without a journal its files stay untouched.
+    while (
+        any((place / directory_name(salt, link)).glob("*/*.frag")) and not (place / directory_name(salt, link) / COPY).exists()
+    ):
+        link = link.with_name(str(int(link.name) + 1))
+    for copy in sorted(place.glob(f"{directory_name(salt)}-disk-*/{COPY}/FORMAT")):
+        set_aside(store, salt, copy.parent.parent)
     ops.make_directory(target := place / directory_name(salt, link))
     ops.sync_directory(place)
     write_file_durably(ops, target / MARKER, target.name.encode())
@@ -69,8 +105,50 @@ def add_disk(store: Path, salt: bytes, place: Path) -> bool:
     return True
 
 
+def next_link(store: Path) -> Path:
+    used = (int(link.stem) for link in (*added_disks(store), *lost_disks(store)))
+    return store / DISKS / str(1 + max(used, default=1))
+
+
+def link_directories(store: Path, link: Path) -> None:
+    """Link the directories of a mounted disk that `frags` lacks."""
+    frags = store / "frags"
+    if names := set(filter(str.isdecimal, os.listdir(link))) - set(os.listdir(frags)):
+        for name in sorted(names):
+            with suppress(FileExistsError):  # a write has just made both
+                (frags / name).symlink_to(Path("..", DISKS, link.name, name))
+        FileOps().sync_directory(frags)
+
+
+def formers(store: Path) -> list[Former]:
+    """The former stores, whether or not their disks are mounted."""
+    found = []
+    for link in _links(store, "former-*"):
+        _, salt, pack, offset, _ = link.name.split("-")
+        found.append(Former(link, bytes.fromhex(salt), (int(pack), int(offset))))
+    return found
+
+
+def add_former(store: Path, former: Path, salt: bytes, since: tuple[int, int] = (0, 0)) -> None:
+    """Have `store` take back the shares of `former`, whose name is `salt`."""
+    FileOps().make_directory(store / DISKS)
+    FileOps().sync_directory(store)
+    earlier = [each.link for each in formers(store) if each.link.readlink() == former]
+    set_link(store / DISKS / f"former-{salt.hex()}-{since[0]}-{since[1]}-{secrets.token_hex(4)}", former)
+    for link in earlier:
+        link.unlink()
+
+
+def set_aside(store: Path, salt: bytes, disk: Path) -> None:
+    """Make the journal's copy on `disk` a former store."""
+    aside = disk / f"{COPY}-{secrets.token_hex(4)}"
+    add_former(store, aside, salt)  # first, or a crash would leave its files looking like leftovers
+    FileOps().rename(disk / COPY, aside)
+    FileOps().sync_directory(disk)
+
+
 def abandon_missing(store: Path, salt: bytes) -> None:
-    """Let a closed store open without the disks that are gone. Their numbers are not used again."""
+    """Give up the disks that are gone, so that their fragments count as lost. Their numbers are not used again."""
     ops = FileOps()
     for link in missing_disks(store, salt):
         for each in (store / "frags").iterdir():

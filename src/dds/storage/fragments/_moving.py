@@ -5,6 +5,7 @@
     clean_up   delete the old files, their marker first
 
 The link is the only commit point, and a directory without its marker is never opened. So a crash leaves one complete store.
+Only a copy is ever overwritten. A target that has been used as the store becomes the store again, as it is.
 Source: docs/spec/fragment-store.md, "Moving".
 """
 
@@ -24,7 +25,18 @@ from dds.primitives.errors import ConfigError, DiskFullError, InputError, Storag
 from dds.primitives.units import MIB, human_bytes
 from dds.storage.disk.checksum import crc32
 from dds.storage.disk.fileops import FileOps, disk_errors
-from dds.storage.fragments._disks import DISKS, MARKER, added_disks, directory_name, missing_disks, set_link
+from dds.storage.fragments._disks import (
+    COPY,
+    DISKS,
+    MARKER,
+    add_former,
+    added_disks,
+    directory_name,
+    formers,
+    lost_disks,
+    missing_disks,
+    set_link,
+)
 from dds.storage.fragments.store_home import INDEX_FILES, StoreHome, read_salt
 from dds.storage.fragments.store_identity import check_store, own_salt
 from dds.storage.homes.home import NodeHome
@@ -55,9 +67,9 @@ class Move:
         links = added_disks(files.store_dir)
         if any(place.is_relative_to(each.resolve()) for each in (files.store_dir, *links)):
             raise InputError(f"{place} is inside the store", hint="choose a directory on the new disk")
-        for link in missing_disks(files.store_dir, salt):
-            if _is_marked(place / directory_name(salt, link)):  # it is only mounted elsewhere
-                disk = link.resolve()
+        for link in (*missing_disks(files.store_dir, salt), *lost_disks(files.store_dir)):
+            if _is_marked(target := place / directory_name(salt, link)):  # it is only mounted elsewhere
+                return cls(files, link, link.resolve(), target)
         if disk is None:
             return cls(files, files.store_link, files.store_dir.resolve(), place / directory_name(salt))
         for wanted in (disk, place):  # the second, if the switch has been made
@@ -76,6 +88,46 @@ class Move:
     def is_remounted(self) -> bool:
         """Whether the same disk is now mounted at the new place, so that there is nothing to copy."""
         return not _is_marked(self.source) and _is_marked(self.target)
+
+    @property
+    def is_target_used(self) -> bool:
+        """Whether a node has run on the target, which may then be newer than the source. A copy has no LOCK."""
+        return (self.target / "LOCK").exists()
+
+    def adopt(self) -> None:
+        """Switch to a used target, which then takes the source's shares too. The node must be stopped."""
+        with (
+            disk_errors(f"switching to {self.target}"),
+            closing(StoreHome(self.source, FileOps(), create=False)) as source,
+            closing(StoreHome(self.target, FileOps(), create=False)) as target,
+        ):
+            self._require_no_former()
+            if not source.salt == target.salt == own_salt(self.files):
+                raise ConfigError(f"{self.target} holds another store", hint="choose another directory")
+            add_former(self.target, self.source, source.salt)
+            set_link(self.link, self.target)
+
+    def _require_no_former(self) -> None:
+        for path in (each.link.resolve() for each in formers(self.files.store_dir)):
+            if _is_marked(path) and (path == self.target or path.parent == self.source):
+                raise ConfigError(f"the node has yet to take shares back from {path}", hint="let it run, and repeat this later")
+
+    def _require_mere_copy(self) -> None:
+        self._require_no_former()
+        if self.is_target_used or (_is_marked(self.target) and self._has_later_fragments()):
+            hint = "choose another directory; to use that data instead, rename {} and repeat this command"
+            raise ConfigError(
+                f"{self.target} has newer data than {self.source}; nothing was changed", hint=hint.format(self.source)
+            )
+
+    def _has_later_fragments(self) -> bool:
+        """Whether the target has a fragment that the source cannot have deleted since it was copied."""
+        last = max((path.name for path in _entries(self.source) if path.suffix == ".frag"), default="")
+        for path in (each for each in self._stale() if each.suffix == ".frag"):
+            original = self.source / path.relative_to(self.target)
+            if path.name > last or (original.exists() and original.read_bytes() != path.read_bytes()):
+                return True
+        return False
 
     def bytes_left(self) -> int:
         """Also checks that they fit."""
@@ -101,7 +153,7 @@ class Move:
                 return
             with closing(StoreHome(self.files.store_dir, ops, create=False)) as home:
                 self._copy(on_bytes, is_locked=True)
-                if not home.is_in_place():
+                if not home.is_in_place() or home.mounted_disks() != home.disks:
                     raise StorageError("a disk went away during the copy", hint="mount it, and repeat the command")
                 set_link(self.files.root / OLD_LINK, self.source)
                 for name in MARKERS:
@@ -116,6 +168,7 @@ class Move:
         ops.make_directory(self.target)
         if self.target.stat().st_mode & 0o077 or self.target.stat().st_uid != os.geteuid():
             raise ConfigError(f"{self.target} cannot be made private", hint="use a Linux file system, such as ext4 or XFS")
+        self._require_mere_copy()
         _unmark(self.target)
         for path in list(self._stale()):
             path.unlink()
@@ -176,7 +229,11 @@ def _top(root: Path) -> list[Path]:
     """SQLite rebuilds its shared memory file."""
     is_disk = root.name.startswith("dds-store-") and "-disk-" in root.name
     names = sorted(os.listdir(root))
-    return [root / name for name in names if (name.isdecimal() if is_disk else name in (*DIRECTORIES, *INDEX_FILES[:-1]))]
+    return [
+        root / name
+        for name in names
+        if (name.isdecimal() or name == COPY if is_disk else name in (*DIRECTORIES, *INDEX_FILES[:-1]))
+    ]
 
 
 def _entries(root: Path) -> Iterator[Path]:

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from dds.storage.disk.direct import write_each_aligned, write_uncached
 from dds.storage.disk.fileops import FileOps
-from dds.storage.fragments._disks import DISKS
+from dds.storage.fragments._disks import DISKS, MARKER
 from dds.storage.fragments.image import Image
 
 FILES_PER_DIRECTORY = 1024
@@ -32,7 +32,7 @@ def _subdirectory(directory: Path, slot: int) -> Path:
 
 class FragmentFiles:
     def __init__(self, ops: FileOps, directory: Path, disks: Sequence[Path] = ()) -> None:
-        """`disks` may grow later."""
+        """`disks` may change later, and some may be missing."""
         self._ops, self.directory, self._disks = ops, directory, disks
         self._lock = threading.Lock()
         self._next = 0
@@ -47,6 +47,19 @@ class FragmentFiles:
 
     def path(self, number: int) -> Path:
         return self.directory_of(number) / f"{number:010d}.frag"
+
+    def is_away(self, number: int) -> bool:
+        """Whether the file may be on a disk that is missing, or that has just returned and is not linked yet."""
+        directory = self.directory_of(number)
+        if not self._disks or os.path.isdir(directory):
+            return False
+        return len(self._mounted()) < len(self._disks) or self._is_taken(directory)
+
+    def _mounted(self) -> list[Path]:
+        return [disk for disk in self._disks if os.path.exists(disk / MARKER)]
+
+    def _is_taken(self, directory: Path) -> bool:
+        return any(os.path.isdir(disk / directory.name) for disk in self._disks)
 
     def write(self, images: Sequence[Image]) -> list[int]:
         """Write and sync each image to a new file; their directories are still to be synced. Returns their numbers.
@@ -87,7 +100,7 @@ class FragmentFiles:
 
     def _take_number(self) -> int:
         with self._lock:
-            if self._disks and self._is_crowded(self.directory_of(self._next)):
+            while self._must_skip(self._next):
                 self._next += FILES_PER_DIRECTORY - self._next % FILES_PER_DIRECTORY
             number = self._next
             slot = number // FILES_PER_DIRECTORY
@@ -99,19 +112,27 @@ class FragmentFiles:
             self._next += 1
         return number
 
+    def _must_skip(self, number: int) -> bool:
+        """A directory is never continued on another disk, nor begun twice, so the files of a disk that returns still fit."""
+        directory = self.directory_of(number)
+        if number % FILES_PER_DIRECTORY == 0:
+            return directory.is_symlink() or self._is_taken(directory)
+        return not os.path.isdir(directory) or (bool(self._disks) and self._is_crowded(directory))
+
     def _is_crowded(self, directory: Path) -> bool:
         """Whether to leave it unfinished for one on a much emptier disk."""
         free = self._ops.free_bytes
-        return directory.is_dir() and 2 * free(directory) < free(self._emptiest())
+        return 2 * free(directory) < free(self._emptiest())
 
     def _emptiest(self) -> Path:
-        return max((*self._disks, self.directory), key=self._ops.free_bytes) if self._disks else self.directory
+        return max((*self._mounted(), self.directory), key=self._ops.free_bytes) if self._disks else self.directory
 
     def _make_directory(self, path: Path) -> None:
         self._ops.make_directory((disk := self._emptiest()) / path.name)
         if disk != self.directory:
             self._ops.sync_directory(disk)
-            path.symlink_to(Path("..", DISKS, disk.name, path.name))
+            with suppress(FileExistsError):  # `link_directories` was faster
+                path.symlink_to(Path("..", DISKS, disk.name, path.name))
 
     def unlink(self, numbers: list[int]) -> None:
         """Remove files and sync their directories, so that a power loss cannot bring them back."""
@@ -130,7 +151,7 @@ class FragmentFiles:
         floor = first // FILES_PER_DIRECTORY
         names = sorted(name for name in os.listdir(self.directory) if _DIRECTORY.fullmatch(name))
         for name in names:
-            if int(name) < floor:
+            if int(name) < floor or not os.path.isdir(self.directory / name):
                 continue
             for entry in os.scandir(self.directory / name):
                 match = _FILE.fullmatch(entry.name)

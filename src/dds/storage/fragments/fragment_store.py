@@ -25,13 +25,14 @@ from dds.primitives.ids import UPLOAD_ID_BYTES, FragmentRoot, PublisherID, Segme
 from dds.primitives.units import KIB, MIB
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.disk.fileops import FileOps, disk_errors, write_file_durably
-from dds.storage.fragments._disks import DISKS, MARKER
+from dds.storage.fragments._disks import MARKER, DiskMissingError, link_directories, lost_disks
 from dds.storage.fragments.commit import CommitPlan, Committed, ManifestNote, Prepared, Wanted, check_inline, draft_manifest
 from dds.storage.fragments.fragment_files import FragmentFiles
 from dds.storage.fragments.guarded_ops import GuardedOps
 from dds.storage.fragments.image import Image, ImageBuffer, build_image, build_sealed, layout_of
 from dds.storage.fragments.index import OWN_FILE, FragmentPlace, Index, split_roots
 from dds.storage.fragments.journal import Close, DropManifest, Hold, Op, Put, PutFile, Release, Reserve, Stage, Unstage
+from dds.storage.fragments.journal_copy import JournalCopy
 from dds.storage.fragments.manifest_index import Rank
 from dds.storage.fragments.packs import PACK_BYTES, PackLog
 from dds.storage.fragments.reader import FragmentReader, HoldKey
@@ -116,7 +117,7 @@ class FragmentStore(FragmentReader):
         self.recovery = Recovery()
         self._reserve_lock = threading.Lock()
         self._reserved = 0
-        self._disk_of = cache(lambda directory: file_system(directory).disk)  # every write asks; a remount stops the node
+        self._disk_of = cache(lambda directory: file_system(directory).disk)  # every write asks
         self._has_failed = False  # a write has, and `check_writable` has not succeeded since
         with disk_errors(f"opening the store {path}"):
             self.home = StoreHome(path, self.ops)
@@ -135,7 +136,11 @@ class FragmentStore(FragmentReader):
             torn = replay(index, log, self.recovery)
             quarantine(self.home, self.ops, log, self.recovery)
             settle_tail(log, torn, self.recovery)
-            remove_leftovers(index, files, self.recovery)
+            for disk in self.home.mounted_disks():
+                link_directories(self.home.path, disk)
+            self.journal_copy = JournalCopy(self.home, log, self.ops)
+            is_in_doubt = not self.journal_copy.compare() or bool(self.home.former_stores())
+            remove_leftovers(index, files, self.recovery, is_in_doubt=is_in_doubt)
             super().__init__(self.ops, Index(self.home.index, read_only=True), log, files)
         except BaseException:
             index.close()
@@ -152,6 +157,7 @@ class FragmentStore(FragmentReader):
         try:
             with disk_errors("closing the store"):
                 self.writer.submit(self._closing)
+            self.journal_copy.step()
         except StorageError:
             pass  # nothing acknowledged depends on it
         finally:
@@ -255,7 +261,7 @@ class FragmentStore(FragmentReader):
             self.check(image.root)  # its leaf hashes too, which no read touches
             held = bytes(self._read_at(image.root, place, 0, place.size, fresh=False))
             return held == bytes(image.data).ljust(place.size, b"\0")
-        except (CorruptError, OSError):
+        except (CorruptError, DiskMissingError, OSError):
             return False
 
     def _is_large(self, image: Image) -> bool:
@@ -341,6 +347,7 @@ class FragmentStore(FragmentReader):
                 plan = CommitPlan(upload_id, owner, *key, records, wanted, encoding_raw, manifest, self.read_back, terms)
                 if (done := self.writer.submit(prepare)) is not None:
                     break
+        self.journal_copy.step()
         return Committed(size, sum(record.leaf_count for record in records), done.manifest_kept)
 
     def drop_filler(self, hold: HoldKey, room: Room, size: int) -> bool:
@@ -425,7 +432,9 @@ class FragmentStore(FragmentReader):
         """
         capacity_bytes = self.config.capacity_bytes
         with disk_errors("storing a manifest"), self._reserving([], len(manifest.raw)):
-            return self.writer.submit(lambda index: draft_manifest(index, manifest, rank, capacity_bytes, self.read_back))
+            is_kept = self.writer.submit(lambda index: draft_manifest(index, manifest, rank, capacity_bytes, self.read_back))
+        self.journal_copy.step()
+        return is_kept
 
     def drop_manifests(self, cid: CID, publisher: PublisherID | None = None) -> int:
         """Delete an object's manifests, of one publisher or of all, and return how many."""
@@ -469,7 +478,7 @@ class FragmentStore(FragmentReader):
         if not home.disks or first <= 0:
             return first
         free: dict[str, int] = {}
-        for path in (home.path, *home.disks):
+        for path in (home.path, *home.mounted_disks()):
             disk = self._disk_of(path)
             free[disk] = max(free.get(disk, 0), self.ops.free_bytes(path) - reserve)  # quotas may differ within a pool
         return sum(free.values())
@@ -479,16 +488,16 @@ class FragmentStore(FragmentReader):
         with disk_errors("writing"):
             if self.writer.broken is not None:
                 raise self.writer.broken
-            for path in (self.home.path / "FORMAT", *(disk / MARKER for disk in self.home.disks)):
+            for path in (self.home.path / "FORMAT", *(disk / MARKER for disk in self.home.mounted_disks())):
                 self.ops.close(self.ops.open(path, write=True))
-            for directory in (self.home.path, *self.home.disks) if self._has_failed else ():
+            for directory in (self.home.path, *self.home.mounted_disks()) if self._has_failed else ():
                 write_file_durably(self.ops, directory / "PROBE", b"\n")
                 self.ops.unlink(directory / "PROBE")
         self._has_failed = False
 
     def shares_on_lost_disks(self) -> list[tuple[SegmentID, int]]:
         """The held shares that have a fragment on a disk that was given up."""
-        if not any((self.home.path / DISKS).glob("*.lost")):
+        if not lost_disks(self.home.path):
             return []
         found, after = [], 0
         query = "SELECT hid, segment, idx, roots FROM holds WHERE hid >= ? AND released_ms IS NULL ORDER BY hid LIMIT 256"

@@ -24,7 +24,7 @@ from dds.storage.disk.checksum import crc32
 from dds.storage.disk.fileops import FileOps, disk_errors
 from dds.storage.disk.sqlite_file import connect_scratch
 from dds.storage.fragments import image as images
-from dds.storage.fragments._disks import DISKS
+from dds.storage.fragments._disks import DISKS, require_disks
 from dds.storage.fragments.fragment_files import FragmentFiles
 from dds.storage.fragments.fragment_store import FragmentStore, StoreConfig
 from dds.storage.fragments.index import CONTENTS, OWN_FILE, Blob, FragmentPlace, Index, State, connect, split_roots
@@ -137,6 +137,7 @@ class _Checked:
 def _check(path: Path, ops: FileOps, deep: bool) -> _Checked:
     home = StoreHome(path, ops, create=False)
     try:
+        require_disks(path, home.salt)  # or its fragments would be marked as lost
         with tempfile.TemporaryDirectory(prefix="dds-fsck-") as scratch:
             return _Check(home, ops, Path(scratch), deep).run()
     finally:
@@ -183,7 +184,9 @@ class _Check:
             own = self._copied()
             self._applied = own.applied
             self._floor = own.get("file_floor")
+            self._found.lacks_tail = bool(own.get("damaged"))
             if self._applied[0] and self._applied[0] not in self._log.sizes:
+                self._found.lacks_tail = self._applied[0] > max(self._log.sizes, default=0)
                 self._report.problem("index", "the index belongs to a different journal")
                 return None
             replay(own, self._log, Recovery())
@@ -298,7 +301,7 @@ class _Check:
                 self._add_orphan(number, size, own_floor)
 
     def _add_orphan(self, number: int, size: int, own_floor: int) -> None:
-        if number >= own_floor and self._found.is_sound:
+        if number >= own_floor and self._found.is_sound and not self._found.lacks_tail:
             self._note("leftover", "a file that was written but not committed; the next start removes it", file=number)
         else:
             self._orphans.append(number)

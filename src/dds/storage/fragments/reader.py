@@ -21,6 +21,7 @@ from dds.storage.disk.checksum import crc32
 from dds.storage.disk.direct import read_uncached
 from dds.storage.disk.fileops import FileOps, disk_errors
 from dds.storage.fragments import image as images
+from dds.storage.fragments._disks import DiskMissingError
 from dds.storage.fragments.fragment_files import FragmentFiles
 from dds.storage.fragments.image import ReadAt
 from dds.storage.fragments.index import OWN_FILE, Blob, FragmentPlace, Index, State, split_roots
@@ -146,6 +147,13 @@ class FragmentReader:
             self._at_its_place(root, take)
         except NotFoundError:
             return
+
+    def has_intact(self, root: FragmentRoot, size: int) -> bool:
+        """Whether at least `size` bytes of the fragment are here and pass `check`."""
+        with suppress(CorruptError, DiskMissingError):
+            self.check(root)
+            return (found := self.find(root)) is not None and found[0] >= size
+        return False
 
     def find(self, root: FragmentRoot) -> tuple[int, State] | None:
         """Return a fragment's (size, state), or None."""
@@ -335,7 +343,12 @@ class FragmentReader:
                 place = self._reader.place_of(root)
             if place is None:
                 raise NotFoundError(f"fragment {root.hex()[:16]} is not held here", root=root)
-            return take(place)
+            try:
+                return take(place)
+            except OSError:
+                if place.home == OWN_FILE and self.files.is_away(place.place):
+                    raise DiskMissingError(f"fragment {root.hex()[:16]} is on a disk that is missing") from None
+                raise
 
         with disk_errors(f"reading fragment {root.hex()[:16]}"):
             try:

@@ -31,6 +31,7 @@ class Recovery:
     rebuilt_index: bool = False
     damage: list[Damage] = field(default_factory=list)
     missing_packs: list[int] = field(default_factory=list)
+    lacks_tail: bool = False  # there was no pack, or the index had seen a later one
 
     @property
     def is_sound(self) -> bool:
@@ -39,8 +40,10 @@ class Recovery:
 
 def open_index(home: StoreHome, log: PackLog, found: Recovery) -> Index:
     """Open the index, or create an empty one if it is missing, unreadable, or does not match the journal."""
+    found.lacks_tail = not log.sizes
     try:
         index = Index(home.index)
+        found.lacks_tail |= index.applied[0] > max(log.sizes, default=0)
         if _fits(index, log):
             found.rebuilt_index = index.applied[0] == 0
             return index
@@ -133,16 +136,19 @@ def quarantine(home: StoreHome, ops: FileOps, log: PackLog, found: Recovery) -> 
         ops.sync_directory(home.quarantine)
 
 
-def remove_leftovers(index: Index, files: FragmentFiles, found: Recovery) -> None:
+def remove_leftovers(index: Index, files: FragmentFiles, found: Recovery, *, is_in_doubt: bool = False) -> None:
     """Remove files that were written but never named by the journal, and set the next free number.
 
-    Only directories written since the last start are scanned. Nothing is removed while the journal has damage.
+    Only directories written since the last start are scanned. Nothing is removed while the journal has damage, or
+    `is_in_doubt`: another journal may name the files.
     """
     floor = 0 if found.rebuilt_index else index.get("file_floor")
     listed = dict(files.listing(floor))
     leftovers = [number for number in listed if not is_named(index, number)]
     following = max([index.get("next_file"), *(number + 1 for number in listed)])
-    keep = bool(index.get("damaged") or found.missing_packs)
+    if leftovers and found.lacks_tail:
+        index.set("damaged", 1)
+    keep = bool(index.get("damaged") or found.missing_packs or is_in_doubt)
     if not keep:
         files.unlink(leftovers)
         found.leftover_files = len(leftovers)
@@ -163,7 +169,7 @@ def _forget_vanished(index: Index, files: FragmentFiles) -> None:
     """Drop queued unlinks whose file is gone: the process died after the unlink, or a replay queued it again."""
     doomed = index.db.execute("SELECT id FROM files WHERE doomed").fetchall()
     index.begin()
-    forget_files(index, [number for (number,) in doomed if not files.path(number).exists()])
+    forget_files(index, [number for (number,) in doomed if not (files.is_away(number) or files.path(number).exists())])
     index.commit()
 
 

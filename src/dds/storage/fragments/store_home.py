@@ -17,11 +17,12 @@ import fcntl
 import os
 import secrets
 import stat
+from contextlib import suppress
 from pathlib import Path
 
 from dds.primitives.errors import ConfigError, UnsupportedVersion
 from dds.storage.disk.fileops import DIRECTORY_MODE, FILE_MODE, FileOps, write_file_durably
-from dds.storage.fragments._disks import MARKER, added_disks, require_disks
+from dds.storage.fragments._disks import Former, added_disks, formers, is_mounted
 from dds.storage.fragments.packs import SALT_BYTES
 from dds.wire.codec import UPGRADE_HINT, newer
 
@@ -54,7 +55,6 @@ class StoreHome:
             self._lock_path, self._locked = str(path / "LOCK"), os.fstat(self._lock)
             self.version, self.salt = self._read_format(create)
             self.disks: list[Path] = []
-            self._markers = [(self._lock_path, self._locked)]
             self.find_disks()
         except BaseException:
             self.close()
@@ -77,11 +77,20 @@ class StoreHome:
         return self.path / INDEX_FILES[0]
 
     def find_disks(self) -> None:
-        """Begin to use the disks that were added. Raises ConfigError if one is missing."""
-        if new := [each for each in added_disks(self.path) if each not in self.disks]:
-            require_disks(self.path, self.salt)
-            self._markers += [(str(each / MARKER), os.stat(each / MARKER)) for each in new]
-            self.disks += new
+        """Notice the disks that were added or given up. `disks` includes those that are missing."""
+        self.disks[:] = added_disks(self.path)
+
+    def mounted_disks(self) -> list[Path]:
+        return [link for link in self.disks if is_mounted(link, self.salt)]
+
+    def former_stores(self) -> list[Former]:
+        """Those that can be read now."""
+        found = []
+        for former in formers(self.path):
+            with suppress(OSError, ConfigError, UnsupportedVersion):
+                if read_salt(former.link) == former.salt and not former.link.samefile(self.path):
+                    found.append(former)
+        return found
 
     def index_bytes(self) -> int:
         return sum(map(_size, self._index_files))
@@ -92,21 +101,21 @@ class StoreHome:
 
     def allow_sealed(self) -> None:
         """Raise the format before the first sealed image is journaled, which an older release would mistake for damage."""
-        self._raise_format(SEALED_FORMAT_VERSION)
+        self.raise_format(SEALED_FORMAT_VERSION)
 
     def allow_rooms(self) -> None:
         """Raise the format before the first room is journaled."""
-        self._raise_format(ROOMS_FORMAT_VERSION)
+        self.raise_format(ROOMS_FORMAT_VERSION)
 
-    def _raise_format(self, version: int) -> None:
+    def raise_format(self, version: int) -> None:
         if self.version < version:
             write_file_durably(self._ops, self.path / "FORMAT", f"{_FORMAT_LINE}{version}\n{self.salt.hex()}\n".encode())
             self.version = version
 
     def is_in_place(self) -> bool:
-        """Return whether the path still leads to the locked directory; False once a disk is unmounted or swapped."""
+        """Return whether the path still leads to the locked directory; False once its disk is unmounted or swapped."""
         try:
-            return all(os.path.samestat(os.stat(path), known) for path, known in self._markers)
+            return os.path.samestat(os.stat(self._lock_path), self._locked)
         except OSError:
             return False
 

@@ -21,6 +21,8 @@ from dds.protocol._erasure import REWRITE_MS
 from dds.storage.disk.checksum import crc32
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.fragments import image as images
+from dds.storage.fragments._disks import DiskMissingError
+from dds.storage.fragments.fragment_files import FILES_PER_DIRECTORY
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.index import OWN_FILE, Blob, Index
 from dds.storage.fragments.journal import Encoding, Hold, Manifest, Op, Purge, Put, PutFile, Release, Reserve, Stage, Unstage
@@ -127,12 +129,20 @@ class Upkeep:
         store = self._store
 
         def note(index: Index) -> Draft[None]:
-            forget_files(index, numbers)
+            forget_files(index, [number for number in numbers if not store.files.is_away(number)])
             return Draft(None, noted=True)
 
-        with store.writer.quiet():
-            rows = store.index.db.execute("SELECT id FROM files WHERE doomed LIMIT ?", (items,)).fetchall()
-        numbers = [number for (number,) in rows]
+        numbers: list[int] = []
+        first = 0
+        while len(numbers) < items and (
+            rows := store.query("SELECT id FROM files WHERE doomed AND id >= ? ORDER BY id LIMIT 1", (first,))
+        ):
+            (number,) = rows[0]
+            if store.files.is_away(number):  # its directory stays queued until the disk returns
+                first = number + FILES_PER_DIRECTORY - number % FILES_PER_DIRECTORY
+            else:
+                numbers.append(number)
+                first = number + 1
         if numbers:
             store.files.unlink(numbers)
             store.writer.submit(note)
@@ -317,6 +327,8 @@ class Upkeep:
     def _scrub_fragment(self, root: FragmentRoot, size: int) -> tuple[bytes, int, Problem | None]:
         try:
             self._store.check(root)
+        except DiskMissingError:
+            return root, 0, None
         except CorruptError as error:
             return root, size, Problem("fragment", root, error.message, tuple(self._store.users(root)))
         return root, size + images.HEAD_BYTES, None

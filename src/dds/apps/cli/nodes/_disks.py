@@ -41,18 +41,33 @@ def move(
     The node runs during the copy, and is stopped briefly at the end. The old files are deleted last. Safe to repeat.
     """
     from dds.storage.fragments._moving import Move, changing_disks, clean_up
+    from dds.storage.fragments.store_identity import note_disks
 
     files, _ = load(session)
     with changing_disks(files):
         plan = Move.plan(files, _existing(session, directory), disk and disk.expanduser().resolve())
         if plan.is_remounted:
             plan.switch(lambda size: None)
-            session.say(f"the data was there already; start the node with: {start_hint(session, files)}")
+            session.say(f"the data was there already; if the node is stopped, start it with: {start_hint(session, files)}")
         elif not plan.is_switched:
             clean_up(files)
-            _copy_and_switch(session, plan)
+            if plan.is_target_used:
+                with _stopped(session, files):
+                    plan.adopt()
+                session.say(f"the store was there already; the node adds what only {plan.source} has, and then deletes that")
+            else:
+                _copy_and_switch(session, plan)
         clean_up(files)
+        note_disks(files)
+        _find_given_up(session, files, plan.target.parent)
     session.result({"path": str(plan.target)}, [f"the data is now in {plan.target}"])
+
+
+def _find_given_up(session: Session, files: NodeHome, place: Path) -> None:
+    from dds.storage.fragments.store_identity import find_given_up
+
+    for path in find_given_up(files, place):
+        session.say(f"the node takes its shares back from the store in {path}, and then deletes that")
 
 
 def _copy_and_switch(session: Session, plan: Move) -> None:
@@ -114,7 +129,7 @@ def add_disk(
     from dds.storage.disk.fileops import disk_errors
     from dds.storage.fragments import _disks
     from dds.storage.fragments._moving import changing_disks
-    from dds.storage.fragments.store_identity import check_store, own_salt
+    from dds.storage.fragments.store_identity import check_store, note_disks, own_salt
     from dds.storage.homes.keyfile import load_key
 
     (files, config), place = load(session), _existing(session, directory)
@@ -137,7 +152,9 @@ def add_disk(
         if config.ledger:
             with_ledger(session, stake, wallet=wallet, node=config)
         _disks.add_disk(files.store_dir, salt, place)
-    session.say(f"the node also stores in {place}; it runs only while all its disks are mounted")
+        note_disks(files)
+        _find_given_up(session, files, place)
+    session.say(f"the node also stores in {place}")
     set_node(session, capacity=str(total))
     if total == config.capacity_bytes:
         session.say(f"the capacity is unchanged; to offer more: {command_hint('node set --capacity SIZE', session)}")

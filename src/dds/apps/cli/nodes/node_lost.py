@@ -45,7 +45,8 @@ def lost(
     First check that the disk is mounted. Without an option, shows the current decision.
     """
     from dds.runtime import processes
-    from dds.storage.fragments.store_identity import HINT, accept_next_store, check_store
+    from dds.storage.fragments._disks import MISSING_HINT
+    from dds.storage.fragments.store_identity import HINT, accept_next_store, check_store, journal_copies
     from dds.storage.node_state.loss_decision import LossDecision, read_loss_decision, write_loss_decision
 
     if rebuild and report:
@@ -53,22 +54,24 @@ def lost(
     node, config = load(session)
     try:
         check_store(node)
-        absent = ""
+        absent = hint = ""
     except ConfigError as error:
         absent = error.message
+        hint = error.hint or HINT
     if not config.ledger and not absent:
         raise InputError("this node has no ledger, so there are no paid shares to rebuild or report")
     word = LossDecision.REBUILD if rebuild else LossDecision.REPORT if report else None
     if word is None and absent:
-        session.result({"said": None}, f"the node cannot start: {absent}")
-        session.say(f"hint: {HINT}")
+        state = "serves only its other disks" if hint == MISSING_HINT or journal_copies(node) else "cannot start"
+        session.result({"said": None}, f"the node {state}: {absent}")
+        session.say(f"hint: {hint}")
         return
-    if word is not None and config.ledger:
-        write_loss_decision(node.root, word)
     if absent:
         accept_next_store(node)
         session.say(f"the node goes on with {node.store_dir}, without any disk that is missing now")
         session.say("once it runs, 'dds node move DIR' or 'dds node add-disk DIR' gives it a new disk")
+    if word is not None and config.ledger:  # only now, because a running node acts on it at once
+        write_loss_decision(node.root, word)
     word = word or read_loss_decision(node.root)
     text = {
         None: "no decision recorded: the node rebuilds a few lost shares automatically, and waits for you if many are missing",
