@@ -14,7 +14,7 @@ from dds.primitives.ids import id_text
 from tests.support.virtual_time import play
 
 PHOTO = Random(1).randbytes(300_000)
-GRACE_MS, TRASH_S = 7_200_000, 3600  # instead of a week each
+GRACE_MS, TRASH_S = 840_000, 3600  # so expired content stays for two hours, and one in the trash
 
 
 async def story(world):

@@ -109,6 +109,7 @@ def test_printed_names_are_accepted_and_slips_change_nothing(tmp_path):
 async def a_disk_goes(world, is_first):
     it, host = await village(world, 3, with_content=False), world.nodes[2]
     told = await listen(it, host)
+    channels.call_webhook = lambda url, alert: told.extend([(alert.state, alert.code), alert])
     contents = [await put(it, 1, size=600_000)]
     (second := host.machine.disk / "second").mkdir()
     FileOps.free_bytes = lambda ops, path: 1 << (50 if "-disk-" in str(path.resolve()) else 45)
@@ -127,7 +128,7 @@ async def a_disk_goes(world, is_first):
     unmounted = disk.rename(world.root / "unmounted")
     await asyncio.sleep(240)
     assert ("problem", "disk-missing") in told
-    assert f"the disk at {disk} is missing" in str((await world.dds(host, "node status")).results)
+    assert f"the disk at {disk} is missing" in str(told)
     if is_first:
         assert await served_alone() == [False, True]
         unmounted.rename(disk)

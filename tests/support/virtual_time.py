@@ -6,7 +6,9 @@ import sys
 from pathlib import Path
 
 from dds.harness.sim.tester import run
+from dds.harness.sim.tester._leaps import delete_expired_in_leaps
 from dds.harness.sim.virtual.system import load_product
+from dds.ledger.notice import EXPIRED_MS
 from dds.transport.open_files import need_open_files
 
 ROOT = Path(__file__).parents[2]
@@ -26,7 +28,12 @@ def play(story, directory, *arguments):
 def _play(story, directory, arguments):
     load_product()
     need_open_files(0, 16_384)
-    run.Run.play = lambda self: story(self._world, *arguments)
+
+    def begin(self):
+        delete_expired_in_leaps(self._world, EXPIRED_MS / 1000)
+        return story(self._world, *arguments)
+
+    run.Run.play = begin
     report = run.play(1, Path(directory), run.Options())
     os.write(1, "\n".join([*report.history[-60:], report.violation]).encode())
     os._exit(bool(report.violation))

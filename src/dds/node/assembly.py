@@ -280,6 +280,7 @@ class Assembly:
             None if collector is None else collector.committed,
             self._keeper.make_room,
             None if self._manifests is None else self._manifests.packed,
+            None if collector is None else collector.room_maker,
         )
         return NodeRoutes(service, context.pool, self._quota, faces)
 

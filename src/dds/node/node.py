@@ -403,7 +403,7 @@ class Node:
         )
 
     def _free_bytes(self) -> int:
-        free = self.stats.free_bytes if self._stores and not self._monitor.is_paused else 0
+        free = self._monitor.offered_bytes if self._stores and not self._monitor.is_paused else 0
         return free // FREE_STEP_BYTES * FREE_STEP_BYTES
 
     async def _refresh_stats(self) -> None:

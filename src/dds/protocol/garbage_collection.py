@@ -1,6 +1,6 @@
 """The garbage-collection rule for a share that the ledger no longer assigns to a node.
 
-An intact share is deleted only after its replacement has been proven, or after its term and the grace period have ended. The
+An intact share is deleted only after its replacement has been proven, or some time after its payment has ended. The
 share's state is derived from ledger entries alone. node/keep/assignment_tracker.py decides whether to trust the ledger; the
 store sets the trash window.
 
@@ -9,8 +9,8 @@ store sets the trash window.
     the index has no holder, or the new encoding has too few          ALONE      no
     a replacement exists but has not passed an audit, or now fails    UNPROVEN   no
     every replacement has passed an audit since it was assigned       REPLACED   after release_epochs
-    nobody pays for the segment, or it has no entry                   ENDED      after the grace period; if space
-                                                                                 is short, after release_epochs
+    nobody pays for the segment, or it has no entry                   ENDED      as `retention_of` says; for a waiting
+                                                                                 upload, after release_epochs
 
 Source: docs/spec/tiering.md, "Garbage collection".
 """
@@ -18,15 +18,17 @@ Source: docs/spec/tiering.md, "Garbage collection".
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
-from typing import Final
+from typing import Final, NamedTuple
 
 from dds.ledger import rent
+from dds.ledger.notice import ALL_STRIPES, discard_epoch, expired_epochs, stripes_at
 from dds.ledger.params import DEVNET_GRACE_MS, Params
-from dds.ledger.records import Assignment, Holding, Node, NodeStatus, Segment, Standing
+from dds.ledger.records import Assignment, Ended, Holding, Node, NodeStatus, Segment, Standing
 from dds.ledger.rules.standing import passes_in
 from dds.ledger.tiering import open_lease
+from dds.ledger.versions import Rules
 from dds.protocol.repair.policy import VERDICT_EPOCHS
 
 GRACE_MS: Final = Params().grace_ms
@@ -51,12 +53,20 @@ class Holder:
     standing: Standing | None
 
 
+class Retention(NamedTuple):
+    """How long an ended share stays. By default: for the grace period, and then in the trash."""
+
+    is_expired: bool = False  # nobody decided its end, so it stays for `expired_epochs`
+    discard_epoch: int | None = None  # the end of its notice, when it goes without grace or trash
+
+
 @dataclass(frozen=True, slots=True)
 class Noted:
     """How long a share has been continuously unassigned."""
 
     since_epoch: int
     ended_epochs: int = 0  # epochs that the node has seen since the term ended
+    retention: Retention = field(default_factory=Retention)
 
 
 def asked_about(segment: Segment | None, root: bytes, place: int, number: int) -> set[int]:
@@ -93,6 +103,11 @@ def _is_assigned(segment: Segment | None, root: bytes, place: int, number: int) 
     if segment is None or segment.segment_root != root:
         return False
     return any(each.node == number for each in _successors(segment, root, place).values())
+
+
+def was_assigned(ended: Ended, root: bytes, place: int, number: int) -> bool:
+    """Whether this node held the share when its segment ended."""
+    return _is_assigned(ended.segment, root, place, number)
 
 
 def _is_awaited_by_move(segment: Segment | None, root: bytes, number: int, epoch: int) -> bool:
@@ -146,33 +161,57 @@ def grace_epochs(params: Params) -> int:
 
 
 def grace_ms(params: Params) -> int:
-    """How long a node with free space keeps content after its term ends."""
+    """How long a node keeps ended content if the ledger does not say why it ended."""
     return params.grace_ms
 
 
+def retention_of(segment: Segment | None, ended: Ended | None, root: bytes, place: int, rules: int) -> Retention:
+    """For a share whose fate is ENDED.
+
+    Without a lapse it was never registered, or it ended under rules that cannot tell an expiry from an erasure.
+    """
+    last = segment or (ended.segment if ended else None)
+    if last is None or rules < Rules.V10:
+        return Retention()
+    stripes = stripes_at(last, place) if last.segment_root == root else ALL_STRIPES
+    is_claimed = any(each.stripes & stripes for each in last.sponsors) or any(each.stripes & stripes for each in last.lapses)
+    discard = discard_epoch(segment, ended, stripes)
+    return Retention(is_claimed and discard is None, discard)
+
+
+def epochs_left(noted: Noted, epoch: int, params: Params) -> int:
+    """How much longer an ended share stays. A notice runs on while the node is off, because an erasure has a date."""
+    is_expired, discard = noted.retention
+    if discard is not None:
+        return max(0, discard - epoch)
+    return max(0, (expired_epochs(params) + 1 if is_expired else grace_epochs(params)) - noted.ended_epochs)
+
+
 def may_go(fate: Fate, noted: Noted, epoch: int, params: Params, *, is_short: bool) -> bool:
-    """Whether the share may be deleted. `is_short`: the node is nearly full, so paid data takes priority."""
+    """Whether the share may be deleted. `is_short`: a paid upload is waiting for its space."""
     if epoch < noted.since_epoch + params.release_epochs:
         return False
-    return fate == Fate.REPLACED or (fate == Fate.ENDED and (is_short or noted.ended_epochs >= grace_epochs(params)))
+    return fate == Fate.REPLACED or (fate == Fate.ENDED and (is_short or not epochs_left(noted, epoch, params)))
 
 
-def is_due_here(fate: Fate, noted: Noted, params: Params, *, is_short: bool) -> bool:
+def is_due_here(fate: Fate, noted: Noted, params: Params, *, is_short: bool, epoch: int = 0) -> bool:
     """Whether a share in the trash must be restored and announced again.
 
     One with an unproven replacement stays in the trash: it was removed for a good reason, and is still served.
     """
     if fate == Fate.ENDED:
-        return not is_short and noted.ended_epochs < grace_epochs(params)
+        return not is_short and epochs_left(noted, epoch, params) > 0
     return fate in (Fate.ASSIGNED, Fate.ALONE)
 
 
-def is_revivable(segment: Segment | None, fate: Fate, noted: Noted | None, params: Params, *, is_short: bool) -> bool:
+def is_revivable(
+    segment: Segment | None, fate: Fate, noted: Noted | None, params: Params, *, is_short: bool, epoch: int = 0
+) -> bool:
     """Whether the node accepts a new payment for a share, or for its released stripes.
 
-    It then keeps the share while its receipt is valid. It signs only during the grace period, so that requesting receipts does
-    not give free storage.
+    It then keeps the share while its receipt is valid. It signs only while it would keep it anyway, so that requesting
+    receipts does not give free storage.
     """
     if segment is not None:
         return fate == Fate.ASSIGNED and bool(segment.released)
-    return fate == Fate.ENDED and is_due_here(fate, noted or Noted(0), params, is_short=is_short)
+    return fate == Fate.ENDED and is_due_here(fate, noted or Noted(0), params, is_short=is_short, epoch=epoch)

@@ -11,12 +11,14 @@ from dds.ledger.facts import Key
 from dds.ledger.params import Params
 from dds.ledger.records import (
     CHAIN,
+    ENDED,
     NODES,
     NUMBERS,
     PARAMS,
     RESERVATIONS,
     SEGMENTS,
     STANDINGS,
+    UPGRADE,
     Assignment,
     Chain,
     Holding,
@@ -77,6 +79,8 @@ class Books:
             CHAIN: Chain(epoch=self.epoch),
             PARAMS: Params(genesis_ms=self.genesis_ms, epoch_ms=self.epoch_ms, recovery_epochs=self.recovery_epochs),
             NUMBERS: NumberOf(NUMBER),
+            UPGRADE: None,
+            ENDED: None,
         }
         if table is NODES:
             status = NodeStatus.FAULTED if identifier in self.faulted else NodeStatus.ACTIVE

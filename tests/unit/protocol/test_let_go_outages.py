@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
+import dataclasses
 import sqlite3
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -12,11 +15,14 @@ from msgspec.structs import replace
 from dds.apps.cli.nodes.node_status import _kept
 from dds.ledger.params import Params, devnet_params
 from dds.ledger.records import Holding, number_key
+from dds.primitives.errors import DiskFullError
 from dds.protocol.garbage_collection import GRACE_MS, TRIAL_GRACE_MS, grace_epochs
-from dds.storage.fragments import upkeep
+from dds.storage.fragments.fragment_store import _HEADROOM_BYTES
+from dds.storage.fragments.image import build_image
 from dds.storage.fragments.upkeep import Upkeep
+from dds.wire.segment import EncodingRecord
 from tests.support.network.let_go_kit import NUMBER, OTHER, WINDOW_MS, Node, paid_node
-from tests.support.storage.store_kit import OWNER, UPLOAD, raw_of
+from tests.support.storage.store_kit import OWNER, UPLOAD, content_of, raw_of, segment_of
 
 DAY_MS = 24 * 3_600_000
 LONG = 6  # looks; several times `release_epochs`
@@ -36,8 +42,34 @@ def free(node: Node) -> None:
     node.books.assign(node.what, NOBODY, state=Holding.FREED)
 
 
-def short_of_space(monkeypatch: pytest.MonkeyPatch, *, is_short: bool = True) -> None:
-    monkeypatch.setattr(upkeep, "SHORT_PART", 1 if is_short else 1 << 40)
+async def upload(node: Node, lacking_bytes: int, *, is_paid: bool = True) -> bool:
+    """Try a write for which the device lacks so many bytes."""
+    store, data = node.store, content_of("new", 200_000)
+    full_bytes = sum(size for _, size in store.files.listing()) + build_image(data).length + _HEADROOM_BYTES - lacking_bytes
+    store.device_free_bytes = lambda: full_bytes - sum(size for _, size in store.files.listing())
+    with suppress(DiskFullError):
+        await node.job.room_maker.write(
+            lambda: asyncio.to_thread(store.stage, UPLOAD, OWNER, data), lambda: asyncio.sleep(0, is_paid)
+        )
+    return bool(store.staged(UPLOAD, OWNER))
+
+
+async def ended_shares(node: Node, count: int, size: int = 200_000) -> list[EncodingRecord]:
+    """They end one after the other."""
+    made = []
+    for data in (content_of(number, size) for number in range(count)):
+        made.append(what := segment_of([data]))
+        node.store.stage(UPLOAD, OWNER, data)
+        node.store.commit(UPLOAD, OWNER, what, raw_of(what), 0)
+        node.books.assign(what, NUMBER, ends=node.books.epoch + 1)
+        await node.pass_epochs(1)
+        del node.books.segments[what.segment_id]
+    assert await node.pass_epochs(LONG) == 0
+    return made
+
+
+def still_here(node: Node, shares: list[EncodingRecord]) -> list[bool]:
+    return [bool(node.store.known([each.segment_id])) for each in shares]
 
 
 # -- freed while it was away --------------------------------------------------------------------------------------------------
@@ -188,27 +220,37 @@ async def test_a_devnet_that_was_off_over_night_comes_back_with_everything(node:
 # -- space --------------------------------------------------------------------------------------------------------------------
 
 
-async def test_where_space_is_short_ended_content_goes_at_once_and_what_nobody_else_holds_stays(
-    node: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    short_of_space(monkeypatch)
-    free(node)
-    assert await node.pass_epochs(LONG) == 0
+async def test_a_full_node_keeps_grace_and_trash_while_no_upload_waits(node: Node) -> None:
+    node.store.device_free_bytes = lambda: 0
+    node.books.epoch_ms = DAY_MS
     node.books.segments.clear()
-    assert await node.pass_epochs(1) == 1
-    assert await node.sweep() == 1  # and its window is not waited for
-    assert node.store.stats().trash_bytes == 0
+    assert await node.pass_epochs(8) == 0
+    assert await node.pass_epochs(1) == 1 and await node.sweep() == 0
 
 
-async def test_what_went_for_want_of_space_comes_back_when_there_is_enough_again(
-    node: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    short_of_space(monkeypatch)
-    node.books.segments.clear()
-    assert await node.pass_epochs(LONG) == 1
-    short_of_space(monkeypatch, is_short=False)
-    await node.pass_epochs(1)
-    assert node.is_held() and node.is_announced()
+async def test_an_upload_takes_only_the_oldest_shares_that_it_needs_and_that_nobody_wants(node: Node) -> None:
+    revived, alone, promised, *_ = shares = await ended_shares(node, 6)
+    node.books.assign(revived, NUMBER)
+    node.books.assign(alone, NOBODY, state=Holding.FREED)
+    node.job.promise(node.store.holds([promised.segment_id]), node.books.epoch + 1)
+    assert await upload(node, 300_000)
+    assert still_here(node, shares) == [True, True, True, False, False, True]
+
+
+@pytest.mark.parametrize("case", ["unpaid", "too large", "no ledger"])
+async def test_no_share_goes_in_vain_or_on_a_guess(node: Node, case: str) -> None:
+    shares = await ended_shares(node, 1)
+    node.books.away = case == "no ledger"
+    assert not await upload(node, 250_000 if case == "too large" else 1, is_paid=case != "unpaid")
+    assert still_here(node, shares) == [True]
+
+
+async def test_small_shares_make_room_too(node: Node) -> None:
+    shares, store = await ended_shares(node, 8, 100_000), node.store
+    store.home.index_bytes = lambda: 0  # the log of a young index grows with every write
+    store.config = dataclasses.replace(store.config, capacity_bytes=store.stats().used_bytes)
+    await node.job.room_maker.write(lambda: asyncio.to_thread(store.stage, UPLOAD, OWNER, content_of("new", 100_000)))
+    assert still_here(node, shares) == [False] * 2 + [True] * 6
 
 
 async def test_the_node_says_what_it_keeps_and_why(node: Node) -> None:

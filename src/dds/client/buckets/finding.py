@@ -97,7 +97,7 @@ class Finder:
             if await logs.revive(self._key, self._packs.options.term):
                 return True
         except (InputError, LedgerRefused) as error:
-            hint = "add tokens to the account soon ('dds wallet show' prints its ID): nodes keep the data for a week at most"
+            hint = "add tokens to the account soon ('dds wallet show' prints its ID): nodes keep the data for 60 days at most"
             raise UnavailableError(f"{problem}: {error.message}", hint=hint) from None
         if await self._is_still_held() and not await logs.was_removed(self._key):
             raise UnavailableError(f"{problem}: too few of their holders agree", hint="if that lasts, run 'dds s3 repair'")
@@ -111,7 +111,7 @@ class Finder:
         """
         if await asyncio.to_thread(self._client.catalog.content, anchor := self._key.anchor.content) is not None:
             hint = (
-                f"{RECOVER}; if its term ended over a week ago, 'dds s3 repair' saves what is left, "
+                f"{RECOVER}; if its term ended over 60 days ago, 'dds s3 repair' saves what is left, "
                 f"and 'dds rm --force {cid_text(anchor)}' starts with empty buckets"
             )
             raise NotFoundError("the log of the buckets, which this home has used, cannot be found", hint=hint)

@@ -189,7 +189,7 @@ def _row(
     is_kept, state = term.renews and term.kept_ms is not None, _state(term, now_ms) if is_paid else "none"
     held_ms = None
     if state == "ended" and found.books is not None and term.ends_ms is not None:
-        held_ms = held_until_ms(found.books.params, term.ends_ms)
+        held_ms = held_until_ms(found.books.params, term.ends_ms, found.books)
     look = found.looks.get(note.cid) if live is None else look_of(found.needs.get(note.cid), live, now_ms)
     inside = found.privates.get(note.cid) or note
     log_bytes = _room_bytes(note, found) if is_paid else None

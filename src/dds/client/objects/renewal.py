@@ -197,7 +197,7 @@ class Renewal:
         found = wanted(books, promises)
         for cid, why in (refused | found.refused).items():
             is_over = isinstance(why, TermOver)
-            refused[cid] = over(books.params, self.found.terms[cid].ends_ms, self.clock_ms()) if is_over else why
+            refused[cid] = over(books.params, self.found.terms[cid].ends_ms, self.clock_ms(), books) if is_over else why
         return replace(found, refused=refused)
 
     def _promise(self, books: LedgerSnapshot, note: ContentNote, epochs: int) -> Promise:

@@ -191,6 +191,7 @@ class Monitor(Part):
                 store.home.find_disks()
                 found["further-disks"] = _of_disks(store)
                 self.disk_bytes = max(0, store.device_free_bytes())
+                spare_bytes = store.spare_bytes[1] if self.disk_bytes or not store.home.disks else 0
                 capacity_bytes = self.config.capacity_bytes
                 if self._is_shrinking:  # meanwhile it must still seal and rebuild its shares
                     capacity_bytes = max(capacity_bytes, store.stats().used_bytes + FULL_BYTES)
@@ -199,6 +200,7 @@ class Monitor(Part):
             store.check_writable()
         except DiskFullError:
             self.disk_bytes = 0
+            spare_bytes = 0
         except DDSError as error:
             self.disk_bytes, is_read_only = 0, error.fields.get("errno") == "EROFS"
             code, text = (
@@ -206,7 +208,7 @@ class Monitor(Part):
             )
             todo = "check the disk and the kernel's log (dmesg), mount it for writing, and restart the node if this stays"
             return found | {"disk": [Finding(code, f"{text}, so the node accepts no new data", todo, STORE)]}
-        space = space_findings(self.config.capacity_bytes, self.stats.free_bytes, self.disk_bytes)
+        space = space_findings(self.config.capacity_bytes, self.offered_bytes, self.disk_bytes + spare_bytes)
         return found | {"disk": space if self._node.stores else []}
 
     def _reload(self) -> list[Finding]:
@@ -246,9 +248,15 @@ class Monitor(Part):
         return max(0, min(self.stats.free_bytes, self.disk_bytes, self.config.capacity_bytes - self.stats.used_bytes))
 
     @property
+    def offered_bytes(self) -> int:
+        """The unused capacity. Unpaid shares that would yield to an upload count as unused."""
+        needed = self.stats.used_bytes + self.stats.room_bytes - self._node.store.spare_bytes[0]
+        return max(0, self.stats.capacity_bytes - max(0, needed))
+
+    @property
     def is_paused(self) -> bool:
         """Whether it could not or should not take a share, so that being selected would only delay a put or a repair."""
-        is_full = self._has_problem("disk") or not self.stats.free_bytes
+        is_full = self._has_problem("disk") or not self.offered_bytes
         return self._node.stores and (is_full or bool(self.traffic.reached()) or self._is_shrinking)
 
     def _must_tell_pause(self) -> bool:

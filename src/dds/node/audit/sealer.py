@@ -12,6 +12,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Final
 
 from dds.ledger.records import CHAIN, PARAMS, UPGRADE, Segment
@@ -19,6 +20,7 @@ from dds.ledger.seals import seals_of
 from dds.ledger.versions import Rules
 from dds.ledger_client.watch import LedgerPort
 from dds.node.keep.garbage_collector import GarbageCollector
+from dds.node.keep.making_room import RoomMaker
 from dds.node.keep.service import own_encoding
 from dds.node.part import Part
 from dds.primitives.errors import CorruptError, NotFoundError
@@ -44,6 +46,7 @@ class Sealer(Part):
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="seal")
         self._held: dict[SegmentID, tuple[int, bytes, int]] = {}  # (first epoch, segment root, stripe mask)
         self._news = asyncio.Event()
+        self._room_maker: RoomMaker | None = None
         self._sealed = metrics.counter("dds_sealed_fragments_total", "Fragments that this node has sealed.")
 
     def jobs(self) -> Mapping[str, Worker]:
@@ -53,6 +56,7 @@ class Sealer(Part):
         await asyncio.to_thread(self._thread.shutdown)
 
     def follow(self, let_go: GarbageCollector) -> None:
+        self._room_maker = let_go.room_maker
         let_go.subscribe(lambda page: self.on_entries(page.entries))
 
     def on_entries(self, entries: Mapping[SegmentID, Segment | None]) -> None:
@@ -80,7 +84,8 @@ class Sealer(Part):
             hurry_s = asked_s + (since + params.seal_epochs / 2 - chain.epoch) * params.epoch_ms / 1000
             for root in await loop.run_in_executor(self._thread, self._unsealed, segment_id, segment_root, stripes):
                 began_s, before_bytes = loop.time(), self._taken_bytes()
-                self._sealed.add(await loop.run_in_executor(self._thread, self._seal, root))
+                seal = partial(loop.run_in_executor, self._thread, self._seal, root)
+                self._sealed.add(await (seal() if self._room_maker is None else self._room_maker.write(seal)))
                 if began_s < hurry_s and (self._others_wait() or self._taken_bytes() != before_bytes):
                     await asyncio.sleep((BUSY_TIME_PART - 1) * (loop.time() - began_s))
 

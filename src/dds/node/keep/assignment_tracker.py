@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,12 +16,14 @@ from dds.ledger.facts import Key
 from dds.ledger.params import Params
 from dds.ledger.records import (
     CHAIN,
+    ENDED,
     NODES,
     NUMBERS,
     PARAMS,
     RESERVATIONS,
     SEGMENTS,
     STANDINGS,
+    UPGRADE,
     Chain,
     Reservation,
     Segment,
@@ -31,11 +33,21 @@ from dds.ledger_client.heads import OtherLedger
 from dds.node.keep.ledger_history import HistoryPort, LedgerHistory
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
-from dds.protocol.garbage_collection import Fate, Holder, Noted, asked_about, fate_of, is_due_here, may_go
+from dds.protocol.garbage_collection import (
+    Fate,
+    Holder,
+    Noted,
+    Retention,
+    asked_about,
+    fate_of,
+    is_due_here,
+    may_go,
+    retention_of,
+    was_assigned,
+)
 from dds.protocol.rollback import Protection
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.reader import HoldKey
-from dds.storage.fragments.upkeep import is_short
 from dds.storage.node_state.unassigned import UnassignedLog
 
 LOG_FILE: Final = "unassigned.sqlite"
@@ -48,7 +60,7 @@ class Verdicts:
 
     epoch: int
     params: Params
-    is_short: bool  # the node has hardly any space left
+    is_short: bool  # a paid upload is waiting for space
     fates: Mapping[HoldKey, Fate]
     noted: Mapping[HoldKey, Noted]  # unassigned shares that this ledger once assigned; it may remove no others
     entries: Mapping[SegmentID, Segment | None]  # the ledger's entries for their segments
@@ -61,12 +73,12 @@ class Verdicts:
     def is_due_here(self, hold: HoldKey) -> bool:
         """Whether the share should be restored if it is in the trash."""
         noted = self.noted.get(hold)
-        return noted is None or is_due_here(self.fates[hold], noted, self.params, is_short=self.is_short)
+        return noted is None or is_due_here(self.fates[hold], noted, self.params, is_short=self.is_short, epoch=self.epoch)
 
 
 class AssignmentTracker:
     def __init__(self, node_id: NodeID, store: FragmentStore, ledger: HistoryPort, notes: UnassignedLog, root: Path) -> None:
-        self._node_id, self._store, self._ledger, self._notes = node_id, store, ledger, notes
+        self._node_id, self._ledger, self._notes = node_id, ledger, notes
         self.history = LedgerHistory(ledger, root, notes)
         self._number: tuple[int, int] | None = None  # history, number
 
@@ -113,6 +125,7 @@ class AssignmentTracker:
             else fate_of(entries[hold.segment], hold.root, hold.place, number, chain.epoch, params, holders)
             for hold in holds
         }
+        retentions = await self._retentions(entries, [hold for hold in holds if fates[hold] == Fate.ENDED], number)
         before = await asyncio.to_thread(self._notes.paid, fates)
         paid = {
             hold: now.updated(before.get(hold), entries[hold.segment], is_assigned=fate == Fate.ASSIGNED)
@@ -123,7 +136,28 @@ class AssignmentTracker:
             await self.history.save()  # so that a rollback of this head is noticed after a restart too
             await asyncio.to_thread(self._notes.note_paid, news)
         protected = frozenset(hold for hold, each in paid.items() if now.covers(each))
-        return await asyncio.to_thread(self._note, now, fates, entries, protected)
+        return await asyncio.to_thread(self._note, now, fates, entries, protected, retentions)
+
+    async def _retentions(
+        self, entries: Mapping[SegmentID, Segment | None], ended: Sequence[HoldKey], number: int
+    ) -> dict[HoldKey, Retention]:
+        """Look up why these shares have ended. Makes no request if there are none."""
+        if not ended:
+            return {}
+        gone = sorted({hold.segment for hold in ended if entries[hold.segment] is None})
+        upgrade, *found = await self._ledger.find_many([(UPGRADE, b""), *((ENDED, each) for each in gone)])
+        records = {segment: record for segment, record in zip(gone, found, strict=True) if record is not None}
+        # A disk that returns may bring shares of which this node has no note, erased ones among them.
+        ours = [
+            hold
+            for hold in ended
+            if hold.segment in records and was_assigned(records[hold.segment], hold.root, hold.place, number)
+        ]
+        await asyncio.to_thread(self._notes.note_ours, ours)
+        rules = 1 if upgrade is None else upgrade.version
+        return {
+            hold: retention_of(entries[hold.segment], records.get(hold.segment), hold.root, hold.place, rules) for hold in ended
+        }
 
     async def _read(self, keys: Sequence[Key]) -> tuple[Protection, Chain, Params, list[Any]]:
         """Read entries from the history that the node follows. A rollback noticed meanwhile may have invalidated them."""
@@ -150,12 +184,13 @@ class AssignmentTracker:
         fates: Mapping[HoldKey, Fate],
         entries: Mapping[SegmentID, Segment | None],
         protected: frozenset[HoldKey],
+        retentions: Mapping[HoldKey, Retention],
     ) -> Verdicts:
         assigned = {hold for hold, fate in fates.items() if fate == Fate.ASSIGNED}
-        ended = {hold for hold, fate in fates.items() if fate == Fate.ENDED}
         staying = assigned | protected  # these have no grace period
-        noted = self._notes.seen(staying, fates.keys() - staying, ended, now.epoch)
-        return Verdicts(now.epoch, now.params, bool(ended) and is_short(self._store), fates, noted, entries, protected)
+        noted = self._notes.seen(staying, fates.keys() - staying, retentions, now.epoch)
+        noted |= {hold: replace(noted[hold], retention=each) for hold, each in retentions.items() if hold in noted}
+        return Verdicts(now.epoch, now.params, False, fates, noted, entries, protected)
 
     async def _own_number(self) -> int:
         """The node's number may change after a rollback."""

@@ -5,9 +5,11 @@ decides whether to trust it, and fragment_store.py sets the trash window. Only s
 (storage/node_state/unassigned.py) are collected:
 
 1. The ledger no longer assigns the share here, and no open reservation awaits it. It is still held and announced.
-2. Its new holder has proven it, or its grace period is over, and `release_epochs` have passed, during which it may still be
+2. Its new holder has proven it, or its retention is over, and `release_epochs` have passed, during which it may still be
 audited. It moves to the trash, where it is served but not announced.
 3. After the trash window it is checked once more, and deleted. If no node holds it any more, it is restored.
+
+A share skips the trash if its release has served its notice, or if a paid upload needs its space (making_room.py).
 
 Nothing changes without a trusted ledger response. Segments are checked in paced batches, each at most once per epoch, and
 progress is saved on disk. A share stored unpaid before the node joined this ledger is kept and counted. A node without a ledger
@@ -23,7 +25,7 @@ import logging
 import threading
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
@@ -34,18 +36,21 @@ from dds.ledger_client.epoch_worker import EpochWorker
 from dds.ledger_client.watch import EpochClock
 from dds.node.keep.assignment_tracker import LOG_FILE, AssignmentTracker, Verdicts
 from dds.node.keep.ledger_history import HistoryPort
+from dds.node.keep.making_room import RoomMaker
 from dds.node.keep.service import CommitResult
 from dds.node.part import Part
-from dds.primitives.errors import DDSError
+from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import ID_BYTES, NodeID, SegmentID, id_text
-from dds.protocol.garbage_collection import Fate, grace_epochs
+from dds.protocol._erasure import REWRITE_MS
+from dds.protocol.garbage_collection import Fate, epochs_left
 from dds.protocol.rollback import Rollback
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
 from dds.runtime.workers import Worker
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.reader import HoldKey
-from dds.storage.fragments.upkeep import restart_trash_window
+from dds.storage.fragments.upkeep import purge_now, restart_trash_window
+from dds.storage.node_state.spare_shares import Kind, Spare
 from dds.storage.node_state.unassigned import UnassignedLog
 
 SEGMENTS_PER_STEP: Final = 32
@@ -110,6 +115,8 @@ class GarbageCollector(Part):
     ) -> None:
         self._store, self._announcer = store, said
         self._notes = UnassignedLog(directory / LOG_FILE)
+        self._count_spare()
+        self.room_maker = RoomMaker(store, self.evict)
         self.fates = AssignmentTracker(node_id, store, ledger, self._notes, directory)
         self._clock = EpochClock(ledger)
         self._turn = threading.Lock()  # serializes commits and releases, which both check before they act
@@ -161,12 +168,13 @@ class GarbageCollector(Part):
         share = HoldKey(done.encoding.segment_id, done.encoding.root(), done.index)
         with self._turn:
             self._notes.committed(share, reservation, self.fates.history.current())
-            if share not in self._store.holds([share.segment]):  # released after the commit and before this note of it
-                self._store.restore(share)
+            # It may have been released after the commit and before this note of it.
+            if share not in self._store.holds([share.segment]) and not self._store.restore(share):
+                raise UnavailableError("the share was deleted while it was committed again", hint="send it again")
         self.fates.history.wake()
 
     def promise(self, shares: Sequence[HoldKey], until_epoch: int) -> list[HoldKey]:
-        """Keep these shares until that epoch, even if space is short. Returns those that are still held. Blocks on the disk."""
+        """Keep these shares until that epoch, even if an upload waits. Returns those still held. Blocks on the disk."""
         with self._turn:
             held = self._store.holds([share.segment for share in shares])
             kept = [share for share in shares if share in held]
@@ -210,6 +218,7 @@ class GarbageCollector(Part):
                 break
             await asyncio.sleep(STEP_PAUSE_S)
         await asyncio.to_thread(self._notes.set_cursor, b"")
+        await asyncio.to_thread(self._count_spare)
         if not first:
             self._report_kept(kept)
         return released
@@ -230,7 +239,64 @@ class GarbageCollector(Part):
         await self._restore([hold for hold in trashed if hold not in being_unlinked and said.is_due_here(hold)])
         gone = [hold for hold in held if said.may_go(hold) and await self._release(hold, said.epoch)]
         await asyncio.to_thread(self._count, [hold for hold in held if hold not in gone], said, kept)
+        if said.noted:
+            discarded = [hold for hold in (*gone, *trashed) if _is_discarded(hold, said) and await self._purge(hold, said)]
+            await asyncio.to_thread(self._note_spare, [hold for hold in said.noted if hold not in discarded], said)
         return len(gone)
+
+    async def evict(self, wanted_bytes: int, with_packed: bool) -> bool:
+        """Delete unpaid shares of at least this size for a waiting upload. Returns whether any went; in doubt, none does."""
+        while chosen := await asyncio.to_thread(
+            self._notes.spare.choose, wanted_bytes, Kind.ROOM if with_packed else Kind.FILES
+        ):
+            try:
+                said = await self.fates.ask(list(chosen))
+            except DDSError as error:
+                event(_log, logging.WARNING, "no room is made: the ledger does not say what may go", error=error)
+                return False
+            if await asyncio.to_thread(self._note_spare, list(chosen), said) != chosen:
+                continue  # some were paid for again, or promised
+            gone = [
+                hold
+                for hold, spare in chosen.items()
+                if await self._release(hold, said.epoch) and await self._purge(hold, said, is_urgent=spare.kind == Kind.PACKED)
+            ]
+            self._moved.add(len(gone), "evicted")
+            await asyncio.to_thread(self._count_spare)
+            return bool(gone)
+        return False
+
+    def _note_spare(self, holds: Sequence[HoldKey], said: Verdicts) -> dict[HoldKey, Spare]:
+        """Record and return those that would yield to an upload."""
+        spare = {}
+        for hold in filter(replace(said, is_short=True).may_go, holds):
+            in_files, packed, room = self._store.space_of(hold)
+            if (size := in_files or packed or room) and not self._notes.is_promised(hold, said.epoch):
+                of_files = Kind.TRASH if said.may_go(hold) else Kind.FILES
+                kind = of_files if in_files else Kind.PACKED if packed else Kind.ROOM
+                spare[hold] = Spare(kind, said.noted[hold].since_epoch, size)
+        self._notes.spare.note(holds, spare)
+        return spare
+
+    def _count_spare(self) -> None:
+        self._store.spare_bytes = self._notes.spare.totals()
+
+    async def _purge(self, hold: HoldKey, said: Verdicts, *, is_urgent: bool = False) -> bool:
+        """Delete a share that is in the trash. `is_urgent`: its space in the journal is needed now."""
+        rewrite_by_ms = 0 if is_urgent else None
+        if not is_urgent and (discard := said.noted[hold].retention.discard_epoch) is not None:
+            # Counted from the end of the notice, so that a node that was off still keeps an erasure's date.
+            rewrite_by_ms = said.params.genesis_ms + discard * said.params.epoch_ms + REWRITE_MS
+
+        def purge() -> bool:
+            with self._turn:
+                if is_gone := purge_now(self._store, hold, rewrite_by_ms):
+                    self._notes.forget(hold)
+                return is_gone
+
+        is_gone = await asyncio.to_thread(purge)
+        self._moved.add(is_gone, "unlinked")
+        return is_gone
 
     def _count(self, holds: Sequence[HoldKey], said: Verdicts, kept: Kept) -> None:
         unassigned = [hold for hold in holds if said.fates[hold] != Fate.ASSIGNED]
@@ -241,7 +307,7 @@ class GarbageCollector(Part):
             if hold in said.noted:
                 kept.bytes[said.fates[hold]] += self._store.share_bytes([hold])
             if hold in said.noted and said.fates[hold] == Fate.ENDED:
-                last = said.epoch + max(0, grace_epochs(said.params) - said.noted[hold].ended_epochs)
+                last = said.epoch + epochs_left(said.noted[hold], said.epoch, said.params)
                 until_ms = said.params.genesis_ms + last * said.params.epoch_ms
                 kept.until_ms = until_ms if kept.until_ms is None else min(until_ms, kept.until_ms)
 
@@ -283,6 +349,10 @@ class GarbageCollector(Part):
             await asyncio.to_thread(self._notes.forget, hold)
         self._moved.add(len(gone), "unlinked")
         return gone
+
+
+def _is_discarded(hold: HoldKey, said: Verdicts) -> bool:
+    return said.may_go(hold) and said.noted[hold].retention.discard_epoch is not None
 
 
 async def restore_all(store: FragmentStore, said: Announcements, holds: Sequence[HoldKey]) -> int:

@@ -206,5 +206,7 @@ def _revivable(said: Verdicts) -> list[HoldKey]:
         hold
         for hold, fate in said.fates.items()
         if hold not in _lost(said)
-        and is_revivable(said.entries[hold.segment], fate, said.noted.get(hold), said.params, is_short=said.is_short)
+        and is_revivable(
+            said.entries[hold.segment], fate, said.noted.get(hold), said.params, is_short=said.is_short, epoch=said.epoch
+        )
     ]

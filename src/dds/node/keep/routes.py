@@ -75,6 +75,7 @@ from dds.wire.retrieval import PopularityReply, PopularityRequest
 from dds.wire.rooms import ROOM_REPLY_BYTES_MAX, ROOMS_PATH
 
 if TYPE_CHECKING:
+    from dds.node.keep.making_room import RoomMaker
     from dds.node.reads.popularity import PopularityCounter
     from dds.node.reads.port import ReadingMeter
 
@@ -111,6 +112,7 @@ class RouteHooks:
     )
     make_room: Callable[[Manifest], Awaitable[bool]] | None = None  # for a rejected manifest; may query the ledger
     packed: Callable[[SegmentID], None] | None = None  # instead of `published`, for a pack from its own publisher
+    room_maker: RoomMaker | None = None  # on a paid node
 
 
 class NodeRoutes:
@@ -254,10 +256,23 @@ class NodeRoutes:
         wanted = Staged(sum(map(len, fragments)), len(fragments))
         if self._quota.is_crowded(peer, wanted.size + before.size):
             await self._make_room(peer, upload, wanted, before)
-        self._quota.take(peer, upload, wanted, self._now(), before=before)
-        work = asyncio.get_running_loop().run_in_executor(self._pool, stage)
-        work.add_done_callback(lambda done: self._quota.landed(peer, upload, wanted, kept=done.exception() is None))
-        return await asyncio.shield(work)
+
+        async def attempt() -> T:
+            self._quota.take(peer, upload, wanted, self._now(), before=before)
+            work = asyncio.get_running_loop().run_in_executor(self._pool, stage)
+            work.add_done_callback(lambda done: self._quota.landed(peer, upload, wanted, kept=done.exception() is None))
+            return await asyncio.shield(work)
+
+        return await self._write(attempt, partial(self._pays, peer))
+
+    async def _write(self, work: Callable[[], Awaitable[T]], is_paid: Callable[[], Awaitable[bool]] | None = None) -> T:
+        maker = self._faces.room_maker
+        return await (work() if maker is None else maker.write(work, is_paid))
+
+    async def _pays(self, peer: NodeID) -> bool:
+        with suppress(DDSError):
+            await self._note_payers({peer})
+        return self._quota.is_payer(peer)
 
     async def _discard(self, peer: NodeID, upload: UploadID) -> None:
         mark = self._quota.mark(peer, upload)
@@ -330,7 +345,7 @@ class NodeRoutes:
     ) -> CommitReply | CommitAnswer:
         peer, upload = _writer(request), UploadID(message.upload)
         mark = self._quota.mark(peer, upload)
-        done = await self._run(self._service.commit, peer, message, bytes_max)
+        done = await self._write(lambda: self._run(self._service.commit, peer, message, bytes_max))
         self._quota.correct(peer, upload, done.left, mark)
         if self._faces.reserved is not None:
             await self._run(self._faces.reserved, done, message.contract[:ID_BYTES])
@@ -339,7 +354,12 @@ class NodeRoutes:
         return CommitAnswer(done.receipt, done.manifest_kept) if wants_all else CommitReply(done.receipt)
 
     async def _manifest(self, request: Request, message: ManifestRequest) -> ManifestReply:
-        manifest, kept = await self._run(self._service.keep_manifest, message.manifest, request.peer)
+        async def is_paid() -> bool:
+            return await self._run(self._service.is_by_encoder, message.manifest) or await self._pays(_writer(request))
+
+        manifest, kept = await self._write(
+            lambda: self._run(self._service.keep_manifest, message.manifest, request.peer), is_paid
+        )
         if not kept and self._faces.make_room is not None and await self._faces.make_room(manifest):
             _, kept = await self._run(self._service.keep_manifest, message.manifest)
         if kept and manifest.members and request.peer == bytes(manifest.publisher) and self._faces.packed is not None:

@@ -214,6 +214,11 @@ class NodeService:
             file_now(self._store, manifest)
         return manifest, is_kept
 
+    def is_by_encoder(self, raw: bytes) -> bool:
+        """Whether the publisher of a manifest that `keep_manifest` has verified encoded one of its segments here."""
+        manifest = own_manifest(raw)
+        return has_encoded(self._store, manifest.publisher, self._store.known(named_segments(manifest)))
+
     def is_withdrawn(self, manifest: Manifest) -> bool:
         return self._store.manifest_of(_withdrawals.withdrawal_name(manifest), manifest.publisher) is not None
 

@@ -117,6 +117,8 @@ class FragmentStore(FragmentReader):
         self.recovery = Recovery()
         self._reserve_lock = threading.Lock()
         self._reserved = 0
+        self.compacting = threading.Lock()  # two steps at once could drop a pack that only one has finished
+        self.spare_bytes = (0, 0)  # what the garbage collector would free for an upload: of the quota, and of the device
         self._disk_of = cache(lambda directory: file_system(directory).disk)  # every write asks
         self._has_failed = False  # a write has, and `check_writable` has not succeeded since
         with disk_errors(f"opening the store {path}"):
@@ -517,6 +519,11 @@ class FragmentStore(FragmentReader):
         own_files = t["committed_bytes"] + t["staged_bytes"] + t["trash_bytes"] + t["table_bytes"] - t["packed_bytes"]
         return own_files + t["doomed_bytes"] + self.log.bytes_total + self.home.index_bytes() + self.index.room_bytes
 
+    def lacking_bytes(self, wanted: int) -> int:
+        """How much must be freed before a write fits. `wanted` is the field of its DiskFullError. Raises OSError."""
+        free = min(self.config.capacity_bytes - self._used_estimate(), self.device_free_bytes())
+        return max(0, wanted + self._reserved - free)
+
     @contextmanager
     def _reserving(self, incoming: list[Image], extra: int = 0) -> Iterator[None]:
         """Reserve space under the quota before anything is written."""
@@ -527,7 +534,7 @@ class FragmentStore(FragmentReader):
             if used + wanted > self.config.capacity_bytes:
                 raise DiskFullError(
                     f"this node's quota of {self.config.capacity_bytes} bytes is full",
-                    hint="raise the node's capacity, or wait for the trash to be purged",
+                    hint="raise the node's capacity",
                     used=used,
                     wanted=wanted,
                 )

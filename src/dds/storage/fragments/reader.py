@@ -261,6 +261,18 @@ class FragmentReader:
         with disk_errors("looking up segments"), self._read_lock:
             return sum(int(self._reader.db.execute(query, hold).fetchone()[0]) for hold in holds)
 
+    def space_of(self, hold: HoldKey) -> tuple[int, int, int]:
+        """The bytes that a share takes in files, in packs and as a room. A fragment of several shares is split among them."""
+        query = (
+            "SELECT home, place, length / (SELECT count(*) FROM refs r WHERE r.root = f.root) FROM holds JOIN refs USING(hid) "
+            "JOIN fragments f ON f.root = refs.root WHERE segment = ? AND segment_root = ? AND idx = ?"
+        )
+        with disk_errors("looking up segments"), self._read_lock:
+            rows = self._reader.db.execute(query, hold).fetchall()
+            room = self._reader.room_of(*hold)
+        in_files = sum(size for home, place, size in rows if home == OWN_FILE and not self.files.is_away(place))
+        return in_files, sum(size for home, _, size in rows if home != OWN_FILE), 0 if room is None else room.size
+
     def holding(self, segment_ids: Sequence[SegmentID]) -> list[list[int]]:
         """Return the held indices of each segment, in any encoding; empty if there are none."""
         with disk_errors("looking up segments"), self._read_lock:

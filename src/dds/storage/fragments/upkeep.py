@@ -36,6 +36,7 @@ SHORT_PART = 20  # a store is short of space when less than 1/20 of its capacity
 COMPACT_BUDGET_BYTES = MIB
 SCRUB_BUDGET_BYTES = 8 * MIB
 SCRUB_ITEM_BYTES_MIN = 64 << 10  # the scrub's minimum charge per item: a lookup and a seek cost as much
+_NEVER_MS = (1 << 63) - 1
 _LIVE_RECORD_BYTES = 160  # approximate journal space of a live fragment or hold, besides its blobs
 
 
@@ -57,7 +58,7 @@ class Problem:
     users: tuple[tuple[SegmentID, SegmentRoot, int], ...] = ()
 
 
-def is_short(store: FragmentStore) -> bool:
+def is_short(store: FragmentStore) -> bool:  # released name
     """Return whether space is so low that paid uploads may soon be refused."""
     return min(store.stats().free_bytes, store.device_free_bytes()) < store.config.capacity_bytes // SHORT_PART
 
@@ -74,6 +75,20 @@ def restart_trash_window(store: FragmentStore, holds: Sequence[HoldKey]) -> None
         store.writer.submit(prepare)
 
 
+def purge_now(store: FragmentStore, hold: HoldKey, rewrite_by_ms: int | None) -> bool:
+    """Delete a share from the trash, and return whether it was there. The journal is rewritten by that wall-clock time."""
+
+    def prepare(index: Index) -> Draft[bool]:
+        if (row := index.hold_of(*hold)) is None or row[2] is None:
+            return Draft(False)
+        if rewrite_by_ms is not None:
+            index.set("rewrite_by_ms", min(rewrite_by_ms, index.get("rewrite_by_ms", _NEVER_MS)))
+        return Draft(True, [Purge(*hold)])
+
+    with disk_errors("deleting a share"):
+        return store.writer.submit(prepare)
+
+
 class Upkeep:
     """Not thread-safe."""
 
@@ -85,13 +100,9 @@ class Upkeep:
     # Expiry
 
     def due(self, items: int = SWEEP_ITEMS) -> list[HoldKey]:
-        """List what the next `sweep_step` would purge if approved. When space is short, the trash window is ignored."""
+        """List what the next `sweep_step` would purge if approved."""
         store = self._store
-        return store.trash_before(store.time.now_ms() - self._window_ms(is_approved=True), items)
-
-    def _window_ms(self, *, is_approved: bool) -> int:
-        """The trash window. It is shortened only if the caller approves each purge, after asking the ledger."""
-        return 0 if is_approved and is_short(self._store) else self._store.config.trash_window_ms
+        return store.trash_before(store.time.now_ms() - store.config.trash_window_ms, items)
 
     def sweep_step(self, items: int = SWEEP_ITEMS, approved: Collection[HoldKey] | None = None) -> Swept:
         """Expire, purge and unlink up to `items` each. If `approved` is given, purge only those shares.
@@ -102,7 +113,7 @@ class Upkeep:
         store = self._store
         now_ms = store.time.now_ms()
         with disk_errors("sweeping the store"):
-            until_ms = now_ms - self._window_ms(is_approved=bool(approved))
+            until_ms = now_ms - store.config.trash_window_ms
             expired = store.writer.submit(lambda index: self._expire(index, now_ms, items))
             purged = store.writer.submit(lambda index: self._purge(index, until_ms, items, approved))
             unlinked = self._unlink(items)
@@ -156,12 +167,22 @@ class Upkeep:
         Raises:
             StorageError
         """
-        with disk_errors("compacting the store"):
+        with disk_errors("compacting the store"), self._store.compacting:
             self._store.writer.submit(self._plan_rewrite)
             at_work, at_end = self._store.writer.submit(lambda index: self._compact(index, budget_bytes))
             if at_end:
                 self._drop_pack()
         return at_work
+
+    def reclaim_step(self) -> bool:
+        """Free some space of deleted shares. Returns False if there is none. Raises StorageError."""
+        with disk_errors("sweeping the store"):
+            return bool(self._unlink(SWEEP_ITEMS)) or self.compact_step()
+
+    def can_rewrite(self) -> bool:
+        """Whether the device has room to compact any pack. Raises StorageError."""
+        with disk_errors("examining the disk"):
+            return self._has_room_for(max(self._store.log.sizes.values()))
 
     def garbage_bytes(self) -> int:
         """Estimate the journal bytes that are no longer needed."""
@@ -173,10 +194,12 @@ class Upkeep:
     def _plan_rewrite(self, index: Index) -> Draft[None]:
         """Deleted fragments must not stay in a pack for ever, however little space they take."""
         log, now_ms = self._store.log, self._store.time.now_ms()
-        if (last_ms := index.get("rewrite_ms")) and now_ms < last_ms + REWRITE_MS:
+        is_promised = self._store.time.wall_ms >= index.get("rewrite_by_ms", _NEVER_MS)
+        if (last_ms := index.get("rewrite_ms")) and now_ms < last_ms + REWRITE_MS and not is_promised:
             return Draft(None)
         index.set("rewrite_ms", now_ms)
-        if last_ms:
+        if last_ms or is_promised:
+            index.set("rewrite_by_ms", _NEVER_MS)
             index.set("rewrite_through", log.current)
             log.begin_new_next()
         return Draft(None, noted=True)

@@ -26,12 +26,13 @@ from dds.protocol.rollback import Paid
 from dds.storage.disk.database import Database, Layout
 from dds.storage.disk.sqlite_file import SMALL_PAGE_BYTES, Durability
 from dds.storage.fragments.reader import HoldKey
+from dds.storage.node_state import spare_shares
 
 VERSION: Final = 1
 TIME_MS_MAX: Final = (1 << 63) - 1  # the most that SQLite stores
 COMMITS_MAX: Final = 1 << 20  # rows; the oldest are dropped, as their reservations have long expired
 
-_SCHEMA: Final = """
+_SCHEMA: Final = f"""{spare_shares.SCHEMA}
 CREATE TABLE IF NOT EXISTS commits(at INTEGER PRIMARY KEY, segment BLOB, root BLOB, place INT, reservation BLOB,
   UNIQUE(segment, root, place, reservation));
 CREATE INDEX IF NOT EXISTS commits_reservation ON commits(reservation);
@@ -73,6 +74,7 @@ class UnassignedLog:
             StorageError
         """
         self._db = Database(path, _LAYOUT)
+        self.spare = spare_shares.SpareShares(self._db)
 
     def close(self) -> None:
         self._db.close()
@@ -151,7 +153,13 @@ class UnassignedLog:
                     noted[hold] = self._unassigned(hold, epoch, now if hold in ended else None)
         return noted
 
+    def note_ours(self, holds: Sequence[HoldKey]) -> None:
+        """Record that this ledger once assigned these shares here."""
+        with self._db.transaction("recording assignments"):
+            self._db.executemany("INSERT OR IGNORE INTO ours VALUES (?, ?, ?)", holds)
+
     def _assigned(self, hold: HoldKey) -> None:
+        self._db.execute(spare_shares.FORGET, hold)
         self._db.execute("DELETE FROM unassigned WHERE segment = ? AND root = ? AND place = ?", hold)
         self._db.execute(_NOT_ENDED, hold)
 

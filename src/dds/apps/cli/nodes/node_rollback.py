@@ -44,7 +44,7 @@ def rollback(
         return
     if accept:
         file.accept(alarm)
-    then = "alarm cleared: shares that the ledger does not pay for are deleted after the grace period, usually 7 days"
+    then = "alarm cleared: shares that the ledger does not pay for are deleted after the grace period, usually 7 to 60 days"
     session.result({"rollback": check.detail, "accepted": accept}, then if accept else check.found)
     if not accept:
         session.say(f"{command_hint('node status', session)} shows how much is unpaid; {NEXT_STEPS}")

@@ -13,12 +13,15 @@ from msgspec.structs import replace
 from dds.harness.sim.tester.world import DELETION_STOP_S, World
 from dds.harness.sim.virtual.system import patch
 from dds.ledger import machine, queues
+from dds.ledger.notice import expired_epochs
+from dds.ledger.params import Params
 from dds.ledger.records import RENT, EpochRecord
 from dds.ledger.rules import witnesses
 from dds.ledger.rules.holding import end_due
 from dds.ledger.rules.rates import rent_of, tick
 from dds.ledger.state import State
 from dds.node.keep import manifest_sync
+from dds.protocol import garbage_collection
 from dds.storage.fragments import storetime
 from dds.storage.node_state.unassigned import UnassignedLog
 
@@ -31,6 +34,18 @@ def count_skipped_epochs(world: World) -> None:
     _on_nodes()
     _without_misses(world)
     _in_fewer_slices()
+
+
+def delete_expired_in_leaps(world: World, leap_s_min: float = 2 * DELETION_STOP_S) -> None:
+    """In a long leap, nodes give up expired shares after the grace period, as they may if uploads need the space.
+
+    Nodes see only the last two weeks of a leap. Content that has expired by mistake would otherwise still be read back.
+    """
+
+    def kept_epochs(params: Params) -> int:
+        return params.grace_ms // params.epoch_ms if world.leap_s > leap_s_min else expired_epochs(params)
+
+    patch(garbage_collection, expired_epochs=kept_epochs)
 
 
 def _in_fewer_slices() -> None:

@@ -20,7 +20,7 @@ from dds.apps.cli.common import exits
 from dds.erasure.geometry import STANDARD
 from dds.harness.sim.tester._disasters import Disasters
 from dds.harness.sim.tester._erasure import ERASURES, Erasures
-from dds.harness.sim.tester._leaps import count_skipped_epochs
+from dds.harness.sim.tester._leaps import count_skipped_epochs, delete_expired_in_leaps
 from dds.harness.sim.tester._payments import Payments
 from dds.harness.sim.tester._stories import STORIES, Stories
 from dds.harness.sim.tester._volunteers import CHORES, Volunteers
@@ -159,6 +159,7 @@ class Run:
 
     async def play(self) -> None:
         world, random, users = self._world, self._random, self._users
+        delete_expired_in_leaps(world)
         self._features = self._options.features or random.sample(FEATURES, random.choice((1, 2, 2, 3)))
         kinds = [each for each in FAULTS if each not in COSTLY_FAULTS or random.random() < COSTLY_CHANCE]
         self._kinds = self._options.faults or random.sample(kinds, random.choice((1, 2, 2, 3)))

@@ -156,6 +156,7 @@ class World:
         self.steps: list[asyncio.Task[None]] = []  # that overlap with later ones
         self.steps_begun = self.steps_running = 0
         self.skipped_epochs: list[range] = []
+        self.leap_s = 0.0  # the length of the leap that is under way
         self.on_leap: list[Callable[[], None]] = []
         self.on_kill: list[Callable[[Host], None]] = []  # called when a command or a daemon is killed
         self.words: dict[Process, set[str]] = {}  # the arguments of each command
@@ -358,11 +359,13 @@ class World:
             now_s = self.scheduler.now_s
             self.skipped_epochs.append(range(int(now_s // HOUR_S), int((now_s + seconds) // HOUR_S)))
         last = [DELETION_STOP_S] * 2 if seconds > 2 * DELETION_STOP_S and len(self.nodes) <= DELETION_NODES_MAX else []
+        self.leap_s = seconds
         for part_s in (seconds - sum(last), *last):
             await self._until_quiet()
             self.scheduler.leap(part_s)
             await asyncio.sleep(AWAKE_S)
         await self._until_quiet()
+        self.leap_s = 0.0
         for listener in self.on_leap:
             listener()
 
