@@ -7,7 +7,7 @@ import pytest
 from dds.client.alerts import channels
 from dds.harness.sim.tester._volunteers import CHORES
 from dds.harness.sim.tester.world import CAPACITY_BYTES, DAY_S, HOUR_S
-from dds.node._monitor import channels, monitor
+from dds.node._monitor import monitor
 from dds.primitives.ids import id_text, short_id
 from dds.storage.disk.fileops import FileOps
 from tests.sim.test_erasure import put

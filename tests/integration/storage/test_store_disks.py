@@ -31,6 +31,7 @@ from dds.storage.fragments.store_identity import (
 )
 from dds.storage.fragments.upkeep import Upkeep
 from dds.storage.homes.home import NodeHome
+from dds.storage.homes.keyfile import load_or_create_key
 from tests.support.pages import REPOSITORY
 from tests.support.storage.store_kit import OWNER, SMALL, UPLOAD, content_of, open_store, raw_of, segment_of, sweep_all
 
@@ -47,10 +48,16 @@ def keep(store, data):
     store.commit(UPLOAD, OWNER, encoding := segment_of([data]), raw_of(encoding), 0)
 
 
+def new_node(root):
+    (files := NodeHome(root / "node")).root.mkdir(0o700)
+    load_or_create_key(files.key_file)
+    return files
+
+
 def two_disks(root):
-    for name in "node", "second", "new":
+    for name in "second", "new":
         (root / name).mkdir(parents=True)
-    with open_store((files := NodeHome(root / "node")).store_dir, ops=FirstIsFull()) as store:
+    with open_store((files := new_node(root)).store_dir, ops=FirstIsFull()) as store:
         note_store(files, store.home.salt)
         keep(store, PACKED)
         keep(store, ON_FIRST)
@@ -226,7 +233,7 @@ def test_a_store_from_an_older_backup_takes_the_newer_shares_of_its_further_disk
 
 
 def test_a_move_that_is_repeated_from_a_backup_keeps_the_shares_of_both_stores(tmp_path):
-    (files := NodeHome(tmp_path / "node")).root.mkdir()
+    files = new_node(tmp_path)
     run(files, adding=[PACKED])
     backup = shutil.copytree(files.root, tmp_path / "backup")
     move(files, tmp_path)
@@ -252,7 +259,7 @@ def test_a_further_disk_is_not_moved_over_its_newer_self(tmp_path):
 
 
 def test_the_only_store_is_taken_back_after_it_was_given_up(tmp_path):
-    (files := NodeHome(tmp_path / "node")).root.mkdir()
+    files = new_node(tmp_path)
     run(files, adding=[PACKED, ON_FIRST])
     disk = files.store_dir.rename(tmp_path / "store")
     open_store(tmp_path / "dds-store-of-another-node").close()
@@ -263,9 +270,22 @@ def test_the_only_store_is_taken_back_after_it_was_given_up(tmp_path):
 
 
 def test_files_are_no_leftovers_when_the_journal_is_gone(tmp_path):
-    (files := NodeHome(tmp_path / "node")).root.mkdir()
+    files = new_node(tmp_path)
     run(files, adding=[ON_FIRST])
     shutil.rmtree(files.store_dir / "packs")
     run(files)
     fsck(files.store_dir, repair=True)
     assert copies_of(tmp_path, ON_FIRST) == 1
+
+
+@pytest.mark.parametrize("has_key", [True, False])
+def test_a_node_that_has_lost_its_home_recognizes_its_further_disk_by_its_key(tmp_path, has_key):
+    key = two_disks(tmp_path).key_file.read_bytes()
+    shutil.rmtree(tmp_path / "node")
+    files = new_node(tmp_path)
+    if has_key:
+        files.key_file.write_bytes(key)
+    run(files)
+    find_given_up(files, (tmp_path / "second").rename(tmp_path / "elsewhere"))
+    assert run(files) == 2 * has_key and copies_of(tmp_path, ON_SECOND) == 1
+    assert_holds(files, *[PACKED, ON_SECOND] * has_key)

@@ -254,6 +254,11 @@ class GarbageCollector(Part):
             except DDSError as error:
                 event(_log, logging.WARNING, "no room is made: the ledger does not say what may go", error=error)
                 return False
+            if any(
+                fate != Fate.ASSIGNED and hold not in said.noted and hold not in said.protected
+                for hold, fate in said.fates.items()
+            ):
+                return False  # the answer is not trusted
             if await asyncio.to_thread(self._note_spare, list(chosen), said) != chosen:
                 continue  # some were paid for again, or promised
             gone = [

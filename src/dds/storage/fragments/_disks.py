@@ -3,6 +3,7 @@
     disks/N         a link to a directory on another disk, whose file DISK names this store and N
     frags/DDDDDDD   a link to ../disks/N/DDDDDDD, for the directories that are there
     disks/N.lost    a disk that was given up, and is used again if it returns
+    disks/node-ID   names the node, which can then recognize the store after it has lost its home
     disks/former-*  a link to a former store (former_stores.py)
 
 Source: docs/spec/fragment-store.md, "Several disks".

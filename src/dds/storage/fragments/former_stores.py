@@ -68,7 +68,7 @@ class FormerStores:
     def _take_back(self, former: Former) -> Generator[list[HoldKey]]:
         home = self._store.home
         absent = (*missing_disks(home.path, home.salt), *lost_disks(home.path))
-        if any(link.readlink().parent == former.link.readlink() for link in absent):
+        if (former.link / "frags").exists() and any(link.readlink().parent == former.link.readlink() for link in absent):
             return  # its large fragments are still the open store's, and must first become that disk (returning_disks.py)
         with closing(StoreHome(former.link.resolve(), FileOps(), create=False)) as home:
             log = PackLog(FileOps(), home.packs, home.salt)
@@ -143,7 +143,10 @@ class _Merge:
             draft.operations += [room] if room else []
             return draft
 
-        return store.writer.submit(prepare)
+        is_new = store.writer.submit(prepare)
+        for root in split_roots(roots) if is_new else ():  # at once, because both stores may be on one nearly full disk
+            self._delete_file(FragmentRoot(root))
+        return is_new
 
     def _take_fragment(self, root: FragmentRoot) -> bool:
         """Stage it, unless the store has it intact. Returns whether the store has it now."""
@@ -172,7 +175,8 @@ class _Merge:
         """The files with this number. Both stores may have used it, on different disks."""
         ours = self._store.home
         name = self._store.files.path(number).relative_to(ours.frags)
-        paths = (each / name for each in (ours.frags, self._home.frags, *ours.mounted_disks(), *self._home.mounted_disks()))
+        theirs = self._home.frags, *self._home.mounted_disks(), self._home.path.parent  # the last, for a journal's copy
+        paths = (each / name for each in (ours.frags, *ours.mounted_disks(), *theirs))
         return list(dict.fromkeys(path.resolve() for path in paths if path.exists()))
 
     def _take_manifest(self, cid: CID, publisher: PublisherID) -> None:
@@ -192,13 +196,16 @@ class _Merge:
 
     def delete_files(self) -> None:
         """Delete the former store's files that the open store does not use."""
-        store = self._store
-        for root, number in self._index.db.execute("SELECT root, place FROM fragments WHERE home = ?", (OWN_FILE,)):
-            place = self._index.place_of(root)
-            for path in self._files(number):
-                # Those in the open store's own directories are its business: it may be writing them.
-                if path != store.files.path(number).resolve() and place and _checked(path, root, place) is not None:
-                    path.unlink()
+        for (root,) in self._index.db.execute("SELECT root FROM fragments WHERE home = ?", (OWN_FILE,)):
+            self._delete_file(root)
+
+    def _delete_file(self, root: FragmentRoot) -> None:
+        if (place := self._index.place_of(root)) is None or place.home != OWN_FILE:
+            return
+        for path in self._files(place.place):
+            # Never one in the open store's own directories: it may be using it.
+            if path != self._store.files.path(place.place).resolve() and _checked(path, root, place) is not None:
+                path.unlink()
 
 
 def _checked(path: Path, root: FragmentRoot, place: FragmentPlace) -> bytes | None:

@@ -16,6 +16,7 @@ from dds.primitives.errors import ConfigError
 from dds.storage.disk.fileops import FileOps, disk_errors, write_atomic
 from dds.storage.fragments._disks import (
     COPY,
+    DISKS,
     abandon_missing,
     add_former,
     added_disks,
@@ -29,6 +30,7 @@ from dds.storage.fragments._disks import (
 from dds.storage.fragments.packs import PackLog
 from dds.storage.fragments.store_home import read_salt
 from dds.storage.homes.home import NodeHome
+from dds.storage.homes.keyfile import load_key
 
 FILE_NAME: Final = "store.id"
 DISKS_FILE: Final = "store.disks"  # the further disks, each followed by a NUL, for when the first cannot tell
@@ -75,10 +77,18 @@ def note_store(files: NodeHome, salt: bytes) -> None:
 
 
 def note_disks(files: NodeHome) -> None:
-    """Record where the further disks are. Raises like `check_store`."""
+    """Record where the further disks are, and whose they are. Raises like `check_store`."""
     with disk_errors("recording the store's disks"):
         if (disks := [link.readlink() for link in added_disks(files.store_dir)]) != _noted_disks(files):
             write_atomic(files.root / DISKS_FILE, b"".join(os.fsencode(each) + b"\0" for each in disks))
+        if (disks or files.store_link.is_symlink()) and not (label := files.store_dir / _label(files)).is_symlink():
+            FileOps().make_directory(label.parent)
+            set_link(label, Path("..", "FORMAT"))
+
+
+def _label(files: NodeHome) -> Path:
+    """A link, so that a move and the journal's copy carry it along with the others."""
+    return Path(DISKS, f"node-{load_key(files.key_file).public.hex()}")
 
 
 def _noted_disks(files: NodeHome) -> list[Path]:
@@ -127,15 +137,15 @@ def fail_over(files: NodeHome) -> None:
 
 
 def find_given_up(files: NodeHome, place: Path) -> list[Path]:
-    """Have the store take shares back from the stores in `place` that this node gave up. Raises StorageError."""
+    """Have the store take shares back from the stores in `place` that this node gave up or forgot. Raises StorageError."""
     found = []
     with disk_errors(f"looking for a former store in {place}"):
-        for salt in map(bytes.fromhex, _given_up(files)):
-            for path in (place, place / "store", *sorted(place.glob("dds-store-*"))):
-                with suppress(ConfigError, PermissionError):  # it is somebody else's
-                    if read_salt(path) == salt != own_salt(files):
-                        add_former(files.store_dir, path, salt)
-                        found.append(path)
+        for path in (place, place / "store", *sorted(place.glob("dds-store-*")), *sorted(place.glob(f"dds-store-*/{COPY}"))):
+            with suppress(ConfigError, PermissionError):  # it is somebody else's
+                salt = read_salt(path)
+                if salt and salt != own_salt(files) and (salt.hex() in _given_up(files) or (path / _label(files)).is_symlink()):
+                    add_former(files.store_dir, path, salt)
+                    found.append(path)
     return found
 
 
