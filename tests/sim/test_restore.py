@@ -7,7 +7,9 @@ from random import Random
 import pytest
 
 from dds import Client
+from dds.harness.sim.tester._erasure import Erasures, _Erased
 from dds.harness.sim.tester.world import DAY_S
+from dds.primitives.cid import parse_cid
 from dds.runtime.dates import iso_text
 from dds.storage.client_state.tombstones import Tombstones
 from dds.wire.catalog import SALT_BYTES, Root, seal
@@ -55,7 +57,7 @@ async def a_script_removes_everything(world, options):
     files = {"photo": data(1), "diary": data(2), "note": data(3, 900), "brief": data(4)}
     photo = await me.put("photo", files["photo"], "--term", "10y")
     await me.put("diary", files["diary"], "--private", "--term", "1y")
-    await me.put("note", files["note"], "--append-log", "--term", "1y")
+    await me.put("note", files["note"], "--append-log")
     await me.put("brief", files["brief"], "--term", "3d")
     await me.put("unwanted", data(5), "--term", "1y")
     await me.rm("unwanted")
@@ -179,6 +181,26 @@ async def the_catalog_is_wiped(world):
 
 def test_a_restore_point_outlasts_an_overwritten_head(tmp_path):
     play(the_catalog_is_wiped, tmp_path)
+
+
+async def a_neighbour_of_erased_data_is_restored(world):
+    it, me = await begin(world)
+    secret = await me.put("secret", data(1, 2000), "--append-log")
+    await me.put("note", data(2, 2000), "--append-log")
+    await it.dds(it.home, "compact", "--yes")
+    await me.rm("note")
+    gone_by_ms = (await me.rm("secret", "--erase"))["gone_by_ms"]
+    await wait_days(world, 13)
+    await it.dds(it.home, "restore", "note", "--term", "1y", "--yes")
+    await wait_days(world, 2)
+    assert not await removed(it)
+    erased = _Erased(it.owner, parse_cid(secret["content"]), data(1, 2000), gone_by_ms)
+    await Erasures(it.users, it.faults, it.reading._uploads)._check_disks(erased)
+    assert await me.get("note") == data(2, 2000)
+
+
+def test_an_erasure_keeps_its_date_when_its_segment_is_taken_back(tmp_path):
+    play(a_neighbour_of_erased_data_is_restored, tmp_path)
 
 
 async def a_restore_is_killed(world):
