@@ -7,11 +7,13 @@ import os
 import random
 import shutil
 import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -21,8 +23,12 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError
 
+from dds import SyncClient
 from dds.primitives.units import KIB, MIB
-from tests.e2e.devnet_cli import Program, running_devnet, same_file, write_random
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.homes.home import Home
+from tests.e2e.devnet_cli import Program, running_devnet, same_file, wait_until, write_random
+from tests.support import sent_bytes
 from tests.support.patience import HANG_S
 
 pytestmark = [
@@ -156,3 +162,48 @@ def test_backups_come_back_from_the_key_alone(tmp_path: Path) -> None:
 
     restored = tmp_path / "restored" / files.relative_to("/")
     assert all(same_file(files / name, restored / name) for name in sizes.keys() - {"draft"})
+
+
+def test_a_bucket_that_was_half_overwritten_and_purged_is_restored_without_an_upload(tmp_path: Path) -> None:
+    files = tmp_path / "files"
+    wrong = tmp_path / "wrong"
+    files.mkdir()
+    wrong.mkdir()
+    sizes = [0, 11 * MIB, *[2 * MIB] * 4, *[300 * KIB] * 20, *[5000] * 74]
+    for number, size in enumerate(sizes):
+        write_random(files / f"ü {number}", size, seed=number)
+        if number % 2:
+            write_random(wrong / f"ü {number}", 100, seed=1000 + number)
+    (tmp_path / "words").write_text("a long passphrase")
+    backup = (tmp_path / "backup", "--passphrase-file", tmp_path / "words")
+    listing = ("rclone", "lsjson", "--hash", "dds:mirror")
+
+    with running_devnet(
+        tmp_path / "network", "--nodes", "16", "--regions", "4", "--operators", "8", "--ledger", "embedded", "--epoch", "3600"
+    ) as dds:
+        host = with_key_of(dds, tmp_path / "host" / "home")
+        host.run("key", "backup", *backup)
+        with serving(host) as server:
+            server.tool("rclone", "copy", "--s3-upload-cutoff", "5M", "--s3-chunk-size", "5M", files, "dds:mirror")
+            listed = server.tool(*listing)
+            before = datetime.now(UTC).isoformat()
+            server.tool("rclone", "copy", wrong, "dds:mirror")
+            server.tool("rclone", "purge", "dds:mirror")
+        with serving(host), closing(Catalog(Home.open(host.home).catalog_file)) as catalog:  # its first round releases
+            wait_until(lambda: all(note.size_bytes < MIB for note in catalog.named("bucket/*")))
+        shutil.rmtree(host.home.parent)
+
+        new = Program(tmp_path / "new" / "home")
+        new.run("key", "restore", *backup)
+        command = [sys.executable, "-m", sent_bytes.__name__, "restore", "--bucket", "mirror", "--at", before, "--yes"]
+        done = subprocess.run(command, env=new.environment, capture_output=True, text=True, timeout=HANG_S, check=False)
+        assert done.returncode == 0, done.stderr
+        print(done.stdout, done.stderr)
+        assert 100 * len(sizes) < int(done.stderr.splitlines()[-1]) < sum(sizes) // 50
+        with serving(new) as again:
+            again.tool("rclone", "deletefile", "dds:mirror/ü 1")
+        with SyncClient(new.home) as client:
+            assert client.restore_bucket("mirror/ü", max_cost="1").buckets == {"mirror": 1}
+        with serving(new) as again:
+            assert again.tool(*listing) == listed
+            again.tool("rclone", "check", "--download", files, "dds:mirror")

@@ -309,6 +309,32 @@ class Client:
             )
         return restored_of(done)
 
+    async def restore_bucket(
+        self,
+        path: str,
+        *,
+        at: str | datetime | None = None,
+        public: bool = False,
+        dry_run: bool = False,
+        max_cost: str | int | None = None,
+    ) -> Restored:
+        """Bring back the deleted keys of `path` ("BUCKET" or "BUCKET/PREFIX"), or with `at` every key's version of that time.
+        Newer keys stay. `public` also restores ACLs and policies. An S3 server on another machine stops.
+
+        Raises:
+            InputError: the bucket is unknown, this home's S3 server is running, or the price is not accepted.
+        """
+        from dds.client.buckets.restoring import planning, select
+        from dds.client.undo.wording import bucket_problems
+
+        client, home = self._opened()
+        async with planning(client, select(path, time_ms_of(at, client.network.now_ms()), public=public)) as restore:
+            done = restore.planned
+            with accepting(home, max_cost, "restoring") as confirm:
+                if not dry_run and (not done.cost or confirm(done)):
+                    done = await restore.run()
+        return Restored([], {}, done.cost, done.notes, bucket_problems(done), done.buckets)
+
     async def compact(
         self, *, purge: bool = False, max_cost: str | int | None = None, progress: Callable[[Progress], None] = _silent
     ) -> Compacted:

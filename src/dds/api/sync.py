@@ -276,6 +276,18 @@ class SyncClient:
         """As `Client.restore`."""
         return self._run(self._client.restore(*names, at=at, erased=erased, term=term, dry_run=dry_run, max_cost=max_cost))
 
+    def restore_bucket(
+        self,
+        path: str,
+        *,
+        at: str | datetime | None = None,
+        public: bool = False,
+        dry_run: bool = False,
+        max_cost: str | int | None = None,
+    ) -> Restored:
+        """As `Client.restore_bucket`."""
+        return self._run(self._client.restore_bucket(path, at=at, public=public, dry_run=dry_run, max_cost=max_cost))
+
     def compact(
         self, *, purge: bool = False, max_cost: str | int | None = None, progress: Callable[[Progress], None] = lambda _: None
     ) -> Compacted:

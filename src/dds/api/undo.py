@@ -38,6 +38,7 @@ class Restored:
     cost: int  # base units; with `dry_run`, the quote
     notes: list[str]
     problems: list[str]  # what does not come back, and why
+    buckets: dict[str, int]  # the number of objects that come back in each
 
 
 def time_ms_of(at: str | datetime | None, now_ms: int) -> int | None:
@@ -55,4 +56,4 @@ def removed_of(row: RemovedRow) -> RemovedContent:
 
 def restored_of(done: Restore) -> Restored:
     sites = {each.site: cid_text(each.content) for each in done.sites}
-    return Restored([*map(removed_of, done.objects)], sites, done.total, done.notes, done.problems)
+    return Restored([*map(removed_of, done.objects)], sites, done.total, done.notes, done.problems, done.buckets.buckets)

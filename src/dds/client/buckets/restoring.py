@@ -46,7 +46,7 @@ class RemovedObject:
     size_bytes: int
     removed_ms: int
     is_deleted: bool  # otherwise it was overwritten
-    until_ms: int  # it can be restored at least until then
+    restorable_until_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +62,11 @@ class BucketRestore:
     notes: list[str] = field(default_factory=list)
     cost: int = 0  # in base units: the quote, or what was paid
     started_ms: int | None = None  # restoring that moment brings the replaced versions back; None: nothing has changed
+
+    @property
+    def total(self) -> int:
+        """`cost`, under the name that every quote has."""
+        return self.cost
 
 
 def select(path: str, at_ms: int | None = None, *, public: bool = False) -> Selection:
@@ -115,9 +120,7 @@ class Restore:
     def require_no_server(self) -> None:
         """Raises InputError if `run` would stop a server of this home."""
         if self.planned.buckets and is_served(self._client.home):
-            raise InputError(
-                "buckets cannot be restored while this home's S3 server runs; nothing has changed", hint=STOP_SERVER
-            )
+            raise InputError("buckets cannot be restored while this home's S3 server runs", hint=STOP_SERVER)
 
     async def run(self) -> BucketRestore:
         """Take over the store and restore, within the quote. After any failure it can be planned and run again.

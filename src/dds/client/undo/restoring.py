@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from collections.abc import Callable, Sequence
-from contextlib import closing
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AsyncExitStack, closing, contextmanager
 from dataclasses import dataclass, field, replace
 
 from msgspec import structs
 
 from dds.client._erasing import purge_due
+from dds.client.buckets.restoring import BucketRestore, planning
 from dds.client.discovery.resolver import Resolver, own_manifest
 from dds.client.discovery.upkeep import upkeep
 from dds.client.maintenance.compaction._other_homes import for_each
@@ -30,6 +31,7 @@ from dds.client.sites.site_head import SiteHead, change_site, find_site
 from dds.client.undo.choosing import Choice, SiteChange
 from dds.client.undo.manifests import publish_again
 from dds.client.undo.removed import RemovedRow, find_removed
+from dds.client.undo.wording import bucket_problems
 from dds.ledger.versions import Rules
 from dds.ledger_client.spending import quoted
 from dds.ledger_client.unattended import unattended
@@ -37,6 +39,7 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError
 from dds.protocol._keeping import own_sponsors, running
 from dds.protocol._references import version_of
+from dds.protocol.buckets.restoring import Selection
 from dds.protocol.restoring import restored_entry
 from dds.protocol.terms import LedgerSnapshot
 from dds.storage.client_state.catalog import Catalog
@@ -58,6 +61,16 @@ class Restore:
     ends_ms: dict[CID, int]  # until when each is then prepaid
     notes: list[str]
     problems: list[str]  # what cannot come back, or has not
+    buckets: BucketRestore = field(default_factory=BucketRestore)
+
+    @property
+    def has_changes(self) -> bool:
+        return bool(self.objects or self.sites or self.buckets.buckets)
+
+    def with_buckets(self, buckets: BucketRestore) -> Restore:
+        problems = [*self.problems, *bucket_problems(buckets)]
+        notes = [*self.notes, *buckets.notes]
+        return replace(self, buckets=buckets, total=self.total + buckets.cost, notes=notes, problems=problems)
 
 
 @upkeep
@@ -73,6 +86,7 @@ async def restore(
 ) -> Restore:
     """Undo the last removal of each name, ContentID or pattern. With `at_ms`, undo all their removals since, or the whole
     home's, and publish the sites' versions of that time. Each object gets its former date back, or else `term`.
+    The whole home includes the identity's buckets.
 
     Raises:
         InputError: a name is unknown or erased, the account has too little, or the plan was declined. Nothing has changed.
@@ -84,14 +98,35 @@ async def restore(
     choice = Choice(client, await find_removed(client), at_ms, erased)
     await choice.make(names)
     work = _Restoring(client, choice, term)
-    plan = await work.plan()
-    if dry_run or not (plan.objects or plan.sites):
-        return plan
-    with quoted(confirm) as limiting:
-        if not limiting(plan):
-            raise InputError("nothing was restored", hint="pass --yes to confirm")
-        done = await work.run(lambda offer: offer.total <= plan.total or limiting(replace(plan, total=offer.total)))
+    async with AsyncExitStack() as stack:
+        buckets = None
+        if not names:
+            with _reporting(choice.problems):
+                planned = await stack.enter_async_context(planning(client, Selection(at_ms=at_ms)))
+                planned.require_no_server()
+                buckets = planned
+        plan = done = await work.plan()
+        whole = plan if buckets is None else plan.with_buckets(buckets.planned)
+        if dry_run or not whole.has_changes:
+            return whole
+        with quoted(confirm) as limiting:
+            if not limiting(whole):
+                raise InputError("nothing was restored", hint="pass --yes to confirm")
+            if plan.has_changes:
+                done = await work.run(lambda offer: offer.total <= plan.total or limiting(replace(plan, total=offer.total)))
+        if buckets is not None:
+            with _reporting(done.problems):
+                done = done.with_buckets(await buckets.run())
     return replace(done, notes=[*done.notes, *await work.purge_erased()])
+
+
+@contextmanager
+def _reporting(problems: list[str]) -> Iterator[None]:
+    """Buckets that cannot be restored do not hold up the rest of the home."""
+    try:
+        yield
+    except DDSError as error:
+        problems.append(f"the buckets: {error.message}" + (f"; {error.hint}" if error.hint else ""))
 
 
 @dataclass(slots=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from typing import TYPE_CHECKING, Final
 
 from dds.primitives.cid import cid_text
@@ -9,9 +10,10 @@ from dds.primitives.money import short_tokens
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 from dds.protocol._references import Role
-from dds.runtime.dates import date_text
+from dds.runtime.dates import date_text, iso_text
 
 if TYPE_CHECKING:
+    from dds.client.buckets.restoring import BucketRestore
     from dds.client.undo.removed import RemovedRow
     from dds.client.undo.restoring import Restore
 
@@ -30,6 +32,7 @@ def effect_lines(plan: Restore) -> list[str]:
     lines = [f"{title(row)}, {human_bytes(row.size_bytes)}, comes back" for row in plan.objects[:OBJECTS_SHOWN_MAX]]
     if more := plan.objects[OBJECTS_SHOWN_MAX:]:
         lines.append(f"and {counted(len(more), 'more object')}, {human_bytes(sum(row.size_bytes for row in more))}")
+    lines += bucket_lines(plan.buckets)
     return lines + [f"the site {each.site} goes back to its version of {date_text(each.published_ms)}" for each in plan.sites]
 
 
@@ -39,13 +42,38 @@ def quote_line(plan: Restore) -> str:
 
 
 def plan_lines(plan: Restore) -> list[str]:
-    return [*effect_lines(plan), quote_line(plan)] if plan.objects or plan.sites else [NOTHING]
+    return [*effect_lines(plan), quote_line(plan)] if plan.has_changes else [NOTHING]
 
 
 def result_lines(done: Restore) -> list[str]:
     lines = [f"restored {cid_text(row.content)}  {title(row)}" for row in done.objects]
     lines += [f"the site {each.site} shows its version of {date_text(each.published_ms)} again" for each in done.sites]
+    lines += bucket_lines(done.buckets)
     return [*lines, f"it cost {short_tokens(done.total) if done.total else 'nothing'}{_prepaid(done)}"] if lines else [NOTHING]
+
+
+def bucket_lines(restore: BucketRestore, path: str = "") -> list[str]:
+    """Describe a plan or a result. `path`: what --bucket has selected."""
+    verb = "to restore" if restore.started_ms is None else "restored"
+    lines = [
+        f"bucket {name}{' (was deleted)' * (name in restore.created)}: {counted(count, 'object')} {verb}"
+        for name, count in restore.buckets.items()
+    ]
+    if restore.objects:
+        replaced = f", in place of {counted(restore.replaced, 'later version')}" if restore.replaced else ""
+        lines.append(f"that is {human_bytes(restore.size_bytes)}{replaced}")
+    if restore.started_ms is not None and restore.replaced:
+        moment = f"{iso_text(restore.started_ms).removesuffix('Z')}.{restore.started_ms % 1000:03}Z"
+        for each in [path] if path else restore.buckets:
+            lines.append(f"to get the later versions back: dds restore --bucket {shlex.quote(each)} --at {moment}")
+    return lines
+
+
+def bucket_problems(restore: BucketRestore) -> list[str]:
+    names = restore.unavailable[:OBJECTS_SHOWN_MAX]
+    if more := len(restore.unavailable) - len(names):
+        names.append(f"{counted(more, 'more object')} of buckets")
+    return [f"{each}: too few holders answer, or they have deleted the data" for each in names]
 
 
 def _prepaid(plan: Restore) -> str:

@@ -131,8 +131,8 @@ async def restore(
     done = await restoring.restore(client, names, at_ms=at_ms, erased=erased, confirm=confirm)
     if done.problems:
         raise UnavailableError(f"not restored: {'; '.join(done.problems)}", hint="trying again is safe")
-    changes = counted(len(done.objects) or len(done.sites), "object")
-    return [f"Restored {changes}." if done.objects or done.sites else "There is nothing to restore.", *done.notes]
+    changes = counted(len(done.objects) + done.buckets.objects or len(done.sites), "object")
+    return [f"Restored {changes}." if done.has_changes else "There is nothing to restore.", *done.notes]
 
 
 async def roll_back(client: ClientSession, name: str, number: int, consent: Consent) -> list[str]:

@@ -12,8 +12,9 @@ from dds.apps.cli.common.links import objects_named
 from dds.apps.cli.common.session import Session, command, command_hint, fields, printable, with_client
 from dds.apps.cli.content.held import held_lines, held_rows
 from dds.apps.cli.content.own_contents import BUCKETS_NAME
+from dds.apps.cli.content.restore_bucket import BucketOption, list_removed_keys
 from dds.primitives.cid import cid_text
-from dds.primitives.errors import UnavailableError
+from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.money import largest, short_tokens
 from dds.primitives.units import human_bytes
 from dds.runtime.dates import date_text
@@ -56,6 +57,7 @@ def list_contents(
     removed: Annotated[
         bool, typer.Option("--removed", help="List what 'dds restore' can bring back instead, and until when.")
     ] = False,
+    bucket: BucketOption = None,
 ) -> None:
     """List your objects with their health, cost and end date.
 
@@ -66,6 +68,11 @@ def list_contents(
     from dds.storage.client_state.catalog import LOSS_ADVICE
     from dds.storage.disk.database import damaged_copies
 
+    if bucket is not None:
+        if not removed or Selection(name, pattern, limit) != EVERYTHING:
+            raise InputError("--bucket needs --removed, and no name, pattern or limit", hint="'dds s3 list' shows buckets")
+        list_removed_keys(session, bucket)
+        return
     if removed:
         from dds.apps.cli.content.restore import list_removed
 

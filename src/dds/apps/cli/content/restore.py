@@ -9,8 +9,10 @@ import typer
 
 from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.session import Session, command, command_hint, printable, with_client
+from dds.apps.cli.content import restore_bucket
+from dds.apps.cli.content.restore_bucket import BucketOption, PublicOption, UploadsOption
 from dds.primitives.cid import cid_text
-from dds.primitives.errors import UnavailableError
+from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 from dds.runtime.dates import date_text
@@ -36,6 +38,9 @@ def restore(
             "--at", metavar="TIME", help="Go back to this time: '2 hours ago', 'yesterday 18:00', '2027-01-16 14:05'."
         ),
     ] = None,
+    bucket: BucketOption = None,
+    public: PublicOption = False,
+    uploads: UploadsOption = False,
     erased: Annotated[bool, typer.Option("--erased", help="Also bring back what 'dds rm --erase' has erased.")] = False,
     term: Annotated[
         str, typer.Option(metavar="TERM", help="Pay for this long, instead of until the objects' former dates.")
@@ -47,6 +52,8 @@ def restore(
 
     A name undoes its last removal. --at undoes all removals since that time, and publishes each site's version of that time
     again: for the given names, or for the whole home. No content is uploaded, and nothing newer is removed.
+
+    --bucket brings back its deleted keys, and with --at also undoes overwrites. Stop 'dds s3 run' first.
 
     'dds list --removed' shows what can come back, and until when. For expired objects use 'dds renew'.
     """
@@ -77,12 +84,23 @@ def restore(
 
     if at_ms is not None:
         session.say(f"going back to {date_text(at_ms)}")
+    if public and bucket is None:
+        raise InputError("--public needs --bucket")
+    if (bucket is not None) + uploads + bool(names or erased or term) > 1:
+        raise InputError("--bucket and --uploads cannot be combined with each other, a name, --erased or --term")
+    if bucket is not None:
+        restore_bucket.restore_bucket(session, bucket, at_ms, public=public, dry_run=dry_run, yes=yes)
+        return
+    if uploads:
+        restore_bucket.restore_uploads(session, at_ms, dry_run=dry_run, yes=yes)
+        return
     done = with_client(session, work)
     data = {
         "dry_run": dry_run,
         "at_ms": at_ms,
         "restored": done.objects,
         "sites": done.sites,
+        "buckets": done.buckets,
         "cost": done.total,
         "ends_ms": {cid_text(content): end_ms for content, end_ms in done.ends_ms.items()},
         "notes": done.notes,
@@ -98,10 +116,17 @@ def restore(
 
 def list_removed(session: Session, selection: Selection) -> None:
     from dds.apps.cli.common.ledger_text import table
-    from dds.client.undo.removed import find_removed
+    from dds.client.undo.removed import Removed, find_removed
     from dds.client.undo.wording import title
+    from dds.storage.client_state._selection import EVERYTHING
 
-    found = with_client(session, find_removed)
+    async def work(client: ClientSession) -> tuple[Removed, restore_bucket.BucketListing]:
+        buckets = restore_bucket.BucketListing()
+        if selection == EVERYTHING:
+            await buckets.read(client)
+        return await find_removed(client), buckets
+
+    found, buckets = with_client(session, work)
     rows = found.select(selection)
     cells = [
         [
@@ -116,8 +141,10 @@ def list_removed(session: Session, selection: Selection) -> None:
     ]
     head = ["name", "size", "stored on", "removed on", "restorable until", "ContentID"]
     empty = "no removed object matches" if found.tombstones else "there is no removed object to restore"
-    session.result({"removed": rows, "notes": found.notes}, table(head, cells, right=(1,)) if rows else empty)
+    lines = [*([table(head, cells, right=(1,))] if rows else []), *buckets.lines]
+    notes = [*found.notes, *buckets.notes]
+    session.result({"removed": rows, "buckets": buckets.rows, "notes": notes}, "\n".join(lines) or empty)
     if rows:
         session.say(f"to bring one back, run: {command_hint('restore NAME', session)}; for all since a time, use --at")
-    for note in found.notes:
+    for note in notes:
         session.say(f"note: {printable(note)}")

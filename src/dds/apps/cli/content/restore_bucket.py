@@ -5,36 +5,34 @@ from __future__ import annotations
 import shlex
 import sys
 from collections.abc import Sequence
+from dataclasses import dataclass, field
 from itertools import groupby
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from dds.apps.cli.common import exits
 from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.ledger_text import table
 from dds.apps.cli.common.session import Session, fields, printable, with_client
-from dds.primitives.errors import InputError
+from dds.primitives.errors import DDSError, InputError, UnavailableError
 from dds.primitives.money import short_tokens
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
+from dds.runtime.dates import date_text, iso_text
 
 if TYPE_CHECKING:
     from dds.client.buckets.restoring import BucketRestore, RemovedObject
     from dds.client.session import ClientSession
 
-KEYS_SHOWN_MAX: Final = 50  # --json has all
-
 BucketOption = Annotated[
     str | None, typer.Option("--bucket", metavar="BUCKET[/PREFIX]", help="The deleted and overwritten objects of this bucket.")
 ]
-PublicOption = Annotated[bool, typer.Option("--public", help="In buckets, also bring back public ACLs and policies.")]
+PublicOption = Annotated[bool, typer.Option("--public", help="With --bucket: also bring back public ACLs and policies.")]
 UploadsOption = Annotated[bool, typer.Option("--uploads", help="With --at: the owners that a gateway's records have lost.")]
 
 
 def list_removed_keys(session: Session, path: str) -> None:
     from dds.client.buckets.restoring import removed_objects, select
-    from dds.runtime.dates import date_text, iso_text
 
     selection = select(path)
     found = sorted(with_client(session, lambda client: removed_objects(client, selection)), key=lambda each: each.removed_ms)
@@ -44,7 +42,7 @@ def list_removed_keys(session: Session, path: str) -> None:
             human_bytes(each.size_bytes),
             "deleted" if each.is_deleted else "overwritten",
             iso_text(each.removed_ms),
-            date_text(each.until_ms),
+            date_text(each.restorable_until_ms),
         )
         for each in found
     ]
@@ -55,33 +53,51 @@ def list_removed_keys(session: Session, path: str) -> None:
         session.say("to undo overwrites too, add --at with a time before the mistake")
 
 
-def removed_by_bucket(found: Sequence[RemovedObject]) -> tuple[list[dict[str, object]], list[str]]:
-    """The JSON rows and the lines for a listing of the whole home."""
-    from dds.runtime.dates import date_text
+@dataclass(slots=True)
+class BucketListing:
+    """The part of `dds list --removed` that sums up each bucket."""
 
-    rows: list[dict[str, object]] = []
-    lines = []
-    for name, group in groupby(found, key=lambda each: each.bucket):
-        objects = [*group]
+    rows: list[dict[str, object]] = field(default_factory=list)
+    lines: list[str] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+
+    async def read(self, client: ClientSession) -> None:
+        from dds.client.buckets.restoring import removed_objects
+        from dds.protocol.buckets.restoring import Selection
+
+        try:
+            found = await removed_objects(client, Selection())
+        except DDSError as error:
+            self.notes.append(f"what buckets have lost is unknown: {error.message}")
+            return
+        for name, objects in groupby(found, key=lambda each: each.bucket):
+            self._add(name, [*objects])
+
+    def _add(self, name: str, objects: Sequence[RemovedObject]) -> None:
         deleted = sum(each.is_deleted for each in objects)
         overwritten = len(objects) - deleted
         size = sum(each.size_bytes for each in objects)
-        until_ms = min(each.until_ms for each in objects)
-        rows.append({"bucket": name, "deleted": deleted, "overwritten": overwritten, "size_bytes": size, "until_ms": until_ms})
-        lines.append(
+        until_ms = min(each.restorable_until_ms for each in objects)
+        counts = {"deleted": deleted, "overwritten": overwritten, "size_bytes": size}
+        self.rows.append({"bucket": name, **counts, "restorable_until_ms": until_ms})
+        self.lines.append(
             f"bucket {name}: {deleted:,} deleted, {overwritten:,} overwritten ({human_bytes(size)}), restorable until "
             f"{date_text(until_ms)} or later; see: dds list --removed --bucket {shlex.quote(name)}"
         )
-    return rows, lines
 
 
 def restore_bucket(session: Session, path: str, at_ms: int | None, *, public: bool, dry_run: bool, yes: bool) -> None:
     from dds.client.buckets.restoring import planning, select
+    from dds.client.undo.wording import bucket_lines, bucket_problems
 
     selection = select(path, at_ms, public=public)
 
     async def work(client: ClientSession) -> BucketRestore:
         async with planning(client, selection) as restore:
+            for note in restore.planned.notes:
+                session.say(f"note: {note}")
+            for problem in bucket_problems(restore.planned):
+                session.say(f"warning: {problem}")
             if dry_run or not restore.planned.buckets:
                 return restore.planned
             restore.require_no_server()
@@ -96,35 +112,15 @@ def restore_bucket(session: Session, path: str, at_ms: int | None, *, public: bo
         lines.append(_quote_line(done))
     session.result({**fields(done), "dry_run": dry_run}, lines)
     if done.unavailable and not dry_run:
-        raise typer.Exit(exits.UNAVAILABLE)
+        problem = f"{counted(len(done.unavailable), 'object')} did not come back"
+        raise UnavailableError(problem, hint="if nodes are offline, repeat the command when they are back")
 
 
-def bucket_lines(restore: BucketRestore, path: str = "") -> list[str]:
-    """Describe a plan or a result. `path`: what --bucket has selected."""
-    from dds.runtime.dates import iso_text
-
-    verb = "to restore" if restore.started_ms is None else "restored"
-    lines = [
-        f"bucket {name}{' (was deleted)' * (name in restore.created)}: {counted(count, 'object')} {verb}"
-        for name, count in restore.buckets.items()
-    ]
-    if restore.objects:
-        lines.append(f"{human_bytes(restore.size_bytes)} in all, in place of {counted(restore.replaced, 'later version')}")
-    lines += [f"NOT restored: {each}" for each in restore.unavailable[:KEYS_SHOWN_MAX]]
-    if restore.unavailable:
-        count = counted(len(restore.unavailable), "object")
-        lines.append(f"the data of {count} was not found; if nodes are offline, repeat this when they are back")
-    if restore.started_ms is None:
-        lines += [f"note: {each}" for each in restore.notes]
-    elif restore.replaced:
-        moment = f"{iso_text(restore.started_ms).removesuffix('Z')}.{restore.started_ms % 1000:03}Z"
-        for each in [path] if path else restore.buckets:
-            lines.append(f"to get the later versions back: dds restore --bucket {shlex.quote(each)} --at {moment}")
-    return lines
-
-
-def restore_uploads(session: Session, at_ms: int, *, dry_run: bool, yes: bool) -> None:
+def restore_uploads(session: Session, at_ms: int | None, *, dry_run: bool, yes: bool) -> None:
     from dds.client.uploads.restoring import find_lost, restore_owners
+
+    if at_ms is None:
+        raise InputError("--uploads needs --at", hint="give a time before the records were lost")
 
     async def work(client: ClientSession) -> int:
         lost = await find_lost(client, at_ms)
@@ -140,7 +136,8 @@ def restore_uploads(session: Session, at_ms: int, *, dry_run: bool, yes: bool) -
 
 
 def _quote_line(restore: BucketRestore) -> str:
-    return f"quote: at most {short_tokens(restore.cost, up=True)}; rent then goes on as before the deletion"
+    price = f"at most {short_tokens(restore.cost, up=True)}" if restore.cost else "free"
+    return f"quote: {price}; rent then goes on as before the deletion"
 
 
 def _confirm(session: Session, lines: Sequence[str], *, yes: bool) -> None:

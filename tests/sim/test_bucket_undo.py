@@ -1,0 +1,105 @@
+"""A bucket that a script has ruined comes back on day 13, on a machine that has only the key backup."""
+
+import asyncio
+
+import pytest
+
+from dds.client.alerts.notices import read_notices
+from dds.harness.sim.tester.world import DAY_S
+from dds.runtime.dates import iso_text
+from tests.sim.test_small_networks import village
+from tests.support.network.bucket_kit import everything, noise, put
+from tests.support.virtual_time import play
+
+PACKED = {f"packed/{number}": noise(number) for number in range(6)}
+LATE = {"logged": noise("logged"), "large": noise("large", 1_200_000)}
+FILES = PACKED | LATE
+RESTORE = ("restore", "--bucket", "media", "--yes")
+
+
+async def write(store, files):
+    for key, data in files.items():
+        await put(store, key, data)
+
+
+async def ruined(world, term):
+    """Returns the village, with its server running, and the time before the accident."""
+    it = await village(world, 4, with_content=False)
+    it.buckets.term = term
+    server = await it.buckets.start(it.home)
+    store = server.hosted.store
+    call = server.program.call
+    await call(store.create_bucket("media"))
+    await call(write(store, PACKED))
+    await call(store.maintain())
+    await call(write(store, LATE))
+    await asyncio.sleep(2)
+    before = iso_text(world.now_ms())
+    await call(write(store, dict.fromkeys([*FILES][::2], b"ruined")))
+    first_pack = store.piece(store.head("media", "packed/1").extents[0].piece).pack
+    await call(store.maintain())
+    assert store.pack(first_pack) is None  # it was compacted
+    await call(store.delete("media", [*FILES]))
+    await call(write(store, {"newer": b"newer", "large": b"later"}))
+    await asyncio.sleep(11)
+    assert "bucket media within a day: 8 objects" in str(read_notices(it.home.home, world.now_ms()))
+    await call(store._upkeep.round())
+    return it, before
+
+
+async def served(it):
+    server = await it.buckets.start(it.home)
+    await server.program.call(server.hosted.store.maintain())
+    found = await server.program.call(everything(server.hosted.store))
+    await it.buckets.stop()
+    return found
+
+
+async def day_13(world):
+    it, before = await ruined(world, "1y")
+    assert "stop 'dds s3 run'" in (await world.dds(it.home, *RESTORE)).stderr
+    assert (await it.dds(it.home, *RESTORE, "--dry-run"))["objects"] == 7
+    server = it.buckets.server
+    for days in 1, 12:  # one checkpoint for the changes in the log, and none while it is idle
+        await world.leap(days * DAY_S)
+        await server.program.call(server.hosted.store._upkeep.round())
+        assert len(await server.program.call(server.hosted.store.points.read())) == 3
+    new = await it.users.restore(it.owner)
+    (row,) = (await it.dds(new, "list", "--removed"))["buckets"]
+    assert (row["bucket"], row["deleted"], row["overwritten"]) == ("media", 7, 1)
+    assert 0 < row["restorable_until_ms"] - world.now_ms() < 1000 * DAY_S
+    assert not (await world.dds(new, "restore", "--at", before)).ok  # without --yes
+    await asyncio.sleep(1)
+    ruin = iso_text(world.now_ms())
+    assert (await it.dds(new, "restore", "--at", before, "--yes"))["buckets"]["objects"] == len(FILES)
+    await server.program.exited
+    await it.dds(new, "restore", "--bucket", "media/lar", "--at", ruin, "--yes")
+    assert await served(it) == FILES | {"newer": b"newer", "large": b"later"}
+    await it.dds(it.home, *RESTORE, "--at", before)
+    await world.leap(40 * DAY_S)
+    assert await served(it) == FILES | {"newer": b"newer"}
+    assert not (await it.dds(new, "list", "--removed", "--bucket", "media"))["objects"]
+    assert "can no longer be restored" in str(await it.dds(new, *RESTORE, "--at", ruin))
+
+
+def test_a_bucket_comes_back_on_day_13_and_stays(tmp_path):
+    play(day_13, tmp_path)
+
+
+async def killed(world, term, days):
+    it, before = await ruined(world, term)
+    await it.buckets.stop()
+    await it.dds(it.home, "renew", "--all", "--term", "1y", "--yes")  # only what is not released
+    await world.leap(days * DAY_S)
+    new = await it.users.restore(it.owner)
+    kill_after_s = 0.05
+    while (answer := await world.dds(new, *RESTORE, "--at", before, kill_after_s=kill_after_s)).status is None:
+        kill_after_s *= 1.25
+    assert answer.ok and kill_after_s > 0.1, answer
+    await world.leap(20 * DAY_S)
+    assert await served(it) == FILES | {"newer": b"newer"}
+
+
+@pytest.mark.parametrize(("term", "days"), [("1y", 0), ("5d", 13)])
+def test_a_killed_restore_is_repeated_also_if_the_packs_ended_during_their_notice(tmp_path, term, days):
+    play(killed, tmp_path, term, days)
