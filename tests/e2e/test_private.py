@@ -332,6 +332,9 @@ async def renew_and_remove(dds, page, tmp_path):
     assert {name for name in before if after[name] != before[name]} == {"site/blog", "blog.site.head"}
     await confirm(page, "Remove site blog", "The address of blog stops working", "Removed.", tmp_path)
     assert before.keys() - ends().keys() == {"site/blog", "blog.site.head"}
+    await page.get_by_text("Recently removed", exact=True).click()
+    await confirm(page, "Restore blog (address)", "comes back", "Restored 3 objects.", tmp_path)
+    assert ends().keys() == before.keys()
 
 
 async def test_a_person_stores_files_on_the_page_and_sees_where_they_lie(dds, port, page, tmp_path):

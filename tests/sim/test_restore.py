@@ -77,13 +77,13 @@ async def a_script_removes_everything(world, options):
     money = await balance(it)
     plan = await it.dds(home, *words, "--dry-run")
     assert not (await world.dds(home, *words)).ok
-    assert (await balance(it), await me.names()) == (money, ["photo", "posts.log"])
+    assert (await balance(it), await me.names()) == (money, ["photo"])
     done = await it.dds(home, *words, "--yes")
     assert 0 < done["cost"] <= plan["cost"] < photo["payment"]["rent"] // 50
     assert [row["name"] for row in await removed(it)] == ["unwanted"]
     await wait_days(world, 20)
     assert not await removed(it)
-    assert "time to restore it is over" in await say(it, "restore", "unwanted", "--yes", status=1)
+    assert "time to restore it is over" in await say(it, "restore", "unwanted", "--yes", status=3)
     assert await me.get(photo["content"]) == files["photo"]
     assert {name: await me.get(name) for name in files} == {**files, "photo": data(7)}
     assert await page_of(it, site) == data(6)

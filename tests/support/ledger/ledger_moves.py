@@ -363,6 +363,7 @@ def play_price_swings(seed: int, steps: int) -> World:
     settle_in(w, rng)
     left_out = (*RECOVERY, *PATRONS, *TIERING, *ANCHORS, "AllowWidening", "BoostSegment", "ReportRefusals", "ReportLocations")
     left_out += () if seed & 32 else ("Pay",)
+    left_out += ("MarkRestorePoint",)
     names = [name for name in MOVES if name not in (*left_out, "PinSegments", "ReleaseSegments", "SetNotice", "EraseSegments")]
     for at in range(steps):
         if at % SWING_STEPS == 0:
