@@ -77,7 +77,7 @@ async def rollback_that_no_node_notices(world, is_restored):
     await it.dds(it.home, "site key", "blog", "--out", world.root / "builder", "--budget", 5)
     for host in world.nodes:
         await host.daemon.stop()
-    world.restore(world.ledger, snapshot)
+    world.restore_ledger(world.ledger, snapshot)
     for host in (world.ledger, *world.nodes):
         await world.start(host).started()
     await world.leap(3600)

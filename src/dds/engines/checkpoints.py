@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import sqlite3
 from collections.abc import Callable, Collection, Iterable, Iterator
-from contextlib import ExitStack, closing, nullcontext, suppress
+from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -19,14 +19,14 @@ from dds.ledger.checkpoint import Buckets, Checkpoint, make_index, make_parts, o
 from dds.ledger.events import Event
 from dds.ledger.genesis import Genesis, read_genesis
 from dds.ledger.records import ACCOUNTS, CONTRACTS, SEGMENTS, Account, Contract, Segment
-from dds.primitives.errors import ConfigError, IntegrityError, UnavailableError
+from dds.primitives.errors import ConfigError, FormatError, IntegrityError, UnavailableError
 from dds.primitives.ids import id_text
 from dds.storage.disk.fileops import FileOps, disk_errors
 from dds.storage.ledger_state.checkpoint_file import CheckpointFile, CheckpointWriter
 from dds.storage.ledger_state.ledger_store import LedgerStore, StoredHead
 from dds.wire.codec import decode, encode
 from dds.wire.ledger_api import Head, genesis_hash, open_head
-from dds.wire.ledger_checkpoint import FIRST_PART, HEAD_PART, INDEX_PART, PART_BYTES_MAX, CheckpointIndex
+from dds.wire.ledger_checkpoint import FIRST_PART, HEAD_PART, INDEX_PART
 
 Row = tuple[int, bytes, bytes]  # bucket, key, value
 
@@ -51,8 +51,9 @@ def take(
 
     Raises:
         UnavailableError: `is_stopping` returned True; the file is unfinished.
+        CorruptError: the entries do not match the root.
     """
-    with store.snapshot() if snapshot is None else nullcontext(snapshot) as db:
+    with store.snapshot() if snapshot is None else nullcontext(snapshot) as db, _reporting_damage(store):
         head = StoredHead(*db.execute("SELECT height, time_ms, root, genesis FROM head").fetchone())
         events = db.execute("SELECT max((SELECT coalesce(max(seq), 0) FROM events), (SELECT pruned_seq FROM kept))").fetchone()
         sizes = db.execute("SELECT bucket, count(*), sum(length(key) + length(value)) FROM state GROUP BY bucket")
@@ -61,12 +62,22 @@ def take(
         writer.add(genesis)
         writer.add(sign(head))
         writer.add(index)
-        starts = decode(index, CheckpointIndex, max_bytes=PART_BYTES_MAX).starts
-        for part in make_parts(starts, db.execute("SELECT key, value FROM state ORDER BY bucket, key")):
+        checkpoint = open_index(index, head.root)
+        entries = db.execute("SELECT key, value FROM state ORDER BY bucket, key")
+        for number, part in enumerate(make_parts(checkpoint.index.starts, entries)):
+            checkpoint.buckets(number, part)
             if is_stopping():
                 raise UnavailableError("the ledger is stopping")
             writer.add(part)
     return head.height
+
+
+@contextmanager
+def _reporting_damage(store: LedgerStore) -> Iterator[None]:
+    try:
+        yield
+    except (FormatError, TypeError) as error:
+        raise store.damaged("its entries do not match its root") from error
 
 
 def begin_with(path: Path, genesis: Genesis, head: Head, parts: Parts) -> None:

@@ -17,10 +17,10 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field
-from datetime import date
+from datetime import UTC, date, datetime
 from typing import Final
 
-from dds.engines.ledger_time import LedgerTime
+from dds.engines.ledger_time import LedgerTime, SteadyClock, passed_ms
 from dds.engines.outcome import Outcome
 from dds.engines.replica import Replica, outcomes
 from dds.primitives.errors import DDSError, FormatError, LimitError, UnavailableError
@@ -70,6 +70,7 @@ class EmbeddedEngine:
         """
         self._replica, self._given_ms, self._today = replica, now_ms, today
         self._queue: deque[_Item] = deque()
+        self.clock: SteadyClock | None = None  # set before `start`, in place of this machine's
         self._queue_bytes = 0
         self._first_at_s = 0.0  # when the queue's first transaction came
         self._stopping = False
@@ -94,7 +95,15 @@ class EmbeddedEngine:
             ConfigError: this machine's clock is far ahead of the last block, and the operator has not confirmed it.
         """
         home = self._replica.store.path.parent
-        self._now_ms = self._given_ms or LedgerTime(self._replica.time_ms, today=self._today, home=home)
+        if self.clock is not None and self.clock.is_confirmed:
+            self._today = datetime.fromtimestamp(self.clock.now_ms() / 1000, UTC).date()
+        self._now_ms = self._given_ms or LedgerTime(
+            self._replica.time_ms,
+            today=self._today,
+            home=home,
+            clock_ms=wall_clock_ms if self.clock is None else self.clock.now_ms,
+            passed_ms=passed_ms if self.clock is None else self.clock.passed_ms,
+        )
         self._loop = asyncio.get_running_loop()
         self._wake, self._full = asyncio.Event(), asyncio.Event()
         self._worker = ThreadPoolExecutor(1, thread_name_prefix="ledger")

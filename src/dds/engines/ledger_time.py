@@ -9,6 +9,7 @@ sleep.
     a little behind the ledger  the ledger's time stands still until the clock has caught up
     further behind              it was wrong when the last blocks were made, or is now: the ledger's time runs at half speed
 
+A daemon also puts a `SteadyClock` in front, which ignores every jump until nodes confirm it (ledger_host/timekeeping.py).
 Existing blocks are not affected: replicas accept any time that does not go backwards (replica.py), also in a replay.
 Source: docs/manual/engines.md, "The clock".
 """
@@ -24,6 +25,7 @@ from pathlib import Path
 from typing import Final
 
 from dds.primitives.errors import ConfigError
+from dds.protocol.ledger_checks import SAME_TIME_MS
 from dds.storage.disk.clock import wall_clock_ms
 
 DAY_MS: Final = 24 * 3_600_000
@@ -38,6 +40,38 @@ _log: Final = logging.getLogger("dds.ledger.time")
 def passed_ms() -> float:
     """Return elapsed time, independent of the clock, and including sleep if the system counts it."""
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)) * 1000
+
+
+class SteadyClock:
+    """This machine's clock without its jumps. While the two differ it follows elapsed time, and calls `on_jump`."""
+
+    def __init__(self, on_jump: Callable[[], object]) -> None:
+        self._on_jump = on_jump
+        self.is_confirmed = False  # by nodes, when it was last set
+        self._offset_ms = wall_clock_ms() - passed_ms()
+        self._uncounted_ms = 0.0  # time that nodes have confirmed, as when a virtual machine was paused
+
+    def is_apart(self) -> bool:
+        return abs(wall_clock_ms() - passed_ms() - self._offset_ms) > SAME_TIME_MS
+
+    def now_ms(self) -> int:
+        clock_ms = wall_clock_ms()
+        read_ms = passed_ms()
+        if abs(clock_ms - read_ms - self._offset_ms) > SAME_TIME_MS:
+            self._on_jump()
+            return int(read_ms + self._offset_ms)
+        self._offset_ms = clock_ms - read_ms
+        return clock_ms
+
+    def passed_ms(self) -> float:
+        return passed_ms() + self._uncounted_ms
+
+    def set(self, now_ms: int, *, is_confirmed: bool) -> None:
+        offset_ms = now_ms - passed_ms()
+        self.is_confirmed = is_confirmed
+        if is_confirmed:
+            self._uncounted_ms += max(0.0, offset_ms - self._offset_ms)
+        self._offset_ms = offset_ms
 
 
 class LedgerTime:

@@ -35,7 +35,7 @@ from dds.primitives.keys import SigningKey
 from dds.storage.ledger_state.ledger_store import BlockRecord, EventEntry, LedgerStore, StoredEvent, StoredHead, TxEntry
 from dds.wire.codec import decode, encode
 from dds.wire.ledger import ENGINE_BODIES, AnyBody, Tx, sign_tx, tx_name
-from dds.wire.ledger_api import HEAD_VERSION, MESSAGE_CHARS_MAX, OUTCOME_PRUNED, Head, Proof
+from dds.wire.ledger_api import BUCKET_COUNT, HEAD_VERSION, MESSAGE_CHARS_MAX, OUTCOME_PRUNED, Head, Proof
 from dds.wire.seal import seal
 
 EPOCH_CHANGE: Final = "epoch"  # the name under which an epoch change's events are listed
@@ -85,7 +85,7 @@ class Replica:
         self._opener = Opener()
         self._lock = threading.Lock()  # guards the committed tree
         self._head = store.head()
-        self._tree = BucketTree(store.bucket, store.leaves())
+        self._tree = BucketTree(self._load, store.leaves())
         self._state, self._scratch = State(self._tree), State(self._tree)
         self._pending: _Pending | None = None
         self.on_durable: Callable[[StoredHead], None] = lambda _: None  # in the committing thread, before the block is visible
@@ -124,6 +124,16 @@ class Replica:
             )
         elif self._head.root != self._tree.root:
             raise CorruptError(f"{self._store.path} is damaged: its leaves do not match its root")
+
+    def _load(self, number: int) -> list[tuple[bytes, bytes]]:
+        """Nothing from the disk is used unchecked: the next block would put the damage under a signed root."""
+
+        def leaves() -> Iterator[bytes]:
+            if (pending := self._pending) is not None and number in pending.staged.buckets:  # durable before it is visible
+                yield pending.staged.nodes[BUCKET_COUNT + number]
+            yield self._tree.leaf(number)
+
+        return self._store.checked_bucket(number, leaves)
 
     def close(self) -> None:
         self._opener.close()
@@ -184,7 +194,7 @@ class Replica:
         self.abandon()
         with self._lock:
             self._head = self._store.head()
-            self._tree = BucketTree(self._store.bucket, self._store.leaves())
+            self._tree = BucketTree(self._load, self._store.leaves())
         self._state, self._scratch = State(self._tree), State(self._tree)
 
     # ---- applying

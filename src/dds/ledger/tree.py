@@ -118,9 +118,12 @@ class Staged:
 class BucketTree:
     """Nodes are numbered as in a heap: 1 is the root, i has the children 2i and 2i+1, bucket b's leaf is 2^16 + b."""
 
-    def __init__(self, load: Loader = nothing, leaves: Iterable[tuple[int, bytes]] = ()) -> None:
+    def __init__(
+        self, load: Loader = nothing, leaves: Iterable[tuple[int, bytes]] = (), *, cached_entries_max: int | None = None
+    ) -> None:
         """`leaves`: those of all non-empty buckets."""
         self._load = load
+        self._cached_max = cached_entries_max
         self._buckets: dict[int, Bucket] = {}  # the most recently cached last
         self._cached = 0  # entries in them
         nodes = self._nodes = _empty_nodes()
@@ -188,6 +191,9 @@ class BucketTree:
         """(key, SHA-256 of its value) for every entry of a bucket, ascending."""
         return [(key, entry[:HASH_BYTES]) for key, entry in self._bucket(number).items()]
 
+    def leaf(self, bucket: int) -> bytes:
+        return self._nodes[BUCKET_COUNT + bucket]
+
     def node(self, at: int) -> bytes:
         return self._nodes[at]
 
@@ -204,7 +210,7 @@ class BucketTree:
         """Cache a bucket, and evict the oldest if a Loader can restore them."""
         self._buckets[number] = bucket
         self._cached += len(bucket)
-        while self._load is not nothing and self._cached > CACHED_ENTRIES_MAX and len(self._buckets) > 1:
+        while self._load is not nothing and self._cached > (self._cached_max or CACHED_ENTRIES_MAX) and len(self._buckets) > 1:
             self._forget(next(iter(self._buckets)))
         return bucket
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import Final
@@ -38,15 +38,19 @@ Report = Callable[[int], None]  # receives the height reached
 _told: Final = logging.getLogger(TOLD)
 
 
-async def rebuild(follower: HostFollower, path: Path, report: Report) -> tuple[Genesis, bytes]:
-    """Write the database to `path`. Returns the genesis and the signed head of its state.
+async def rebuild(
+    follower: HostFollower, path: Path, report: Report, copies: Sequence[NodeCopy] | None = None
+) -> tuple[Genesis, bytes]:
+    """Write the database to `path`, from the first usable of `copies` or else of all. Returns the genesis and the
+    signed head of its state.
 
     Raises:
         UnavailableError: no node has a usable copy.
     """
     async with PeerClient(None, network=follower.trust.network) as peers:
-        for copy in await find_copies(follower, peers):
+        for copy in await find_copies(follower, peers) if copies is None else copies:
             try:
+                peers.learn(copy.node, list(copy.addresses))
                 return await _replay(follower, peers, copy, path, report), copy.signed
             except (RemoteError, FormatError, NotFoundError) as error:
                 _told.warning("the copy of node %s cannot be used: %s", short_id(copy.node), error.message)

@@ -27,6 +27,7 @@ class NodeCopy:
     base: int  # the height of its checkpoint
     head: Head
     signed: bytes
+    addresses: tuple[tuple[str, int], ...] = ()
 
 
 async def find_copies(follower: HostFollower, peers: PeerClient) -> list[NodeCopy]:
@@ -47,7 +48,7 @@ async def find_copies(follower: HostFollower, peers: PeerClient) -> list[NodeCop
             head, signers = head_signers(reply.head, trust.network)
             age = next((age for age, each in enumerate(generations) if each.accept(signers)), None)
             if age is not None and trust.genesis in (None, head.genesis_hash):
-                found.append((age, NodeCopy(node, reply.base, head, reply.head)))
+                found.append((age, NodeCopy(node, reply.base, head, reply.head, tuple(nodes[node]))))
 
     while (wave := [node for node in nodes if node not in asked][:AT_ONCE]) and len(asked) < NODES_ASKED_MAX:
         asked.update(wave)

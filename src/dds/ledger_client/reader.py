@@ -61,7 +61,7 @@ from dds.wire.ledger_api import (
     head_signers,
 )
 from dds.wire.ledger_checkpoint import KEPT_BYTES_MAX, PART_BYTES_MAX, KeptReply
-from dds.wire.ledger_hosts import LOG_BYTES_MAX, LOG_PATH, LogReply
+from dds.wire.ledger_hosts import LOG_BYTES_MAX, LOG_PATH, OBJECTION_PATH, LogReply, Objection, ObjectionReply
 
 BULK_TIMEOUT_S: Final = 120.0  # for a block or the genesis
 TAKE_TIMEOUT_S: Final = 600.0  # for a new checkpoint
@@ -390,6 +390,12 @@ class LedgerReader:
             return reply
 
         return await self._ask(read, BULK_HEDGE_S)
+
+    async def send_objection(self, objection: Objection) -> ObjectionReply:
+        """Tell the host that this node refuses its blocks. Older releases answer 404."""
+        return await self._peers.call(
+            self.host, OBJECTION_PATH, objection, ObjectionReply, max_bytes=KIB, timeout_s=READ_TIMEOUT_S
+        )
 
     async def checkpoint_part(self, height: int, number: int) -> bytes:
         """Return a part of a checkpoint, unverified.

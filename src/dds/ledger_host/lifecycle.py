@@ -1,6 +1,7 @@
 """The life of a ledger daemon: it serves while the ledger names it as a host, and stands by while it does not.
 
-Before it makes a block, it asks the nodes that it knows whether it has been replaced. Source: docs/spec/hosts.md.
+Before it makes a block, it asks the nodes that it knows whether it has been replaced, and checks its database and its clock.
+Source: docs/spec/hosts.md.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec import structs
 
 from dds import __version__
+from dds.engines.embedded import EmbeddedEngine
 from dds.engines.port import LeftBehind
 from dds.ledger.versions import Rules
 from dds.ledger_host.cosigning import Cosigner
@@ -27,10 +29,12 @@ from dds.ledger_host.rendezvous import Rendezvous
 from dds.ledger_host.roster import Roster, entry_of, no_genesis, stored_changes
 from dds.ledger_host.succession.nomination import open_nomination
 from dds.ledger_host.succession.readiness import Readiness
+from dds.ledger_host.succession.self_repair import SelfRepair
 from dds.ledger_host.succession.standby import Standby
 from dds.ledger_host.succession.state import awaits_state, offer_last_state
 from dds.ledger_host.succession.steward import Steward
-from dds.primitives.errors import ConfigError
+from dds.ledger_host.timekeeping import Timekeeper
+from dds.primitives.errors import ConfigError, UnavailableError
 from dds.primitives.ids import id_text
 from dds.runtime import processes
 from dds.runtime.logs import event
@@ -54,6 +58,7 @@ if TYPE_CHECKING:
 
 STANDBY: Final = "standby"  # in place of an engine's name
 RELEASE_S_MAX: Final = 180.0  # a removed host keeps its engine running for the others
+REPAIR_RETRY_S: Final = 10.0
 NO_STATE_HINT: Final = (
     "restore it with 'dds ledger restore', or have the operators appoint a host: see 'dds ledger appoint --help'"
 )
@@ -70,7 +75,8 @@ class Lifecycle:
         self._readiness = Readiness(roster)
         self._steward = Steward(roster, self._readiness)
         self._rendezvous = Rendezvous(roster.network, files.root / known_nodes.FILE_NAME)
-        roster.records = self._rendezvous.records
+        self._self_repair = SelfRepair(roster)
+        roster.records = lambda: [*self._rendezvous.records(), *self._self_repair.records()]
 
     async def run(self) -> None:
         """Run until cancelled.
@@ -80,13 +86,20 @@ class Lifecycle:
         """
         roster = self._roster
         with lock_file(self._files.root / "member.lock", f"the ledger {self._files.store_file}"):
-            roster.follower.adopt(await asyncio.to_thread(stored_changes, self._files))
+            await self._self_repair.examine()
+            if self._self_repair.damage is None:
+                roster.follower.adopt(await asyncio.to_thread(stored_changes, self._files))
             if roster.follower.nodes() or roster.runs_program:
                 await roster.follower.look(tell=True)
             if not (roster.changes or self._files.genesis_file.exists()) and roster.key.public in roster.access.signers:
                 raise no_genesis(self._files)
             while True:
-                await asyncio.to_thread(offer_last_state, roster)
+                if self._is_single_host():
+                    await self._repair()
+                if self._self_repair.damage is None:
+                    await asyncio.to_thread(offer_last_state, roster)
+                elif roster.is_host and not open_nomination(roster):
+                    raise self._self_repair.damage
                 if (
                     open_nomination(roster)
                     or not (roster.is_host or roster.is_joining)
@@ -104,21 +117,48 @@ class Lifecycle:
                     await self._stand_by()
                 else:
                     raise ConfigError(f"{self._files.store_file} does not hold the ledger's present state", hint=NO_STATE_HINT)
+                await self._self_repair.examine()
+
+    def _is_single_host(self) -> bool:
+        roster = self._roster
+        is_waiting = open_nomination(roster) or awaits_state(roster) or not self._files.genesis_file.exists()
+        return roster.is_host and roster.engine == "embedded" and not is_waiting
+
+    async def _repair(self) -> None:
+        """Stand by until the database may be served, or this host has been replaced."""
+        standby: Standby | None = None
+        async with AsyncExitStack() as stack:
+            while self._is_single_host():
+                try:
+                    await self._self_repair.repair(has_served=bool(self._rendezvous.records()))
+                    return
+                except UnavailableError as error:
+                    if standby is None:
+                        event(_log, logging.ERROR, "the ledger cannot be served", error=error, hint=error.hint)
+                        standby = await self._start_standby(stack, error.message)
+                await asyncio.sleep(REPAIR_RETRY_S)
+                await self._roster.follower.look_if_due()
+
+    async def _start_standby(self, stack: AsyncExitStack, problem: str = "") -> Standby:
+        roster = self._roster
+        standby = Standby(roster, self._readiness, problem)
+        server = PeerServer(roster.key, network=roster.network, routes=standby.routes())
+        port = await server.start(roster.config.host, roster.config.port)
+        stack.push_async_callback(server.stop)
+        self._announce(stack, port, STANDBY)
+        return standby
 
     async def _stand_by(self) -> None:
-        roster, standby = self._roster, Standby(self._roster, self._readiness)
+        roster = self._roster
         await asyncio.to_thread(_end_programs, self._files)
-        server = PeerServer(roster.key, network=roster.network, routes=standby.routes())
         async with AsyncExitStack() as stack:
-            port = await server.start(roster.config.host, roster.config.port)
-            stack.push_async_callback(server.stop)
-            self._announce(stack, port, STANDBY)
+            standby = await self._start_standby(stack)
             if roster.follower.changes and not roster.is_host:
                 event(_log, logging.WARNING, "this machine is not a host of the ledger", hosts=", ".join(roster.follower.hosts))
             await standby.wait()
 
     async def _serve(self, config: LedgerConfig, sidecar: Sidecar | None = None) -> None:
-        """Serve until this machine is no longer part of the engine's run.
+        """Serve until this machine is no longer part of the engine's run, or a single host's database is suspect.
 
         Raises:
             LeftBehind: the blocks that it needs next are pruned.
@@ -128,12 +168,15 @@ class Lifecycle:
             host = await self._start(stack, replace(config, port=roster.config.port), sidecar)
             stack.callback(event, _log, logging.INFO, "stopping", host=id_text(host.node_id))
             tasks = [asyncio.create_task(self._steward.serve(host, _at_once if sidecar is None else sidecar.is_ready))]
-            tasks += [] if sidecar is None else [asyncio.create_task(sidecar.until_left_behind(host.engine))]
+            if sidecar is not None:
+                tasks.append(asyncio.create_task(sidecar.until_left_behind(host.engine)))
+            elif config.engine == "embedded":
+                tasks.append(asyncio.create_task(self._self_repair.until_suspect(host.replica)))
             stack.push_async_callback(cancel_all, tasks)
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             for task in done:
                 task.result()
-            if tasks[0] not in done:
+            if sidecar is not None and tasks[0] not in done:
                 raise LeftBehind("the next block has been pruned")
             if sidecar is not None and roster.instance.name == instance.name:
                 with suppress(TimeoutError):
@@ -144,6 +187,12 @@ class Lifecycle:
         engine = await asyncio.to_thread(
             open_engine, config, files.store_file, genesis, roster.key, today=self._today, instance=roster.instance
         )
+        if isinstance(engine, EmbeddedEngine):
+            stack.callback(engine.replica.close)  # the daemon may be stopped while it asks the nodes
+            timekeeper = Timekeeper(engine.replica, self._rendezvous.records)
+            engine.clock = timekeeper.clock
+            await timekeeper.start()
+            stack.push_async_callback(cancel_all, [asyncio.create_task(timekeeper.run())])
         shelf = CheckpointDirectory(files.checkpoints_dir)
         keeper = Keeper(engine.replica, genesis, roster.key, shelf, config.keep_ms, checkpoint_period_ms(config.keep_ms))
 
@@ -160,6 +209,7 @@ class Lifecycle:
             Route("GET", HOSTS_PATH, offer, max_reply_bytes=OFFER_BYTES_MAX),
             Route("GET", HOST_PATH, info),
             self._readiness.route(),
+            self._self_repair.route(),
             *(() if sidecar is None else sidecar.routes()),
         ]
         host = LedgerHost(roster.key, engine, genesis, keeper=keeper, routes=routes, rendezvous=self._rendezvous)

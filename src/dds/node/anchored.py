@@ -276,7 +276,7 @@ class AnchorKeeper(Part, ABC):
         except DDSError as error:
             log.info("what belongs to anchor %s is kept: %s", id_text(anchor), error.message)
             return False
-        return is_gone and not await asyncio.to_thread(self._store.known, [anchor])
+        return is_gone and await self.is_ledger_verified() and not await asyncio.to_thread(self._store.known, [anchor])
 
     # -- comparing --------------------------------------------------------------------------------------------------------
 

@@ -141,6 +141,7 @@ class Assembly:
         recovery = make_recovery(context, audits, collector, self._refused)
         dialback = make_dialback(context)
         self.monitor = Monitor(context, None if audits is None else audits.ledger, dialback, self._health)
+        ledger_keeper = make_ledger_keeper(context, audits)
         parts = [
             self.monitor,
             make_paying(context, purse, audits),
@@ -149,7 +150,7 @@ class Assembly:
             make_peer_cache(context),
             context.peers,
             make_rendezvous(context, audits),
-            make_ledger_keeper(context, audits),
+            ledger_keeper,
             *providers,
             LanDiscovery(self._node_id, config, context.client, context.peers, context.port) if config.lan else None,
             *home,
@@ -188,6 +189,11 @@ class Assembly:
             self._keeper,
             HoldingsAnnouncer(store, context.announcer, None if audits is None else audits.ledger),
         ]
+        if ledger_keeper is not None:
+            for part in filter(None, parts):
+                part.is_ledger_verified = ledger_keeper.is_verified
+            if collector is not None:
+                collector.fates.is_ledger_verified = ledger_keeper.is_verified
         return [part for part in parts if part is not None]
 
     def _make_logs(self, audits: NodeAudits | None) -> LogKeeper | None:

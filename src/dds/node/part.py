@@ -14,10 +14,16 @@ from dds.transport.routes import Route
 Job = Callable[[], Awaitable[None]]  # released name
 
 
+async def always() -> bool:
+    return True
+
+
 class Part:
     """The node calls `routes` once before the server listens, then `start`, `jobs` and finally `stop`."""
 
     serves_requests: ClassVar[bool] = False  # running requests may need it, so it stops after the server
+    # Ask this between reading the ledger and deleting on its word. A paid node sets it (keep/ledger_copy.py).
+    is_ledger_verified: Callable[[], Awaitable[bool]] = staticmethod(always)
 
     def routes(self) -> Sequence[Route]:
         """The requests that it handles."""

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from dds.node.heads import HeadKeeper
     from dds.node.home.session import HomeSession
     from dds.node.keep.garbage_collector import GarbageCollector
+    from dds.node.keep.ledger_copy import LedgerKeeper
     from dds.node.keep.manifest_sync import ManifestSync
     from dds.node.keep.recovery import Recovery
     from dds.node.keep.service import NodeService
@@ -96,12 +97,15 @@ def make_rendezvous(node: NodeContext, audits: NodeAudits | None) -> Part | None
     return Rendezvous(node.config, node.peers, node.client, audits.ledger)
 
 
-def make_ledger_keeper(node: NodeContext, audits: NodeAudits | None) -> Part | None:
+def make_ledger_keeper(node: NodeContext, audits: NodeAudits | None) -> LedgerKeeper | None:
     if audits is None:
         return None
+    from dds.ledger_client.roots import RootComparison
     from dds.node.keep.ledger_copy import LedgerKeeper
 
-    return LedgerKeeper(NodeID(node.key.public), node.files.root, audits.ledger, node.peers.shared)
+    own = NodeID(node.key.public)
+    others = RootComparison(own, node.client, node.address_lookup().learn)
+    return LedgerKeeper(own, node.files.root, audits.ledger, node.peers.shared, node.peers.own_record, others)
 
 
 def make_home(node: NodeContext) -> tuple[OriginPart | None, list[Part]]:

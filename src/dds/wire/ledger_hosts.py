@@ -7,6 +7,8 @@
     POST /v1/ledger/nomination     Endorsement -> Nomination
     GET  /v1/ledger/log/{after}    LogReply, from a host or a node with a copy
     GET  /v1/ledger/copy           CopyReply, from a node
+    GET  /v1/ledger/roots/{height} RootReply, from a node
+    POST /v1/ledger/objection      Objection -> ObjectionReply: a node tells a host that it refuses its blocks
 
 Source: docs/spec/hosts.md.
 """
@@ -27,6 +29,8 @@ HOST_PATH: Final = "/v1/ledger/host"
 NOMINATION_PATH: Final = "/v1/ledger/nomination"
 LOG_PATH: Final = "/v1/ledger/log"
 COPY_PATH: Final = "/v1/ledger/copy"
+ROOTS_PATH: Final = "/v1/ledger/roots"
+OBJECTION_PATH: Final = "/v1/ledger/objection"
 
 CHANGES_MAX: Final = 1024  # in a ledger's life: one a week for twenty years
 OFFER_BYTES_MAX: Final = 4 * MIB
@@ -78,3 +82,17 @@ class LogReply(Message, frozen=True):
 class CopyReply(Message, frozen=True):
     base: Number  # the height of its checkpoint; 0: the genesis
     head: bytes  # signed: where its blocks lead
+
+
+class RootReply(Message, frozen=True):
+    root: bytes  # that the node's replay gave; empty if it has not replayed that block lately
+    is_refusing: bool  # the host's blocks do not continue its copy
+
+
+class Objection(Message, frozen=True):
+    record: bytes  # the node's signed record, so that the host can fetch its copy
+    root: ID  # of that copy's head; the objection ends when the copy moves on
+
+
+class ObjectionReply(Message, frozen=True):
+    restored_ms: Number  # when the host's operator last ran `dds ledger restore`; 0: never

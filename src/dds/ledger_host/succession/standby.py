@@ -40,10 +40,10 @@ _log: Final = logging.getLogger("dds.ledger.hosts")
 
 
 class Standby:
-    def __init__(self, roster: Roster, readiness: Readiness) -> None:
+    def __init__(self, roster: Roster, readiness: Readiness, problem: str = "") -> None:
         self._roster, self._readiness = roster, readiness
         self._nominee = Nominee(roster)
-        self._problem = ""
+        self._problem = problem
 
     def routes(self) -> list[Route]:
         roster = self._roster

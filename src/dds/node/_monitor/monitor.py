@@ -316,6 +316,10 @@ def _of_parts(parts: Mapping[str, Any]) -> list[Finding]:
     found = [Finding(**each) for each in parts["problems"]]
     if (missing := parts.get("missing")) and missing["waits_for_operator"]:
         found.append(Finding("shares-missing", f"the store lacks {counted(missing['shares'], 'paid share')}", HINT, STORE))
+    if unverified := parts.get("ledger_unverified"):
+        text = f"the node does not accept the ledger's head, and deletes nothing: {unverified['why']}"
+        todo = "run 'dds doctor'; if this machine's clock and connection are fine, tell the ledger's operator"
+        found.append(Finding("ledger-unverified", text, todo, EARN, unverified["is_refused"]))
     if rollback := parts.get("rollback"):
         text = f"the ledger was {rollback['kind']}, so some shares may be unpaid"
         found.append(Finding("rollback", text, "see: dds node rollback", EARN, rollback["protected_bytes"] != 0))

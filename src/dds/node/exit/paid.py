@@ -85,6 +85,8 @@ class PaidExit(GracefulExit):
                 self.note(waiting={NOT_BROUGHT: node.assignments})
         elif awaited := sum([Counter({why: await count()}) for why, count in self._awaited], Counter[str]()):
             self.note(left=awaited.total(), left_bytes=0, empty_epoch=-1, problem="", waiting=dict(awaited))
+        elif not await self.is_ledger_verified():  # its operator wipes the disk once the node says that it is empty
+            self.note(empty_epoch=-1, problem="the ledger's head is not verified; see: dds node status")
         else:  # assignments that were never uploaded are not shares; the ledger expires them
             await self._leave_committee(node)
             self.emptied(epoch)

@@ -7,7 +7,7 @@ exempt from its assignments. protocol/garbage_collection.py interprets the resul
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
@@ -31,6 +31,7 @@ from dds.ledger.records import (
 )
 from dds.ledger_client.heads import OtherLedger
 from dds.node.keep.ledger_history import HistoryPort, LedgerHistory
+from dds.node.part import always
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.garbage_collection import (
@@ -65,6 +66,7 @@ class Verdicts:
     noted: Mapping[HoldKey, Noted]  # unassigned shares that this ledger once assigned; it may remove no others
     entries: Mapping[SegmentID, Segment | None]  # the ledger's entries for their segments
     protected: frozenset[HoldKey] = frozenset()  # because of a rollback; none of them is in `noted`
+    unverified: frozenset[HoldKey] = frozenset()  # unassigned under a head that is not verified: they stay as they are
 
     def may_go(self, hold: HoldKey) -> bool:
         noted = self.noted.get(hold)
@@ -72,6 +74,8 @@ class Verdicts:
 
     def is_due_here(self, hold: HoldKey) -> bool:
         """Whether the share should be restored if it is in the trash."""
+        if hold in self.unverified:
+            return False
         noted = self.noted.get(hold)
         return noted is None or is_due_here(self.fates[hold], noted, self.params, is_short=self.is_short, epoch=self.epoch)
 
@@ -80,6 +84,7 @@ class AssignmentTracker:
     def __init__(self, node_id: NodeID, store: FragmentStore, ledger: HistoryPort, notes: UnassignedLog, root: Path) -> None:
         self._node_id, self._ledger, self._notes = node_id, ledger, notes
         self.history = LedgerHistory(ledger, root, notes)
+        self.is_ledger_verified: Callable[[], Awaitable[bool]] = always  # as `Part.is_ledger_verified`
         self._number: tuple[int, int] | None = None  # history, number
 
     async def meet(self) -> Protection:
@@ -109,6 +114,7 @@ class AssignmentTracker:
             *((RESERVATIONS, each) for each in reservations),
             *((SEGMENTS, each) for each in segments),
         ]
+        rollbacks = self._ledger.rollbacks
         now, chain, params, found = await self._read(keys)
         number = await self._own_number()
         open_ones = {
@@ -136,7 +142,11 @@ class AssignmentTracker:
             await self.history.save()  # so that a rollback of this head is noticed after a restart too
             await asyncio.to_thread(self._notes.note_paid, news)
         protected = frozenset(hold for hold, each in paid.items() if now.covers(each))
-        return await asyncio.to_thread(self._note, now, fates, entries, protected, retentions)
+        unverified = frozenset(hold for hold, fate in fates.items() if fate != Fate.ASSIGNED) - protected
+        # After the last read, so that it covers all of them. What is not noted cannot be deleted.
+        if unverified and await self.is_ledger_verified() and rollbacks == self._ledger.rollbacks:
+            unverified = frozenset()
+        return await asyncio.to_thread(self._note, now, fates, entries, protected, retentions, unverified)
 
     async def _retentions(
         self, entries: Mapping[SegmentID, Segment | None], ended: Sequence[HoldKey], number: int
@@ -185,12 +195,13 @@ class AssignmentTracker:
         entries: Mapping[SegmentID, Segment | None],
         protected: frozenset[HoldKey],
         retentions: Mapping[HoldKey, Retention],
+        unverified: frozenset[HoldKey],
     ) -> Verdicts:
         assigned = {hold for hold, fate in fates.items() if fate == Fate.ASSIGNED}
         staying = assigned | protected  # these have no grace period
-        noted = self._notes.seen(staying, fates.keys() - staying, retentions, now.epoch)
+        noted = self._notes.seen(staying, fates.keys() - staying - unverified, retentions, now.epoch)
         noted |= {hold: replace(noted[hold], retention=each) for hold, each in retentions.items() if hold in noted}
-        return Verdicts(now.epoch, now.params, False, fates, noted, entries, protected)
+        return Verdicts(now.epoch, now.params, False, fates, noted, entries, protected, unverified)
 
     async def _own_number(self) -> int:
         """The node's number may change after a rollback."""

@@ -73,7 +73,7 @@ class Conversion(Part):
             entry = entries[segment_id]
             if entry.room is None:
                 may_ask = may_ask and (not _holds(entry, own.number) or await self._tell(segment_id, room))
-            elif chain.epoch >= entry.room.since_epoch + FILLER_KEPT_EPOCHS:
+            elif chain.epoch >= entry.room.since_epoch + FILLER_KEPT_EPOCHS and await self.is_ledger_verified():
                 await asyncio.to_thread(self._free, segment_id, entry, room)
 
     def _unconverted(self, entries: Mapping[SegmentID, Segment]) -> dict[SegmentID, Room]:

@@ -306,7 +306,7 @@ class GarbageCollector(Part):
     def _count(self, holds: Sequence[HoldKey], said: Verdicts, kept: Kept) -> None:
         unassigned = [hold for hold in holds if said.fates[hold] != Fate.ASSIGNED]
         kept.protected_bytes += self._store.share_bytes([hold for hold in unassigned if hold in said.protected])
-        unassigned = [hold for hold in unassigned if hold not in said.protected]
+        unassigned = [hold for hold in unassigned if hold not in said.protected and hold not in said.unverified]
         kept.without_ledger_bytes += self._store.share_bytes([hold for hold in unassigned if hold not in said.noted])
         for hold in unassigned:
             if hold in said.noted:

@@ -120,8 +120,10 @@ class ManifestKeeper(Part):
         if await asyncio.to_thread(self._store.known, old_gaps or new_gaps):  # its put may resume, or it may be recovered
             return False
         ended = (name, old.publisher, raw) if old_gaps else (new.content, new.publisher, preferred)
-        return self._suspected(ended[0] + ended[2], before) and await asyncio.to_thread(
-            strangers.drop_ended, self._store, *ended
+        return (
+            self._suspected(ended[0] + ended[2], before)
+            and await self.is_ledger_verified()
+            and await asyncio.to_thread(strangers.drop_ended, self._store, *ended)
         )
 
     async def _unregistered(self, manifest: Manifest) -> list[SegmentID] | None:
@@ -152,7 +154,7 @@ class ManifestKeeper(Part):
         if is_owner or (payers is not None and manifest.publisher in payers):
             await asyncio.to_thread(strangers.own, self._store, *key)
             return False
-        if payers is None or not self._suspected(raw, before):
+        if payers is None or not self._suspected(raw, before) or not await self.is_ledger_verified():
             return False
         return await asyncio.to_thread(strangers.drop_unpaid, self._store, *key, raw)
 

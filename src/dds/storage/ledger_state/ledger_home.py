@@ -8,6 +8,7 @@
       checkpoints/    state snapshots, from which other hosts start
       cluster.key, nats/, cometbft/   of a replicated ledger (ledger_host/cluster)
       ledger-hosts, standby, nomination   who the hosts are, and how this machine may become one (ledger_host/succession)
+      restored        when its operator last chose to go back to a backup
       ledger.log, state.json, ports.json
 
 Defines file names and limits. The engines interpret their own options.
@@ -33,6 +34,7 @@ from dds.storage.homes.keyfile import load_or_create_key
 SERVERS_MAX: Final = 16
 CHECKPOINTS_NAME: Final = "checkpoints"  # beside the ledger's file
 FETCHED_NAME: Final = "fetched.checkpoint"  # from another host; an interrupted download is resumed
+RESTORED_NAME: Final = "restored"
 FOR_EVER: Final = "for ever"
 KEEP_DEFAULT: Final = "90 days"
 KEEP_MS_DEFAULT: Final = 90 * 86_400_000
@@ -167,6 +169,16 @@ class LedgerHome:
             raise ConfigError(f"cannot read {self.genesis_file}: {error.strerror}") from None
         except FormatError as error:
             raise ConfigError(f"{self.genesis_file}: {error.message}", hint=error.hint) from None
+
+    def restored_ms(self) -> int:
+        """When the operator last restored a backup, which overrules the nodes' earlier copies; 0: never."""
+        try:
+            return int((self.root / RESTORED_NAME).read_bytes())
+        except (OSError, ValueError):
+            return 0
+
+    def mark_restored(self, now_ms: int) -> None:
+        write_atomic(self.root / RESTORED_NAME, str(now_ms).encode())
 
     def read_state(self) -> LedgerState | None:
         """Return the state that the host last wrote, or None. It does not prove that the process is still running."""

@@ -19,16 +19,17 @@ from __future__ import annotations
 import logging
 import sqlite3
 import threading
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager, suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
 from dds import platforms
 from dds.ledger.records import ACCOUNTS
-from dds.ledger.tree import bucket_of
-from dds.primitives.errors import ConfigError
+from dds.ledger.tree import bucket_of, leaf_of
+from dds.primitives.errors import ConfigError, CorruptError, FormatError
+from dds.primitives.hashing import sha256
 from dds.storage.disk.fileops import FILE_MODE, disk_errors, is_damage
 from dds.storage.disk.sqlite_file import Durability, connect, promise, reuse_log, version_of
 from dds.wire.codec import UPGRADE_HINT, Message, decode, encode, newer
@@ -36,7 +37,7 @@ from dds.wire.codec import UPGRADE_HINT, Message, decode, encode, newer
 FORMAT_VERSION: Final = 1
 DAMAGE_HINT: Final = (
     "stop this host and move ledger.sqlite* aside. A host of a replicated ledger then fetches the state from the others "
-    "when it starts; a single host must not start empty: restore it with 'dds ledger restore'"
+    "when it starts; a single host rebuilds it from the nodes' copies, or without those needs 'dds ledger restore'"
 )
 CACHE_KIB: Final = 32_768
 BLOCK_RECORD_BYTES_MAX: Final = 256 << 20  # other engines make larger blocks than ours does
@@ -44,6 +45,7 @@ WAL_BYTES_MAX: Final = 64 << 20  # the write-ahead log is truncated to this size
 COMPACT_BYTES_MIN: Final = 16 << 20  # free space that makes an older release's file worth rewriting
 _log: Final = logging.getLogger("dds.ledger.store")
 _APPLICATION_ID: Final = 0x4444534C  # "DDSL"
+_UNEXPECTED_CONTENTS: Final = (sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CONSTRAINT)  # a missing table, or a row too many
 _INCREMENTAL: Final = 2  # auto_vacuum: free pages are released on request
 
 _SCHEMA: Final = """
@@ -148,7 +150,14 @@ class TxPlace:
 class LedgerStore:
     """Thread-safe, but only one thread may call `commit`."""
 
-    def __init__(self, path: Path, *, factory: type[sqlite3.Connection] = sqlite3.Connection, scratch: bool = False) -> None:
+    def __init__(
+        self,
+        path: Path,
+        *,
+        factory: type[sqlite3.Connection] = sqlite3.Connection,
+        scratch: bool = False,
+        cache_kib: int = CACHE_KIB,
+    ) -> None:
         """Open the file, creating it (mode 0600) if needed. `factory` makes the connection that writes. `scratch` writes a new
         file without a journal; it is valid only once closed and synced.
 
@@ -157,22 +166,21 @@ class LedgerStore:
             StorageError: the disk failed.
         """
         self.path = path
+        self.damage = ""  # the last sign of it
+        self.on_damage: Callable[[], object] = lambda: None  # called from any thread
         self._lock = threading.Lock()  # guards the reading connection
         self._writing = threading.Lock()  # serializes commits and pruning
-        with self.errors("opening it"):
-            self._guard = lock_file(path.with_name(path.name + ".lock"))
-            try:
-                path.touch(mode=FILE_MODE)
-                self._writer = _connect(path, factory)
-                _prepare(self._writer, path)
-                if scratch:
-                    for setting in ("journal_mode = DELETE", "journal_mode = OFF", "synchronous = OFF"):
-                        self._writer.execute(f"PRAGMA {setting}")
-                self._reader = _connect(path, sqlite3.Connection)
-            except BaseException:
-                self._guard.close()
-                raise
-        self.read_again()
+        with self.errors("opening it"), ExitStack() as opening:
+            self._guard = opening.enter_context(lock_file(path.with_name(path.name + ".lock")))
+            path.touch(mode=FILE_MODE)
+            self._writer = opening.enter_context(closing(_connect(path, factory, cache_kib)))
+            _prepare(self._writer, path)
+            if scratch:
+                for setting in ("journal_mode = DELETE", "journal_mode = OFF", "synchronous = OFF"):
+                    self._writer.execute(f"PRAGMA {setting}")
+            self._reader = opening.enter_context(closing(_connect(path, sqlite3.Connection, cache_kib)))
+            self.read_again()
+            opening.pop_all()
 
     def read_again(self) -> None:
         """Reload the event counter after a `transaction` that did more than prune."""
@@ -195,6 +203,16 @@ class LedgerStore:
         """A bucket's (key, value), ascending by key."""
         return self._rows("SELECT key, value FROM state WHERE bucket = ? ORDER BY key", number)
 
+    def checked_bucket(self, number: int, leaves: Callable[[], Iterable[bytes]]) -> list[tuple[bytes, bytes]]:
+        """Like `bucket`, but raises CorruptError unless it has one of `leaves`, as they are before or after the read."""
+        before = list(leaves())
+        rows = self.bucket(number)
+        with suppress(TypeError):  # a damaged row can have values of any type
+            leaf = leaf_of((key, sha256(value)) for key, value in rows)
+            if leaf in before or leaf in leaves():
+                return rows
+        raise self.damaged("its entries do not match its root")
+
     def leaves(self) -> list[tuple[int, bytes]]:
         return self._rows("SELECT bucket, leaf FROM leaves")
 
@@ -209,7 +227,10 @@ class LedgerStore:
 
     def block(self, height: int) -> BlockRecord | None:
         row = self._row("SELECT record FROM blocks WHERE height = ?", height)
-        return None if row is None else decode(row[0], BlockRecord, max_bytes=BLOCK_RECORD_BYTES_MAX)
+        try:
+            return None if row is None else decode(row[0], BlockRecord, max_bytes=BLOCK_RECORD_BYTES_MAX)
+        except (FormatError, TypeError):
+            raise self.damaged(f"block {height} is malformed") from None
 
     def kept(self) -> Kept:
         return Kept(*self._row(_KEPT))
@@ -255,19 +276,23 @@ class LedgerStore:
         leaves: Iterable[tuple[int, bytes]],
         record: BlockRecord | None,
         txs: Sequence[TxEntry],
+        *,
+        unlisted_events: int = 0,
     ) -> None:
-        """Commit a block atomically and durably. `record` is None for the genesis.
+        """Commit a block atomically and durably. `record` is None for the genesis. `unlisted_events` count as pruned.
 
         Raises:
             StorageError, DiskFullError: nothing was changed.
         """
-        seq = self._seq
+        seq = self._seq + unlisted_events
         with self.errors(f"writing block {head.height}"), self.transaction() as db:
             db.executemany("INSERT OR REPLACE INTO state VALUES (?, ?, ?)", _upserts(changes))
             db.executemany("DELETE FROM state WHERE bucket = ? AND key = ?", _deletes(changes))
             db.executemany("INSERT OR REPLACE INTO leaves VALUES (?, ?)", leaves)
             if record is not None:
                 db.execute("INSERT INTO blocks VALUES (?, ?)", (head.height, encode(record)))
+            if unlisted_events:
+                db.execute("UPDATE kept SET pruned_seq = ?", (seq,))
             events: list[tuple[Any, ...]] = []
             places: list[tuple[Any, ...]] = []
             for tx in txs:
@@ -316,9 +341,22 @@ class LedgerStore:
             finally:
                 db.close()
 
-    def errors(self, doing: str) -> AbstractContextManager[None]:
+    @contextmanager
+    def errors(self, doing: str) -> Iterator[None]:
         """Like `disk_errors`, with advice for a ledger."""
-        return disk_errors(doing, database=f"the ledger {self.path}", if_damaged=DAMAGE_HINT)
+        with disk_errors(doing, database=f"the ledger {self.path}", if_damaged=DAMAGE_HINT):
+            try:
+                yield
+            except sqlite3.Error as error:
+                if is_damage(error) or getattr(error, "sqlite_errorcode", 0) & 0xFF in _UNEXPECTED_CONTENTS:
+                    self.damaged(str(error))
+                raise
+
+    def damaged(self, problem: str) -> CorruptError:
+        """Report damage to the store's owner, and return the error to raise."""
+        self.damage = f"{self.path} is damaged: {problem}"
+        self.on_damage()
+        return CorruptError(self.damage, hint=DAMAGE_HINT)
 
     def _row(self, query: str, *values: Any) -> Any:
         with self.errors("reading it"), self._lock:
@@ -341,8 +379,8 @@ def _columns(entry: EventEntry) -> tuple[Any, ...]:
     return entry.account, entry.node, entry.contract, entry.segment, entry.event
 
 
-def _connect(path: Path, factory: type[sqlite3.Connection]) -> sqlite3.Connection:
-    return connect(path, cache_kib=CACHE_KIB, factory=factory)
+def _connect(path: Path, factory: type[sqlite3.Connection], cache_kib: int = CACHE_KIB) -> sqlite3.Connection:
+    return connect(path, cache_kib=cache_kib, factory=factory)
 
 
 def _prepare(db: sqlite3.Connection, path: Path) -> None:
@@ -391,7 +429,9 @@ def lock_file(path: Path, what: str = "") -> BinaryIO:
     except BlockingIOError:
         file.close()
         raise ConfigError(
-            (what or f"the ledger {path.with_suffix('')}") + " is in use by another process", hint="stop that process first"
+            (what or f"the ledger {path.with_suffix('')}") + " is in use by another process",
+            hint="stop that process first",
+            in_use=True,
         ) from None
     except BaseException:
         file.close()

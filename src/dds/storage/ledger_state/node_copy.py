@@ -3,6 +3,9 @@
     ledger-copy/genesis.bin
     ledger-copy/N/HEIGHT.checkpoint    absent if the copy begins with the genesis
     ledger-copy/N/blocks               for each LogReply: u32 length, big endian || the reply
+    ledger-copy/N/refused              the height after which the node last refused the host's blocks
+    ledger-copy/state.sqlite           the state that the blocks lead to (engines/replay.py)
+    ledger-copy-lost/                  the copy from before a rollback, until the node's operator accepts that
 
 A new copy gets the next number N, and the older one stays until the new one has reached a signed head. Nothing is synced: a
 torn end is dropped, and fetched again. Source: docs/spec/hosts.md, "Copies".
@@ -17,13 +20,14 @@ from pathlib import Path
 from typing import Final
 
 from dds.primitives.errors import FormatError
-from dds.storage.disk.fileops import disk_errors
+from dds.storage.disk.fileops import disk_errors, write_atomic
 from dds.storage.homes.home import private_directory
 from dds.storage.ledger_state.checkpoint_file import CheckpointDirectory
 from dds.wire.codec import decode, encode
 from dds.wire.ledger_hosts import LOG_BYTES_MAX, LogReply
 
 DIRECTORY_NAME: Final = "ledger-copy"
+LOST_NAME: Final = "ledger-copy-lost"
 LENGTH_BYTES: Final = 4
 
 
@@ -56,6 +60,23 @@ class LedgerCopy:
         self.height, self.root, self.head = reply.after + len(reply.blocks), reply.root, reply.head or self.head
         self.log_bytes += LENGTH_BYTES + length
 
+    def mark_refused(self) -> None:
+        if not self.has_refused():
+            write_atomic(self.directory / "refused", str(self.height).encode())
+
+    def has_refused(self) -> bool:
+        """Whether the node has refused blocks after this copy's last."""
+        with disk_errors(f"reading {self.directory}"), suppress(FileNotFoundError):
+            return (self.directory / "refused").read_bytes() == str(self.height).encode()
+        return False
+
+    def cut(self, height: int) -> LedgerCopy:
+        """Drop the replies after this block, and return what is left."""
+        if height in self._places:
+            with disk_errors(f"writing {self._file}"):
+                os.truncate(self._file, self._places[height][0] - LENGTH_BYTES)
+        return LedgerCopy(self.directory)
+
     def log_after(self, height: int) -> bytes | None:
         """The encoded reply that follows this block, if one does."""
         if height not in self._places:
@@ -72,6 +93,9 @@ class LedgerCopies:
     def __init__(self, root: Path) -> None:
         self._directory = root / DIRECTORY_NAME
         self.genesis_file = self._directory / "genesis.bin"
+        self.state_file = self._directory / "state.sqlite"
+        self._lost_directory = root / LOST_NAME
+        self.lost = LedgerCopy(self._lost_directory / "1") if self._lost_directory.is_dir() else None
         self._copies = [LedgerCopy(self._directory / str(number)) for number in self._numbers()]
 
     def _numbers(self) -> list[int]:
@@ -99,6 +123,24 @@ class LedgerCopies:
         self._copies = [*self._copies, LedgerCopy(directory)]
         self.tidy()
         return self._copies[-1]
+
+    def cut(self, height: int) -> None:
+        """Drop the newest copy's replies after this block."""
+        self._copies[-1] = self._copies[-1].cut(height)
+
+    def set_aside(self) -> None:
+        """Keep the whole copy as `lost`, unless that has a longer history already."""
+        if (whole := self.whole) is None or (self.lost is not None and self.lost.height > whole.height):
+            return
+        self.drop_lost()
+        with disk_errors(f"writing {self._lost_directory}"):
+            shutil.copy(self.genesis_file, private_directory(self._lost_directory))
+            self.lost = LedgerCopy(whole.directory.rename(self._lost_directory / "1"))
+        self._copies = [each for each in self._copies if each is not whole]
+
+    def drop_lost(self) -> None:
+        shutil.rmtree(self._lost_directory, ignore_errors=True)
+        self.lost = None
 
     def tidy(self) -> None:
         """Delete all but those two."""

@@ -193,6 +193,7 @@ def _begin(made: LedgerHome, path: Path, signers: set[bytes]) -> Head:
         FormatError, IntegrityError: the checkpoint is invalid, of another ledger, or not signed by a known host.
     """
     from dds.engines.checkpoints import begin_with, believed
+    from dds.storage.disk.clock import wall_clock_ms
     from dds.storage.ledger_state.checkpoint_file import CheckpointFile
     from dds.storage.ledger_state.ledger_home import LedgerConfig, create_ledger_home
 
@@ -205,6 +206,7 @@ def _begin(made: LedgerHome, path: Path, signers: set[bytes]) -> Head:
         else:
             create_ledger_home(made.root, genesis, made.config() if made.config_file.exists() else LedgerConfig())
         begin_with(made.store_file, genesis, head, file)
+        made.mark_restored(wall_clock_ms())
     finally:
         file.close()
     return head

@@ -160,7 +160,7 @@ class Faults:
             await self.end()
             self._note("the ledger is restored from its backup")
             self.blame_all()
-            world.restore(ledger, snapshot)
+            world.restore_ledger(ledger, snapshot)
             self.rollbacks += 1
             await world.leap(HOUR_S)
             await world.start(ledger).started()

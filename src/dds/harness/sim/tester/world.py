@@ -42,7 +42,7 @@ from dds.storage.homes.home import (
     write_node_config,
 )
 from dds.storage.homes.keyfile import load_or_create_key
-from dds.storage.ledger_state.ledger_home import LedgerConfig, create_ledger_home
+from dds.storage.ledger_state.ledger_home import LedgerConfig, LedgerHome, create_ledger_home
 
 T = TypeVar("T")
 NETWORK: Final = "simulated"
@@ -329,6 +329,12 @@ class World:
         shutil.rmtree(host.machine.disk)
         shutil.copytree(snapshot, host.machine.disk, symlinks=True)
         host.disk = object()
+
+    def restore_ledger(self, host: Host, snapshot: Path) -> None:
+        """Go back on purpose, as `dds ledger restore` does. After a plain `restore`, the host catches up from the nodes."""
+        assert host.ledger_dir is not None
+        self.restore(host, snapshot)
+        LedgerHome(host.ledger_dir).mark_restored(self.now_ms() + 1)
 
     # -- time ---------------------------------------------------------------------------------------------------------------
 

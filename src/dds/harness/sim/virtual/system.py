@@ -25,10 +25,13 @@ from typing import Any, Final, NoReturn, Self, TypeVar
 
 import dds
 from dds.apps.cli import main as cli
+from dds.engines import replay
 from dds.harness.sim.virtual import dht
 from dds.harness.sim.virtual.network import LOOPBACK, Network
 from dds.harness.sim.virtual.process import Scheduler
 from dds.ledger import tree
+from dds.ledger.machine import Context
+from dds.ledger.state import State
 from dds.node.home.lending import ConnectionLender
 from dds.primitives import keys
 from dds.runtime import http_server, loading, logs, ports, processes
@@ -42,6 +45,7 @@ T = TypeVar("T")
 START_S: Final = 1_700_000_000  # long past, so that the real times of files never look old
 PID: Final = 1
 LOCK_POLL_S: Final = 0.01
+BLOCKS_CACHED_MAX: Final = 512
 VERDICTS_CACHED_MAX: Final = 4096
 NOT_LOADED: Final = ("harness", "devnet", "api", "abci", "nats", "comet", "iroh", "upnp", "warm", "windows", "__main__")
 
@@ -64,6 +68,7 @@ def install(scheduler: Scheduler, network: Network, seed: int) -> None:
     _sockets(scheduler, network)
     _streams(scheduler)
     _shared_verdicts()
+    _shared_replay()
     _substitute(
         (age.encrypt, lambda content, passphrase: content),  # scrypt takes a second
         (age.decrypt, lambda raw, passphrase: raw),
@@ -96,6 +101,22 @@ def _shared_verdicts() -> None:
         (tree.bucket_of, lru_cache(VERDICTS_CACHED_MAX)(tree.bucket_of)),
         (tree._climb, lambda bucket, leaf, siblings: climb(bucket, leaf, tuple(siblings))),
     )
+
+
+def _shared_replay() -> None:
+    """Nodes replay the same blocks on the same states, so only the first one runs the rules."""
+    stage_block = replay.stage_block
+    known: dict[object, tuple[tree.Staged, int]] = {}
+
+    def once(base: tree.BucketTree, _state: State, txs: tuple[bytes, ...], context: Context) -> tuple[tree.Staged, int]:
+        key = base.root, txs, context
+        if key not in known:
+            known[key] = stage_block(base, State(base), txs, context)
+            if len(known) > BLOCKS_CACHED_MAX:
+                del known[next(iter(known))]
+        return known[key]
+
+    patch(replay, stage_block=once)
 
 
 def _clocks(scheduler: Scheduler) -> None:
