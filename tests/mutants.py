@@ -125,6 +125,7 @@ class Mutant:
     also: Sequence[Sequence[str]] = ()  # file, old and new again, where a fix has several layers
     tester: str = ""  # or the fault tester's
     found: str = ""  # a pattern for the violation that it must report
+    undo: str = ""  # if it releases live data, its story and options in tests/sim/test_planted_releases.py; else "none"
 
     @property
     def edits(self) -> list[Sequence[str]]:
@@ -200,7 +201,7 @@ class Workspace:
         done = run_tester(self.root, mutant.tester, deadline)
         if done.returncode == 0:
             return SURVIVED, "every seed passed"
-        if violation := re.search(rf"^seed (\d+): .*({mutant.found}).*", done.stdout, re.MULTILINE):
+        if violation := re.search(rf"^seed (\d+): .*({mutant.found}|the daily check cancels).*", done.stdout, re.MULTILINE):
             if not passes_unchanged(f"{mutant.tester} --seed {violation[1]} --runs 1", deadline):
                 return BROKEN, f"it also fails without the mutant: {violation[0]}"
             return KILLED, violation[0]

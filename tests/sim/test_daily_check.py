@@ -8,6 +8,7 @@ import pytest
 from dds.client.alerts import channels
 from dds.client.objects.removal import Release
 from dds.client.session import open_client
+from dds.client.stores.catalog import sync
 from dds.client.stores.catalog.sync import CatalogSync
 from dds.client.undo import daily_check
 from dds.harness.sim.tester.buckets import Buckets
@@ -102,6 +103,7 @@ class Owner:
 
 async def a_new_machine_cancels_the_release_of_everything_for_free(world):
     it = await Owner().begin(world)
+    sync.NOTE_BYTES_MAX = 0  # every change of the catalog makes a pack
     await it.put()
     await it.put(500)
     await it.publish()
@@ -158,14 +160,14 @@ async def a_removal_that_is_uploaded_late_still_takes_effect(world):
     it = await Owner().begin(world)
     segments = await it.segments(photo := await it.put())
     other = await it.users.restore(it.user)
-    sync = CatalogSync._sync
+    online = CatalogSync._sync
 
     async def offline(self, **_):
         raise UnavailableError("offline")
 
     CatalogSync._sync = offline
     await it.dds("rm", photo, "--yes")
-    CatalogSync._sync = sync
+    CatalogSync._sync = online
     assert (await it.doctor(other))["detail"]["cancelled"] == 1
     await it.dds("catalog sync")
     assert (await it.doctor(other))["grade"] == "ok"
@@ -226,6 +228,25 @@ async def a_program_checks_once_a_day_and_tells_once(world, command):
     assert alerts == [("release-cancelled", "problem"), ("content-ended", "problem")], told
 
 
+async def many_small_removals_elsewhere_are_one_alert(world):
+    it = await Owner().begin(world)
+    photos = [await it.put() for _ in range(6)]
+    told = await it.listen()
+    other = await it.users.restore(it.user)
+    await it.dds("rm", photos[0], "--yes", home=other)
+    assert await it.doctor(name="alert") is None
+    await it.serve("daemon")
+    for some in (photos[1:5], photos[5:]):
+        for photo in some:
+            await it.dds("rm", photo, "--yes", home=other)
+        await world.leap(DAY_S / 12)
+        await it.minutes(2)
+    (alert,) = [each for each in told if each.code == "large-removal"]
+    assert alert.found.startswith("5 objects") and "dds list --removed" in alert.todo
+    assert "6 objects" in (await it.doctor(other, "alert"))["found"]
+    assert len((await it.dds(*alert.todo.rpartition("dds ")[2].split(), "--yes"))["restored"]) == 6
+
+
 @pytest.mark.parametrize(
     "story",
     [
@@ -233,6 +254,7 @@ async def a_program_checks_once_a_day_and_tells_once(world, command):
         the_bug_cannot_release_again_but_the_owner_can,
         a_removal_that_is_uploaded_late_still_takes_effect,
         unknown_is_not_fine,
+        many_small_removals_elsewhere_are_one_alert,
         a_large_home_reads_its_manifests_weekly_and_the_ledger_daily,
     ],
 )

@@ -278,7 +278,8 @@ class Removal:
         return plan
 
     def _leave_tombstones(self, now_ms: int) -> None:
-        if not self.is_undoable:
+        # A sweep selects its own references, and must not take a user's name with them without a trace.
+        if not self.is_undoable and (self.which is every or not any(note.several for note in self.chosen)):
             return
         entries = SyncState(self.catalog.database).entries([note.cid for note in self.chosen])
         found = (tombstones_of(cid, entry, partial(self.which, cid), now_ms) for cid, entry in entries.items())

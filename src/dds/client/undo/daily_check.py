@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from dataclasses import dataclass, field
 from math import inf
 from typing import Final
@@ -26,6 +26,7 @@ from dds.client.session import ClientSession
 from dds.client.undo.intent import was_on_purpose
 from dds.client.undo.live import Live, LiveObjects
 from dds.client.undo.served import SEGMENTS_AT_ONCE, ServedCopies
+from dds.ledger.records import SponsorEntry
 from dds.ledger.versions import Rules
 from dds.ledger_client.spending import separately
 from dds.ledger_client.unattended import unattended
@@ -33,7 +34,8 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, NotFoundError
 from dds.primitives.ids import SegmentID
 from dds.primitives.text import and_more, counted
-from dds.protocol.daily_check import is_whole, live_copy, released_entries, released_in
+from dds.protocol.daily_check import cover_of, is_whole, live_copy, released_entries, released_in
+from dds.protocol.terms import Wish
 from dds.storage.client_state.term_records import DAY_MS
 from dds.storage.homes.catalog_mode import catalog_mode
 
@@ -129,7 +131,7 @@ class _Check:
         if self._suspects:
             await asyncio.sleep(settle_s)
             await self._walk_again()
-        if has_spare or coverage.cancelled:
+        if has_spare:
             await self._settle()
         return coverage
 
@@ -283,18 +285,39 @@ class _Check:
             for live, needed in wronged.items():
                 if needed & due:
                     self._records.rescue(live.content, needed & due)
-                    catalog.keeping.doubt(live.content)  # its promise may go beyond what was prepaid
 
         # First, so that neither a kill nor the same bug leaves a paid segment without a record.
         await asyncio.to_thread(catalog.database.batch, "recording the daily check", protect)
         executor = Executor(self._client.ledger(), network.key)
         with unattended(catalog.path, "cancelling a release"):
             await executor.take_back(books, [(at, each) for at, each in entries if at in due])
-            with suppress(DDSError):  # without a pin another home may release it again, until the next check
-                async with holding(catalog) as hold:
-                    await executor.pin(hold, due - executor.problems.keys())
-        unsure = dict.fromkeys(waiting, "the catalog cannot be read, and another home may have removed it")
-        return unsure | {at: error.message for at, error in executor.problems.items()}
+            refused = {at: error.message for at, error in executor.problems.items()}
+            try:
+                await self._secure([(at, each) for at, each in entries if at in due and at not in refused], wronged)
+            except DDSError as error:
+                self._coverage.miss(f"what was released may end before its promised date: {error.message}")
+        return refused | dict.fromkeys(waiting, "the catalog cannot be read, and another home may have removed it")
+
+    async def _secure(self, entries: Sequence[tuple[SegmentID, SponsorEntry]], wronged: Mapping[Live, set[SegmentID]]) -> None:
+        """Pin what has come back, and extend it where the promise goes beyond what was prepaid. Raises DDSError."""
+        network = self._network
+        executor = Executor(self._client.ledger(), network.key)
+        promised_ms = {at: 0 for at, _ in entries}
+        for live, needed in wronged.items():
+            for at in needed & promised_ms.keys():
+                promised_ms[at] = max(promised_ms[at], live.promised_ms)
+        if not catalog_mode(self._client.home).is_on:  # other homes have no other way to know that it is needed
+            async with holding(self._client.catalog) as hold:
+                await executor.pin(hold, promised_ms)
+        books = await read_books(executor.ledger, network.key.public, promised_ms, network.now_ms)
+        asked = {
+            at: Wish(each.stripes, books.params.epoch_of(promised_ms[at]), each.contract)
+            for at, each in entries
+            if cover_of(books, at).until_ms < promised_ms[at]
+        }
+        await executor.pay(books, asked, executor.plan(books, asked))
+        if executor.problems:
+            raise next(iter(executor.problems.values()))
 
     def _tell(self, wronged: Mapping[Live, set[SegmentID]], failures: Mapping[SegmentID, str]) -> None:
         home = self._client.home

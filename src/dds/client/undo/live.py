@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Iterable, Iterator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from typing import Final
 
@@ -29,6 +30,7 @@ from dds.protocol._references import ADDRESS_PREFIX, Role
 from dds.protocol.log_anchor import is_anchor_size
 from dds.protocol.uploads import STORE_NAME, Owners
 from dds.storage.client_state.catalog import ContentNote
+from dds.storage.client_state.sync_state import SyncState
 from dds.storage.client_state.term_records import RenewalState
 from dds.storage.homes.catalog_mode import catalog_mode
 from dds.wire.buckets import LABEL_ENDING
@@ -144,8 +146,10 @@ class LiveObjects:
         key = self._client.heads.key(CATALOG_LABEL)
         if (record := await self._client.heads.resolve(key.name)) is not None:
             packs = open_root(key.signer.seed, record.note).packs
-            anchor = Live(key.anchor.content, "the catalog", segment=key.anchor.segment, may_be_removed=False)
-            yield [anchor, *(Live(CID(each.content), "the catalog", may_be_removed=False) for each in packs)]
+            until_ms = await asyncio.to_thread(SyncState(self._catalog.database).last_end_ms, 0)
+            part = partial(Live, name="the catalog", promised_ms=until_ms, may_be_removed=False)
+            anchor = part(key.anchor.content, segment=key.anchor.segment)
+            yield [anchor, *(part(CID(each.content)) for each in packs)]
 
     async def _of_site(self, name: str) -> AsyncGenerator[list[Live], None]:
         if not await self._is_kept(self._client.heads.key(label_of(name)).anchor):

@@ -36,7 +36,7 @@ from dds.ledger.versions import Rules
 from dds.ledger_client.spending import quoted
 from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError, InputError
+from dds.primitives.errors import DDSError, InputError, NotFoundError
 from dds.protocol._keeping import own_sponsors, running
 from dds.protocol._references import version_of
 from dds.protocol.buckets.restoring import Selection
@@ -262,7 +262,12 @@ class _Restoring:
                 await publish_again(network, catalog, note)
             elif not note.role.is_exclusive:
                 with closing(Resolver(network)) as resolver:
-                    await own_manifest(network, resolver, note)
+                    try:
+                        await own_manifest(network, resolver, note)
+                    except NotFoundError:  # a restore point does not know of a later erasure
+                        if not self.choice.with_erased:
+                            raise
+                        await publish_again(network, catalog, note)
         except DDSError as error:
             self._fail(content, f"it is listed and paid again, but not readable yet: {error.message}")
 

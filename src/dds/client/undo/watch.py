@@ -19,6 +19,7 @@ from dds.client.alerts.notices import read_notices
 from dds.client.objects.health import look, troubles
 from dds.client.objects.home_terms import LIST_PATIENCE_S
 from dds.client.objects.listing import scope
+from dds.client.undo.large_removals import note_large_removals
 from dds.primitives.errors import DDSError
 from dds.primitives.text import and_more
 from dds.protocol._verdict import Finding
@@ -59,6 +60,7 @@ class Watch:
         self._home = home
         self._client = client
         self._content_ms = 0
+        self._removals: object = None  # their stamp at the last look
         self._failures: dict[str, str] = {}
 
     async def check(self, catalog: Catalog, now_ms: int) -> None:
@@ -107,6 +109,9 @@ class Watch:
             self._failures = alerts.failures
 
     def _findings(self, catalog: Catalog, now_ms: int) -> dict[str, list[Finding]]:
+        if (removals := catalog.deleted.stamp()) != self._removals:
+            note_large_removals(self._home, catalog, now_ms)
+            self._removals = removals
         found = {
             f"{EVENTS}/{each.about}/{each.since_ms}/{each.code}": [Finding(each.code, each.found, each.todo)]
             for each in read_notices(self._home, now_ms)

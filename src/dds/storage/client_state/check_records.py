@@ -66,6 +66,14 @@ class CheckRecords:
     def end_rescue(self, contents: Iterable[CID]) -> None:
         self._write("DELETE FROM rescued WHERE cid = ?", [(cid,) for cid in contents])
 
+    def listed_totals(self) -> tuple[int, int]:
+        """Count the listed objects and their bytes, without the packs of the catalog and of stores."""
+        ((count, size),) = self._rows(
+            "SELECT count(*), coalesce(sum(size), 0) FROM (SELECT size FROM contents "
+            "WHERE name NOT GLOB 'catalog/*' AND name NOT GLOB 'bucket/*' UNION ALL SELECT 0 FROM posts)"
+        )
+        return count, size
+
     def _rows(self, query: str) -> list[Any]:
         return self._db.run(_READING, lambda: self._db.execute(query).fetchall())
 

@@ -31,6 +31,12 @@ class Tombstones:
         """List the removals from a time on, the latest first. A reference may have been put again since."""
         return self._select("removed_ms >= ? ORDER BY removed_ms DESC, key", time_ms)
 
+    def stamp(self) -> tuple[int, int | None]:
+        """A cheap value that changes with every removal."""
+        query = "SELECT (SELECT count(*) FROM tombstones), (SELECT max(removed_ms) FROM tombstones)"
+        count, last_ms = self._db.run("counting removed objects", lambda: self._db.execute(query).fetchone())
+        return count, last_ms
+
     def of(self, content: CID) -> list[Tombstone]:
         return self._select("key >= ? AND key < ?", TOMBSTONE_KEY + content, TOMBSTONE_KEY + content + b"\xff")
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import asdict
 from typing import Final
 
@@ -11,6 +12,7 @@ from dds.apps.cli.common.session import printable, run_async
 from dds.client.alerts.notices import read_notices
 from dds.client.session import open_client
 from dds.client.undo.daily_check import Coverage, check_releases
+from dds.client.undo.large_removals import note_large_removals
 from dds.client.undo.watch import has_content
 from dds.primitives.errors import DDSError
 from dds.runtime.dates import date_text
@@ -30,6 +32,9 @@ def examine_releases(home: Home) -> Iterator[Check]:
             yield _graded(run_async(_check(home)))
     except DDSError as error:
         yield Check("releases", "warn", f"unknown whether anything that is needed is released: {error.message}", AGAIN)
+    if home.catalog_file.exists():
+        with suppress(DDSError), Catalog(home.catalog_file) as catalog:  # the next check reports a damaged one
+            note_large_removals(home, catalog, wall_clock_ms())
     for each in read_notices(home, wall_clock_ms()):
         yield Check("alert", "warn", printable(f"{date_text(each.since_ms)}: {each.found}"), each.todo, {"code": each.code})
 

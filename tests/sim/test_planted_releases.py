@@ -1,0 +1,208 @@
+"""With a planted bug that releases live data, the daily check or a restore on day 13 brings all of it back, on full nodes.
+
+Each such mutant names its story in `undo`. The bug stays planted throughout, and the fault tester's oracle judges.
+Options follow the story. shared: the catalog is on the network. restore, erased: it needs `dds restore`, with `--erased`.
+renew: the name never reached the catalog, so a restore would bring it back as a version of its site.
+unlisted: the data is neither a put nor a site.
+"""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from dds.client.payment._executor import Executor
+from dds.client.session import open_client
+from dds.client.stores.catalog import sync
+from dds.harness.sim.tester import _stories
+from dds.harness.sim.tester._payments import Payments
+from dds.harness.sim.tester.buckets import Buckets
+from dds.harness.sim.tester.history import Violation
+from dds.harness.sim.tester.reading import Reading
+from dds.harness.sim.tester.sites import Sites
+from dds.harness.sim.tester.uploads import KEYS, Uploads
+from dds.harness.sim.tester.users import LARGE_BYTES, Users, require
+from dds.harness.sim.tester.world import DAY_S
+from dds.ledger.rules.upgrade import NEWEST
+from dds.primitives.hashing import sha256
+from dds.protocol.fingerprints import HOOKED_BYTES_MIN
+from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.homes.keyfile import load_key
+from dds.wire._pins import PIN_BYTES, PINS_MAX
+from dds.wire.ledger import AcceptRules, KnownPins, PinSegments, ReleaseSegments
+from tests.mutants import Workspace, read_list
+from tests.support.virtual_time import play
+
+RELEASING = [each for each in read_list() if each.undo not in ("", "none")]
+MAY_RELEASE = (  # files below src/dds
+    *("client/_removing", "client/buckets/upkeep", "client/buckets/packs", "client/maintenance/compaction/"),
+    *("client/maintenance/tiering/", "client/objects/removal", "client/objects/_settling", "client/payment/_executor"),
+    *("client/payment/_holds", "client/payment/put_payment", "client/sites/sites", "client/stores/", "client/uploads/"),
+    *("client/write/_earlier_copy", "ledger/_pins", "protocol/catalog", "protocol/uploads", "storage/client_state/"),
+)
+ATTEMPTS_MAX = 4  # of a story that draws its timing or its homes
+
+
+class Stories(_stories.Stories):
+    """The fault tester's, and some that only a planted bug makes interesting."""
+
+    buckets: Buckets
+
+    async def share_with_stranger(self):
+        (user, home), files = self._users.pick(), self._new_tree(HOOKED_BYTES_MIN)
+        self._world.connect(other := self._world.new_host("stranger"))
+        stranger = await self._users.add("stranger", other)
+        require(await self._world.pay(stranger.account))
+        old = await self._put(user, home, files, "--term", "2y")
+        await self._put(stranger, other, files, "--term", "2y")
+        await self._drop(user, home, old)
+
+    async def share_with_many(self):
+        """More homes pin a segment than the ledger records, and then all but the first release it."""
+        user, home = self._users.pick()
+        await self._put(user, home, self._new_tree(), "--term", "2y")
+
+        async def as_other_homes():
+            async with open_client(home.home) as client:
+                (segment,) = client.catalog.segment_ids()
+                pins = [bytes([1 + number]) * PIN_BYTES for number in range(PINS_MAX)]
+                bodies = [PinSegments(pin, [KnownPins(segment, [])]) for pin in pins]
+                await client.ledger().submit_many(client.network.key, [*bodies, ReleaseSegments([KnownPins(segment, pins)])])
+
+        await self._world.embed(home, "script").call(as_other_homes())
+
+    async def share_across_upgrade(self):
+        """A second home reuses and removes what the first has stored before there were pins."""
+        (user, first, second), files = await self._two_homes(), self._new_tree(HOOKED_BYTES_MIN)
+        await self._put(user, first, files, "--term", "2y")
+
+        async def as_operators():
+            async with open_client(first.home) as client:
+                for host in self._world.nodes:
+                    await client.ledger().submit_many(load_key(host.home.node.key_file), [AcceptRules(NEWEST)])
+
+        await self._world.embed(first, "script").call(as_operators())
+        await self._world.leap(60 * DAY_S)
+        await self._world.pass_epochs(1)
+        await self._drop(user, second, await self._put(user, second, self._grown(files), "--term", "2y"))
+
+    async def sweep_older_put(self):
+        """A gateway's user uploads and deletes what the operator has put before the last restore point."""
+        (user, home), blob = self._users.pick(), self._random.randbytes(LARGE_BYTES[0])
+        await self._put(user, home, {"": blob}, "--term", "2y")
+        await self._world.leap(DAY_S)
+        await self._users.synchronize(user, home)
+        await self._uploads.upload_blob(KEYS[0], blob)
+        await self._uploads.delete_blob(KEYS[0], sha256(blob).hex())
+        await self._uploads.sweep()
+
+    async def publish(self):
+        await self._new_site(*self._users.pick())
+
+    async def fill_bucket(self):
+        await self.buckets.put(LARGE_BYTES[-2:])
+        await self.buckets.put_small()
+        await self.buckets.maintain()
+        await self.buckets.stop()
+
+    async def fill_catalog(self):
+        sync.NOTE_BYTES_MAX = 0  # every change makes a pack
+        await self._put(*self._users.pick(), self._new_tree(), "--term", "2y")
+
+
+async def released(world, story, is_shared):
+    """Play the story, stop its servers, fill the nodes and wait for 13 days."""
+    users = Users(world)
+    take_back = Executor.take_back
+    payments = Payments(users)
+    Executor.take_back = take_back  # here it is no violation
+    _stories.STALLED = (PinSegments,) if story.endswith("elsewhere") else _stories.STALLED
+    users.terms = ("2y",)
+    if story.startswith("retire"):  # a restored name gets its own date, and not that of a dropped version
+        _stories.LONG_TERMS = users.terms
+    world.network.distance_s = 0.001
+    await world.found(3, 8 if story.endswith("upgrade") else NEWEST)
+    world.connect(home := world.new_host("owner"))
+    user = await users.add("owner", home, is_backed_up=is_shared)
+    await asyncio.sleep(1)
+    require(await world.pay(user.account))
+    uploads = Uploads(users, user)
+    uploads.is_renewed = True
+    stories = Stories(users, Sites(users), uploads)
+    stories.buckets = Buckets(users, user, "2y")
+
+    def unpaid():
+        return [problem for each in users.all for problem in payments._unpaid(each, payments._books())]
+
+    for _ in range(ATTEMPTS_MAX if story.startswith(("overtake", "retire")) else 1):
+        await getattr(stories, story)()
+        if unpaid():
+            break
+    if uploads._gateway is not None:
+        await uploads._gateway.program.stop()
+    FragmentStore.device_free_bytes = lambda store: store.config.capacity_bytes // 25
+    for days in (1, 12):
+        await world.leap(days * DAY_S)
+    return SimpleNamespace(users=users, unpaid=unpaid, reading=Reading(users, stories.buckets, uploads))
+
+
+async def read_much_later(world, it):
+    await world.leap(120 * DAY_S)
+    for user in it.users.all:
+        await it.reading.check(user, must_succeed=True)
+
+
+async def it_comes_back(world, story, *words):
+    it = await released(world, story, "shared" in words)
+    assert it.unpaid() or "unlisted" in words, "the story has released nothing that is promised"
+    for user in it.users.all:
+        for home in user.homes:
+            await world.dds(home, "doctor")
+        for each in user.promises.objects.values():
+            if "restore" in words:
+                require(await world.dds(user.homes[0], "restore", each.name, "--yes", *("--erased",) * ("erased" in words)))
+            if "renew" in words:
+                require(await world.dds(user.homes[0], "renew", each.content, "--term", "2y", "--yes"))
+    assert not it.unpaid(), it.unpaid()
+    await read_much_later(world, it)
+
+
+async def it_is_lost(world, story, *words):
+    it = await released(world, story, "shared" in words)
+    with pytest.raises(Violation):
+        await read_much_later(world, it)
+
+
+@pytest.fixture(scope="module")
+def workspace(tmp_path_factory):
+    return Workspace(tmp_path_factory.mktemp("planted"))
+
+
+@pytest.fixture
+def words(request, workspace, monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", str(workspace.root))
+    with workspace.planted(request.param):
+        yield request.param.undo.split()
+
+
+def planted(mutants):
+    return pytest.mark.parametrize("words", mutants, ids=[each.name for each in mutants], indirect=True)
+
+
+@planted(RELEASING)
+def test_it_comes_back_on_day_13(words, tmp_path):
+    play(it_comes_back, tmp_path, *words)
+
+
+@planted([each for each in RELEASING if "unlisted" in each.undo])
+def test_it_is_lost_otherwise(words, tmp_path):
+    """The oracle of payments knows only objects and sites."""
+    play(it_is_lost, tmp_path, *words)
+
+
+def test_every_mutant_that_may_release_says_how_that_is_undone():
+    for each in read_list():
+        if "pays for 0" in each.found:
+            assert each in RELEASING, f"{each.name!r} needs a story in `undo`"
+        if any(file.startswith(MAY_RELEASE) for file, _, _ in each.edits):
+            assert each.undo, f"{each.name!r} needs `undo`: a story, or 'none' if it releases no live data"
