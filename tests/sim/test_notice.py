@@ -1,5 +1,6 @@
 """The notice period of a release, with production parameters, on the real programs in virtual time."""
 
+import shutil
 from random import Random
 
 from dds.harness.sim.tester._erasure import Erasures, _Erased
@@ -58,3 +59,19 @@ async def erased_in_time(world):
 
 def test_an_erasure_keeps_its_date_after_an_expiry_a_repack_or_with_a_long_notice(tmp_path):
     play(erased_in_time, tmp_path)
+
+
+async def released_elsewhere(world):
+    it = await village(world, 4, with_content=False)
+    posts = [await put(it, seed, "--append-log") for seed in range(2)]
+    await it.dds(it.home, "compact", "--yes")
+    world.connect(other := world.new_host("other"))
+    shutil.copy(it.home.home.identity_file, other.home.identity_file)
+    await it.dds(other, "rm", await put(it, 2, "--term", "1y", home=other), "--yes")
+    told = await it.dds(it.home, "rm", posts[0], "--erase", "--yes")
+    assert told["gone_by_ms"] and told["compaction"]["segments_before"] == 1, told
+    await it.dds(it.home, "catalog check")
+
+
+def test_what_another_home_has_released_delays_no_erasure(tmp_path):
+    play(released_elsewhere, tmp_path)

@@ -82,7 +82,10 @@ class RemovedRecords:
         """Record the outcome of a purge that began at `began_ms`. Later removals from the same segments stay due."""
         self._write("DELETE FROM removed WHERE segment = ? AND due_ms <= ?", [(each, began_ms) for each in clean])
         self._write("UPDATE removed SET due_ms = ?2 WHERE segment = ?1 AND due_ms < ?2", [(each, retry_ms) for each in left])
-        # One that stays in use has nothing erased in it, so a later removal gets its full notice.
+        self._spare_clean()
+
+    def _spare_clean(self) -> None:
+        """A segment that stays in use with nothing erased in it gets the full notice at a later removal."""
         is_clean = f"NOT {_IS_UNUSED.format('erased')} AND segment NOT IN (SELECT segment FROM removed)"  # noqa: S608 - our own text
         self._write(f"DELETE FROM erased WHERE {is_clean}", [()])  # noqa: S608 - our own text
 
@@ -95,6 +98,7 @@ class RemovedRecords:
         self._write("DELETE FROM removed WHERE cid = ?", rows)
         self.settle((), (), 0, 0)  # their segments no longer count as erased
         self._write("DELETE FROM erasures WHERE cid = ?", rows)
+        self._spare_clean()
 
     def erasures(self) -> dict[CID, int]:
         return dict(self._rows("SELECT cid, through_ms FROM erasures"))

@@ -334,14 +334,14 @@ def coverage(contract: bytes, record: Contract, endowment: Endowment, reference:
     cost = epoch_cost(params, record, reference)
     share = None
     if cost and params.cost_decline_ppm:
-        share = coverage_ppm(endowment.pool, record.staying_bytes, min(reference, record.price_max), params.cost_decline_ppm)
+        share = coverage_ppm(endowment.pool, record.rent_bytes, min(reference, record.price_max), params.cost_decline_ppm)
     return Coverage(
         contract=contract,
         class_name=record.class_name,
         pool=endowment.pool,
         given=endowment.given,
         spent=endowment.spent,
-        stored=record.staying_bytes,
+        stored=record.rent_bytes,
         cost=cost,
         years_tenths=endowment.pool * 10 // (cost * EPOCHS_PER_YEAR) if cost else None,
         coverage_ppm=share,
