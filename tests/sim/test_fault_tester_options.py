@@ -26,7 +26,9 @@ LEFT_OUT = {
         "s3 run": "--request-log",
     },
     "it gives up a promise on purpose": {
-        "catalog sync": "--rebuild",
+        "catalog sync": "--rebuild --give-up-unreachable",
+        "gateway repair": "--give-up-unreachable",
+        "s3 repair": "--give-up-unreachable",
         "compact": "--only-home",
         "key restore": "--replace",
         "ledger appoint": "--without-majority",

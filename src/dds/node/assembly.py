@@ -11,6 +11,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
+from dds.node._monitor.capping import Capping
 from dds.node._monitor.monitor import Monitor
 from dds.node.audit.committee import Committee
 from dds.node.context import NodeContext
@@ -27,6 +28,7 @@ from dds.node.peers.announcements import HoldingsAnnouncer
 from dds.node.peers.lan_peers import LanDiscovery
 from dds.node.peers.provider_lists import ListSender
 from dds.node.peers.reach import NodeReach
+from dds.node.reads.interests import Interests
 from dds.node.reads.popularity import PopularityCounter
 from dds.node.reads.rates import with_read_rates
 from dds.node.roles import (
@@ -55,6 +57,7 @@ from dds.primitives.errors import FormatError
 from dds.primitives.ids import NodeID
 from dds.protocol._node_history import Cap
 from dds.protocol.providers import prompt_lists
+from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.node_state.denylist import DenylistFile
 from dds.storage.node_state.exit_state import ExitFiles
 from dds.storage.node_state.head_file import HeadFile
@@ -97,7 +100,7 @@ class Assembly:
         self.parts = self._make_parts(context, purse, reach)
 
     def all_routes(self) -> list[Route]:
-        capped = self.monitor.traffic.routes
+        capped = self._capping.routes
         own = self._context.repairs.routes(capped(self.routes.routes(stores=self._context.stores)))
         own = own if self._logs is None else self._logs.with_posts(own)
         return with_read_rates([*self._committee.routes(own), *capped([each for part in self.parts for each in part.routes()])])
@@ -142,6 +145,9 @@ class Assembly:
         dialback = make_dialback(context)
         self.monitor = Monitor(context, None if audits is None else audits.ledger, dialback, self._health)
         ledger_keeper = make_ledger_keeper(context, audits)
+        interests = Interests(store, None if audits is None else audits.ledger)
+        is_paying = (lambda request: False) if meter is None else meter.is_paying
+        self._capping = Capping(context, self.monitor.traffic, interests, is_paying, wall_clock_ms)
         parts = [
             self.monitor,
             make_paying(context, purse, audits),

@@ -96,6 +96,11 @@ class NodeHistory(msgspec.Struct):
         total = self.total(*month_around(day_of(now_ms), reset_day))
         return total["sent_bytes"] + total["received_bytes"]
 
+    def free_read_bytes(self, now_ms: int, reset_day: int) -> int:
+        """What strangers have read this month without paying. It is counted only under a cap, and not shown."""
+        first, end = month_around(day_of(now_ms), reset_day)
+        return sum(figures.get("free_read_bytes", 0) for day, figures in self.days.items() if first <= day < end)
+
     def merge_old(self) -> None:
         for day in sorted(self.days)[:-DAYS_KEPT]:
             self.add(start_ms(day.replace(day=1)), **self.days.pop(day))

@@ -98,6 +98,10 @@ class ReaderAccount:
             gained -= -(-forgiven // policy.price)
         self.free_bytes = min(self.free_bytes + gained, policy.free_bytes_per_day)
 
+    def is_paying(self, policy: ReadingPolicy) -> bool:
+        """Whether it has paid for half of what it has read. One small voucher must not make a free reader a customer."""
+        return self.credit > 0 and 2 * self.credit * KIB >= self.read_bytes * policy.price
+
     def may_read(self, policy: ReadingPolicy) -> bool:
         return self.free_bytes > 0 or self.unpaid_parts < policy.debt_bytes_max * policy.price
 

@@ -124,16 +124,16 @@ def test_a_payment_that_a_kill_cut_off_is_not_made_again_before_the_ledger_has_s
     assert sponsor(desk, "a").end_epoch == 1 + TERM + 50
 
 
-def test_a_month_of_sleep_and_content_that_is_lost_cost_nothing(desk: LedgerDesk, capsys: Capture) -> None:
+def test_unreachable_content_is_renewed_and_a_month_of_sleep_costs_nothing(desk: LedgerDesk, capsys: Capture) -> None:
     store(desk, "a", "b")
     content(desk, "asleep", a=3)
     content(desk, "lost", b=3)
     keep(desk, capsys, "asleep", "lost")
     hours(desk, 70, live=1)
-    assert {sponsor(desk, name).end_epoch for name in ("a", "b")} == {1 + TERM}
+    assert {sponsor(desk, name).end_epoch for name in ("a", "b")} == {1 + TERM + 50}
     rows = answer(desk, capsys, "list", "--no-health")["contents"]
     assert {(row["health"], row["kept_term"]) for row in rows} == {("lost", "50")}
-    assert all("1 of its 3 holders answer" in row["problem"] and "dds put" in row["hint"] for row in rows)
+    assert not any(row["problem"] for row in rows)
     before = desk.replica.find(ACCOUNTS, CREATOR.public)
     desk.pass_epochs(30 * 24)
     hours(desk, 3)

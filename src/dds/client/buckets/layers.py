@@ -9,6 +9,7 @@ from contextlib import aclosing
 from typing import Final
 
 from dds.client.buckets.packs import BucketPacks, Draft
+from dds.client.discovery.upkeep import upkeep
 from dds.primitives.errors import FormatError, RemoteError, UnavailableError, UnsupportedVersion
 from dds.protocol.catalog import packs_kept
 from dds.storage.client_state.bucket_index import BucketIndex
@@ -42,6 +43,7 @@ class Layers:
                 self._stamps[layer.content] = self._index.stamp
         return missing
 
+    @upkeep
     async def read(self, content: bytes, take: Callable[[Changes], None]) -> str:
         """Pass a layer's readable frames to `take`. Returns the reason if the rest is unreadable. Raises as `load`."""
         buffer = bytearray()

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Sequence
-from contextlib import closing
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import aclosing, closing
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Final
 
 from dds.client.buckets.bodies import READS_AT_ONCE, Bodies
@@ -18,15 +19,18 @@ from dds.client.buckets.layers import Layers
 from dds.client.buckets.packs import BucketPacks, Health, paying, writer_of
 from dds.client.buckets.store import RANDOM_ID_BYTES, ROOM_BYTES, pack_pieces_max
 from dds.client.buckets.terms import Terms
+from dds.client.discovery.survival import segment_survival
+from dds.client.objects.giving_up import object_presence, require_lost
 from dds.client.replicated.log.keys import LogKey
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import NotEnoughFragments, NotFoundError, UnavailableError
+from dds.primitives.errors import NotFoundError, RemoteError, UnavailableError
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.continuity import Stretch
 from dds.protocol.buckets.salvage import LostObject, reconcile, without_regressions
 from dds.protocol.buckets.view import View
+from dds.protocol.lookup import Presence, after_failure, at_least
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.bucket_index import BucketIndex
 from dds.storage.client_state.catalog import ContentNote
@@ -67,9 +71,11 @@ async def repair_store(
     confirm: Callable[[RepairReport], bool] = lambda report: True,
     room_bytes: int = ROOM_BYTES,
     amend: Callable[[Transaction], None] = lambda change: None,
+    give_up_unreachable: bool = False,
 ) -> RepairReport:
     """Check the log, the index and every pack. If they are damaged and `confirm` agrees, give up the missing data.
-    What `amend` changes is published together with the repair.
+    What `amend` changes is published together with the repair. Data that may still exist stops the repair, unless
+    `give_up_unreachable`; data that its holders have, or pass audits for, always does.
 
     Raises:
         NotFoundError: there is no such store. OutOfMoney. UnavailableError, RemoteError: nodes or the ledger are unreachable,
@@ -78,7 +84,7 @@ async def repair_store(
     key = client.logs.key(name + LABEL_ENDING, room_bytes=room_bytes)
     await client.refresh_catalog()
     with closing(BucketIndex(private_directory(client.home.spool_dir))) as index:
-        repair = _Repair(client, key, index, BucketPacks(client, name, options or PutOptions()))
+        repair = _Repair(client, key, index, _WatchedPacks(client, name, options or PutOptions()), give_up_unreachable)
         report = await repair.examine()
         if not report.is_damaged or not confirm(report):
             return report
@@ -86,8 +92,28 @@ async def repair_store(
         return replace(report, is_repaired=True)
 
 
+class _WatchedPacks(BucketPacks):
+    """Remembers the failed reads, which `Layers` skips."""
+
+    def __init__(self, client: ClientSession, name: str, options: PutOptions) -> None:
+        super().__init__(client, name, options)
+        self.unread: set[bytes] = set()
+
+    async def read(self, content: bytes, start: int, stop: int | None) -> AsyncGenerator[bytes, None]:
+        try:
+            async with aclosing(super().read(content, start, stop)) as chunks:
+                async for chunk in chunks:
+                    yield chunk
+        except (UnavailableError, RemoteError):
+            self.unread.add(content)
+            raise
+
+
 class _Repair:
-    def __init__(self, client: ClientSession, key: LogKey, index: BucketIndex, packs: BucketPacks) -> None:
+    def __init__(
+        self, client: ClientSession, key: LogKey, index: BucketIndex, packs: _WatchedPacks, give_up_unreachable: bool
+    ) -> None:
+        self._require_lost = partial(require_lost, give_up_unreachable=give_up_unreachable)
         self._client, self._key, self._index, self._packs, self._view = client, key, index, packs, View(index)
         self._finder, self._layers = Finder(client, key, packs), Layers(key.signer.seed, index, packs)
         self._bodies = Bodies(key.signer.seed, index, packs, 0)
@@ -101,6 +127,8 @@ class _Repair:
     async def examine(self) -> RepairReport:
         notes = await self._find_log()
         found_layers = await self._rebuild_index(notes)
+        for content in sorted(self._packs.unread):
+            await self._require_pack_lost(content)
         await self._check_packs()
         fixes = reconcile(self._index, self._is_readable)
         self._index.apply(fixes.changes, {})
@@ -131,6 +159,8 @@ class _Repair:
             raise NotFoundError("nothing is left of any buckets of this identity", hint="'dds s3 run' creates empty ones")
         self._found = found or NO_LOG
         self._missing += self._found.missing
+        if self._found.missing:
+            self._require_lost("a part of the log", await self._rest_of_log())
         root, reached = self._found.stretch.root, finder.reached
         store = root.store or reached.store or (writer_of(notes[0]).store if notes else os.urandom(RANDOM_ID_BYTES))
         notes = [note for note in notes if writer_of(note).store == store]
@@ -138,6 +168,23 @@ class _Repair:
         turns = [each.turn for each in writers if each.store == store]
         self._packs.writer = Root(store, max(turns, default=0) + 1)
         return sorted(notes, key=lambda note: (writer_of(note).turn, note.put_ms))
+
+    async def _rest_of_log(self) -> Presence:
+        """Whether what the log lacks exists. One holder's copy would be enough."""
+        if self._has_anchor and (seen := await self._client.logs.salvage(self._key)) is not None:
+            if self._finder.examine(seen).missing != self._found.missing:
+                raise _overtaken()
+            if not seen.silent:
+                return Presence.ABSENT
+        left = await segment_survival(self._client.network, self._key.anchor.segment)
+        if self._found is NO_LOG and left.presence is Presence.PRESENT:
+            return Presence.PRESENT
+        # With nobody unreachable, a holder has refused, or is still copying the log.
+        return Presence.UNKNOWN if self._has_anchor and not left.silent else at_least(1, left.silent)
+
+    async def _require_pack_lost(self, content: bytes) -> None:
+        presence = await object_presence(self._client.network, self._client.catalog, CID(content))
+        self._require_lost(f"the pack {cid_text(CID(content))}", presence)
 
     async def _rebuild_index(self, notes: Sequence[ContentNote]) -> int:
         """Rebuild the index, and return the number of layers used that the root does not name."""
@@ -182,8 +229,13 @@ class _Repair:
 
         async def check() -> None:
             for content in contents:
-                self._health[content], pack, problem = await self._packs.check(content)
+                try:
+                    health, pack, problem = await self._packs.check(content)
+                except UnavailableError as error:
+                    health, pack, problem = Health.LOST, None, error.message
+                self._health[content] = health
                 if problem:
+                    await self._require_pack_lost(content)
                     self._missing.append(f"the pack {cid_text(CID(content))} ({problem})")
                 if pack is not None and self._view.pack(content) is None:
                     self._index.apply({PACK + content: encode(pack)}, {})
@@ -196,7 +248,8 @@ class _Repair:
             for piece_id, piece in pieces:
                 try:
                     body = await self._packs.block(piece)
-                except (NotFoundError, NotEnoughFragments):
+                except UnavailableError as error:
+                    self._require_lost("a small object in a lost pack", after_failure(error))
                     continue
                 self._index.apply({PIECE + piece_id: encode(Piece(piece.size, piece.uses))}, {piece_id: body})
                 self._rescued.add(piece_id)

@@ -19,8 +19,9 @@ from dds.client.discovery.connections import SMALL_NETWORK_NODES_MAX
 from dds.client.discovery.network import ContentProviders, Network
 from dds.client.discovery.upkeep import marked
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError, PeerProtocolError, PeerRefused
+from dds.primitives.errors import ContentRefused, DDSError, PeerProtocolError, PeerRefused, UnavailableError
 from dds.primitives.ids import NodeID
+from dds.protocol.lookup import Presence, after_failure, after_search
 from dds.protocol.providers import by_turns
 from dds.wire.api import CONTENT_REPLY_BYTES_MAX, PROBE, PROBE_REPLY_BYTES_MAX, PROBED_HOLDERS, ContentReply
 from dds.wire.providers import content_key
@@ -39,9 +40,10 @@ class ManifestSearch:
     def __init__(
         self, network: Network, content: CID, hints: Sequence[NodeID], look_up: Callable[[], asyncio.Task[ContentProviders]]
     ) -> None:
-        self.asked: set[NodeID] = set()
-        self.answered: set[NodeID] = set()
+        self.answers: dict[NodeID, Presence] = {}  # of every node that was asked
+        self._refusing: set[NodeID] = set()
         self._network, self._hints, self._look_up = network, hints, look_up
+        self._content = content
         self._path, self._order = f"/v1/content/{cid_text(content)}", os.urandom(16)
         self._now, self._wait_s = asyncio.get_running_loop().time, network.connections.wait_s
         self._lookup: asyncio.Task[ContentProviders] | None = None
@@ -54,6 +56,24 @@ class ManifestSearch:
         self._probes: dict[asyncio.Task[ContentReply], NodeID] = {}
         self._confirmed: list[NodeID] = []  # probed nodes whose manifests did not fit in the reply
         self._stalls = 0
+
+    @property
+    def asked(self) -> set[NodeID]:
+        return set(self.answers)
+
+    @property
+    def answered(self) -> set[NodeID]:
+        return {node for node, answer in self.answers.items() if answer is not Presence.UNKNOWN}
+
+    def require_answers(self) -> None:
+        """After the last reply, raise UnavailableError if nodes that gave no answer are likely to have more manifests."""
+        if after_search(self.answers, self._hints, self._named, self._refusing) is Presence.UNKNOWN:
+            unknown = f"{len(self.answers) - len(self.answered)} of {len(self.answers)} nodes are unreachable"
+            raise UnavailableError(
+                f"cannot locate {cid_text(self._content)}: {unknown}{' or refuse to answer' if self._refusing else ''}, "
+                "and the others do not have it",
+                hint="the nodes that have it may be offline; try again later, or run: dds doctor",
+            )
 
     async def replies(self) -> AsyncGenerator[tuple[NodeID, ContentReply], None]:
         """Yield replies as they arrive. No request starts while the caller processes one."""
@@ -123,7 +143,7 @@ class ManifestSearch:
 
     def _request_some(self, nodes: Iterable[NodeID]) -> None:
         for node in nodes:
-            if node not in self.asked and self._has_room():
+            if node not in self.answers and self._has_room():
                 self._request(node)
 
     def _request(self, node: NodeID) -> None:
@@ -131,11 +151,11 @@ class ManifestSearch:
 
     def _probe_some(self, nodes: Iterable[NodeID], at_once: int) -> None:
         room = max(0, at_once + PROBED_HOLDERS * self._stalls - len(self._probes))
-        for node in islice((node for node in nodes if node not in self.asked), room):
+        for node in islice((node for node in nodes if node not in self.answers), room):
             self._probes[self._ask(node, self._path + PROBE, PROBE_REPLY_BYTES_MAX)] = node
 
     def _ask(self, node: NodeID, path: str, max_bytes: int) -> asyncio.Task[ContentReply]:
-        self.asked.add(node)
+        self.answers[node] = Presence.UNKNOWN
         network, timeout_s = self._network, self._wait_s(ASK_TIMEOUT_S)
         request = asyncio.create_task(network.fetch(node, marked(path), ContentReply, max_bytes=max_bytes, timeout_s=timeout_s))
         network.connections.claim(node, request)
@@ -167,6 +187,12 @@ class ManifestSearch:
         if is_probe and (isinstance(error, PeerProtocolError) or (error is None and not task.result().manifests)):
             self._confirmed.append(node)
             return None
-        if error is None or isinstance(error, PeerRefused):
-            self.answered.add(node)
-        return (node, task.result()) if error is None else None
+        if error is None:
+            self.answers[node] = Presence.PRESENT
+            return node, task.result()
+        # For a reader, a takedown is final: a cache must not treat it as an outage, and serve on.
+        is_denied = isinstance(error, PeerRefused) and error.remote_code == ContentRefused.code
+        self.answers[node] = Presence.ABSENT if is_denied else after_failure(error)
+        if isinstance(error, PeerRefused) and self.answers[node] is Presence.UNKNOWN:
+            self._refusing.add(node)
+        return None

@@ -19,9 +19,10 @@ from dds.client.discovery.manifest_search import ASK_PATIENCE_S, ASK_TIMEOUT_S, 
 from dds.client.discovery.network import ContentProviders, Network
 from dds.client.discovery.segments import Segment, read_segment
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError, FormatError, NotFoundError, UnavailableError, UnsupportedVersion
+from dds.primitives.errors import DDSError, FormatError, NotEnoughFragments, NotFoundError, UnsupportedVersion
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import FragmentRoot, NodeID, SegmentID, id_text
+from dds.protocol.lookup import Presence, after_failure, after_search
 from dds.storage.client_state.catalog import ContentNote
 from dds.wire.api import (
     ENCODINGS_PER_SEGMENT_MAX,
@@ -83,16 +84,18 @@ class Resolver:
             lookup.cancel()
         self._lookups.clear()
 
-    async def manifests(self, content: CID, hints: Sequence[NodeID] = ()) -> AsyncGenerator[Found, None]:
+    async def manifests(
+        self, content: CID, hints: Sequence[NodeID] = (), *, exhaustive: bool = False
+    ) -> AsyncGenerator[Found, None]:
         """Yield the verified manifests of `content`, best first, each at most once.
 
         A node lists first the manifests that came with a segment. Only one new manifest is taken from each reply at first, so
         that nobody can hide another's behind many of their own. The rest follow after all nodes have been asked, ordered by
         their position in the reply.
 
-        Raises (only if nothing was yielded):
+        Raises:
             NotFoundError: no queried node has one.
-            UnavailableError: the same, but most queried nodes, or all remembered holders, did not answer.
+            UnavailableError: the same, but nodes that may have one gave no answer. With `exhaustive`, also after the last one.
         """
         seen: set[bytes] = set()
         search = ManifestSearch(self._network, content, hints, lambda: self.providers(content))
@@ -109,8 +112,10 @@ class Resolver:
             yield found
         if nothing and content in self._unknown:
             raise _unsupported_error(f"{cid_text(content)} cannot be read", self._unknown[content])
+        if nothing or exhaustive:
+            search.require_answers()
         if nothing:
-            raise _not_found_error(content, hints, search.asked, search.answered)
+            raise _not_found_error(content, search.asked, search.answered)
 
     def _manifests_in(self, reply: ContentReply, content: CID, seen: set[bytes]) -> list[tuple[bytes, Manifest]]:
         """Return the reply's valid manifests of `content` that are not in `seen`, and add them to it."""
@@ -137,25 +142,26 @@ class Resolver:
         fragments as the row has holders is preferred, and among those the one signed by `encoder`.
 
         Raises:
-            NotFoundError: no reachable holder has a valid encoding record.
+            NotFoundError: no holder has a valid encoding record. NotEnoughFragments: some gave no answer.
         """
         if found is not None:
             encoder = encoder or found.manifest.publisher
             ready = self._from_reply(row, found)
             if ready is not None:
                 return ready
-        tried: set[NodeID] = set()
+        tried: dict[NodeID, Presence] = {}
         for whom in (self._named, self._announced, self._known, self._registered):
             wave = await whom(row)
             nodes = [node for node in wave if node not in tried and (row.segment_id, node) not in self._refused_sources]
-            tried.update(nodes)
-            segment = await self._first_record(row, encoder, nodes)
+            tried |= dict.fromkeys(nodes, Presence.ABSENT)
+            segment = await self._first_record(row, encoder, nodes, tried)
             if segment is not None:
                 _learn_named(segment, row)
                 return segment
         if row.segment_id in self._unknown:
             raise _unsupported_error(f"segment {id_text(row.segment_id)} cannot be read", self._unknown[row.segment_id])
-        raise NotFoundError(
+        is_absent = after_search(tried, (), tried, ()) is Presence.ABSENT
+        raise (NotFoundError if is_absent else NotEnoughFragments)(
             f"none of the {len(tried)} nodes queried has the encoding record of segment {id_text(row.segment_id)}",
             hint="its holders may be offline; try again later",
         )
@@ -206,7 +212,9 @@ class Resolver:
     async def _registered(self, row: SegmentRow) -> list[NodeID]:
         return [node for _, node in await registered_holders(self._network, row.segment_id)]
 
-    async def _first_record(self, row: SegmentRow, encoder: bytes, nodes: Iterable[NodeID]) -> Segment | None:
+    async def _first_record(
+        self, row: SegmentRow, encoder: bytes, nodes: Iterable[NodeID], answers: dict[NodeID, Presence]
+    ) -> Segment | None:
         """Return the first valid record. The next holder is asked after a failure, or a short wait without progress."""
         queue, asked, connections = list(nodes), list[NodeID](), self._network.connections
         running: set[asyncio.Task[Segment | None]] = set()
@@ -215,7 +223,7 @@ class Resolver:
             while queue or running:
                 if queue and not is_arriving:
                     asked.append(queue.pop(0))
-                    running.add(asyncio.create_task(self._ask_record(row, encoder, asked[-1])))
+                    running.add(asyncio.create_task(self._ask_record(row, encoder, asked[-1], answers)))
                 wait_s, progress = connections.wait_s(ASK_PATIENCE_S) if queue else None, connections.progress(asked)
                 done, running = await asyncio.wait(running, timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)
                 is_arriving = not done and progress()
@@ -228,7 +236,9 @@ class Resolver:
             for task in running:
                 task.cancel()
 
-    async def _ask_record(self, row: SegmentRow, encoder: bytes, node: NodeID) -> Segment | None:
+    async def _ask_record(
+        self, row: SegmentRow, encoder: bytes, node: NodeID, answers: dict[NodeID, Presence]
+    ) -> Segment | None:
         segment_id = row.segment_id
         path = f"/v1/segments/{id_text(segment_id)}"
         try:
@@ -241,6 +251,7 @@ class Resolver:
             )
         except DDSError as error:
             log.debug("no record of %s from %s: %s", id_text(segment_id), id_text(node), error)
+            answers[node] = after_failure(error)
             return None
         segment = self._best(reply.encodings[:ENCODINGS_PER_SEGMENT_MAX], row, encoder, node)
         if segment is not None:
@@ -264,14 +275,9 @@ def _unsupported_error(what: str, error: UnsupportedVersion) -> NotFoundError:
     return NotFoundError(f"{what}: {error.message}", hint=error.hint)
 
 
-def _not_found_error(content: CID, hints: Sequence[NodeID], asked: set[NodeID], answered: set[NodeID]) -> UnavailableError:
+def _not_found_error(content: CID, asked: set[NodeID], answered: set[NodeID]) -> NotFoundError:
     """Build the error for a search in which none of `asked` returned a manifest."""
     silent = len(asked - answered)
-    if 2 * silent > len(asked) or (hints and answered.isdisjoint(hints)):
-        return UnavailableError(
-            f"cannot locate {cid_text(content)}: {silent} of {len(asked)} nodes are unreachable, and the others do not have it",
-            hint="the nodes that have it may be offline; try again later, or run: dds doctor",
-        )
     more = f"; {silent} could not be reached" if silent else ""
     return NotFoundError(
         f"none of {len(asked)} nodes queried has {cid_text(content)}{more}",
@@ -285,10 +291,10 @@ async def own_manifest(network: Network, resolver: Resolver, note: ContentNote, 
     and another home's later manifest while the node still serves both.
 
     Raises:
-        NotFoundError: no queried node has it.
+        NotFoundError: no queried node has it. UnavailableError: nodes that may have it gave no answer.
     """
     seen = 0
-    async with contextlib.aclosing(resolver.manifests(note.cid, note.holders)) as manifests:
+    async with contextlib.aclosing(resolver.manifests(note.cid, note.holders, exhaustive=True)) as manifests:
         async for found in manifests:
             if found.manifest.publisher == network.key.public:
                 own = found.manifest if noted is None else open_manifest(noted, network.name)

@@ -17,6 +17,7 @@ from typing import Final
 from dds.client.discovery.network import Network
 from dds.client.discovery.own_manifests import with_manifest
 from dds.client.discovery.resolver import Resolver
+from dds.client.discovery.survival import segment_survival
 from dds.client.objects.adoption import find_foreign
 from dds.client.objects.dependencies import Dependencies
 from dds.client.objects.home_terms import HomeTerms, all_contents, contract_of, load_terms, remembered_segment
@@ -31,10 +32,12 @@ from dds.ledger.records import CONTRACTS, contract_id
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.spending import quoted
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError, InputError
+from dds.primitives.errors import DDSError, FormatError, InputError
 from dds.primitives.ids import NodeID, SegmentID
+from dds.primitives.text import counted
 from dds.protocol._keeping import SLACK_EPOCHS, is_broken, own_sponsors, running
 from dds.protocol._references import Role
+from dds.protocol.lookup import Presence, after_failure
 from dds.protocol.terms import LedgerSnapshot, own_end, paid_until_ms
 from dds.runtime.logs import TOLD
 from dds.storage.client_state.catalog import Catalog
@@ -87,6 +90,7 @@ class Check:
     ledger: LedgerClient
     is_shared: bool = False
     only_home: bool = False
+    _unreachable: set[SegmentID] = field(default_factory=set)  # what these hold is unknown, so they stay
     _copies: set[CID] = field(default_factory=set)  # listed objects that a segment which nothing needs may hold
 
     async def run(self) -> CheckResult:
@@ -103,6 +107,7 @@ class Check:
         promised = await asyncio.to_thread(catalog.keeping.promised)
         for cid, until_ms in (await self._former_copies(books, spare - unknown, found)).items():
             promised[cid] = max(until_ms, promised.get(cid, 0))
+        unknown |= spare & self._unreachable
         unread = [
             each.name for each in found.notes if each.cid not in found.needs and not found.terms[each.cid].has_ended(now_ms)
         ]
@@ -138,6 +143,8 @@ class Check:
             cost = sum(each.rent + each.fee + each.reserve for each in (revived, kept))
             problems = [f"{row.name}: {row.problem}; {row.hint or 'try again later'}" for row in kept.contents if row.problem]
             found = await self.run()
+        if unreachable := self._unreachable.intersection(found.unknown):
+            problems.append(f"kept {counted(len(unreachable), 'segment')} whose holders do not answer; try again later")
         released = set[SegmentID]()
         if found.unused and (found.unread or any(each.content in self._copies for each in found.short)):
             problems.append("nothing was released, because one of these objects may need it; put them again, or remove them")
@@ -224,9 +231,13 @@ class Check:
         with closing(Resolver(network)) as resolver:
             for at, holders in (await holders_of(network, self.ledger, books, segments)).items():
                 if (segment := await asyncio.to_thread(remembered_segment, self.catalog, at, network.name)) is None:
-                    with suppress(DDSError):
+                    try:
                         segment = await resolver.segment(SegmentRow(at, tuple(holders)))
                         await Fetcher(network).index(segment)
+                    except DDSError as error:
+                        is_unknown = not isinstance(error, FormatError) and after_failure(error) is Presence.UNKNOWN
+                        if is_unknown and (await segment_survival(network, at)).presence is not Presence.ABSENT:
+                            self._unreachable.add(at)
                 yield at, holders, [entry.cid for entry in (segment and segment.entries) or ()]
 
     async def _fall_back(self, short: Shortfall) -> bool:

@@ -83,6 +83,8 @@ class Withdrawal:
             with suppress(FormatError):
                 if (manifest := open_manifest(raw, network.name)).content == self.content:
                     found[manifest] = serving
+        if not any(each.publisher == network.key.public for each in found):
+            search.require_answers()  # or the erasure would count as done
         return found
 
     async def _may_withdraw(self, named: set[SegmentID]) -> bool:

@@ -110,7 +110,9 @@ async def find_foreign(network: Network, catalog: Catalog, content: CID, *, is_o
     async def read(blocks: ContentBlocks) -> tuple[Found, dict[SegmentID, Need]]:
         return blocks.found, await needs_by(network, catalog, resolver, blocks.found)
 
-    manifests = _signed_by(network.key.public, resolver.manifests(content)) if is_own else resolver.manifests(content)
+    manifests = resolver.manifests(content, exhaustive=is_own)
+    if is_own:
+        manifests = _signed_by(network.key.public, manifests)
     try:
         (found, needs), is_partial = await by_best_manifest(manifests, resolver, Fetcher(network), read)
     finally:

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dds.client.discovery.network import Network
+from dds.client.objects.giving_up import object_presence
 from dds.client.objects.home_terms import HomeTerms, load_terms
 from dds.client.objects.listing import health_of
 from dds.client.objects.recovery import Recovering
@@ -24,6 +25,7 @@ from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError
 from dds.protocol._keeping import own_sponsors
+from dds.protocol.lookup import Presence
 from dds.protocol.terms import PUT_AGAIN
 from dds.runtime.logs import event
 from dds.storage.client_state.catalog import Catalog, ContentNote
@@ -113,7 +115,12 @@ class Keeper:
         notes = [note for note in await asyncio.to_thread(lambda: [self.catalog.content(cid) for cid in cids]) if note]
         found = await load_terms(self.network, self.catalog, self.ledger, notes, wanted=cids)
         ends, kept = await asyncio.to_thread(lambda: (self.catalog.terms.ends(cids), self.catalog.terms.kept()))
-        lost = {note.cid: problem for note in notes if (problem := _lost(found.looks.get(note.cid)))}
+        lost = {
+            note.cid: problem
+            for note in notes
+            if (problem := _lost(found.looks.get(note.cid)))
+            and await object_presence(self.network, self.catalog, note.cid) is Presence.ABSENT
+        }
         due = [note for note in notes if is_due(ends.get(note.cid), now_ms, kept.get(note.cid))]
         left = [note for note in due if note.cid not in lost and not found.terms[note.cid].renews]
         wanted = await asyncio.to_thread(lambda: [note for note in left if not self._is_budgeted(found, note)])
@@ -155,7 +162,7 @@ def _only(found: HomeTerms, notes: Sequence[ContentNote]) -> HomeTerms:
 
 
 def _lost(look: HealthRecord | None) -> tuple[str, str] | None:
-    """Return the problem and hint for an object that is not renewed because it is unreadable."""
+    """Return the problem and hint for an object that the last health check could not read."""
     if look is None or health_of(Need(0, look.k, look.n), look.live) != "lost":
         return None
     return (

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from dds.client.discovery.network import Network
@@ -21,8 +20,9 @@ from dds.client.objects.segment_lock import using_segments
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.spending import quoted
 from dds.primitives.cid import CID
-from dds.primitives.errors import DDSError, InputError
+from dds.primitives.errors import DDSError, FormatError, InputError
 from dds.primitives.ids import SegmentID
+from dds.protocol.lookup import Presence, after_failure
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.term_records import Need
 
@@ -42,14 +42,18 @@ class Reviver:
         """Return the objects that can be revived. `is_unasked` excludes removed objects and cancelled contracts.
 
         Raises:
-            RemoteError, UnavailableError: the ledger is unreachable.
+            RemoteError, UnavailableError: the ledger is unreachable, or the holders of an unlisted object are.
         """
         notes = await asyncio.to_thread(lambda: [note for cid in contents if (note := self.catalog.content(cid))])
         needs: dict[CID, Mapping[SegmentID, Need]] = {**await needs_of_home(self.network, self.catalog, notes, wanted=contents)}
         foreign = set(contents).difference(note.cid for note in notes)
         for cid in foreign:
-            with suppress(DDSError):  # no node has it
+            try:
                 needs[cid] = (await find_foreign(self.network, self.catalog, cid)).needs
+            except DDSError as error:
+                # Callers start afresh if there is nothing to revive.
+                if not isinstance(error, FormatError | InputError) and after_failure(error) is Presence.UNKNOWN:
+                    raise
         found = await find_revivable(self.ledger, needs)
         released = await asyncio.to_thread(self.catalog.compaction.forgotten) if is_unasked and foreign else set()
 

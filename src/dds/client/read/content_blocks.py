@@ -163,7 +163,7 @@ class ContentBlocks:
             self._resolver.refuse(failed)
             try:
                 other = await self._resolver.segment(row, self.found)
-            except NotFoundError:
+            except (NotFoundError, NotEnoughFragments):
                 return None
             log.warning("segment %s: unusable encoding record; trying another", id_text(failed.segment_id))
             other.entries, other.by_cid = failed.entries, failed.by_cid

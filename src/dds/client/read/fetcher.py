@@ -33,6 +33,7 @@ from dds.primitives.errors import DDSError, FormatError, IntegrityError, NotEnou
 from dds.primitives.ids import id_text
 from dds.primitives.units import LEAF_BYTES
 from dds.protocol.download import Ready, StripeRead, Stuck, Wanted
+from dds.protocol.lookup import Presence, after_failure
 from dds.runtime.tasks import gather_all
 from dds.transport.link import Operation
 from dds.wire.rooms import Room
@@ -271,7 +272,8 @@ class Fetcher:
         pieces, download.pieces = download.pieces, {}  # the traceback of a failure refers to the download: a reference cycle
         if isinstance(outcome, Stuck):
             silent = {index for (index, _), error in download.failures.items() if is_transient(error)}
-            raise self._stuck(segment, number, outcome, len(silent))
+            unknown = {index for (index, _), error in download.failures.items() if after_failure(error) is Presence.UNKNOWN}
+            raise self._stuck(segment, number, outcome, len(silent), len(unknown))
         return await self._decode(segment, number, outcome, pieces)
 
     async def _decode(self, segment: Segment, number: int, ready: Ready, pieces: dict[int, Piece]) -> StripeBytes:
@@ -298,7 +300,7 @@ class Fetcher:
             self.decoded_stripes = len(self._decoded)
         return out
 
-    def _stuck(self, segment: Segment, number: int, stuck: Stuck, silent: int) -> NotEnoughFragments:
+    def _stuck(self, segment: Segment, number: int, stuck: Stuck, silent: int, unknown: int) -> NotEnoughFragments:
         names = self.network.describe
         where = []
         for index in range(len(segment.record.records[number])):
@@ -315,6 +317,7 @@ class Fetcher:
             need=stuck.need,
             missing=short,
             silent=silent,
+            unknown=unknown,
         )
 
     def _at_hand(self, segment: Segment, number: int, ahead: Sequence[Piece] = ()) -> list[Piece]:

@@ -16,8 +16,9 @@ from dds.client.discovery.network import Network
 from dds.client.discovery.resolver import Found, Resolver
 from dds.client.read.fetcher import Fetcher
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError, FormatError, NotFoundError, PeerRefused, UnavailableError
+from dds.primitives.errors import DDSError, FormatError, NotFoundError, UnavailableError
 from dds.primitives.ids import NodeID
+from dds.protocol.lookup import Presence, after_failure
 from dds.runtime.tasks import cancel_all
 from dds.wire.labels import LABELS_PATH, REPLY_BYTES_MAX, VALUE_BYTES_MAX, Label, LabelReply, id_range
 from dds.wire.providers import content_key
@@ -74,7 +75,7 @@ async def _named_ids(network: Network, label: Label) -> dict[CID, list[NodeID]]:
         try:
             reply = await network.fetch(node, path, LabelReply, max_bytes=REPLY_BYTES_MAX, timeout_s=wait_s(ASK_TIMEOUT_S))
         except DDSError as error:
-            if isinstance(error, PeerRefused):  # an older release, which has no such values
+            if after_failure(error) is Presence.ABSENT:  # an older release, which has no such values
                 silent.discard(node)
             return
         silent.discard(node)

@@ -27,9 +27,18 @@ from dds.client.read.origin_blocks import OriginBlocks
 from dds.client.read.own_parts import OwnPart, OwnParts
 from dds.client.read.size_guard import UnsignedSizeError
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError, FormatError, LongBlockError, NotEnoughFragments, NotFoundError, UnavailableError
+from dds.primitives.errors import (
+    DDSError,
+    FormatError,
+    LinkDown,
+    LongBlockError,
+    NotEnoughFragments,
+    NotFoundError,
+    UnavailableError,
+)
 from dds.primitives.foreign_cid import inline_block
 from dds.primitives.ids import NodeID
+from dds.protocol.lookup import Presence, after_failure
 from dds.runtime.tasks import cancel_all
 
 log = logging.getLogger(__name__)
@@ -125,11 +134,13 @@ class Sources:
         except UnavailableError as error:
             if upcoming is not None and not self._origin_tried and (await self._resolver.providers(self._content)).origins:
                 yield await self._origin_first(upcoming)
+                if after_failure(error) is Presence.UNKNOWN:
+                    raise
                 return
             from dds.client.discovery.pointers import is_indexed  # most reads never get here
             from dds.client.read.indexed_part import IndexedPart
 
-            if not isinstance(error, NotFoundError) or not await is_indexed(self._network, self._content):
+            if isinstance(error, LinkDown) or not await is_indexed(self._network, self._content):
                 raise
             yield IndexedPart(self._content, self._resolver, self._fetcher)
         finally:

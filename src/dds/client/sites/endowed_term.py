@@ -22,6 +22,7 @@ from dds.client.payment.offers import Offer
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
 from dds.client.sites.site_head import LABEL_ENDING, SiteHead
+from dds.client.stores.packs import FIRST_STRIPE
 from dds.client.write.dedup import OFF
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InsufficientBalance
@@ -50,12 +51,16 @@ told = logging.getLogger(TOLD)
 
 
 async def read_live(client: ClientSession, head: SiteHead) -> tuple[LedgerSnapshot, dict[SegmentID, Need]]:
-    """Return who pays for a published site's address and live version, and that version's stripes if they can be found."""
+    """Return who pays for a published site's address and live version, and that version's stripes.
+
+    If those cannot be found, the address stands in for them: an endowed site must not lose its date to an outage.
+    """
     network = client.network
     live = CID(head.history.versions[0].content)
     needs = dict((await asyncio.to_thread(client.catalog.terms.needs, [live])).get(live, {}))
     with suppress(DDSError):
         needs = needs or dict((await find_foreign(network, client.catalog, live)).needs)
+    needs = needs or {head.key.anchor.segment: Need(FIRST_STRIPE, 1, 1)}
     return await read_books(client.ledger(), network.key.public, [head.key.anchor.segment, *needs], network.now_ms), needs
 
 

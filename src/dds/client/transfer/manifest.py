@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from http import HTTPStatus
 from typing import Final
 
 from dds.client.discovery.network import Network
@@ -44,7 +45,8 @@ async def takes_manifest(network: Network, node: NodeID, raw: bytes, silent: set
         raise
     except DDSError as error:
         log.info("manifest not accepted by %s: %s", id_text(node), error)
-        if silent is not None and (is_transient(error) or not isinstance(error, PeerRefused)):
+        is_rejected = isinstance(error, PeerRefused) and error.status < HTTPStatus.INTERNAL_SERVER_ERROR
+        if silent is not None and (is_transient(error) or not is_rejected):
             silent.add(node)
         return False
     return reply.kept

@@ -478,11 +478,15 @@ async def read_owners(client: ClientSession, *, or_without_ledger: bool = False)
             yield Owners(store)
 
 
-async def repair_owners(client: ClientSession, confirm: Callable[[RepairReport], bool]) -> RepairReport:
+async def repair_owners(
+    client: ClientSession, confirm: Callable[[RepairReport], bool], *, give_up_unreachable: bool = False
+) -> RepairReport:
     """Make a damaged store of owners writable again. Uploads whose rows are lost stay stored. Raises as `repair_store`."""
 
     def recount(transaction: Transaction) -> None:
         Changes(transaction, client.network.now_ms()).recount(os.urandom(TAG_BYTES))
 
     with in_own_terms():
-        return await repair_store(client, STORE_NAME, confirm=confirm, room_bytes=ROOM_BYTES, amend=recount)
+        return await repair_store(
+            client, STORE_NAME, confirm=confirm, room_bytes=ROOM_BYTES, amend=recount, give_up_unreachable=give_up_unreachable
+        )

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from dds.erasure.geometry import is_wide_contract
 from dds.ledger import money, rent
+from dds.ledger.danger import is_endangered, needed_shape
 from dds.ledger.faults import Refused, require, require_ascending
 from dds.ledger.records import (
     CONTRACTS,
@@ -264,13 +265,17 @@ def reselect(
     index back itself, so it is selected only if it passes its audits and the others are too few or sent no receipts.
     """
     number = segment.redraws + 1
-    *first, last = _prices(state, segment)
-    for price in first:
+    attempts = [(price, False) for price in _prices(state, segment)]
+    # One index at a time, so that a paused node never takes the place of a willing one.
+    if state.rules >= Rules.V10 and len(indices) == 1 and _is_in_danger(state, segment):
+        attempts.append((attempts[-1][0], True))
+    *first, last = attempts
+    for attempt in first:
         with suppress(Refused):
-            drawing = _draw_at(state, segment, indices, leaving, barred, price, explained=explained)
+            drawing = _draw_at(state, segment, indices, leaving, barred, *attempt, explained=explained)
             break
     else:
-        drawing = _draw_at(state, segment, indices, leaving, barred, last, explained=explained)
+        drawing = _draw_at(state, segment, indices, leaving, barred, *last, explained=explained)
     bends = tuple(bend.describe(segment.loss_tolerance) for bend in drawing.found.bends)
     chosen = numbers_of(state, drawing.found.chosen)
     segment = with_drawn(state, replace(segment, redraws=number), chosen)
@@ -282,6 +287,14 @@ def reselect(
         detail = "; ".join((f"draw {number}", *bends, *_unvetted(state, [drawn])))
         state.emit("redrawn", node=drawn, segment=segment_id, index=index, detail=detail)
     return segment, drawing, pending
+
+
+def _is_in_danger(state: State, segment: Segment) -> bool:
+    """Whether it is endangered, or has lost its last spare share."""
+    k, width = needed_shape(segment)
+    holders = [each.node for each in segment.assignments[:width] if each.state == Holding.ACTIVE]
+    left = sum(not standing_of(state, node).missed_in_row for node in holders)
+    return is_endangered(k, width, left) or left == k < width
 
 
 def _prices(state: State, segment: Segment) -> list[int]:
@@ -302,6 +315,7 @@ def _draw_at(
     leaving: Collection[int],
     barred: Collection[int],
     price: int,
+    even_paused: bool,
     *,
     explained: bool,
 ) -> Drawing:
@@ -310,7 +324,7 @@ def _draw_at(
     seed_of = tagged_hash(b"dds/redraw/v1", segment.reservation, number.to_bytes(8, "big"))
 
     def draw_once(out: Collection[int]) -> Drawing:
-        draws = _newcomers(state, segment, indices, leaving, out, price, explained=explained)
+        draws = _newcomers(state, segment, indices, leaving, out, price, even_paused, explained=explained)
         return draws.draw(len(indices), segment.loss_tolerance, seed_of)
 
     def draw_without(out: Collection[int]) -> Drawing:
@@ -349,6 +363,7 @@ def _newcomers(
     leaving: Collection[int],
     barred: Collection[int],
     price: int,
+    even_paused: bool,
     *,
     explained: bool,
 ) -> Draws:
@@ -362,6 +377,7 @@ def _newcomers(
         fragment_bytes=max(rent.stripes_bytes(segment.stripes, index, segment.released) for index in indices),
         price=price,
         term_epochs=1 if state.rules >= Rules.V4 else paid_epochs,
+        even_paused=even_paused,
     )
     return Draws(state, wanted, holders, barred, explained=explained)
 

@@ -35,6 +35,7 @@ class Wanted:
     fragment_bytes: int
     price: int  # per MiB-epoch
     term_epochs: int
+    even_paused: bool = False  # rules 10: the last resort of an endangered segment
 
     def collateral(self, params: Params) -> int:
         """The free collateral that a node needs for one fragment."""
@@ -94,7 +95,8 @@ def refusal(
         else Reason.OFFLINE
         if is_offline(standing, params) or standing.absence is not None
         else Reason.NO_ROOM
-        if node.capacity_bytes - node.promised_bytes < max(1, wanted.fragment_bytes) or standing.is_paused
+        if node.capacity_bytes - node.promised_bytes < max(1, wanted.fragment_bytes)
+        or (standing.is_paused and not wanted.even_paused)
         else Reason.ASK
         if node.ask_price > wanted.price
         else Reason.TERM

@@ -117,6 +117,9 @@ class PaidMeter(Part):
         self._accounts.charge(reader, byte_count, self._now_ms(), anonymous=request.peer is None)
         self._has_changes.set()
 
+    def is_paying(self, request: Request) -> bool:
+        return request.peer is not None and self._accounts.of(request.peer, self._now_ms()).is_paying(self._policy)
+
     def _refusal(self, reader: bytes, *, anonymous: bool) -> PaymentRequired:
         price = f"{short_tokens(self._policy.price * MIB)} per GiB"
         if anonymous:

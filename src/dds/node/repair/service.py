@@ -69,7 +69,7 @@ class NodeRepair(Part):
         self._alarmed: set[SegmentID] = set()  # unavailable segments that were logged
         self._more = asyncio.Event()  # set when the queue grows
         self._looked = asyncio.Event()  # set when this epoch's absent nodes are known
-        self.may_work: Callable[[], bool] = lambda: True  # False at the traffic cap; the next turn is another holder's
+        self.may_work: Callable[[], bool] = lambda: True  # False at the traffic cap, which only urgent repairs exceed
         self._add_metrics()
 
     def _add_metrics(self) -> None:
@@ -223,7 +223,7 @@ class NodeRepair(Part):
         self.holders.heard_of(segment_id, entry)
         if not self.checker.is_due(row_of(segment_id, entry)):
             return None
-        if not self.may_work():
+        if not self.may_work() and not self.checker.is_urgent(row_of(segment_id, entry)):
             raise UnavailableError("the monthly traffic cap is reached")
         network = await self.network()
         held = await asyncio.to_thread(self.node.store.segment, segment_id)

@@ -94,6 +94,9 @@ class Checker:
             return False
         return self._verdict(row.k, len(row.holders), len(self._lost(row)))[1]
 
+    def is_urgent(self, row: Row | None) -> bool:
+        return row is not None and self._verdict(row.k, len(row.holders), len(self._lost(row)))[0] >= Urgency.URGENT
+
     def finish(self, segment_id: SegmentID, problem: str, now_ms: int) -> None:
         """Report on a taken entry. `problem` says why the segment still needs repair, or is empty."""
         if problem:

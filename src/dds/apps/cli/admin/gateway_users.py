@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from dds.apps.cli.common.asking import ask_yes
+from dds.apps.cli.common.asking import GiveUpOption, ask_yes
 from dds.apps.cli.common.session import Session, printable, progress_on, with_client
 from dds.apps.cli.nodes import node_refuse
 from dds.apps.cli.nodes.node_refuse import ItemsArgument, ListOption, RemoveOption, WhyOption
@@ -200,11 +200,12 @@ def repair(
     session: Session,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only report what is missing.")] = False,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Give up what is missing without asking.")] = False,
+    give_up_unreachable: GiveUpOption = False,
 ) -> None:
     """Check and repair the records of who owns which upload.
 
-    Uploads stay stored. Lost records of owners, deletions, and admitted or blocked keys are given up for good, and records on
-    offline nodes count as lost. Stop the gateway first.
+    Uploads stay stored. Lost records of owners, deletions, and admitted or blocked keys are given up for good. Changes nothing
+    while unreadable records may still exist. Stop the gateway first.
     """
     from dds.client.uploads.store import repair_owners
 
@@ -217,7 +218,7 @@ def repair(
             raise InputError("a repair gives up what is missing, for good", hint="pass --yes to repair, or --dry-run")
         return yes or ask_yes("Give up what is missing, even if its nodes come back?", abort=True)
 
-    report = with_client(session, lambda client: repair_owners(client, confirm))
+    report = with_client(session, lambda client: repair_owners(client, confirm, give_up_unreachable=give_up_unreachable))
     state = "repaired" if report.is_repaired else "damaged" if report.is_damaged else "healthy"
     data = {"missing": report.missing, "damaged": report.is_damaged, "repaired": report.is_repaired, "dry_run": dry_run}
     data |= {"checked_layers": report.checked_layers, "checked_commits": report.checked_commits}

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 import typer
 
 from dds.apps.cli.admin.gateway import READ_LIMIT, HostOption, ProxyOption, RequestLogOption, browser_name, is_loopback
-from dds.apps.cli.common.asking import ask_yes
+from dds.apps.cli.common.asking import GiveUpOption, ask_yes
 from dds.apps.cli.common.ledger_text import table
 from dds.apps.cli.common.session import Session, command, fields, group, printable, with_client
 from dds.apps.cli.content.auto_renew import parse_limit, set_limit
@@ -325,11 +325,12 @@ def repair(
     k: KOption = None,
     m: MOption = None,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Give up what is missing without asking.")] = False,
+    give_up_unreachable: GiveUpOption = False,
 ) -> None:
     """Check the buckets, and make damaged ones writable again.
 
-    Rebuilds their index from what can be read, and removes objects whose data is missing. That cannot be undone, and data on
-    offline nodes counts as missing. Stop the server first. The new index is paid from the home's wallet.
+    Rebuilds their index from what can be read, and removes objects whose data is lost. Changes nothing while unreadable data
+    may still exist. Stop the server first. The new index is paid from the home's wallet.
     """
     options = _options(class_name, k, m, term, max_price)
 
@@ -345,7 +346,7 @@ def repair(
     async def work(client: ClientSession) -> RepairReport:
         from dds.client.buckets.repair import repair_store
 
-        return await repair_store(client, options=options, confirm=confirm)
+        return await repair_store(client, options=options, confirm=confirm, give_up_unreachable=give_up_unreachable)
 
     report = with_client(session, work)
     left = f"{counted(report.objects, 'object')}, {human_bytes(report.size_bytes)}"

@@ -6,10 +6,15 @@ import signal
 import sys
 import threading
 from contextlib import ExitStack, redirect_stdout
+from typing import Annotated
 
 import typer
 
 from dds.apps.cli.common import exits
+
+GiveUpOption = Annotated[
+    bool, typer.Option("--give-up-unreachable", help="Also give up data whose holders neither answer nor pass audits.")
+]
 
 
 def ask_yes(question: str, *, abort: bool = False) -> bool:

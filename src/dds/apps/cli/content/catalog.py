@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from dds.apps.cli.common.asking import GiveUpOption
 from dds.apps.cli.common.links import refresh_catalog as refresh_catalog
 from dds.apps.cli.common.session import Session, command, command_hint, fields, group, with_client
-from dds.primitives.errors import DDSError
+from dds.primitives.errors import DDSError, InputError
 from dds.primitives.money import format_tokens
 from dds.primitives.text import counted
 
@@ -27,8 +28,9 @@ def app() -> typer.Typer:
 def sync(
     session: Session,
     rebuild: Annotated[
-        bool, typer.Option("--rebuild", help="Start a new catalog, giving up any part of the old one that cannot be read now.")
+        bool, typer.Option("--rebuild", help="Start a new catalog, giving up any part of the old one that is lost.")
     ] = False,
+    give_up_unreachable: GiveUpOption = False,
 ) -> None:
     """Synchronize the catalog now, and keep doing so after changes.
 
@@ -37,11 +39,15 @@ def sync(
     """
     from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
 
+    if give_up_unreachable and not rebuild:
+        raise InputError("--give-up-unreachable applies only to a rebuild", hint="add --rebuild")
     home = session.open_home()
     home.client_config()
     if not catalog_mode(home).is_on:
         set_catalog_mode(home, CatalogMode.RESTORING)
-    result = with_client(session, lambda client: client.catalog_sync.sync(rebuild=rebuild))
+    result = with_client(
+        session, lambda client: client.catalog_sync.sync(rebuild=rebuild, give_up_unreachable=give_up_unreachable)
+    )
     session.result(fields(result), _summary(result))
     for note in result.notes:
         session.say(f"note: {note}")

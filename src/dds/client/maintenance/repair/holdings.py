@@ -19,12 +19,12 @@ from typing import Final
 from dds.client.discovery.holders import ASKED_AT_ONCE, NODES_ASKED_MAX
 from dds.client.discovery.network import Network
 from dds.client.discovery.queries import are_proven, leaves_of
-from dds.client.discovery.retry import is_transient
 from dds.client.discovery.rooms import room_at
 from dds.client.discovery.segments import Segment, open_segment
-from dds.primitives.errors import DDSError, NotFoundError, PeerRefused
+from dds.primitives.errors import DDSError, NotFoundError
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID, SegmentID, id_text
+from dds.protocol.lookup import Presence, after_failure
 from dds.protocol.repair.policy import Urgency, urgency
 from dds.runtime.tasks import gather_all
 from dds.wire.api import ENCODINGS_PER_SEGMENT_MAX, SEGMENT_REPLY_BYTES_MAX, SegmentReply
@@ -62,7 +62,7 @@ class Holdings:
     record: EncodingRecord
     encoding: bytes  # the signed record, as received
     holders: dict[int, list[NodeID]] = field(default_factory=dict)  # by fragment index
-    silent: set[NodeID] = field(default_factory=set)  # unreachable nodes
+    silent: set[NodeID] = field(default_factory=set)  # nodes that gave no answer, or refused to
     asked: int = 0  # nodes queried
     unproven: set[NodeID] = field(default_factory=set)  # nodes that claimed a fragment but could not prove it
 
@@ -115,7 +115,7 @@ class _Answers:
                     node, path, SegmentReply, max_bytes=SEGMENT_REPLY_BYTES_MAX, timeout_s=ASK_TIMEOUT_S
                 )
         except DDSError as error:
-            if is_transient(error) or not isinstance(error, PeerRefused):  # a refusal is an answer: it holds nothing
+            if after_failure(error) is Presence.UNKNOWN:
                 self.silent.add(node)
             return
         hashes = [self.opened(raw) for raw in reply.encodings[:ENCODINGS_PER_SEGMENT_MAX]]

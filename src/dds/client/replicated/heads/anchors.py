@@ -20,6 +20,7 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import UnavailableError
 from dds.protocol._references import anchor_reference
 from dds.protocol.log_anchor import is_anchor_size
+from dds.protocol.lookup import Presence
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.wire.heads import ANCHOR_BYTES
 from dds.wire.rooms import Room
@@ -66,7 +67,7 @@ class Anchors:
 
     async def revive(self, name: str, room: Room, term: str, until_ms: int | None = None) -> bool:
         """Revive an expired anchor, so that its holders keep their data, and list it as `name`. Returns False if it has not
-        expired, was removed, or too few nodes still offer it.
+        expired, was removed, or too few nodes still have it.
 
         Raises:
             As `Reviver.revive`.
@@ -74,6 +75,7 @@ class Anchors:
         ledger, anchor = self._network.configured_ledger(), await asyncio.to_thread(find_anchor, room)
         if ledger is None or not await has_lapsed(ledger, anchor.segment):
             return False
+        from dds.client.discovery.survival import segment_survival
         from dds.client.objects.revival import Reviver
 
         if until_ms is not None and (left_ms := until_ms - self._network.now_ms()) > 0:
@@ -81,6 +83,9 @@ class Anchors:
         rows = (await Reviver(self._network, self._catalog, ledger).revive([anchor.content], term)).contents
         if is_revived := any(row.problem is None for row in rows):
             await asyncio.to_thread(self._catalog.add_reference, anchor.content, anchor_reference(name))
+        elif (await segment_survival(self._network, anchor.segment)).presence is Presence.UNKNOWN:
+            # The caller would store an empty one in its place.
+            raise UnavailableError(f"{name} has expired, and its holders do not answer", hint="try again when they are back")
         return is_revived
 
     async def extend(self, label: str, content: CID, term: str, until_ms: int | None, ending: str = ANCHOR_ENDING) -> None:

@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING, Final
 
 from dds.client.discovery.holders import LEDGER_TIMEOUT_S
 from dds.client.discovery.network import Network
-from dds.client.replicated.heads.holders import Poll, ledger_group
+from dds.client.replicated.heads.holders import Poll, has_lapsed, ledger_group
 from dds.primitives.errors import ConfigError, DDSError, StorageError, UnavailableError
 from dds.primitives.ipns_names import ed25519_key, key_text
 from dds.protocol.heads import Replica, is_read
+from dds.protocol.lookup import Presence
 from dds.storage.node_state.head_store import HeadStore
 from dds.wire.heads import NOTHING, Numbered, anchor_of, verify_record
 
@@ -78,9 +79,14 @@ class Resolver:
 
     async def _confirm(self, poll: Poll, ledger: LedgerClient) -> bool:
         """Ask the holders that the ledger names. Returns whether the result is certain."""
+        from dds.client.discovery.survival import segment_survival  # most reads never need the ledger's modules
+
         try:
             async with asyncio.timeout(self._network.connections.wait_s(LEDGER_TIMEOUT_S)):
-                group = await ledger_group(ledger, anchor_of(poll.key).segment)
+                group = await ledger_group(ledger, anchor := anchor_of(poll.key).segment)
+                is_doubtful = group is None and poll.silent > 0 and not poll.answers and await has_lapsed(ledger, anchor)
+            if is_doubtful:  # the few silent nodes may be the holders of an expired head
+                return (await segment_survival(self._network, anchor)).presence is Presence.ABSENT
         except (DDSError, TimeoutError) as error:
             log.debug("the ledger names no holders of a head: %s", error)
             return False

@@ -40,6 +40,7 @@ from dds.protocol.heads import write_quorum
 from dds.protocol.log import NO_FENCE, Marks, Progress, Replica, copies_on, is_behind, is_renewal, survey_quorum, votes
 from dds.protocol.log_anchor import anchor_of
 from dds.protocol.log_compression import compressed
+from dds.protocol.lookup import Presence, after_failure
 from dds.runtime.tasks import gather_all
 from dds.wire.api import FOR_UPKEEP
 from dds.wire.log import (
@@ -87,7 +88,7 @@ async def has_log_nodes(network: Network) -> bool:
         try:
             await network.client.call(node, LOG_PATH, request, LogReply, max_bytes=KIB, timeout_s=TIMEOUT_S)
         except DDSError as error:
-            is_old.extend([True] if isinstance(error, PeerRefused) else [])
+            is_old.extend([True] if after_failure(error) is Presence.ABSENT else [])
         else:
             is_old.append(False)
 
@@ -160,6 +161,7 @@ class Holders:
         self._preferred: list[NodeID] = []
         self._busy: Counter[NodeID] = Counter()  # requests that still run in the background
         self._late: set[NodeID] = set()  # missed a thorough survey, and have not answered since
+        self.unfetched: set[NodeID] = set()  # their last request for batches failed
         self._marked: dict[NodeID, Marks] = {}
         self._verified = lru_cache(VERIFIED_MAX)(verified)
         self._compressed = lru_cache(1)(compressed)
@@ -317,6 +319,10 @@ class Holders:
 
     async def _batches(self, node: NodeID, ids: list[BatchID]) -> list[VerifiedBatch]:
         reply = await self._call(node, LogRequest(self._anchor, fetch=pack_ids(ids)), Query())
+        if reply is None:
+            self.unfetched.add(node)
+        else:
+            self.unfetched.discard(node)
         found, wanted = {}, set(ids)
         for raw in () if reply is None else reply.batches:
             try:

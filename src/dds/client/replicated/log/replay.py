@@ -124,5 +124,6 @@ async def _chain(holders: Holders, answers: Answers, tail: Tail, mark: Mark) -> 
     }
     batches = {each.header: each async for page in holders.fetch(listed, losers) for each in page}
     headers, gaps = partial_chain(batches, tail, mark.start)
-    silent = len(holders.group.holders) - len(holders.group.voters(answers))
+    heard = {node: replica for node, replica in answers.items() if node not in holders.unfetched}
+    silent = len(holders.group.holders) - len(holders.group.voters(heard))
     return Chain(tail, mark, [batches[each] for each in headers], gaps, silent)

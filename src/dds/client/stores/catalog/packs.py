@@ -11,8 +11,10 @@ from dataclasses import replace
 from typing import Final
 
 from dds.client.discovery.network import Network
+from dds.client.discovery.upkeep import upkeep
 from dds.client.lifecycle import Lifecycle
 from dds.client.objects.dependencies import CATALOG_HEAD
+from dds.client.objects.giving_up import object_presence
 from dds.client.objects.renewal import RenewalResult
 from dds.client.payment.dependency_offers import CATALOG_AHEAD_MS
 from dds.client.replicated.heads.anchors import Anchors
@@ -24,6 +26,7 @@ from dds.erasure.geometry import CUSTOM_CLASS, STANDARD
 from dds.primitives.cid import CID
 from dds.primitives.ids import ID_BYTES, NodeID
 from dds.protocol._references import Role, stated
+from dds.protocol.lookup import Presence
 from dds.protocol.terms import MONTH_MS
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sync_state import SyncState
@@ -72,6 +75,10 @@ class CatalogPacks:
                 options = replace(options, class_name=CUSTOM_CLASS, m=max(fitting)[0], k=max(fitting)[1])
         return options
 
+    async def presence(self, pack: Pack) -> Presence:
+        return await object_presence(self._network, self._catalog, CID(pack.content), unpack_needs(pack.entry.needs or b""))
+
+    @upkeep
     async def read(self, pack: Pack) -> bytes:
         return await self.read_from(pack.content, pack.entry.holders)
 

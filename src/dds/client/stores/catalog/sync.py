@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from dds.client.discovery.network import Network
 from dds.client.objects._settling import settle, settle_unshared
+from dds.client.objects.giving_up import require_lost
 from dds.client.objects.home_terms import LIST_PATIENCE_S, needs_of_home
 from dds.client.objects.segment_lock import only_sync
 from dds.client.payment.dependency_offers import CATALOG_WORK
@@ -82,6 +83,7 @@ class CatalogSync:
         self._key, self._notes = heads.key(LABEL), SyncState(catalog.database)
         self._packs, self._received = CatalogPacks(network, catalog, self._notes, home, storing), 0
         self.points = CatalogPoints(network, catalog)
+        self._give_up_unreachable = False  # in the running rebuild
 
     async def is_on(self) -> bool:
         """Whether the catalog is on the network. An undecided home asks the ledger, and turns it on if its identity has one."""
@@ -111,14 +113,15 @@ class CatalogSync:
             if (record := await self._heads.resolve(self._key.name, allow_stale=True)) is not None:
                 await self._merge(record)
 
-    async def sync(self, *, rebuild: bool = False) -> SyncResult:
+    async def sync(self, *, rebuild: bool = False, give_up_unreachable: bool = False) -> SyncResult:
         """Upload everything that this home listed at the time of the call. `rebuild` starts a new catalog from this home's and
-        from the readable parts of the old one.
+        from the old one, without its lost parts; with `give_up_unreachable`, also without those that may be lost.
 
         Raises:
             As `pull`, `ClientSession.put` and `Heads.update`.
         """
         async with self._locked(LOCK_WAIT_S):
+            self._give_up_unreachable = give_up_unreachable
             return await self._sync(rebuild=rebuild)
 
     async def sync_unattended(self) -> None:
@@ -194,6 +197,8 @@ class CatalogSync:
                 sealed = await self._packs.read(pack)
             except UnavailableError as error:
                 if skip_unreadable:
+                    presence = await self._packs.presence(pack)
+                    require_lost("a part of the catalog", presence, give_up_unreachable=self._give_up_unreachable)
                     continue
                 message = f"cannot read a part of the catalog on the network: {error.message}"
                 raise UnavailableError(message, hint=REBUILD_HINT) from None

@@ -1,0 +1,112 @@
+"""Traffic caps make nobody give up data. The real programs, in virtual time."""
+
+import asyncio
+from unittest.mock import patch
+
+import pytest
+
+from dds.harness.sim.tester.users import require
+from dds.harness.sim.tester.world import DAY_S
+from dds.ledger.records import Holding
+from dds.node.keep.service import NodeService
+from dds.primitives.cid import cid_text
+from dds.primitives.errors import UnavailableError
+from dds.primitives.ids import id_text
+from tests.sim.test_carrying_over import begin, endow_as_stranger, publish
+from tests.sim.test_erasure import is_readable, put
+from tests.sim.test_small_networks import PHOTO, village
+from tests.support.virtual_time import play
+
+USED_UP = "100kB"
+
+
+async def cap(it, nodes, size):
+    for node in nodes:
+        await it.dds(node, "node set", "--traffic", size)
+    await asyncio.sleep(65)
+
+
+async def capped_nodes_revive(world):
+    it = await village(world, 4, with_content=False)
+    own, adopted = [await put(it, seed, "--term", "3d", size=300_000) for seed in (1, 2)]
+    world.connect(patron := world.new_host("patron"))
+    require(await world.pay(id_text(patron.home.identity().public)))
+    for each in (await it.dds(it.home, "contract list"))["contracts"]:
+        await world.dds(it.home, "contract withdraw", each["contract"], "all")
+    await world.leap(5 * DAY_S)
+    await world.pass_epochs(2)
+    assert not it.ledger.segments()
+    await cap(it, world.nodes, USED_UP)
+    await it.dds(it.home, "renew", own, "--yes")
+    await it.dds(patron, "renew", adopted, "--yes")
+    assert len(it.ledger.segments()) == 2
+    assert (await world.dds(patron, "get", own, "-o", it.users.write({}, "out"))).status == 4
+
+
+async def a_bucket_outlasts_caps(world):
+    it = await village(world, 4, with_content=False)
+    await it.buckets.put((1_200_000,))
+    await it.buckets.maintain()
+    await it.buckets.stop()
+    await cap(it, world.nodes, USED_UP)
+    report = await it.dds(it.home, "s3 repair", "--yes", "--give-up-unreachable")
+    assert (report["damaged"], report["objects"]) == (False, 1)
+
+
+async def capped_nodes_repair_an_endangered_segment(world):
+    def holders():
+        (segment,) = it.ledger.segments()
+        return [it.ledger.host(each.node) for each in segment.assignments if each.state == Holding.ACTIVE]
+
+    it = await village(world, 7, with_content=False)
+    await put(it, 1, "--class", "custom", "-k", 2, "-m", 2, size=5_000_000)  # a share exceeds a reader's reserve
+    await world.pass_epochs(2)
+    await cap(it, world.nodes, USED_UP)
+    for host in sorted(holders(), key=world.nodes.index)[-2:]:
+        world.power_off(host)
+    await world.pass_epochs(7)
+    assert sum(host.is_up for host in holders()) > 2
+
+
+async def strangers_get_half_of_a_cap(world):
+    it = await village(world, 4, with_content=False)
+    content = await put(it, 1, "--class", "custom", "-k", 2, "-m", 2, size=1_000_000)
+    await cap(it, world.nodes, "10MB")
+    reads = 0
+    while await is_readable(world, it, content):
+        reads += 1
+        assert reads < 26
+    assert reads >= 15
+    await it.dds(it.home, "get", content, "-o", it.users.write({}, "out"))
+    await put(it, 2, "--class", "custom", "-k", 2, "-m", 2, size=300_000)
+
+
+async def an_endowed_site_is_published_while_its_manifest_is_refused(world):
+    def content(service, cid):
+        if cid_text(cid) == first:
+            raise UnavailableError("the traffic cap of an older release")
+        return served(service, cid)
+
+    it, _ = await begin(world)
+    first = await publish(it, 1)
+    builder = world.new_host("builder")
+    await it.dds(it.home, "site key", "blog", "--out", builder.home.root, "--budget", "1")
+    await endow_as_stranger(it, first)
+    served = NodeService.content
+    with patch.object(NodeService, "content", content):
+        live = await it.dds(builder, "publish", it.users.write({"index.html": PHOTO}, "built"), "--name", "blog", "--yes")
+    assert live["stored"]["payment"]["until_ms"] > world.now_ms() + 3650 * DAY_S * 1000
+
+
+@pytest.mark.parametrize(
+    "story",
+    [
+        capped_nodes_revive,
+        a_bucket_outlasts_caps,
+        capped_nodes_repair_an_endangered_segment,
+        strangers_get_half_of_a_cap,
+        an_endowed_site_is_published_while_its_manifest_is_refused,
+    ],
+)
+def test_a_traffic_cap_endangers_no_data(story, tmp_path):
+    play(story, tmp_path)
