@@ -7,6 +7,7 @@ import pytest
 
 from dds.harness.sim.tester.users import require
 from dds.harness.sim.tester.world import DAY_S
+from dds.ledger import rent
 from dds.ledger.records import Holding
 from dds.node.keep.service import NodeService
 from dds.primitives.cid import cid_text
@@ -27,6 +28,9 @@ async def cap(it, nodes, size):
 
 
 async def capped_nodes_revive(world):
+    async def terms():
+        return {(await it.dds(it.home, "stat", each))["term"] for each in (own, adopted)}
+
     it = await village(world, 4, with_content=False)
     own, adopted = [await put(it, seed, "--term", "3d", size=300_000) for seed in (1, 2)]
     world.connect(patron := world.new_host("patron"))
@@ -35,11 +39,11 @@ async def capped_nodes_revive(world):
         await world.dds(it.home, "contract withdraw", each["contract"], "all")
     await world.leap(5 * DAY_S)
     await world.pass_epochs(2)
-    assert not it.ledger.segments()
+    assert await terms() == {"ended"}
     await cap(it, world.nodes, USED_UP)
     await it.dds(it.home, "renew", own, "--yes")
     await it.dds(patron, "renew", adopted, "--yes")
-    assert len(it.ledger.segments()) == 2
+    assert await terms() == {"paid"}
     assert (await world.dds(patron, "get", own, "-o", it.users.write({}, "out"))).status == 4
 
 
@@ -55,7 +59,7 @@ async def a_bucket_outlasts_caps(world):
 
 async def capped_nodes_repair_an_endangered_segment(world):
     def holders():
-        (segment,) = it.ledger.segments()
+        segment = max(it.ledger.segments(), key=lambda each: rent.stripes_bytes(each.stripes, 0))
         return [it.ledger.host(each.node) for each in segment.assignments if each.state == Holding.ACTIVE]
 
     it = await village(world, 7, with_content=False)
@@ -83,7 +87,7 @@ async def strangers_get_half_of_a_cap(world):
 
 async def an_endowed_site_is_published_while_its_manifest_is_refused(world):
     def content(service, cid):
-        if cid_text(cid) == first:
+        if cid_text(cid) == first["content"]:
             raise UnavailableError("the traffic cap of an older release")
         return served(service, cid)
 
