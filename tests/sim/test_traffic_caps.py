@@ -6,7 +6,7 @@ from unittest.mock import patch
 import pytest
 
 from dds.harness.sim.tester.users import require
-from dds.harness.sim.tester.world import DAY_S
+from dds.harness.sim.tester.world import DAY_S, WITNESSES
 from dds.ledger import rent
 from dds.ledger.records import Holding
 from dds.node.keep.service import NodeService
@@ -62,11 +62,13 @@ async def capped_nodes_repair_an_endangered_segment(world):
         segment = max(it.ledger.segments(), key=lambda each: rent.stripes_bytes(each.stripes, 0))
         return [it.ledger.host(each.node) for each in segment.assignments if each.state == Holding.ACTIVE]
 
-    it = await village(world, 7, with_content=False)
+    it = await village(world, WITNESSES + 4, with_content=False)
+    await cap(it, world.nodes[:WITNESSES], "1kB")  # so that no witness holds it
     await put(it, 1, "--class", "custom", "-k", 2, "-m", 2, size=5_000_000)  # a share exceeds a reader's reserve
+    await cap(it, world.nodes[WITNESSES:], USED_UP)
+    assert not any(host in world.nodes[:WITNESSES] for host in holders())
     await world.pass_epochs(2)
-    await cap(it, world.nodes, USED_UP)
-    for host in sorted(holders(), key=world.nodes.index)[-2:]:
+    for host in holders()[:2]:
         world.power_off(host)
     await world.pass_epochs(7)
     assert sum(host.is_up for host in holders()) > 2

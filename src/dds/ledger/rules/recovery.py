@@ -47,6 +47,7 @@ from dds.ledger.rules.standing import is_gone, standing_of
 from dds.ledger.rules.upgrade import operator_of
 from dds.ledger.rules.weights import Wanted, bond_needs, candidate_of, refusal
 from dds.ledger.state import State
+from dds.ledger.versions import Rules
 from dds.placement.explain import TEXTS
 from dds.placement.roles import storage_role
 from dds.placement.selection import RULES, SpreadLimits
@@ -154,7 +155,8 @@ def _limits(state: State, segment: Segment, signers: int) -> tuple[dict[str, int
     """The spread limits, relaxed as far as a selection would have to relax them now, and a description of each relaxation."""
     m, width = segment.loss_tolerance, len(segment.assignments)
     limits = SpreadLimits.for_loss_tolerance(m).by_rule()
-    draws = Draws(state, Wanted(segment.role, rent.stripes_bytes(segment.stripes, 0), segment.price, 1))
+    size = rent.stripes_bytes(segment.stripes, 0)
+    draws = Draws(state, Wanted(segment.role, size, segment.price, 1, even_paused=state.rules >= Rules.V10))
     for count in (width, signers):
         try:
             bends = draws.draw(count, m, segment.reservation).found.bends
@@ -168,7 +170,8 @@ def _unfit(state: State, segment: Segment, index: int, number: int) -> str:
     """Why a selection would reject this node; empty if it would not. Its ask is ignored: it signed at the lane's price."""
     (member,) = state.members_of([number])
     size = rent.stripes_bytes(segment.stripes, index, segment.released)
-    wanted = Wanted(segment.role, size, member[0].ask_price, 1)
+    # A pause stops new data, and this node has the share already.
+    wanted = Wanted(segment.role, size, member[0].ask_price, 1, even_paused=state.rules >= Rules.V10)
     reason = refusal(member, wanted, rent.collateral(state.params, size, segment.price), state.params, state.epoch)
     return "" if reason is None else TEXTS[reason]
 

@@ -35,7 +35,9 @@ class Wanted:
     fragment_bytes: int
     price: int  # per MiB-epoch
     term_epochs: int
-    even_paused: bool = False  # rules 10: the last resort of an endangered segment
+    even_paused: bool = (
+        False  # rules 10: for a share that the node has already, and as the last resort of an endangered segment
+    )
 
     def collateral(self, params: Params) -> int:
         """The free collateral that a node needs for one fragment."""

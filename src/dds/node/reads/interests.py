@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from dds.ledger.records import CONTRACTS, NOBODY, NODES, SEGMENTS, STANDINGS, number_key
 from dds.ledger_client.watch import LedgerPort
 from dds.node.reads.repairs import LEDGER_TIMEOUT_S, RANGES_MAX
-from dds.primitives.errors import DDSError, FormatError
+from dds.primitives.errors import CorruptError, DDSError, FormatError
 from dds.primitives.ids import FragmentRoot, SegmentID
 from dds.protocol.neighbours import row_of
 from dds.protocol.repair.policy import Urgency, urgency
@@ -51,7 +51,9 @@ class Interests:
         shares = {self._store.share_of(FragmentRoot(root)) for root in _roots(route, request)}
         if len(shares) != 1 or (share := shares.pop()) is None:
             return None
-        records = self._store.segment(share[0])
+        records = []
+        with suppress(CorruptError):  # its fragments may still be good
+            records = self._store.segment(share[0])
         return Share(*share, encoders_of(raw for raw, _ in records))
 
     async def payers(self, segment: SegmentID) -> set[bytes]:

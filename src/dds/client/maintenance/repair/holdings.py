@@ -21,7 +21,7 @@ from dds.client.discovery.network import Network
 from dds.client.discovery.queries import are_proven, leaves_of
 from dds.client.discovery.rooms import room_at
 from dds.client.discovery.segments import Segment, open_segment
-from dds.primitives.errors import DDSError, NotFoundError
+from dds.primitives.errors import CorruptError, DDSError, NotFoundError, PeerRefused
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.protocol.lookup import Presence, after_failure
@@ -115,7 +115,8 @@ class _Answers:
                     node, path, SegmentReply, max_bytes=SEGMENT_REPLY_BYTES_MAX, timeout_s=ASK_TIMEOUT_S
                 )
         except DDSError as error:
-            if after_failure(error) is Presence.UNKNOWN:
+            needs_repair = isinstance(error, PeerRefused) and error.remote_code == CorruptError.code
+            if after_failure(error) is Presence.UNKNOWN and not needs_repair:
                 self.silent.add(node)
             return
         hashes = [self.opened(raw) for raw in reply.encodings[:ENCODINGS_PER_SEGMENT_MAX]]
