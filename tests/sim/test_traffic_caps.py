@@ -6,10 +6,11 @@ from unittest.mock import patch
 import pytest
 
 from dds.harness.sim.tester.users import require
-from dds.harness.sim.tester.world import DAY_S, WITNESSES
+from dds.harness.sim.tester.world import DAY_S, HOUR_S, WITNESSES
 from dds.ledger import rent
 from dds.ledger.records import Holding
 from dds.node.keep.service import NodeService
+from dds.node.repair.service import HEARD_PART
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import id_text
@@ -69,8 +70,11 @@ async def capped_nodes_repair_an_endangered_segment(world):
     assert not any(host in world.nodes[:WITNESSES] for host in holders())
     await world.pass_epochs(2)
     for host in holders()[:2]:
+        it.faults.ever_struck[host] = world.scheduler.now_s
         world.power_off(host)
-    await world.pass_epochs(7)
+    for _ in range(6):
+        await world.pass_epochs(1)
+        await world.leap((HEARD_PART * HOUR_S - world.scheduler.now_s) % HOUR_S)  # when holders read the votes
     assert sum(host.is_up for host in holders()) > 2
 
 
