@@ -7,6 +7,7 @@ from dds.ledger.events import Event
 from dds.ledger.params import Params
 from dds.ledger.records import CHAIN, RENT, STANDINGS, number_key
 from dds.ledger.rules.standing import is_suspended
+from dds.node.keep.ledger_copy import LedgerKeeper
 from dds.wire.codec import decode
 from tests.sim.test_small_networks import PHOTO, village
 from tests.support.virtual_time import play
@@ -45,6 +46,17 @@ async def split_in_half_for_three_days(world):
 
 
 async def the_larger_owner_is_gone_for_good(world):
+    async def noting(keeper):
+        keepers[world.scheduler.current.machine.name] = keeper
+        await start(keeper)
+
+    async def may_delete():
+        await asyncio.sleep(90)
+        return [await each.daemon.call(keepers[each.name].is_verified()) for each in world.nodes[1::2]]
+
+    keepers = {}
+    start = LedgerKeeper.start
+    LedgerKeeper.start = noting
     world.operators = 2
     host = world.ledger
     v = await village(world, 5, with_content=False)
@@ -67,9 +79,12 @@ async def the_larger_owner_is_gone_for_good(world):
         offer = await v.dds(host, "ledger appoint", "--self", "--advertise", f"{host.machine.ip}:{PORT}", "--no-start")
         await world.start(host).started()
         v.faults.rollbacks += 1
-        for each in (host, *world.nodes[1::2], v.home):
-            await v.dds(each, "ledger appoint", offer["ledger"], "--without-majority", "--yes")
-        await asyncio.sleep(90)
+        go_on = "ledger appoint", offer["ledger"], "--without-majority", "--yes"
+        await v.dds(host, *go_on)
+        assert await may_delete() == [False, False], "a host's own word is not enough"
+        for each in (*world.nodes[1::2], v.home):
+            await v.dds(each, *go_on)
+        assert await may_delete() == [True, True]
         assert (await v.dds(v.home, "ledger hosts"))["generation"] == generation
     await world.pass_epochs(DAY)
     assert not (await v.dds(v.home, "ledger status"))["witnesses"]["is_stalled"]

@@ -61,6 +61,7 @@ VOTERS_AGE_MS_MAX: Final = 30 * 60_000  # well below the time after which an app
 LOG_BYTES_MIN: Final = 4 * MIB  # of blocks, before a copy starts from a newer checkpoint
 YOUNG_BLOCKS: Final = 2000  # a ledger with fewer is copied from its genesis
 AHEAD: Final = "its time is ahead of this node's clock"
+UNACCEPTED: Final = "its host went on without a majority; to accept that, run 'dds ledger appoint ADDRESS --without-majority'"
 OBJECTED: Final = "nodes that replay its blocks refuse it"
 UNCONFIRMED: Final = "too few of the nodes that replay its blocks confirm it"
 
@@ -133,7 +134,7 @@ class LedgerKeeper(Part):
         if self._refusal:
             return Wait(RETRY_S)
         head = await self._ledger.newest_head()
-        if self._doubt or is_ahead(head, wall_clock_ms()):
+        if self._doubt or is_ahead(head, wall_clock_ms()) or follower.trust.lacks_appointment(hosting or Hosting()):
             await self.is_verified()
         if hosting is None:  # earlier rules, or no operator yet
             return Wait(POLL_S_MAX if self._ledger.numbers.count else POLL_S_MIN)
@@ -167,6 +168,9 @@ class LedgerKeeper(Part):
     async def _doubt_of(self, head: Head) -> str:
         if is_ahead(head, wall_clock_ms()):
             return AHEAD
+        # Its blocks are valid, but a host that appoints itself decides which witnesses count.
+        if self._follower.trust.lacks_appointment(await self._ledger.find(HOSTING) or Hosting()):
+            return UNACCEPTED
         if not self._is_keeper and self._follower.trust.voters is None and await self._hosting() is None:
             return ""  # before rules 8 nobody keeps a copy
         if root := await self._replayed_root(head.height):

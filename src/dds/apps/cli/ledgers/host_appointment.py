@@ -230,7 +230,7 @@ async def _go_on(desk: LedgerSession, address: str, *, force: bool, yes: bool) -
                 raise UnavailableError(
                     "the volunteer has not started without a majority", hint="it must run this command first"
                 )
-            base = await _checked(found, nominee, follower, peers, force=force)
+            base = await _checked(found, nominee, follower, peers, force=force or is_later)  # nodes have its new blocks
             signers = endorsers(found.changes[-1], network) | ({desk.key.public} if own else set())
             _accept_risks(session, bond_share(base.voters.bond_of(signers), base.voters.total), nominee, yes=yes)
             keys = [each for each in (desk.key,) if base.voters.bond_of([each.public])]
