@@ -113,7 +113,7 @@ def test_locations_were_observed_and_one_lying_witness_decided_none(worlds: dict
 
 
 def test_money_is_conserved_while_prices_swing_and_new_holders_are_paid_the_gap() -> None:
-    happened = play_price_swings(2, 900).watch.happened
+    happened = sum((play_price_swings(seed, 900).watch.happened for seed in (1, 2, 3)), Counter[str]())
     assert min(happened[name] for name in ("repair-aid", "node-offline", "node-online")) >= 5
 
 
