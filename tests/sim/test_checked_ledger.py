@@ -18,6 +18,7 @@ from dds.storage.ledger_state.ledger_home import LedgerHome
 from dds.storage.ledger_state.node_copy import LedgerCopies
 from dds.storage.node_state.head_file import HeadFile
 from dds.wire.ledger import Transfer
+from dds.wire.ledger_hosts import LoggedBlock, LogReply
 from tests.sim.test_erasure import is_readable, put
 from tests.sim.test_small_networks import village
 from tests.sim.test_volunteers import listen
@@ -127,6 +128,8 @@ async def lost_databases(world):
             await host.daemon.stop()
         empty(it.files)
         (world.nodes[0].home.node.root / "ledger-copy" / "state.sqlite").write_bytes(b"damaged too")
+        copy = LedgerCopies(world.nodes[1].home.node.root).whole
+        copy.append(LogReply(copy.height, copy.root, (LoggedBlock(0, ()),), bytes(32), b""))  # as earlier releases would
         await world.start(world.ledger).started()
         assert it.files.read_state().engine == "standby"
         for host in world.nodes:
@@ -144,6 +147,10 @@ async def lost_databases(world):
             db.execute("DELETE FROM state")
         assert not (await world.dds(it.home, "ledger checkpoint", world.root / "backup")).ok
 
+    async def emptied_while_running():
+        empty(it.files)
+        await world.leap(3 * HOUR_S)  # until its next checkpoint
+
     async def emptied_and_knowing_no_node():
         assert not any(HeadFile(host.home.node.root).alarm() for host in world.nodes)  # so far no block was ever missing
         await world.ledger.daemon.stop()
@@ -156,6 +163,7 @@ async def lost_databases(world):
         emptied_while_all_nodes_are_off,
         damaged_before_the_last_block_is_copied,
         damaged_while_running,
+        emptied_while_running,
         emptied_and_knowing_no_node,
     ):
         head = await next_block(it)
@@ -164,7 +172,7 @@ async def lost_databases(world):
         assert await world.start(world.ledger).started()
         if fault is not rolled_back:
             await asyncio.sleep(70)
-        await next_block(it)
+        assert (await next_block(it)).height > head.height, fault.__name__
         replica = it.ledger._replica
         assert (replica.block(head.height).root, replica.recompute_root()) == (head.root, replica.root), fault.__name__
     await assert_resumed(it)
