@@ -385,7 +385,8 @@ def _connect(path: Path, factory: type[sqlite3.Connection], cache_kib: int = CAC
 
 def _prepare(db: sqlite3.Connection, path: Path) -> None:
     try:
-        db.execute(f"PRAGMA auto_vacuum = {_INCREMENTAL}")  # affects only a new file
+        if db.execute("PRAGMA auto_vacuum").fetchone()[0] != _INCREMENTAL:  # setting it again would write to the file
+            db.execute(f"PRAGMA auto_vacuum = {_INCREMENTAL}")  # affects only a new file
         promise(db, Durability.DURABLE)
     except sqlite3.DatabaseError as error:
         if not is_damage(error):
