@@ -325,7 +325,6 @@ class Client:
             InputError: the bucket is unknown, this home's S3 server is running, or the price is not accepted.
         """
         from dds.client.buckets.restoring import planning, select
-        from dds.client.undo.wording import bucket_problems
 
         client, home = self._opened()
         async with planning(client, select(path, time_ms_of(at, client.network.now_ms()), public=public)) as restore:
@@ -333,7 +332,7 @@ class Client:
             with accepting(home, max_cost, "restoring") as confirm:
                 if not dry_run and (not done.cost or confirm(done)):
                     done = await restore.run()
-        return Restored([], {}, done.cost, done.notes, bucket_problems(done), done.buckets)
+        return Restored([], {}, done.cost, done.notes, done.problems, done.buckets)
 
     async def compact(
         self, *, purge: bool = False, max_cost: str | int | None = None, progress: Callable[[Progress], None] = _silent

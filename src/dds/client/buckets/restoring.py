@@ -33,6 +33,7 @@ from dds.storage.homes.server_lock import is_served
 
 T = TypeVar("T")
 CHANGES_AT_ONCE: Final = 500  # in one commit
+PROBLEMS_NAMED_MAX: Final = 20
 STOP_SERVER: Final = "stop 'dds s3 run' (or its service), repeat this command, and start the server again"
 TAKES_OVER: Final = "an S3 server of this identity on another machine stops when the restore begins: start it again afterwards"
 
@@ -67,6 +68,13 @@ class BucketRestore:
     def total(self) -> int:
         """`cost`, under the name that every quote has."""
         return self.cost
+
+    @property
+    def problems(self) -> list[str]:
+        names = self.unavailable[:PROBLEMS_NAMED_MAX]
+        if more := len(self.unavailable) - len(names):
+            names.append(f"{counted(more, 'more object')} of buckets")
+        return [f"{each}: too few holders answer, or they have deleted the data" for each in names]
 
 
 def select(path: str, at_ms: int | None = None, *, public: bool = False) -> Selection:

@@ -31,7 +31,6 @@ from dds.client.sites.site_head import SiteHead, change_site, find_site
 from dds.client.undo.choosing import Choice, SiteChange
 from dds.client.undo.manifests import publish_again
 from dds.client.undo.removed import RemovedRow, find_removed
-from dds.client.undo.wording import bucket_problems
 from dds.ledger.versions import Rules
 from dds.ledger_client.spending import quoted
 from dds.ledger_client.unattended import unattended
@@ -68,7 +67,7 @@ class Restore:
         return bool(self.objects or self.sites or self.buckets.buckets)
 
     def with_buckets(self, buckets: BucketRestore) -> Restore:
-        problems = [*self.problems, *bucket_problems(buckets)]
+        problems = [*self.problems, *buckets.problems]
         notes = [*self.notes, *buckets.notes]
         return replace(self, buckets=buckets, total=self.total + buckets.cost, notes=notes, problems=problems)
 

@@ -69,12 +69,5 @@ def bucket_lines(restore: BucketRestore, path: str = "") -> list[str]:
     return lines
 
 
-def bucket_problems(restore: BucketRestore) -> list[str]:
-    names = restore.unavailable[:OBJECTS_SHOWN_MAX]
-    if more := len(restore.unavailable) - len(names):
-        names.append(f"{counted(more, 'more object')} of buckets")
-    return [f"{each}: too few holders answer, or they have deleted the data" for each in names]
-
-
 def _prepaid(plan: Restore) -> str:
     return f"; stored until {date_text(min(plan.ends_ms.values()))} or later" if plan.ends_ms else ""

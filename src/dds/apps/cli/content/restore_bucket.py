@@ -88,7 +88,7 @@ class BucketListing:
 
 def restore_bucket(session: Session, path: str, at_ms: int | None, *, public: bool, dry_run: bool, yes: bool) -> None:
     from dds.client.buckets.restoring import planning, select
-    from dds.client.undo.wording import bucket_lines, bucket_problems
+    from dds.client.undo.wording import bucket_lines
 
     selection = select(path, at_ms, public=public)
 
@@ -96,7 +96,7 @@ def restore_bucket(session: Session, path: str, at_ms: int | None, *, public: bo
         async with planning(client, selection) as restore:
             for note in restore.planned.notes:
                 session.say(f"note: {note}")
-            for problem in bucket_problems(restore.planned):
+            for problem in restore.planned.problems:
                 session.say(f"warning: {problem}")
             if dry_run or not restore.planned.buckets:
                 return restore.planned
