@@ -11,6 +11,7 @@ from dds.client.session import open_client
 from dds.client.stores.catalog import sync
 from dds.client.stores.catalog.sync import CatalogSync
 from dds.client.undo import daily_check
+from dds.harness.sim.tester._payments import CANCELLED, Payments
 from dds.harness.sim.tester.buckets import Buckets
 from dds.harness.sim.tester.objects import Objects
 from dds.harness.sim.tester.users import Users, require
@@ -270,3 +271,15 @@ def test_deliberate_removals_and_repacks_stand(is_backed_up, tmp_path):
 @pytest.mark.parametrize("command", ["daemon", "s3 run", "gateway run"])
 def test_a_program_checks_once_a_day_and_tells_once(command, tmp_path):
     play(a_program_checks_once_a_day_and_tells_once, tmp_path, command)
+
+
+async def a_release_is_cancelled_under_the_fault_tester(world):
+    it = await Owner().begin(world)
+    Payments(it.users)
+    await it.release(await it.segments(await it.put()))
+    await it.doctor()
+
+
+def test_the_check_hides_no_bug_from_the_fault_tester(tmp_path):
+    with pytest.raises(AssertionError, match=CANCELLED):
+        play(a_release_is_cancelled_under_the_fault_tester, tmp_path)
