@@ -606,7 +606,8 @@ def test_who_joins_and_leaves_never_makes_another_sponsor_pay_more(period: int, 
 
 @pytest.mark.parametrize("stay", [1, 2, 4])
 def test_a_sponsor_that_leaves_early_has_paid_its_half_of_every_epoch_that_it_stayed(stay: int) -> None:
-    arena = Arena()
+    notice = 2
+    arena = Arena(params=arena_params(grace_ms=notice * arena_params().epoch_ms // 2))
     arena.tick()
     arena.open(HONEST, term=12)
     (name,) = arena.store(HONEST)
@@ -615,9 +616,9 @@ def test_a_sponsor_that_leaves_early_has_paid_its_half_of_every_epoch_that_it_st
     arena.ok(MALLORY, Sponsor(arena.contract_id(MALLORY), name, (3).to_bytes(8, "little")))
     arena.turn(stay)
     arena.ok(MALLORY, Unsponsor(arena.contract_id(MALLORY), [name]))
-    arena.turn(3)
+    arena.turn(3 + notice)
     arena.close_out(MALLORY)
-    half = 3 * PRICE * max(1, stay - 1) // 2  # nobody watched the arena's first epoch: it counts for nobody
+    half = 3 * PRICE * (max(1, stay - 1) + notice) // 2  # nobody watched the arena's first epoch: it counts for nobody
     fee = 3 * PRICE * 8 * arena.params.fee_ppm // MILLION  # of the whole term
     assert before - arena.wealth(MALLORY) == half + fee
 
