@@ -36,6 +36,7 @@ from dds.ledger_client.spending import quoted
 from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, NotFoundError
+from dds.primitives.money import short_tokens
 from dds.protocol._keeping import own_sponsors, running
 from dds.protocol._references import version_of
 from dds.protocol.buckets.restoring import Selection
@@ -211,7 +212,10 @@ class _Restoring:
             return []
         with unattended(self.client.catalog.path, "purging removed data"):
             purged = await purge_due(self.client, bytes_max=UNLIMITED_BYTES, only_erased=True)
-        return [f"a segment still holds erased data: {each}; run: dds compact --purge" for each in purged.problems]
+        notes = [f"a segment still holds erased data: {each}; run: dds compact --purge" for each in purged.problems]
+        if purged.total:
+            notes.append(f"repacking it without the erased data cost another {short_tokens(purged.total, up=True)}")
+        return notes
 
     def _entries(self) -> dict[CID, Entry]:
         """Omits a version that only a build key lists."""
