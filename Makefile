@@ -36,7 +36,7 @@ ONLY ?=
 STORY ?=
 unexport PYTHONDONTWRITEBYTECODE # a network of twenty processes would compile the program twenty times
 
-.PHONY: help venv demo lab outages soak decade test test-fast release-check mutants lowest conda windows wheels dist docs fuzz clients lint lint-style lint-types lint-layers compile-tests bench compare compare-gateways minio tahoe kubo cometbft abci-proto sim reference lock clean
+.PHONY: help venv demo lab outages soak decade test test-fast release-check mutants lowest conda windows wheels dist docs fuzz clients lint lint-style lint-types lint-layers compile-tests bench compare compare-gateways minio tahoe kubo cometbft abci-proto sim reach reference lock clean
 
 help: ## show this
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -231,6 +231,9 @@ abci-proto: ## generate the ABCI messages anew from abci.proto (needs grpcio-too
 
 sim: $(STAMP) ## the fault tester: SEED=7 replays one run with its history, RUNS=1000 plays that many from SEED on
 	$(BIN)/python -m dds.harness.simulate --seed $(SEED) --runs $(or $(RUNS),1) $(ARGS)
+
+reach: $(STAMP) ## which branches that delete, release or pay RUNS=200 seeds from SEED on reach; continues in build/reach
+	PYTHONHASHSEED=0 $(BIN)/python -m dds.harness.reach --seed $(SEED) --runs $(or $(RUNS),200) $(ARGS)
 
 reference: $(RUNTIME) ## generate docs/manual/commands.md from the program's help texts
 	page=$$($(BIN)/python -m dds.apps.cli.reference) && printf '%s\n' "$$page" > docs/manual/commands.md

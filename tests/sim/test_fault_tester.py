@@ -33,14 +33,13 @@ LEFT_OUT = {
     "it writes settings and keys on its own machine only": """
         cache clear, gateway reader, gateway token, ledger init, ledger invite, node alerts, node init,
         network gateways, policy init, wallet grant, wallet new""",
-    "the oracle assumes the default period; test_notice.py plays others": "wallet notice",
     "it needs real sockets; the tester founds its network from a genesis, and nodes stake with `node join`": """
         network create, network invite, network join""",
     "it needs a replicated ledger or an archive host, and the tester has one embedded ledger": """
         ledger archive, ledger join, ledger restore""",
     "it gives up a promise on purpose": "catalog off, node refuse, node rollback",
     "it is one transaction, which the ledger's property tests draw at random": """
-        stake bond, stake drain, stake fund, stake register, stake release, stake retire, stake unbond""",
+        stake register, stake retire""",
     "it adds each file with the same call as an upload": "gateway import",
     "it changes a setting of the store through the same commit as an object": "s3 key add, s3 key revoke",
 }

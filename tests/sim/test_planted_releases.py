@@ -132,7 +132,7 @@ async def released(world, story, is_shared):
     stories.buckets = Buckets(users, user, "2y")
 
     def unpaid():
-        return [problem for each in users.all for problem in payments._unpaid(each, payments._books())]
+        return [problem for each in users.all for problem in payments._unpaid(each, payments.books())]
 
     for _ in range(ATTEMPTS_MAX if story.startswith(("overtake", "retire")) else 1):
         await getattr(stories, story)()

@@ -19,11 +19,13 @@ from dds.harness.sim.ledger import decoded
 from dds.harness.sim.tester.faults import Faults
 from dds.harness.sim.tester.history import Violation
 from dds.harness.sim.tester.oracle import SLACK_MS, Dated, Object, instant
+from dds.harness.sim.tester.small_segments import segments_of
 from dds.harness.sim.tester.users import User, Users
 from dds.harness.sim.tester.world import DAY_S, NETWORK, Host, World
 from dds.harness.sim.virtual.process import Process
 from dds.harness.sim.virtual.system import patch
-from dds.ledger.records import CONTRACTS, RENT, SEGMENTS, Course, Rent, Segment, SponsorEntry
+from dds.ledger.notice import stripes_at
+from dds.ledger.records import CONTRACTS, NUMBERS, RENT, SEGMENTS, Course, Holding, Rent, Segment, SponsorEntry
 from dds.primitives.cid import cid_text, parse_cid
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import id_text
@@ -65,6 +67,17 @@ class Books:
             ):
                 yield entry
 
+    def pays_for(self, node_id: bytes, segment_id: bytes, root: bytes, index: int) -> bool:
+        """Whether this node is paid for that share now, be it during a notice."""
+        segment = self.segments.get(segment_id)
+        node = self._replica.find(NUMBERS, node_id)
+        if segment is None or node is None or segment.segment_root != root:
+            return False
+        holder = segment.assignments[index]
+        running = (each for each in segment.sponsors if each.end_epoch + self._behind > self._replica.epoch)
+        is_paid = any(each.stripes & stripes_at(segment, index) for each in running)
+        return is_paid and holder.node == node.number and holder.state == Holding.ACTIVE
+
     def until_ms(self, segment: bytes, account: str | None) -> int:
         ends = (each.end_epoch + self._behind for each in self.sponsors(segment, account, with_endowments=True))
         return paid_until_ms(self._replica.params, max(ends, default=0))
@@ -90,7 +103,7 @@ class Payments:
 
         patch(Executor, take_back=reporting)
 
-    def _books(self) -> Books:
+    def books(self) -> Books:
         assert self._world.ledger.daemon is not None
         return Books(self._engines[self._world.ledger.daemon.process].replica)
 
@@ -101,7 +114,7 @@ class Payments:
         self._world.history.counts["quiet points"] += 1
         for user in self._users.all:
             for pause_s in (*PAUSES_S, None):
-                if not (problem := next(self._unpaid(user, books := self._books()), "")):
+                if not (problem := next(self._unpaid(user, books := self.books()), "")):
                     break
                 if pause_s is None:
                     raise Violation(problem)
@@ -110,6 +123,10 @@ class Payments:
             if (with_audit or is_suspect) and faults.is_over:
                 await self._audit(user)
                 self._needed[user].clear()
+
+    def copies(self, content: str) -> list[set[bytes]]:
+        """The segments of each of its manifests."""
+        return [*map(segments_of, self._manifests(content))]
 
     def _manifests(self, content: str) -> list[Manifest]:
         """Return what running nodes would give a reader, newest first."""
@@ -140,7 +157,7 @@ class Payments:
                     yield from self._short(f"the site {site.name} ({content})", site, self._paid_ms(content, books, None), user)
 
     def _paid_ms(self, content: str, books: Books, account: str | None) -> int:
-        copies = map(_segments, self._manifests(content))
+        copies = self.copies(content)
         return max((min(books.until_ms(each, account) for each in copy) for copy in copies), default=0)
 
     def _is_packed(self, post: Object, user: User) -> bool:
@@ -165,11 +182,11 @@ class Payments:
         needed, undecided = set[bytes](), list[list[set[bytes]]]()
         for content in sorted(stored.union(listed)):
             manifests = self._manifests(content)
-            own = [_segments(each) for each in manifests if id_text(each.publisher) == user.account]
+            own = [segments_of(each) for each in manifests if id_text(each.publisher) == user.account]
             if len(copies := [each for each in own if each <= paid]) > 1 and user.promises.clock_error_ms:
                 undecided.append(copies)  # their dates do not tell which is the latest
                 continue
-            for copy in copies[:1] or map(_segments, manifests):
+            for copy in copies[:1] or map(segments_of, manifests):
                 needed |= copy
         for copies in undecided:
             needed |= max(copies, key=lambda copy: len(copy - needed))
@@ -197,7 +214,7 @@ class Payments:
             if problem := next(self._mislisted(user, home, rows), ""):
                 return problem
             listed |= {*rows, *_catalog_packs(home)}
-            if not (orphans := self._unexplained(user, self._books(), listed)):
+            if not (orphans := self._unexplained(user, self.books(), listed)):
                 self._world.history.counts["payments audited"] += 1
                 return ""
         if user.is_split:  # such a home keeps paying when it is unsure
@@ -233,11 +250,6 @@ def _note_instances(kind: Any, by_process: dict[Process, Any], world: World) -> 
         by_process[world.scheduler.current] = instance
 
     patch(kind, __init__=noting)
-
-
-def _segments(manifest: Manifest) -> set[bytes]:
-    assert not manifest.sections, "the tester's objects are small"
-    return {row.segment_id for row in manifest.body.segments}
 
 
 def _catalog_packs(home: Host) -> list[str]:

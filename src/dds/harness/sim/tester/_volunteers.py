@@ -1,4 +1,4 @@
-"""What a volunteer does to a node: shrink it, move its store, add a disk, go away, and let it give shares to newcomers.
+"""What a volunteer does to a node: shrink it, move its store, add a disk, go away, let it give shares to newcomers, and exit.
 
 Nodes and commands are killed in the middle of each. None of this counts as a fault, so no share may be lost and no node fined.
 """
@@ -15,20 +15,23 @@ from typing import Any, Final
 
 from greenlet import getcurrent
 
-from dds.harness.sim.tester.changes import EXIT_S, Changes
+from dds.harness.sim.tester.changes import EXIT_EPOCHS, EXIT_S, Changes
 from dds.harness.sim.tester.faults import SETTLING_S, Faults
 from dds.harness.sim.tester.history import Violation
 from dds.harness.sim.tester.invariants import Invariants
 from dds.harness.sim.tester.objects import Objects
 from dds.harness.sim.tester.users import LARGE_BYTES, Users, require
-from dds.harness.sim.tester.world import CAPACITY_BYTES, DAY_S, HOUR_S, Host
+from dds.harness.sim.tester.world import CAPACITY_BYTES, DAY_S, HOUR_S, Answer, Host
 from dds.harness.sim.virtual.system import patch
 from dds.ledger.params import Params
+from dds.ledger.records import Holding
 from dds.ledger.rules._rebalancing import REST_EPOCHS
 from dds.primitives.money import share_ppm
 from dds.storage.disk.fileops import FileOps
 
-CHORES: Final = {"objects": ("shrink_node", "move_store", "add_disk", "rebalance", "short_absence", "long_absence")}
+CHORES: Final = {
+    "objects": ("shrink_node", "move_store", "add_disk", "rebalance", "short_absence", "long_absence", "exit_node")
+}
 DISK_STEP_S: Final = 0.002  # that a command takes for each change of a file, so that it can be killed between any two
 STRIDE_MAX: Final = 12  # such changes from one kill to the next
 SHRINK_TRIES: Final = 6
@@ -36,12 +39,18 @@ KILLS_MAX: Final = 3  # during one story's handovers
 
 
 class Volunteers(Objects):
-    """`meanwhile` is something that users do. The stories need rules 9."""
+    """`meanwhile` is something that users do. The stories need rules 9.
+
+    `trouble` is a fault that begins with the chore. A command that fails then must succeed when the fault is over.
+    """
+
+    trouble: Callable[[], Awaitable[None]] | None = None
 
     def __init__(self, users: Users, faults: Faults, ledger: Invariants, meanwhile: Callable[[], Awaitable[None]]) -> None:
         super().__init__(users)
         self._faults, self._ledger, self._meanwhile, self._changes = faults, ledger, meanwhile, Changes(users, faults)
         self._kills_left, self._is_calm = 0, False
+        self._held_bytes = 0  # by the chosen node, when its chore began
         self._nearly_full: list[Path] = []  # homes
         ledger.on_handover = self._kill_soon
         patch(FileOps, free_bytes=lambda ops, path: self._free_bytes(path))
@@ -51,10 +60,10 @@ class Volunteers(Objects):
 
     async def shrink_node(self) -> None:
         async with self._story() as host:
-            world, held = self._world, self._ledger.open_hosts()[host].promised_bytes
+            world, held = self._world, self._held_bytes
             await self._changes.grow()
             wanted = max(1, 3 * held // 4)
-            require(await world.dds(host, "node set", "--capacity", wanted, *self._users.options("node set")))
+            await self._insist(lambda: world.dds(host, "node set", "--capacity", wanted, *self._users.options("node set")))
             for _ in range(SHRINK_TRIES):
                 if host.home.node.shrinking_file.exists():
                     await world.leap(HOUR_S / 4)
@@ -62,7 +71,7 @@ class Volunteers(Objects):
             if self._is_calm and (offered := self._ledger.open_hosts()[host].capacity_bytes) != wanted:
                 raise Violation(f"{host.name} has not shrunk: it offers {offered} bytes, and not {wanted}")
             await self._meanwhile()
-            require(await world.dds(host, "node set", "--capacity", CAPACITY_BYTES))
+            await self._insist(lambda: world.dds(host, "node set", "--capacity", CAPACITY_BYTES))
 
     async def move_store(self) -> None:
         async with self._story() as host:
@@ -73,11 +82,10 @@ class Volunteers(Objects):
         async with self._story() as host:
             world, place = self._world, self._new_disk(host)
             self._nearly_full.append(host.home.root)
-            for kill_after_s in (self._random.uniform(0, STRIDE_MAX * (DISK_STEP_S + world.network.distance_s)), None):
-                answer = await world.dds(
-                    host, "node add-disk", place, "--capacity", CAPACITY_BYTES + 1, "--yes", kill_after_s=kill_after_s
-                )
-            require(answer)
+            words = place, "--capacity", CAPACITY_BYTES + 1, "--yes"
+            kill_after_s = self._random.uniform(0, STRIDE_MAX * (DISK_STEP_S + world.network.distance_s))
+            await world.dds(host, "node add-disk", *words, kill_after_s=kill_after_s)
+            await self._insist(lambda: world.dds(host, "node add-disk", *words))
             await world.leap(SETTLING_S)
             await self._put_large()
             world.history.counts["fragments on added disks"] += len(list(place.rglob("*.frag")))
@@ -97,12 +105,31 @@ class Volunteers(Objects):
                 await asyncio.sleep(EXIT_S)
                 await self._world.leap(DAY_S + HOUR_S)
             await asyncio.sleep(EXIT_S)
+            await self._faults.end()
+            await self._world.start(self._world.ledger).started()
             held = {host: node.promised_bytes for host, node in self._ledger.open_hosts().items()}
             first_bytes = share_ppm(sum(held.values()) // len(held), Params().unvetted_share_ppm)
             is_filled = any(held[each] >= first_bytes for each in held.keys() - old)  # widening does that too
             may_move = self._is_calm and not any(map(self._ledger.has_missed_audit, self._ledger.open_hosts().values()))
             if may_move and not (is_filled or self._world.history.counts["ledger: rebalanced"]):
                 raise Violation("no share is given to the new nodes")
+
+    async def exit_node(self) -> None:
+        """The exit begins before there may be a successor. The node must not call itself empty while it is a holder."""
+        async with self._story() as host:
+            world = self._world
+            await self._insist(lambda: world.dds(host, "node leave", "--no-wait", "--yes"))
+            for step in self._meanwhile, self._faults.end, lambda: self._changes.grow(1):
+                await step()
+                await world.leap(EXIT_EPOCHS * HOUR_S)
+                await asyncio.sleep(EXIT_S)
+                answer = await world.dds(host, "node leave", "--status")
+                if answer.ok and answer.results[0]["empty"] and world.ledger.is_up:
+                    world.history.counts["exits checked"] += 1
+                    held = (each for segment in self._ledger.segments() for each in segment.assignments)
+                    if host in map(self._ledger.host, {each.node for each in held if each.state == Holding.ACTIVE}):
+                        raise Violation(f"{host.name} says that its disk can go, and still holds a paid share")
+                    return
 
     async def short_absence(self) -> None:
         await self._absence(3)
@@ -122,7 +149,7 @@ class Volunteers(Objects):
             world.power_off(host)
             await world.pass_epochs(epochs)
             await self._restart(host)
-            require(await world.dds(host, "node away", "--end"))
+            await self._insist(lambda: world.dds(host, "node away", "--end"))
 
     # -- parts --------------------------------------------------------------------------------------------------------------
 
@@ -134,8 +161,14 @@ class Volunteers(Objects):
         self._is_calm, faults.has_changed = faults.is_healthy and not faults.ever_struck, True
         content = await self._put_large()
         before, self._kills_left = await self._fragments(content), KILLS_MAX
-        yield (host := self._random.choice(self.sound_nodes()))
+        host = self._random.choice(self.sound_nodes())
+        self._held_bytes = self._ledger.open_hosts()[host].promised_bytes
+        if self.trouble is not None:
+            self._is_calm = False
+            await self.trouble()
+        yield host
         self._kills_left = 0
+        await faults.end()
         await world.leap(SETTLING_S)
         await world.all_started()
         world.power_off(host)
@@ -144,6 +177,13 @@ class Volunteers(Objects):
         await self._restart(host)
         if self._is_calm and 0 < (after := await self._fragments(content)) < before:
             raise Violation(f"an object has lost {before - after} of its {before} fragments")
+
+    async def _insist(self, command: Callable[[], Awaitable[Answer]]) -> None:
+        if not (answer := await command()).ok and self.trouble is not None:
+            await self._faults.end()
+            await self._world.leap(SETTLING_S)
+            answer = await command()
+        require(answer)
 
     def sound_nodes(self) -> list[Host]:
         return [each for each in self._ledger.open_hosts() if each.is_up and each not in self._faults.damaged]

@@ -122,13 +122,16 @@ class Buckets:
         count = len(self._bucket.keys)
         return f"key-{self._random.randrange(count) if count and (is_known or self._random.random() < 1 / 4) else count}"
 
-    async def put(self, sizes: tuple[int, ...] = SMALL_BYTES * 2 + LARGE_BYTES) -> None:
-        key, data = self._key(), self._users.data(sizes)
+    async def put(self, sizes: tuple[int, ...] = SMALL_BYTES * 2 + LARGE_BYTES, *, is_known: bool = False) -> None:
+        key, data = self._key(is_known=is_known), self._users.data(sizes)
 
         async def put(store: Store) -> None:
             await store.put(BUCKET, key, await store.receive(_chunks(data)))
 
         await self._request(f"put {key} ({len(data)} bytes)", put, self._bucket.key(key).begin(data))
+
+    async def overwrite(self) -> None:
+        await self.put(is_known=True)
 
     async def put_small(self) -> None:
         await self.put(SMALL_BYTES[2:5])

@@ -69,8 +69,7 @@ class Faults:
         while due := next((each for each in self._pending if each[0] < self._step), None):
             self._pending.remove(due)
             self._settled_s = inf  # a restore is the fault itself
-            if isawaitable(done := due[1]()):
-                await done
+            await _finished(due[1]())
             self._settled_s = self._world.scheduler.now_s + SETTLING_S
 
     async def end(self) -> None:
@@ -79,10 +78,10 @@ class Faults:
             await self.step()
         await self._world.all_started()
 
-    def _strike(self, hosts: list[Host], undo: Callable[[Host], object]) -> None:
-        def back() -> None:
+    def strike(self, hosts: list[Host], undo: Callable[[Host], object]) -> None:
+        async def back() -> None:
             for host in hosts:
-                undo(host)
+                await _finished(undo(host))
                 self.out.discard(host)
             self._note(f"{_names(hosts)}: back to normal")
 
@@ -97,9 +96,9 @@ class Faults:
         for host in hosts:
             self.ever_struck.setdefault(host, self._world.scheduler.now_s)
 
-    def _disturb(self, what: str, undo: Callable[[], object]) -> None:
-        def over() -> None:
-            undo()
+    def disturb(self, what: str, undo: Callable[[], object]) -> None:
+        async def over() -> None:
+            await _finished(undo())
             self.disturbances -= 1
             self._note(f"over: {what}")
 
@@ -108,26 +107,26 @@ class Faults:
         self._blame(self._world.nodes)
         self.later(over)
 
-    def _sound_nodes(self) -> list[Host]:
+    def sound_nodes(self) -> list[Host]:
         return [each for each in self._world.nodes if each.is_up and each not in self.out]
 
     # -- outages ------------------------------------------------------------------------------------------------------------
 
     async def outage(self) -> None:
         """Take nodes down: usually as many as the data survives, or else one, a region, or all."""
-        nodes, random = self._sound_nodes(), self._random
+        nodes, random = self.sound_nodes(), self._random
         region = f"region-{random.randrange(REGIONS)}"
         survived = random.sample(nodes, min(len(nodes), max(1, self._users.losses_survived - len(self.out | self.damaged))))
         chosen = random.choice(
             (survived, survived, survived[:1], [each for each in nodes if each.machine.region == region], nodes)
         )
-        self._strike(chosen, await self._take_down(chosen))
+        self.strike(chosen, await self._take_down(chosen))
 
     async def ledger_outage(self) -> None:
         ledger = self._world.ledger
         if ledger.is_up:
             bring_back = await self._take_down([ledger])
-            self._disturb("the ledger is out", lambda: bring_back(ledger))
+            self.disturb("the ledger is out", lambda: bring_back(ledger))
 
     async def _take_down(self, hosts: list[Host]) -> Callable[[Host], object]:
         world, how = self._world, self._random.choice(("killed", "killed", "stopped", "paused", "disconnected"))
@@ -199,7 +198,7 @@ class Faults:
     async def resets(self) -> None:
         network = self._world.network
         network.reset_chance = RESET_CHANCE
-        self._disturb("connections break at random", lambda: setattr(network, "reset_chance", 0.0))
+        self.disturb("connections break at random", lambda: setattr(network, "reset_chance", 0.0))
 
     async def delays(self) -> None:
         """Add delays. Data must stay readable."""
@@ -217,18 +216,18 @@ class Faults:
     async def wrong_clock(self) -> None:
         error_s = self._random.choice(CLOCK_ERRORS_S) * self._random.choice((-1, 1))
         is_home = self._random.random() < 1 / 2
-        for host in [self._users.pick()[1]] if is_home else self._sound_nodes()[-1:]:
+        for host in [self._users.pick()[1]] if is_home else self.sound_nodes()[-1:]:
             host.machine.clock_error_s = error_s
             for promises in (user.promises for user in self._users.all if host in user.homes):
                 promises.clock_error_ms = max(promises.clock_error_ms, int(abs(error_s) * 1000))
             self._note(f"{host.name}: its clock is off by {error_s:+.0f} s")
-            self._strike([host], lambda host: setattr(host.machine, "clock_error_s", 0.0))
+            self.strike([host], lambda host: setattr(host.machine, "clock_error_s", 0.0))
 
     async def lying_node(self) -> None:
-        for host in self._any(self._sound_nodes()):
+        for host in self._any(self.sound_nodes()):
             host.machine.garbles = True
             self._note(f"{host.name} alters what it serves")
-            self._strike([host], lambda host: setattr(host.machine, "garbles", False))
+            self.strike([host], lambda host: setattr(host.machine, "garbles", False))
 
     async def full_node(self) -> None:
         def restart(host: Host, capacity_bytes: int) -> None:
@@ -237,16 +236,16 @@ class Faults:
             write_node_config(file, replace(load_node_config(file), capacity_bytes=capacity_bytes))
             self._world.start(host)
 
-        for host in self._any(self._sound_nodes()):
+        for host in self._any(self.sound_nodes()):
             self._note(f"{host.name} is full")
             restart(host, FULL_ROOM_BYTES + sum(each.stat().st_size for each in host.home.node.store_dir.rglob("*")))
-            self._strike([host], lambda host: restart(host, CAPACITY_BYTES))
+            self.strike([host], lambda host: restart(host, CAPACITY_BYTES))
 
     # -- nodes' disks -------------------------------------------------------------------------------------------------------
 
-    def _to_damage(self) -> list[Host]:
+    def to_damage(self) -> list[Host]:
         """Choose a node to damage, preferably near the users; or none."""
-        nodes = self._sound_nodes()
+        nodes = self.sound_nodes()
         if len(self.damaged) >= max(1, self._users.losses_survived - 1):
             nodes = [each for each in nodes if each in self.damaged]
         chosen = nodes[:1] if self._random.random() < 1 / 2 else self._any(nodes)
@@ -259,7 +258,7 @@ class Faults:
 
     async def node_restored(self) -> None:
         world = self._world
-        for host in self._to_damage():
+        for host in self.to_damage():
             self._note(f"{host.name}: a snapshot of its disk is taken")
             self.later(self._restoring(host, then=world.start))
 
@@ -278,7 +277,7 @@ class Faults:
     async def node_damaged(self) -> None:
         """Make a node lose a database, part of a file, or its entire store, and restart it."""
         world, random = self._world, self._random
-        for host in self._to_damage():
+        for host in self.to_damage():
             world.power_off(host)
             root, how = host.home.node.root, random.choice(("database", "database", "bit", "store"))
             if how == "database" and (databases := sorted(root.glob("*.sqlite"))):
@@ -300,7 +299,7 @@ class Faults:
             world.start(host)
 
     async def node_gone(self) -> None:
-        for host in self._to_damage():
+        for host in self.to_damage():
             self._note(f"{host.name} is gone for good")
             self._world.power_off(host)
 
@@ -339,6 +338,11 @@ class Faults:
                 await self._buckets.put()
 
         self.later(revert)
+
+
+async def _finished(result: object) -> None:
+    if isawaitable(result):
+        await result
 
 
 def _names(hosts: list[Host]) -> str:

@@ -33,6 +33,7 @@ class Invariants:
         self._world, self._faults = world, faults
         self._replica: Replica
         self._seen = self._rollbacks = 0
+        self._height = -1  # of the last block that was checked
         self._forfeits = Counter[tuple[bytes, int]]()  # unspent forfeits, by segment and index
         self._failed: dict[tuple[bytes, int], int] = {}  # the node that forfeited it
         self._leaving: set[int] = set()
@@ -70,16 +71,21 @@ class Invariants:
             raise Violation(f"the ledger's sums: {problems[0]}")
 
     def _block(self, replica: Replica, outcomes: Sequence[Outcome]) -> None:
+        if replica is not getattr(self, "_replica", None):  # a rebuilt database numbers its events differently
+            self._seen = 0
         self._replica = replica
         if any(replica.store.path.parent == each.ledger_dir for each in self._world.former_ledgers):
             raise Violation("a host that was replaced has made a block")
         if self._rollbacks != self._faults.rollbacks:  # its events are counted again
             self._rollbacks, self._seen, self._forfeits, self._leaving = self._faults.rollbacks, 0, Counter(), set()
+            self._height = -1
         if failed := next((each for each in outcomes if each.code == "internal"), None):
             raise Violation(f"the ledger: {failed.message}")
         for stored in replica.events(after=self._seen, limit=EVENTS_AT_ONCE):
             self._seen = stored.seq
-            self._event(decode(stored.event, Event))
+            if stored.height > self._height:
+                self._event(decode(stored.event, Event))
+        self._height = replica.height
         nodes = (replica.find(NODES, number_key(number)) for number in range(len(self._world.nodes)))
         self._leaving = {node.number for node in nodes if node is not None and not node.term_epochs_max}
 

@@ -9,12 +9,15 @@ import select
 import shutil
 import signal
 import tempfile
+import time
 import traceback
 from collections import Counter
 from collections.abc import Generator, Iterable
+from dataclasses import replace
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple, NoReturn
 
+from dds.harness.sim.branches import reached
 from dds.harness.sim.tester.run import Options, Report, play
 from dds.harness.sim.virtual.system import load_product
 from dds.transport.open_files import need_open_files
@@ -67,7 +70,7 @@ def _play(seed: int, root: Path, options: Options, pipe: int) -> NoReturn:
         except BaseException:
             report = Report(seed, "the tester failed", (traceback.format_exc(),), Counter())
         with os.fdopen(pipe, "wb") as out:
-            pickle.dump(report, out)
+            pickle.dump(replace(report, reached=frozenset(reached), cpu_s=time.process_time()), out)
     finally:
         os._exit(0)
 

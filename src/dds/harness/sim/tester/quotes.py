@@ -21,13 +21,14 @@ from typing import Any, Final
 
 from dds.api import client as python
 from dds.api.costs import accepting
-from dds.apps.cli.content import compact, put, renew, tier
+from dds.apps.cli.content import compact, put, renew, restore_bucket, tier
 from dds.client.payment._read_quoter import ReadQuoter
 from dds.client.payment.offers import Confirm, Offer
 from dds.client.payment.quoter import Prices
 from dds.client.stores.catalog.sync import CatalogSync
 from dds.client.stores.posts.posting import Posting
 from dds.client.stores.posts.posts import Posts
+from dds.client.undo import wording
 from dds.harness.sim.tester.users import UNSYNCHRONIZED, Users
 from dds.harness.sim.tester.world import Answer, Program
 from dds.harness.sim.virtual.process import Machine, Process
@@ -46,6 +47,7 @@ from dds.storage.homes.home import Home
 AMOUNT_NAMED: Final = ("wallet", "contract", "stake", "node", "ledger", "endow", "sponsor", "site key", "tier auto")
 COSTS: Final = ("rent", "fee", "fee-burned", "repair-reserve")
 CATALOG_COST: Final = re.compile(r"keeping the catalog on the network cost ([\d.,]+)")
+PURGE_COST: Final = re.compile(r"without the erased data cost another ([\d.,]+)")
 
 _payer: Final[ContextVar[str]] = ContextVar("payer", default="command")
 
@@ -90,7 +92,19 @@ class Quotes:
         self._disks: dict[str, object] = {}  # that each of those bills belongs to
         for module, name in ((put, "quote_lines"), (renew, "quote_lines"), (compact, "_money"), (tier, "_upgrade_quote")):
             setattr(module, name, self._showing(getattr(module, name)))
-        for owner, name, payer in ((CatalogSync, "_sync", "catalog"), (Posts, "pack", "posts")):
+        patch(wording, plan_lines=self._showing(wording.plan_lines))
+        quote_line = restore_bucket._quote_line
+
+        def shown(plan: Any) -> str:
+            self._quoted(plan.cost)
+            return quote_line(plan)
+
+        patch(restore_bucket, _quote_line=shown)
+        for owner, name, payer in (
+            (CatalogSync, "_sync", "catalog"),
+            (Posts, "pack", "posts"),
+            (Posts, "_store_for_undo", "posts"),
+        ):
             setattr(owner, name, _paid_by(payer, getattr(owner, name)))
         for name, _ in getmembers(Sending, iscoroutinefunction):
             setattr(Sending, name, _paid_by("daemon", getattr(Sending, name)))
@@ -195,6 +209,8 @@ class Quotes:
     def _check(self, command: str, program: Program, answer: Answer) -> None:
         self._check_catalog(command, program, answer)
         bill = self._commands.pop(program.process, Bill())
+        if command == "restore":  # its purge has no quote, but the limit for unattended spending
+            bill.quoted += sum(map(parse_tokens, PURGE_COST.findall(str(answer.results))))
         if bill.quoted or not command.startswith(AMOUNT_NAMED):
             self._world.history.counts["quotes checked"] += bill.quoted > 0
             if excess := bill.excess():

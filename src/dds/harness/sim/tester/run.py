@@ -28,19 +28,25 @@ from dds.harness.sim.tester._watching import Watching
 from dds.harness.sim.tester.buckets import Buckets
 from dds.harness.sim.tester.changes import Changes
 from dds.harness.sim.tester.crowds import Crowds
+from dds.harness.sim.tester.deletions import Deletions
+from dds.harness.sim.tester.errands import ERRANDS, Errands
 from dds.harness.sim.tester.expiry import Expiry
 from dds.harness.sim.tester.faults import Faults
 from dds.harness.sim.tester.history import History
 from dds.harness.sim.tester.hosts import HostChanges
 from dds.harness.sim.tester.invariants import Invariants
+from dds.harness.sim.tester.lifetimes import Lifetimes
+from dds.harness.sim.tester.mishaps import Mishaps
 from dds.harness.sim.tester.objects import Objects
 from dds.harness.sim.tester.paid_reads import PAID_READ, paid_read
 from dds.harness.sim.tester.quotes import Quotes
 from dds.harness.sim.tester.reading import Reading
 from dds.harness.sim.tester.sampling import know_only_samples
 from dds.harness.sim.tester.sites import Sites
+from dds.harness.sim.tester.small_segments import use_small_segments
 from dds.harness.sim.tester.subnets import Subnets
 from dds.harness.sim.tester.unattended import Unattended
+from dds.harness.sim.tester.undoing import Undoing
 from dds.harness.sim.tester.uploads import Uploads
 from dds.harness.sim.tester.users import Users, require
 from dds.harness.sim.tester.world import World
@@ -59,14 +65,22 @@ FAULTS: Final = (
     "outages", "links", "bad-nodes", "node-disks", "departures", "homes", "reverts", "growth", "money", "time",
     "ledger-restore", "expiry", "crowds", "subnets", "hosts", "blackout",
 )  # fmt: skip
+MORE_FEATURES: Final = {"undo": 0.15, "small-segments": 0.35}  # -> the chance that an unguided run has it besides those
+MORE_FAULTS: Final = {"limits": 0.2, "lost-disks": 0.12, "ledger-host": 0.12, "chores": 0.05}
+# Unguided runs take these in turn, so any eight consecutive seeds have them all.
+THEMES: Final = ("extend", "undo_removal", "repack", "undo_in_bucket", "collect", "undo_publication", "exit_node", "")
+COSTLY_THEMES: Final = ("collect", "exit_node")  # these get a small network
+ERRAND_SEEDS: Final = 15  # so many consecutive unguided seeds end with each errand once, on small networks
+THEME_STEPS: Final = 3  # that a theme replaces
 COSTLY_FAULTS: Final = ("growth", "expiry", "crowds", "subnets", "hosts", "blackout")  # each takes as long as several runs
 COSTLY_CHANCE: Final = 0.35  # relative to the other kinds
 NODES: Final = {3: 30, 4: 30, 5: 12, 6: 6, 7: 6, 8: 8, 10: 4, 18: 3, 34: 1, 26: 1, 38: 1}  # initial network size -> its weight
 OPERATORS: Final = (1, 2, 3, 0, 0)  # of the first nodes; 0: one each
 ERASURES_CHANCE: Final = 0.25  # that a run has their stories; the month that follows costs as much as a run
-CHORES_CHANCE: Final = 0.15  # that a run on a small network ends with one; each costs as much as a run
-CHORE_WEIGHTS: Final = (5, 5, 5, 5, 4, 1)
-WATCHED_CHANCE: Final = 0.5  # that a run on a small network begins with a watched round, in place of half of its steps
+CHORES_CHANCE: Final = 0.08  # that a run on a small network ends with one; each costs as much as a run
+CHORE_WEIGHTS: Final = (5, 5, 5, 5, 4, 1, 1)
+TROUBLED_CHORE_CHANCE: Final = 0.5
+WATCHED_CHANCE: Final = 0.25  # that a run on a small network begins with a watched round, in place of half of its steps
 WATCHED_NODES_MAX: Final = 6
 LAST_LOSSES_CHANCE: Final = 0.3
 PAID_READ_CHANCE: Final = 0.3  # that a run ends with one, instead of those losses
@@ -115,6 +129,8 @@ class Report:
     violation: str
     history: tuple[str, ...]
     counts: Counter[str]
+    reached: frozenset[str] = frozenset()  # see branches.py
+    cpu_s: float = 0.0
 
 
 def play(seed: int, root: Path, options: Options) -> Report:
@@ -132,7 +148,7 @@ def play(seed: int, root: Path, options: Options) -> Report:
     logging.getLogger().setLevel(min(options.log_level, logging.WARNING))
     over = kernel.create_future()
     history.on_violation = lambda: resolve(over)
-    story = kernel.create_task(Run(world, options).play())
+    story = kernel.create_task(Run(world, options, seed).play())
     story.add_done_callback(
         lambda _: history.fail("the run", story.exception()) if story.exception() else history.on_violation()
     )
@@ -153,9 +169,12 @@ def _raise_bugs() -> None:
 
 
 class Run:
-    def __init__(self, world: World, options: Options) -> None:
+    def __init__(self, world: World, options: Options, seed: int = 0) -> None:
         self._world, self._random, self._options = world, world.random, options
         self._users = Users(world)
+        self._is_unguided = not (options.story or options.steps or options.features or options.faults)
+        self._errand = dict(enumerate(ERRANDS)).get(seed % ERRAND_SEEDS) if self._is_unguided else None
+        self._theme = THEMES[seed % len(THEMES)] if self._is_unguided else ""
 
     async def play(self) -> None:
         world, random, users = self._world, self._random, self._users
@@ -168,17 +187,18 @@ class Run:
                 [name for table in (STORIES, ERASURES, CHORES) for name in table if story in table[name]],
                 self._options.faults,
             )
-        is_drawn = not (story or self._options.steps or self._options.features or self._options.faults)
-        self._has_chores = story in CHORES["objects"] or (is_drawn and users.aside(CHORES_CHANCE))
-        if is_drawn or self._options.watches_dates:
+        self._draw_more()
+        if self._is_unguided or self._options.watches_dates:
             users.variety = users.stream("options")
         self._payments = Payments(users)
+        self._deletions = Deletions(users, self._payments)
         await self._found()
         buckets = Buckets(users, users.all[0], random.choice(("30d", "2y")))
         uploads = Uploads(users, users.all[0])
         self._faults, self._reading = Faults(users, buckets), Reading(users, buckets, uploads)
         invariants, self._changes = Invariants(world, self._faults), Changes(users, self._faults)
         self._erasures = Erasures(users, self._faults, uploads)
+        self._mishaps = Mishaps(users, self._faults)
         Quotes(users)
         await self._fund()
         operations, events = self._choose(buckets, uploads)
@@ -201,6 +221,9 @@ class Run:
         steps = self._options.steps or random.randint(*(LONG_STEPS if is_long else STEPS))
         if self._is_watched and not (is_long or self._options.steps):
             steps //= 2
+        steps -= THEME_STEPS * bool(self._theme)
+        if self._opening is not None:
+            await self._begin(self._opening)
         world.history.counts["long runs"] += steps >= LONG_STEPS[0]
         if {"bucket", "growth", "ledger-restore"} <= {*self._features, *self._kinds} and random.random() < 2 / 3:
             events.remove(self._faults.ledger_restored)
@@ -215,6 +238,11 @@ class Run:
             for user in users.all:  # the neighbours, before their terms end
                 await self._reading.check(user, must_succeed=True)
             await self._erasures.check()
+        if self._errand and len(world.nodes) <= AUDITED_DAY_NODES_MAX:
+            world.history.note(f"an errand: {self._errand}")
+            with world.stepping():
+                await getattr(Errands(users, self._faults), self._errand)()
+            await self._quiet_point()
         if self._has_chores and self._rules >= Rules.V9 and len(world.nodes) <= AUDITED_DAY_NODES_MAX:
             await self._chore(invariants, random.choice([each for each in operations if each not in self._alone]))
         if self._faults.damaged and len(world.nodes) <= AUDITED_DAY_NODES_MAX and random.random() < AUDITED_DAY_CHANCE:
@@ -230,11 +258,24 @@ class Run:
             self._reading.is_all_sound, disasters = False, Disasters(users, self._faults, self._reading, invariants)
             if "blackout" in self._kinds and len(world.nodes) <= BLACKOUT_NODES_MAX:
                 await disasters.blackout(may_claim=self._rules >= Rules.V9)
-            elif story == PAID_READ or (is_drawn and users.stream(PAID_READ).random() < PAID_READ_CHANCE):
+            elif story == PAID_READ or (self._is_unguided and users.stream(PAID_READ).random() < PAID_READ_CHANCE):
                 await paid_read(users)
             elif random.random() < LAST_LOSSES_CHANCE:
                 await disasters.stated_losses()
         invariants.check_sums()
+
+    def _draw_more(self) -> None:
+        """These draws leave the run's generator where it is, so that guided seeds do not depend on them."""
+        options = self._options
+        if self._is_unguided:
+            random = self._users.stream("more")
+            self._features = [*self._features, *(name for name, chance in MORE_FEATURES.items() if random.random() < chance)]
+            self._kinds = [*self._kinds, *(name for name, chance in MORE_FAULTS.items() if random.random() < chance)]
+        self._chosen_chore = next((each for each in (options.story, self._theme) if each in CHORES["objects"]), "")
+        by_chance = not (options.story or options.steps or options.features) and self._users.aside(CHORES_CHANCE)
+        self._has_chores = bool(self._chosen_chore) or "chores" in self._kinds or by_chance
+        if "small-segments" in self._features:
+            use_small_segments(self._world.history)
 
     async def _round(self, steps: int, operations: Sequence[Step], events: list[Step]) -> None:
         """Removes the events that happen only once from `events`."""
@@ -248,6 +289,8 @@ class Run:
             if self._traffic is not None:  # a server has clients all the time
                 await self._begin(self._traffic)
             step = random.choice(events if number and events and random.random() < FAULT_CHANCE else operations)
+            if number == 1 and (due := [each for each in events if each in self._certain]):
+                step = random.choice(due)
             if step in self._once:
                 events[:] = [each for each in events if each != step]
             await self._begin(step)
@@ -258,8 +301,13 @@ class Run:
 
     async def _chore(self, invariants: Invariants, meanwhile: Step) -> None:
         volunteers = Volunteers(self._users, self._faults, invariants, meanwhile)
+        random = self._users.stream("trouble")
+        if "chores" in self._kinds or (not self._options.story and random.random() < TROUBLED_CHORE_CHANCE):
+            faults = self._faults
+            limits = self._mishaps.traffic_caps, self._mishaps.full_stores
+            volunteers.trouble = random.choice((faults.outage, faults.ledger_outage, faults.resets, *limits))
         if volunteers.sound_nodes():
-            name = self._options.story or self._random.choices(CHORES["objects"], CHORE_WEIGHTS)[0]
+            name = self._chosen_chore or self._random.choices(CHORES["objects"], CHORE_WEIGHTS)[0]
             self._world.history.note(f"a volunteer's chore: {name}")
             self._world.history.counts[f"chores: {name}"] += 1
             with self._world.stepping():
@@ -267,6 +315,7 @@ class Run:
             await self._quiet_point()
 
     async def _quiet_point(self, *, with_audit: bool = False) -> None:
+        self._deletions.check()
         if self._rules >= Rules.V8:  # before, the ledger does not tell heads and logs from data
             await self._payments.check(self._faults, with_audit=with_audit)
 
@@ -277,6 +326,8 @@ class Run:
     async def _found(self) -> None:
         world, random, users = self._world, self._random, self._users
         (nodes,) = random.choices(list(NODES), list(NODES.values()))
+        if self._theme in COSTLY_THEMES:
+            nodes = min(nodes, WATCHED_NODES_MAX)
         nodes = self._options.nodes or nodes
         rules = self._rules = NEWEST - (random.random() < EARLIER_RULES_CHANCE or self._options.has_earlier_rules)
         world.operators = random.choice(OPERATORS) * ("hosts" not in self._kinds)  # there a minority tries first
@@ -319,7 +370,15 @@ class Run:
         objects, sites = Objects(self._users), Sites(self._users)
         upkeep: dict[Step, int] = {objects.renew: 1, objects.list: 1, objects.synchronize: 1, objects.compact: 1}
         repair, repair_owners = partial(self._repair_store, buckets), partial(self._repair_store, uploads)
+        mishaps = self._mishaps
+        undoing = Undoing(self._users, faults, sites, buckets)
+        lifetimes = Lifetimes(self._users, faults, mishaps)
+        undos = (undoing.undo_removal, undoing.undo_publication, undoing.undo_in_bucket) if self._rules >= Rules.V10 else ()
+        themes: tuple[Step, ...] = (*undos, lifetimes.extend, lifetimes.repack, lifetimes.collect)
+        self._opening = next((each for each in themes if each.__name__ == self._theme), None)
         by_feature: dict[str, Mapping[Step, int]] = {
+            "undo": dict(zip((*undos, undoing.set_notice), (6, 2, 2, 3), strict=True)) if undos else {},
+            "small-segments": {lifetimes.extend: 1, lifetimes.repack: 1},
             "objects": {
                 objects.put: 7,
                 objects.put_again: 4,
@@ -375,6 +434,10 @@ class Run:
             "crowds": (crowd,),
             "hosts": (hosts.vote, hosts.appointment, changes.payout),
             "subnets": (rack,),
+            "limits": (mishaps.traffic_caps, mishaps.full_stores),
+            "lost-disks": (mishaps.disk_returns,),
+            "ledger-host": (mishaps.host_damaged, mishaps.host_clock),
+            "chores": (),
         }
         self._is_mixed, self._expires = len(kinds) > 1, "expiry" in kinds
         self._traffic = buckets.put_small if has_bucket else uploads.upload if "uploads" in features else None
@@ -396,14 +459,17 @@ class Run:
             faults.ledger_restored,
         )
         stories = changes.grow_unattended, crowd, rack, hosts.vote, hosts.appointment, changes.payout
-        self._alone, self._once = (*self._alone, *stories), (*self._once, *stories)
+        more = [step for kind in MORE_FAULTS for step in by_kind[kind]]
+        self._certain = more  # one of them is a run's second step, if it has such a kind
+        self._alone = (*self._alone, *stories, *more, *themes)
+        self._once = (*self._once, *stories, *more)
         weights = [each for table in (upkeep, *(by_feature[name] for name in features)) for each in table.items()]
         teller = Stories(self._users, sites, uploads)
         weights += [(getattr(teller, story), 1) for name in features for story in STORIES.get(name, ())]
         erasing = {story: getattr(self._erasures, story) for name in features for story in ERASURES.get(name, ())}
         self._alone = (*self._alone, *erasing.values())
         if story := self._options.story:
-            comes_later = self._has_chores or story == PAID_READ
+            comes_later = self._chosen_chore or story == PAID_READ
             weights = [(erasing.get(story) or getattr(teller, "put" if comes_later else story), 1)]
             self._traffic = None
         elif not 0 < self._options.steps <= STEPS[1] and self._users.aside(ERASURES_CHANCE):
@@ -430,7 +496,7 @@ class Run:
         await self._reading.check(self._users.pick()[0], must_succeed=self._faults.is_survivable)
 
     async def _repair_store(self, store: Buckets | Uploads) -> None:
-        if self._faults.is_survivable:  # otherwise it would, as documented, drop data on offline nodes
+        if self._faults.is_survivable or "limits" in self._kinds:  # it must not take a refusal for a loss
             await store.repair()
 
     async def _forgotten_growth(self, buckets: Buckets) -> None:

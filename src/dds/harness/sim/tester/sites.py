@@ -55,6 +55,9 @@ class Sites:
         site, home = self._pick()
         for _ in range(self._random.choice((0, 1, 1, 1)) if site.versions else 2):
             await self._publish(site, home, keep=2)
+        await self.roll_back_once(site, home)
+
+    async def roll_back_once(self, site: Site, home: Host) -> None:
         writes = [site.shows.begin(files) for files in site.tried]
         answer = await self._users.dds(home, "site rollback", site.name, "--yes", is_valid=self._is_paid(site))
         for write in writes if answer.status == exits.BAD_INPUT else ():
