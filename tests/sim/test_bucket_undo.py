@@ -5,8 +5,11 @@ import asyncio
 import pytest
 
 from dds.client.alerts.notices import read_notices
+from dds.harness.sim.tester.uploads import KEYS
 from dds.harness.sim.tester.world import DAY_S
 from dds.runtime.dates import iso_text
+from dds.storage.fragments.fragment_store import FragmentStore
+from tests.integration.client.test_bucket_restore import overwrite_log
 from tests.sim.test_small_networks import village
 from tests.support.network.bucket_kit import everything, noise, put
 from tests.support.virtual_time import play
@@ -84,6 +87,48 @@ async def day_13(world):
 
 def test_a_bucket_comes_back_on_day_13_and_stays(tmp_path):
     play(day_13, tmp_path)
+
+
+async def on_full_nodes(world):
+    it, before = await ruined(world, "1y")
+    await it.buckets.stop()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(FragmentStore, "device_free_bytes", lambda store: store.config.capacity_bytes // 25)
+        await world.leap(13 * DAY_S)
+        await world.pass_epochs(6)  # for the nodes to collect garbage
+        new = await it.users.restore(it.owner)
+        assert (await it.dds(new, *RESTORE, "--at", before))["objects"] == len(FILES)
+        await world.leap(3 * DAY_S)
+        await world.pass_epochs(6)
+        assert await served(it) == FILES | {"newer": b"newer"}
+
+
+def test_a_bucket_comes_back_on_day_13_from_nodes_that_are_96_percent_full(tmp_path):
+    play(on_full_nodes, tmp_path)
+
+
+async def lost_owners(world):
+    async def lose_records(uploads):
+        await uploads.store.maintain()
+        await overwrite_log(uploads.store._client, uploads.store)
+
+    it = await village(world, 4, with_content=False)
+    gateway = it.reading._uploads
+    await gateway.upload_blob(KEYS[0], b"a blob")
+    command = "restore", "--uploads", "--at", iso_text(world.now_ms())
+    assert await gateway._request("overwrite", lose_records)
+    await gateway._gateway.program.stop()
+    new = await it.users.restore(it.owner)
+    assert "--uploads needs --at" in (await world.dds(new, "restore", "--uploads")).stderr
+    assert "pass --yes" in (await world.dds(new, *command)).stderr
+    for option, count in ("--dry-run", 1), ("--yes", 1), ("--yes", 0):
+        assert (await it.dds(new, *command, option))["uploads"] == count
+    await it.reading.check(it.owner, must_succeed=True)
+    assert world.history.counts["blobs read back"]
+
+
+def test_the_restore_command_gives_uploads_back_to_their_owners(tmp_path):
+    play(lost_owners, tmp_path)
 
 
 async def killed(world, term, days):

@@ -24,6 +24,7 @@ from dds.wire.codec import UPGRADE_HINT, building_lock, newer
 
 T = TypeVar("T")
 VERSION: Final = 1
+SHORT_VERSION: Final = 2  # of a ShortCommit: an older reader must refuse it, because it would skip its versions
 MESSAGE_BYTES_MAX: Final = 256 * MIB  # before compression
 ID_BYTES: Final = 16  # of a piece
 CATALOG_PREFIX: Final = "bucket/"  # of the names of packs; no file that is put has such a name
@@ -133,6 +134,13 @@ class Commit(msgspec.Struct, frozen=True, array_like=True):
     bodies: dict[bytes, bytes] = {}  # ciphertext, by the piece's id
 
 
+class ShortCommit(Commit, frozen=True, array_like=True):
+    """A commit that also restores versions from the history. Its `changes` take precedence. Never in a layer."""
+
+    versions: list[bytes] = []  # see `version_key`
+    restored_ms: int = 0
+
+
 class Root(msgspec.Struct, frozen=True, array_like=True):
     """The log's note. The index consists of these layers, oldest first, followed by the log's records."""
 
@@ -153,7 +161,7 @@ class Progress(msgspec.Struct, frozen=True, array_like=True):
 with building_lock:
     _DECODERS: Final[dict[type, msgspec.msgpack.Decoder[Any]]] = {
         kind: msgspec.msgpack.Decoder(kind)
-        for kind in (Bucket, Object, Upload, Part, Piece, Pack, Totals, Former, PointNote, Commit, Root, Progress)
+        for kind in (Bucket, Object, Upload, Part, Piece, Pack, Totals, Former, PointNote, Commit, ShortCommit, Root, Progress)
     }
 
 
@@ -173,6 +181,10 @@ def object_key(bucket: str, key: str) -> bytes:
 def version_key(row: bytes, ended_ms: int, serial: int) -> bytes:
     """`row`: the object's key in the index. `serial` orders the versions that ended in one millisecond."""
     return FORMER + row + b"\0" + ended_ms.to_bytes(TIME_BYTES) + serial.to_bytes(SERIAL_BYTES)
+
+
+def row_of_version(version: bytes) -> bytes:
+    return version[len(FORMER) : -(1 + TIME_BYTES + SERIAL_BYTES)]
 
 
 def upload_key(bucket: str, rest: str) -> bytes:
@@ -201,7 +213,8 @@ def seal(secret: bytes, salt: bytes, value: Commit | Root) -> bytes:
     Raises:
         LimitError: the value is too large for readers.
     """
-    plain, header = encode(value), bytes([VERSION]) + salt
+    plain = encode(value)
+    header = bytes([SHORT_VERSION if isinstance(value, ShortCommit) else VERSION]) + salt
     if len(plain) > MESSAGE_BYTES_MAX:
         raise LimitError(f"this change takes {len(plain):,} bytes of the bucket index", hint="change fewer objects at once")
     return header + _cipher(secret, header, type(value)).encrypt(_NONCE, zstandard.compress(plain, 1), None)
@@ -213,8 +226,9 @@ def unseal(secret: bytes, kind: type[T], sealed: bytes) -> T:
         UnsupportedVersion, IntegrityError, FormatError
     """
     header, body = sealed[: 1 + SALT_BYTES], sealed[1 + SALT_BYTES :]
-    if header and header[0] > VERSION:
-        raise UnsupportedVersion(newer("the bucket index", header[0], VERSION), hint=UPGRADE_HINT)
+    newest = SHORT_VERSION if kind is ShortCommit else VERSION
+    if header and header[0] > newest:
+        raise UnsupportedVersion(newer("the bucket index", header[0], newest), hint=UPGRADE_HINT)
     try:
         frame = _cipher(secret, header, kind).decrypt(_NONCE, body, None)
         if not 0 <= zstandard.frame_content_size(frame) <= MESSAGE_BYTES_MAX:
@@ -222,6 +236,11 @@ def unseal(secret: bytes, kind: type[T], sealed: bytes) -> T:
         return decode(kind, zstandard.decompress(frame))
     except (InvalidTag, zstandard.ZstdError):
         raise IntegrityError("the bucket index is damaged, or was encrypted with another key") from None
+
+
+def commit_of(secret: bytes, sealed: bytes) -> Commit:
+    """Open a commit from the log. Raises as `unseal`."""
+    return unseal(secret, ShortCommit if sealed and sealed[0] >= SHORT_VERSION else Commit, sealed)
 
 
 def root_of(secret: bytes, note: bytes) -> Root:

@@ -3,24 +3,26 @@
 from __future__ import annotations
 
 import asyncio
-from hashlib import sha256
+from dataclasses import replace
+from hashlib import md5, sha256
 
 import pytest
 
 from dds.client.alerts.notices import read_notices
 from dds.client.buckets.restoring import planning, select
+from dds.client.buckets.store import open_store
 from dds.client.uploads.restoring import find_lost, restore_owners
 from dds.client.uploads.store import Received, open_uploads, read_owners
 from dds.ledger.records import ACCOUNTS
 from dds.primitives.cid import cid_of
-from dds.protocol.buckets.errors import OutOfMoney
+from dds.protocol.buckets.errors import Damaged, OutOfMoney
 from dds.protocol.uploads import Policy
-from dds.wire.buckets import Root, seal
+from dds.wire.buckets import Root, ShortCommit, seal
 from dds.wire.ledger import Transfer
-from tests.integration.client.test_bucket_repair import lose
+from tests.integration.client.test_bucket_repair import logs_of, lose, repair
 from tests.integration.client.test_bucket_repair import no_rounds as no_rounds
 from tests.support.ledger.ledger_desk import CREATOR
-from tests.support.network.bucket_kit import ROOM_BYTES, everything, machine, noise, put, session
+from tests.support.network.bucket_kit import OPTIONS, ROOM_BYTES, everything, get, machine, noise, put, session
 from tests.support.network.paid_network import WITNESS, paid_network
 
 FILES = {"small": noise(1), "large": noise(2, 40_000), "empty": b""}
@@ -59,12 +61,75 @@ async def test_what_a_server_packs_and_releases_after_the_quote_is_restored_and_
         async with machine(paid, "first") as (_, store), session(paid, "new") as client:
             await fill(store)
             await store.delete("media", [*FILES])
+            paid.desk.now_ms[0] += 1
             async with planning(client, select("media"), room_bytes=ROOM_BYTES) as planned:
                 await store.maintain()
                 if rules == 10:  # before them, taking a release back is not free
                     await planned.run()
         assert (await restore(paid)).objects == (0 if rules == 10 else 3)
+        async with machine(paid, "first", read_only=True) as (_, store):
+            assert (ShortCommit in map(type, (await store._finder.look()).commits)) == (rules == 10)
         assert await contents(paid) == FILES
+
+
+async def test_a_restore_of_thumbnails_sends_under_two_percent_of_them(tmp_path):
+    files = {f"thumbs/{noise(number, 4).hex()}.jpg": noise(number) for number in range(2000)}
+    keys = [*files]
+    async with paid_network(tmp_path, 16) as paid:
+        async with session(paid, "first") as client, open_store(client, options=replace(OPTIONS, k=10, m=6)) as store:
+            await store.create_bucket("media")
+            at_ms = paid.desk.now_ms[0]
+            for some in files, dict.fromkeys(keys[::2], b"ruined"):
+                await asyncio.gather(*(put(store, key, data) for key, data in some.items()))
+                paid.desk.now_ms[0] += 1
+            assert {each.entry.tier[:2] for each in store.packs().values()} == {(10, 6)}
+            for half in keys[:1000], keys[1000:]:
+                await store.delete("media", half)
+            await store.maintain()
+        paid.desk.now_ms[0] += 1
+        async with session(paid, "new") as client, planning(client, select("media", at_ms)) as planned:
+            await planned.run()
+            assert client.network.client.total().sent_bytes < sum(map(len, files.values())) // 50
+        async with session(paid, "third") as client, open_store(client, read_only=True) as store:
+            assert {key: store.head("media", key).etag for key in keys} == {key: md5(files[key]).hexdigest() for key in keys}
+            assert [await get(store, key) for key in keys[::99]] == [files[key] for key in keys[::99]]
+
+
+async def test_a_restore_into_a_nearly_full_log_makes_no_checkpoint(tmp_path):
+    keys = [*map(str, range(200))]
+    async with paid_network(tmp_path, 3) as paid:
+        async with machine(paid, "first", upkeep=False) as (_, store):
+            await store.create_bucket("media")
+            await asyncio.gather(*(put(store, key, b"x") for key in keys))
+            await store.delete("media", keys)
+            while store.free_bytes > 30_000:
+                await put(store, "filler", noise(0))
+        paid.desk.now_ms[0] += 1
+        assert (await restore(paid)).objects == len(keys)
+        async with machine(paid, "first", read_only=True) as (_, store):
+            assert not store.layers and not store.packs()
+
+
+async def test_a_repair_keeps_what_was_restored_and_what_can_be(tmp_path):
+    async with paid_network(tmp_path, 3) as paid:
+        async with machine(paid, "first") as (_, store):
+            await fill(store)
+            await store.delete("media", ["small"])
+            gap = store.position
+            await store.delete("media", ["large"])
+        paid.desk.now_ms[0] += 1
+        await restore(paid)
+        async with machine(paid, "first") as (_, store):
+            await put(store, "logged", b"logged")
+            await store.delete("media", ["logged"])
+        for db in logs_of(paid):
+            db.execute("DELETE FROM batches WHERE first = ?", (gap,))
+        with pytest.raises(Damaged, match="a restore has brought back"):
+            await restore(paid)
+        assert (await repair(paid, "first")).is_repaired
+        assert await contents(paid) == FILES
+        await restore(paid)
+        assert await contents(paid) == FILES | {"logged": b"logged"}
 
 
 async def test_a_restore_point_outlives_an_overwritten_log(tmp_path):

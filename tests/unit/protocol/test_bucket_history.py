@@ -7,13 +7,16 @@ from functools import partial
 
 import pytest
 
+from dds.primitives.errors import UnsupportedVersion
 from dds.primitives.units import MIB
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.compaction import packs_to_compact
 from dds.protocol.buckets.history import History
 from dds.protocol.buckets.restoring import Planner, Selection
-from dds.protocol.buckets.salvage import reconcile
-from dds.wire.buckets import Pack
+from dds.protocol.buckets.salvage import reconcile, without_regressions
+from dds.protocol.buckets.short_commits import expand, shorten
+from dds.wire import buckets as wire
+from dds.wire.buckets import Commit, Pack, ShortCommit
 from tests.unit.protocol.test_buckets import ENTRY, ETAG, commit, data
 from tests.unit.protocol.test_buckets import index as index
 
@@ -29,7 +32,13 @@ def restore(change, selection):
     return plan
 
 
+def prepared(index, work, now_ms):
+    work(change := Transaction(index, now_ms))
+    return Commit(change.changes)
+
+
 def test_every_moment_comes_back_exactly_and_newer_keys_stay(index):
+    log = []
     rng = random.Random(1)
     view = History(index)
     moments = {1: {}}
@@ -56,9 +65,61 @@ def test_every_moment_comes_back_exactly_and_newer_keys_stay(index):
 
     for now_ms in range(2, 150):
         for _ in range(3):
-            commit(index, step, now_ms)
+            full = prepared(index, step, now_ms)
+            log.append(wire.commit_of(b"secret", wire.seal(b"secret", bytes(16), shorten(index, full, now_ms, 0))))
+            assert expand(index, log[-1]) == (full.changes, [])
+            index.apply(full.changes, {})
         moments[now_ms] = dict(view.list("a").items)
         assert not reconcile(index, lambda *_: True).changes
+
+    assert sum(isinstance(each, ShortCommit) for each in log) > 20
+    rows = index.scan(b"", b"\xff", 10_000)
+    for start in range(0, len(log), 37):  # a snapshot replays the log over what it has
+        for each in log[start:]:
+            changes, missing = expand(index, each)
+            assert not missing
+            index.apply(changes, {})
+        assert index.scan(b"", b"\xff", 10_000) == rows
+
+
+def put(name):
+    return lambda change: change.put("a", "k", data(name), ETAG, {}, None)
+
+
+def delete(change):
+    change.delete("a", ["k"], None)
+
+
+def test_a_short_commit_names_only_recent_history_and_is_never_skipped_silently(index):
+    commit(index, put(b"first"), 1)
+    commit(index, delete, 2)
+    full = prepared(index, partial(restore, selection=Selection("a")), 3)
+    assert shorten(index, full, 3, since_ms=2) == full
+    short = shorten(index, full, 3, since_ms=1)
+    with pytest.raises(UnsupportedVersion):  # as an older release reads it
+        wire.unseal(b"secret", Commit, wire.seal(b"secret", bytes(16), short))
+    pruned = dict.fromkeys(short.versions)
+    assert not without_regressions(index, pruned, {})
+    index.apply(pruned, {})
+    assert expand(index, short) == (short.changes, ["1 of the rows that a restore has brought back"])
+
+
+@pytest.mark.parametrize("is_commit", [False, True])
+def test_a_repair_does_not_take_a_restored_version_for_an_outdated_one(index, is_commit):
+    first = prepared(index, put(b"first"), 1).changes
+    index.apply(first, {})
+    commit(index, put(b"ruined"), 2)
+    restored = prepared(index, partial(restore, selection=Selection("a", at_ms=1)), 3).changes
+    assert wire.object_key("a", "k") not in without_regressions(index, first, {}, is_commit=is_commit)
+    assert wire.object_key("a", "k") in without_regressions(index, restored, {}, is_commit=is_commit)
+
+
+def test_a_restore_by_a_fast_clock_does_not_hide_the_next_deletion(index):
+    undo = partial(restore, selection=Selection("a"))
+    for now_ms, work in (1, put(b"first")), (2, delete), (100, undo), (4, delete):
+        commit(index, work, now_ms)
+    assert History(index).removed("a", "k", 0).removed_ms == 4
+    assert len(commit(index, undo, 5).versions) == 1
 
 
 @pytest.mark.parametrize("public", [False, True])

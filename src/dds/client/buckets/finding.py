@@ -29,7 +29,7 @@ from dds.primitives.text import counted
 from dds.protocol.buckets.continuity import Stretch, records_lost
 from dds.protocol.log import marks_of
 from dds.storage.client_state.bucket_progress import ProgressFile
-from dds.wire.buckets import Commit, Progress, Root, from_records, root_of, unseal
+from dds.wire.buckets import Commit, Progress, Root, commit_of, from_records, root_of
 from dds.wire.log import Report
 
 
@@ -148,7 +148,7 @@ def read_commits(secret: bytes, records: Iterable[Logged]) -> tuple[list[Commit]
     commits, unreadable = [], 0
     for sealed in from_records(each.data for each in records):
         try:
-            commits.append(unseal(secret, Commit, sealed))
+            commits.append(commit_of(secret, sealed))
         except UnsupportedVersion:
             raise
         except FormatError:

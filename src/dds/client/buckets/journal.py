@@ -26,6 +26,7 @@ from dds.primitives.units import KIB
 from dds.protocol.buckets.changes import Overlay, Transaction
 from dds.protocol.buckets.continuity import InDoubt, Stretch, Verdict, compare, is_taken_over
 from dds.protocol.buckets.errors import Fenced, Outdated
+from dds.protocol.buckets.short_commits import expand, shorten
 from dds.storage.client_state.bucket_index import BucketIndex
 from dds.wire.buckets import BUCKET, OBJECT, SETTING, Commit, Root, root_of, seal, to_records
 from dds.wire.catalog import SALT_BYTES
@@ -84,19 +85,28 @@ class Journal:
         self._in_doubt, self._contested_until = InDoubt(), 0
         self.is_out_of_money = False  # the last checkpoint could not be paid for
         self.changed_stamp = 0  # of the last change to an object, bucket or setting that only the log has; 0: there is none
+        self.history_since_ms: int | None = None  # commits may name the versions that ended later; None: they name none
 
     @property
     def is_root_final(self) -> bool:
         """Whether the root is safe from an unacknowledged truncation that would replace it with other layers."""
         return self.start >= self._contested_until and not self.lacks_changes
 
+    @property
+    def free_bytes(self) -> int:
+        """The size of the largest transaction without bodies that needs no checkpoint."""
+        assert self._log is not None
+        return self._log.room_bytes - CHECKPOINT_BYTES - BATCH_EXTRA_BYTES - self._used_bytes()
+
     @or_released("buckets:follow")
-    def follow(self, stretch: Stretch, commits: Iterable[Commit]) -> None:
-        """Apply commits from the log. The index must already have the layers of the stretch's root."""
+    def follow(self, stretch: Stretch, commits: Iterable[Commit]) -> list[str]:
+        """Apply commits from the log, and describe what they name in vain. The index must have the layers of the root."""
+        missing = []
         for commit in commits:
-            self._apply(commit)
+            missing += self._apply(commit)
         self.root, self.start, self.end = stretch
         self.advanced.set()
+        return missing
 
     def take(self, opened: Log) -> None:
         self._log, self._contested_until = opened, opened.end
@@ -226,7 +236,11 @@ class Journal:
             else:
                 rows.changes.update(transaction.changes)
                 bodies.update(transaction.bodies)
-        return Commit(rows.changes, bodies)
+        commit = Commit(rows.changes, bodies)
+        if self.history_since_ms is not None:
+            commit = shorten(self._index, commit, now_ms, self.history_since_ms)
+            assert expand(self._index, commit) == (rows.changes, [])
+        return commit
 
     def _admit(self, transaction: Transaction, batched_bytes: int, *, is_checkpoint: bool) -> int:
         """Check that the transaction fits into the log, and return its size there."""
@@ -251,15 +265,17 @@ class Journal:
         assert self._log is not None
         return self._log.used_bytes + MOVE_BYTES * self._logged
 
-    def _apply(self, commit: Commit) -> None:
+    def _apply(self, commit: Commit) -> list[str]:
         try:
-            self._index.apply(commit.changes, commit.bodies)
+            changes, missing = expand(self._index, commit)
+            self._index.apply(changes, commit.bodies)
         except StorageError as error:  # the copy is unusable, but the network has everything
             self._stop(error)
             raise
         self._logged += len(commit.bodies)
-        if any(row.startswith((OBJECT, BUCKET, SETTING)) for row in commit.changes):
+        if any(row.startswith((OBJECT, BUCKET, SETTING)) for row in changes):
             self.changed_stamp = self._index.stamp
+        return missing
 
     async def _reopen(self, *, may_be_fenced: bool = False) -> bool:
         """Reopen the log, and return whether the commit that was in doubt has taken effect."""

@@ -28,8 +28,9 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import NotFoundError, RemoteError, UnavailableError
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.continuity import Stretch
+from dds.protocol.buckets.history import History
 from dds.protocol.buckets.salvage import LostObject, reconcile, without_regressions
-from dds.protocol.buckets.view import View
+from dds.protocol.buckets.short_commits import expand
 from dds.protocol.lookup import Presence, after_failure, at_least
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.bucket_index import BucketIndex
@@ -114,7 +115,7 @@ class _Repair:
         self, client: ClientSession, key: LogKey, index: BucketIndex, packs: _WatchedPacks, give_up_unreachable: bool
     ) -> None:
         self._require_lost = partial(require_lost, give_up_unreachable=give_up_unreachable)
-        self._client, self._key, self._index, self._packs, self._view = client, key, index, packs, View(index)
+        self._client, self._key, self._index, self._packs, self._view = client, key, index, packs, History(index)
         self._finder, self._layers = Finder(client, key, packs), Layers(key.signer.seed, index, packs)
         self._bodies = Bodies(key.signer.seed, index, packs, 0)
         self._found, self._has_anchor = NO_LOG, False
@@ -196,8 +197,8 @@ class _Repair:
         older, newer = ([note.cid for note in spare if (note.put_ms > top_ms) == is_newer] for is_newer in (False, True))
         stored_ms: dict[bytes, int] = {note.cid: note.put_ms for note in notes}
 
-        def apply(changes: Changes) -> None:
-            index.apply(without_regressions(index, changes, stored_ms) if spare else changes, {})
+        def apply(changes: Changes, *, is_commit: bool = False) -> None:
+            index.apply(without_regressions(index, changes, stored_ms, is_commit=is_commit) if spare else changes, {})
 
         with index.applying():
             if older:
@@ -205,7 +206,9 @@ class _Repair:
             for content in [*older, *named, *newer] if older else newer:
                 await self._layers.read(content, apply)
             for commit in self._found.commits:
-                apply(commit.changes)
+                changes, missing = expand(index, commit)
+                self._missing += missing
+                apply(changes, is_commit=True)
                 index.apply({}, commit.bodies)
         return len(spare)
 
@@ -271,8 +274,9 @@ class _Repair:
         logged = [(each, piece) for each, piece in self._view.pieces() if not piece.pack]
         unpaid = [(each, piece) for each, piece in self._endangered() if piece.pack]
         until_ms = await Terms(self._client, self._key, self._packs.options).log_end_ms()
-        async for change in self._bodies.move([*logged, *unpaid], pack_pieces_max(self._key.room_bytes), until_ms):
-            self._change(change)
+        for pieces in [*logged, *unpaid], self._removed_from_log():
+            async for change in self._bodies.move(pieces, pack_pieces_max(self._key.room_bytes), until_ms):
+                self._change(change)
         self._change(amend)
         self._change(lambda change: change.retire_layers(before.layers))
         with self._packs.draft() as draft:
@@ -280,6 +284,11 @@ class _Repair:
             pack = await self._packs.store(draft, until_ms, is_urgent=True, is_layer=True)
         writer = self._packs.writer
         await self._replace_root(Root(writer.store, writer.turn, [Layer(draft.content, count, pack.entry)], pack.is_narrow))
+
+    def _removed_from_log(self) -> list[tuple[bytes, Piece]]:
+        """The removed pieces that only the log has. A restore needs them after the truncation."""
+        removed = [each for each in self._index.logged_pieces(self._index.stamp) if self._view.piece(each) is None]
+        return [(each, Piece(len(self._index.body(each)))) for each in removed if self._view.is_logged(each)]
 
     def _change(self, change: Callable[[Transaction], None]) -> None:
         change(transaction := Transaction(self._index, self._client.network.now_ms()))

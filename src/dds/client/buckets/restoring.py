@@ -33,6 +33,7 @@ from dds.storage.homes.server_lock import is_served
 
 T = TypeVar("T")
 CHANGES_AT_ONCE: Final = 500  # in one commit
+CHANGES_AT_ONCE_MIN: Final = 16  # if the log has no room for these, a checkpoint is due
 PROBLEMS_NAMED_MAX: Final = 20
 STOP_SERVER: Final = "stop 'dds s3 run' (or its service), repeat this command, and start the server again"
 TAKES_OVER: Final = "an S3 server of this identity on another machine stops when the restore begins: start it again afterwards"
@@ -142,6 +143,8 @@ class Restore:
         # Without upkeep, nothing is released or compacted between the payment and the commits.
         async with open_store(self._client, options=self._options, room_bytes=self._room_bytes, upkeep=False) as store:
             started_ms = self._client.network.now_ms() - 1
+            if await store.points.is_supported():
+                store.shorten_commits(started_ms - await restorable_ms(self._client.network))
             plan = self._plan(store)  # again, because a server may have written until now
             plan.packs = {content: store.own_pack(pack) for content, pack in plan.packs.items()}
             # Record the packs before paying, so that any later writer releases them if this one is killed.
@@ -226,6 +229,9 @@ async def _commit(store: Store, items: Sequence[T], change: Callable[[Transactio
     def change_all(some: Sequence[T], transaction: Transaction) -> None:
         for each in some:
             change(transaction, each)
+        # A transaction is admitted by its full size but takes far less, so smaller ones may avoid a checkpoint.
+        if len(some) > CHANGES_AT_ONCE_MIN and transaction.size_bytes > store.free_bytes:
+            raise LimitError("these changes do not fit into the rest of the log")
 
     done = 0
     count = CHANGES_AT_ONCE
@@ -233,6 +239,7 @@ async def _commit(store: Store, items: Sequence[T], change: Callable[[Transactio
         try:
             await store.commit(partial(change_all, items[done : done + count]))
             done += count
+            count = min(2 * count, CHANGES_AT_ONCE)
         except LimitError:
             if count == 1:
                 raise

@@ -166,9 +166,9 @@ class Store(View):
         if found is None:
             return
         self.missing += [*found.missing, *await self._layers.load(found.stretch.root)]
+        self.missing += self._journal.follow(found.stretch, found.commits)
         if self.missing and not partial:
             raise Damaged(self.missing)
-        self._journal.follow(found.stretch, found.commits)
         if self.missing:
             self._index.apply(lost_buckets(self._index), {})
 
@@ -185,8 +185,8 @@ class Store(View):
             return False
         if found.stretch.root != journal.root or found.stretch.end < journal.end:
             return False
-        journal.follow(found.stretch, found.commits)  # applying a commit twice changes nothing
-        return True
+        self.missing += journal.follow(found.stretch, found.commits)  # applying a commit twice changes nothing
+        return not self.missing
 
     async def take_over(self, *, upkeep: bool = True) -> None:
         """Become the writer, for `open_store`. A running writer is fenced only if the whole store is readable."""
@@ -207,7 +207,8 @@ class Store(View):
         await opened.truncate(opened.start, seal(self._key.signer.seed, os.urandom(SALT_BYTES), self._packs.writer))
         found = finder.examine(await opened.salvage())
         await self._load_complete(found)
-        journal.follow(found.stretch, found.commits)
+        if missing := journal.follow(found.stretch, found.commits):
+            raise Damaged(missing)
         await self._packs.adopt(self.packs())
         if upkeep:
             await self._upkeep.provide_budget()
@@ -225,6 +226,16 @@ class Store(View):
     def has_body(self, piece: bytes) -> bool:
         """Whether the log has a piece's bytes."""
         return bool(self._index.body(piece))
+
+    @property
+    def free_bytes(self) -> int:
+        """See `Journal.free_bytes`."""
+        return self._journal.free_bytes
+
+    def shorten_commits(self, since_ms: int) -> None:
+        """Let commits name the versions that ended after `since_ms`. Releases before rules 10 cannot read them."""
+        assert not self._has_upkeep  # it prunes the history, and makes checkpoints during commits
+        self._journal.history_since_ms = since_ms
 
     def own_pack(self, pack: Pack) -> Pack:
         """See `BucketPacks.as_own`."""

@@ -83,6 +83,8 @@ class History(View):
         """None if the key has lost no data since then, or has it again."""
         current = self.current(bucket, key)
         for former in reversed(self.versions(bucket, key)):
+            if current is None and not former.value:  # it was restored by a machine whose clock is ahead
+                continue
             if former.ended_ms <= since_ms or (found := object_of(former)) is None:
                 break
             if current is None or current.etag != found.etag:

@@ -81,8 +81,14 @@ class Planner:
 
     def _deleted(self, bucket: str) -> Iterator[tuple[str, Object]]:
         for key in self.present.changed_keys(bucket, self.selection.prefix):
-            last = self.present.versions(bucket, key)[-1]
-            if last.ended_ms > self.since_ms and self.present.current(bucket, key) is None and (found := object_of(last)):
+            # A restore's record of an absence may sort after the next deletion, if the two clocks differ.
+            last = next((each for each in reversed(self.present.versions(bucket, key)) if each.value), None)
+            if (
+                last
+                and last.ended_ms > self.since_ms
+                and self.present.current(bucket, key) is None
+                and (found := object_of(last))
+            ):
                 yield key, found
 
     def _held_at(self, bucket: str, at_ms: int) -> Iterator[tuple[str, Object]]:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from dds.protocol.buckets.listing import AFTER_ALL, rows_under
 from dds.protocol.buckets.view import Rows, View
 from dds.wire import buckets as wire
-from dds.wire.buckets import Bucket, Extent, Object, Part, Piece, Totals, Upload, decode, encode
+from dds.wire.buckets import Bucket, Extent, Former, Object, Part, Piece, Totals, Upload, decode, encode
 from dds.wire.catalog import Changes
 
 
@@ -47,19 +47,28 @@ def lost_buckets(rows: Rows) -> Changes:
     return changes
 
 
-def without_regressions(rows: Rows, changes: Changes, stored_ms: Mapping[bytes, int]) -> Changes:
+def without_regressions(rows: Rows, changes: Changes, stored_ms: Mapping[bytes, int], *, is_commit: bool = False) -> Changes:
     """Drop changes that are older than the rows. `stored_ms` dates each pack; a piece only ever moves to a later pack."""
 
     def age(piece: Piece) -> int:
         return stored_ms.get(piece.pack, -1) if piece.pack else -2
 
+    def has_ended(key: bytes, value: bytes) -> bool:
+        """Whether the history has this version. Then a restore may have replaced it by one with an earlier date."""
+        prefix = wire.FORMER + key + b"\0"
+        ended = [each for row, each in changes.items() if each and row.startswith(prefix)]
+        if not is_commit:  # a layer may have that row in an earlier frame
+            ended += [each for _, each in rows_under(rows.scan, prefix)]
+        return any(decode(Former, each).value == value for each in ended)
+
     def is_regression(key: bytes, new: bytes | None) -> bool:
         kind, current = key[:1], rows.get(key)
         if new is None or current is None:
-            return new is None and kind in (wire.PIECE, wire.PACK)
+            return new is None and kind in (wire.PIECE, wire.PACK, wire.FORMER)  # a short commit may name pruned history
         if kind == wire.OBJECT:
             one, other = decode(Object, new), decode(Object, current)
-            return one.modified_ms < other.modified_ms or (one.modified_ms == other.modified_ms and one.etag != other.etag)
+            is_older = one.modified_ms < other.modified_ms or (one.modified_ms == other.modified_ms and one.etag != other.etag)
+            return is_older and not has_ended(key, current)
         return kind == wire.PIECE and age(decode(Piece, new)) < age(decode(Piece, current))
 
     return {key: value for key, value in changes.items() if not is_regression(key, value)}
