@@ -3,7 +3,7 @@
 Each such mutant names its story in `undo`. The bug stays planted throughout, and the fault tester's oracle judges.
 Options follow the story. shared: the catalog is on the network. restore, erased: it needs `dds restore`, with `--erased`.
 renew: the name never reached the catalog, so a restore would bring it back as a version of its site.
-unlisted: the data is neither a put nor a site.
+unlisted: the data is neither a put nor a site. guarded: a second check stops it before anything is lost.
 """
 
 import asyncio
@@ -18,13 +18,13 @@ from dds.harness.sim.tester import _stories
 from dds.harness.sim.tester._payments import Payments
 from dds.harness.sim.tester.buckets import Buckets
 from dds.harness.sim.tester.history import Violation
+from dds.harness.sim.tester.objects import Objects
 from dds.harness.sim.tester.reading import Reading
 from dds.harness.sim.tester.sites import Sites
-from dds.harness.sim.tester.uploads import KEYS, Uploads
+from dds.harness.sim.tester.uploads import Uploads
 from dds.harness.sim.tester.users import LARGE_BYTES, Users, require
 from dds.harness.sim.tester.world import DAY_S
 from dds.ledger.rules.upgrade import NEWEST
-from dds.primitives.hashing import sha256
 from dds.protocol.fingerprints import HOOKED_BYTES_MIN
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.homes.keyfile import load_key
@@ -86,15 +86,9 @@ class Stories(_stories.Stories):
         await self._world.pass_epochs(1)
         await self._drop(user, second, await self._put(user, second, self._grown(files), "--term", "2y"))
 
-    async def sweep_older_put(self):
-        """A gateway's user uploads and deletes what the operator has put before the last restore point."""
-        (user, home), blob = self._users.pick(), self._random.randbytes(LARGE_BYTES[0])
-        await self._put(user, home, {"": blob}, "--term", "2y")
-        await self._world.leap(DAY_S)
-        await self._users.synchronize(user, home)
-        await self._uploads.upload_blob(KEYS[0], blob)
-        await self._uploads.delete_blob(KEYS[0], sha256(blob).hex())
-        await self._uploads.sweep()
+    async def pack_posts(self):
+        await Objects(self._users).pack_posts()
+        require(await self._world.dds(self._users.pick()[1], "renew", "--auto", "1", "--yes"))
 
     async def publish(self):
         await self._new_site(*self._users.pick())
@@ -154,7 +148,7 @@ async def read_much_later(world, it):
 
 async def it_comes_back(world, story, *words):
     it = await released(world, story, "shared" in words)
-    assert it.unpaid() or "unlisted" in words, "the story has released nothing that is promised"
+    assert it.unpaid() or {"unlisted", "guarded"} & {*words}, "the story has released nothing that is promised"
     for user in it.users.all:
         for home in user.homes:
             await world.dds(home, "doctor")
@@ -164,6 +158,8 @@ async def it_comes_back(world, story, *words):
             if "renew" in words:
                 require(await world.dds(user.homes[0], "renew", each.content, "--term", "2y", "--yes"))
     assert not it.unpaid(), it.unpaid()
+    if "guarded" in words:  # while the posts' own terms last
+        await it.reading.check(it.users.all[0], must_succeed=True)
     await read_much_later(world, it)
 
 

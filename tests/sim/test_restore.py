@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 from dds import Client
+from dds.client.stores.posts.posts import Posts
 from dds.harness.sim.tester._erasure import Erasures, _Erased
 from dds.harness.sim.tester.world import DAY_S
 from dds.primitives.cid import parse_cid
@@ -201,6 +202,23 @@ async def a_neighbour_of_erased_data_is_restored(world):
 
 def test_an_erasure_keeps_its_date_when_its_segment_is_taken_back(tmp_path):
     play(a_neighbour_of_erased_data_is_restored, tmp_path)
+
+
+async def packing_misses_a_post(world):
+    it, me = await begin(world)
+    for seed in range(3):
+        await me.put(f"post-{seed}", data(seed, 900), "--append-log")
+    store = Posts._store
+    Posts._store = lambda self, waiting, top_up: store(self, waiting[1:], top_up)
+    assert "post-0 was not packed" in await say(it, "compact", "--yes")
+    assert await me.get("post-0") == data(0, 900)
+    Posts._store = store
+    await it.dds(it.home, "compact", "--yes")
+    assert [row["class_name"] == "log" for row in await me.rows("post-*")] == [False] * 3
+
+
+def test_packing_empties_the_log_only_of_what_it_has_stored(tmp_path):
+    play(packing_misses_a_post, tmp_path)
 
 
 async def a_restore_is_killed(world):

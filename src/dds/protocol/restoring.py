@@ -11,7 +11,7 @@ from dds.ledger.ended import REMEMBERED_GRACES
 from dds.ledger.notice import expired_epochs, unpaid_epochs
 from dds.ledger.records import Course, Ended, Segment
 from dds.ledger.versions import Rules
-from dds.primitives.cid import CID
+from dds.primitives.cid import CID, cid_text
 from dds.primitives.ids import SegmentID
 from dds.protocol._references import Reference, Role, needed_by, united
 from dds.protocol.catalog import references_of, with_references
@@ -24,6 +24,12 @@ def tombstones_of(content: CID, entry: Entry, is_going: Callable[[Reference], bo
     """An upload gets none: only its user or a moderator removes it, and no restore may overrule them."""
     going = [each for each in references_of(entry) if is_going(each) and each.role not in (Role.UPLOAD, Role.CATALOG)]
     return [Tombstone(content, now_ms, _alone(entry, each)) for each in going]
+
+
+def lost_names(content: CID, before: Entry, after: Entry | None, now_ms: int) -> list[Tombstone]:
+    """Tombstones for the users' names that a change takes away. An adopted object's ContentID is only a placeholder."""
+    kept = {cid_text(content), *(each.name for each in (references_of(after) if after else ()))}
+    return tombstones_of(content, before, lambda each: each.role == Role.PUT and each.name not in kept, now_ms)
 
 
 def _alone(entry: Entry, reference: Reference) -> Entry:

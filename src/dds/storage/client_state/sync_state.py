@@ -21,6 +21,7 @@ from dds.primitives.ids import ID_BYTES, SegmentID
 from dds.protocol._erasure import PURGE_AFTER_MS
 from dds.protocol._references import Role
 from dds.protocol.catalog import descends, is_changed, is_stored_again, merge, merge_pins, merge_tombstones, references_of
+from dds.protocol.restoring import lost_names
 from dds.storage.client_state._keeping_records import KeepingRecords
 from dds.storage.client_state._removed import RemovedRecords
 from dds.storage.client_state.term_records import OWN_PREFIX, unpack_needs
@@ -36,6 +37,7 @@ from dds.wire.catalog import (
     Changes,
     Entry,
     Root,
+    Tombstone,
     decode_entry,
     decode_root,
     encode,
@@ -110,6 +112,20 @@ class SyncState:
             return changes if with_pins and (others or any(changes.values())) else others
 
         return self._db.run("comparing the catalog with the network's", look)
+
+    def bury_lost_names(self, changes: Changes, now_ms: int) -> Changes:
+        """Add the tombstones that `changes` lack, so that no bug takes a name from the network without one."""
+
+        def look() -> list[Tombstone]:
+            found = []
+            for key, value in changes.items():
+                if key.startswith(CONTENT_KEY) and (base := self._synced(key)[0]):
+                    found += lost_names(CID(key[1:]), decode_entry(base), decode_entry(value) if value else None, now_ms)
+            return [each for each in found if self._tombstones.value(each.key) is None]
+
+        if missing := self._db.run("looking for removed names", look):
+            self._tombstones.add(missing)
+        return changes | {each.key: encode(each) for each in missing}
 
     def count_missing(self) -> int:
         """Count the pending changes that other homes cannot learn from the ledger. A later end alone is not one: a listing

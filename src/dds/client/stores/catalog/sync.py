@@ -232,6 +232,7 @@ class CatalogSync:
         if rebuild:
             await asyncio.to_thread(self._notes.reset)
         changes, known = await self._changes(), await asyncio.to_thread(self._notes.root)
+        changes = await asyncio.to_thread(self._notes.bury_lost_names, changes, self._network.now_ms())
         is_due = rebuild or await asyncio.to_thread(lambda: self._notes.is_unconfirmed() or bool(self._unused(known)))
         needs_point = False
         with _postponing_point():

@@ -339,6 +339,7 @@ class Posts:
                 await asyncio.to_thread(self._record, found.start, records[-1].position + 1, posts, is_synced, (), found.gaps)
             spent, refused = await self._store_all(posts, begun_end, top_up)
             kept = await self._drop_denylisted(refused, must_empty=bool(without))
+            kept += await asyncio.to_thread(self._unstored, [each for each in posts if each not in refused])
             if gaps and without:
                 raise LogIncomplete(_missing(gaps, known), hint=GAP_HINT)
             if gaps:
@@ -354,6 +355,14 @@ class Posts:
             else:
                 await asyncio.to_thread(self._record_emptied, start, found.gaps, posts, is_synced, known, without)
         return spent
+
+    def _unstored(self, posts: Sequence[LoggedPost]) -> list[int]:
+        """The positions of those that packing has missed. Truncating has no notice period, so this does not trust it."""
+        stored = {note.cid for note in self._catalog.contents_of(each.content for each in posts)}
+        missed = [each for each in posts if each.content not in stored]
+        for post in missed:
+            told.warning("%s was not packed, and stays in the log", post.entry.name)
+        return [each.position for each in missed]
 
     def _without(self, posts: Sequence[LoggedPost], removed: Collection[CID]) -> list[LoggedPost]:
         """A removed post stays for the names that another home has given it meanwhile."""
