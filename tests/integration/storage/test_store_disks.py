@@ -232,6 +232,22 @@ def test_a_store_from_an_older_backup_takes_the_newer_shares_of_its_further_disk
     assert fsck(files.store_dir).clean
 
 
+def test_a_disk_that_an_older_backup_gave_up_keeps_its_newer_shares(tmp_path):
+    files = two_disks(tmp_path)
+    backup = shutil.copytree(files.root, tmp_path / "backup", symlinks=True)
+    run(files, adding=[LATER])
+    restore(files, backup)
+    (tmp_path / "second").rename(tmp_path / "unmounted")
+    accept_next_store(files)
+    run(files, adding=[content_of("meanwhile", 20_000)])
+    (tmp_path / "unmounted").rename(tmp_path / "second")
+    with open_store(files.store_dir) as store:
+        use_returned_disks(store)
+        sweep_all(store)  # a node sweeps while it takes shares back
+    assert run(files) == 5
+    assert_holds(files, ON_SECOND, LATER)
+
+
 def test_a_move_that_is_repeated_from_a_backup_keeps_the_shares_of_both_stores(tmp_path):
     files = new_node(tmp_path)
     run(files, adding=[PACKED])

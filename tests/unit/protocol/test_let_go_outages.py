@@ -20,6 +20,7 @@ from dds.protocol.garbage_collection import GRACE_MS, TRIAL_GRACE_MS, grace_epoc
 from dds.storage.fragments.fragment_store import _HEADROOM_BYTES
 from dds.storage.fragments.image import build_image
 from dds.storage.fragments.upkeep import Upkeep
+from dds.storage.node_state.spare_shares import Kind, Spare
 from dds.wire.segment import EncodingRecord
 from tests.support.network.let_go_kit import NUMBER, OTHER, WINDOW_MS, Node, paid_node
 from tests.support.storage.store_kit import OWNER, UPLOAD, content_of, raw_of, segment_of
@@ -243,6 +244,34 @@ async def test_no_share_goes_in_vain_or_on_a_guess(node: Node, case: str) -> Non
     node.books.away = case == "no ledger"
     assert not await upload(node, 250_000 if case == "too large" else 1, is_paid=case != "unpaid")
     assert still_here(node, shares) == [True]
+
+
+async def test_a_share_that_is_swept_during_a_scan_does_not_block_later_uploads(node: Node) -> None:
+    shares = await ended_shares(node, 1)
+    node.job.notes.forget(node.share)  # by the sweep, just before the scan notes it
+    node.job.notes.spare.note([], {node.share: Spare(Kind.TRASH, 0, 5000)})
+    node.replace()
+    assert await upload(node, 1)
+    assert still_here(node, [node.what, *shares]) == [True, False]
+
+
+async def test_no_room_is_made_under_an_unverified_head(node: Node) -> None:
+    shares = await ended_shares(node, 1)
+    node.job.fates.is_ledger_verified = lambda: asyncio.sleep(0, False)
+    assert not await upload(node, 1) and still_here(node, shares) == [True]
+    node.job.fates.is_ledger_verified = lambda: asyncio.sleep(0, True)
+    assert await upload(node, 1)
+
+
+async def test_a_share_that_is_committed_again_during_two_lookups_stays(node: Node) -> None:
+    def commit(_page: object) -> None:
+        node.commit(node.what, b"n" * 32)
+        node.job.notes.seen([], [node.share], [], node.books.epoch)  # the other lookup, which began before the commit
+
+    node.replace()
+    assert await node.pass_epochs(Params().release_epochs) == 0
+    node.job.subscribe(commit)
+    assert await node.pass_epochs(1) == 0 and node.is_held()
 
 
 async def test_small_shares_make_room_too(node: Node) -> None:

@@ -6,11 +6,12 @@ import json
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from dds.primitives.errors import CorruptError, InputError, IntegrityError, LimitError, NotFoundError
+from dds.primitives.errors import CorruptError, DiskFullError, InputError, IntegrityError, LimitError, NotFoundError
 from dds.primitives.ids import FragmentRoot, SegmentID
 from dds.primitives.merkle import leaf_hash, leaf_hashes, root_of, verify_path
 from dds.primitives.units import KIB, LEAF_BYTES, MIB
@@ -628,3 +629,26 @@ def test_compaction_drops_an_empty_pack_with_a_damaged_head(store: FragmentStore
     let_pass(store, clock, REWRITE_MS)
     compact_all(store)
     assert not first.exists() and {root: store.read(root) for root in alive} == alive
+
+
+def test_uploads_leave_room_on_the_device_to_erase_a_small_fragment(tmp_path: Path, clock: Clock) -> None:
+    class SmallDevice(FileOps):
+        size_bytes = MIB
+
+        def free_bytes(self, path: Path) -> int:
+            return self.size_bytes - sum(each.stat().st_size for kind in ("*.pack", "*.frag") for each in path.rglob(kind))
+
+    config = replace(SMALL, pack_bytes=MIB, device_reserve_bytes=400 * KIB)
+    erased = content_of("erased")
+    with open_store(tmp_path / "store", config=config, clock=clock, ops=(device := SmallDevice())) as store:
+        compact_all(store)
+        store.stage(UPLOAD, b"eraser", erased)
+        store.stage_many(UPLOAD, OWNER, [content_of(number, 7000) for number in range(30)])
+        with pytest.raises(DiskFullError):  # noqa: PT012
+            for number in range(100):
+                store.stage(UPLOAD, OWNER, content_of(number, 20_000))
+        device.size_bytes -= 150 * KIB  # other files still grow
+        store.abort(UPLOAD, b"eraser")
+        let_pass(store, clock, REWRITE_MS)
+        compact_all(store)
+        assert not any(erased in pack.read_bytes() for pack in store.home.packs.iterdir())

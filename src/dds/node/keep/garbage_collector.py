@@ -254,13 +254,10 @@ class GarbageCollector(Part):
             except DDSError as error:
                 event(_log, logging.WARNING, "no room is made: the ledger does not say what may go", error=error)
                 return False
-            if any(
-                fate != Fate.ASSIGNED and hold not in said.noted and hold not in said.protected
-                for hold, fate in said.fates.items()
-            ):
-                return False  # the answer is not trusted
+            if said.unverified:
+                return False
             if await asyncio.to_thread(self._note_spare, list(chosen), said) != chosen:
-                continue  # some were paid for again, or promised
+                continue  # some were paid for again, promised, or deleted
             gone = [
                 hold
                 for hold, spare in chosen.items()
@@ -333,6 +330,8 @@ class GarbageCollector(Part):
     def _to_trash(self, hold: HoldKey, epoch: int) -> bool:
         with self._turn:
             if not self._notes.is_unassigned(hold) or self._notes.is_promised(hold, epoch):
+                return False
+            if hold in self._notes.reservations([hold.segment]):  # a lookup from before its commit has noted it again
                 return False
             self._store.release(hold.segment, hold.place, hold.root)
             return True

@@ -476,14 +476,15 @@ class FragmentStore(FragmentReader):
     def device_free_bytes(self) -> int:
         """The usable space on the store's disks. Every write needs some on the first. Raises OSError."""
         reserve, home = self.config.device_reserve_bytes, self.home
-        first = self.ops.free_bytes(home.path) - reserve
+        rewrite_bytes = max(self.log.sizes.values(), default=0)  # erasing a small fragment needs room to copy its pack
+        first = self.ops.free_bytes(home.path) - reserve - rewrite_bytes
         if not home.disks or first <= 0:
             return first
         free: dict[str, int] = {}
         for path in (home.path, *home.mounted_disks()):
             disk = self._disk_of(path)
             free[disk] = max(free.get(disk, 0), self.ops.free_bytes(path) - reserve)  # quotas may differ within a pool
-        return sum(free.values())
+        return sum(free.values()) - rewrite_bytes
 
     def check_writable(self) -> None:
         """Raise StorageError if writes fail. It writes only after a failure, so that idle disks can sleep."""

@@ -7,12 +7,15 @@ from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
 from dds.storage.disk.fileops import write_file_durably
 from dds.storage.fragments._disks import MARKER, is_mounted, link_directories, lost_disks, missing_disks
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.index import OWN_FILE, Index
 from dds.storage.fragments.writer import Draft
+
+_PRESENT: Final = -1  # instead of a file number
 
 
 def use_returned_disks(store: FragmentStore) -> None:
@@ -29,6 +32,27 @@ def use_returned_disks(store: FragmentStore) -> None:
     for link in home.mounted_disks():
         with suppress(OSError):
             link_directories(home.path, link)
+    _note_absent(store)
+
+
+def _note_absent(store: FragmentStore) -> None:
+    """Record, for each absent disk, the first file number that this journal cannot have put there."""
+    mounted = store.home.mounted_disks()
+    links = (*store.home.disks, *lost_disks(store.home.path))
+
+    def note(index: Index) -> Draft[None]:
+        draft = Draft(None)
+        for link in links:
+            if (link in mounted) != (index.get(_absent_key(link), _PRESENT) == _PRESENT):
+                index.set(_absent_key(link), _PRESENT if link in mounted else index.get("next_file"))
+                draft.noted = True
+        return draft
+
+    store.writer.submit(note)
+
+
+def _absent_key(link: Path) -> str:
+    return f"absent_from_{link.stem}"
 
 
 def _convert_first(store: FragmentStore, disk: Path) -> None:
@@ -55,7 +79,8 @@ def _readmit(store: FragmentStore, link: Path) -> None:
         marked = index.db.execute("SELECT root, place FROM fragments WHERE bad AND home = ?", (OWN_FILE,)).fetchall()
         index.db.executemany("UPDATE fragments SET bad = 0 WHERE root = ?", [(root,) for root, at in marked if at in found])
         # The index has forgotten the files that were deleted meanwhile. Later numbers are a newer journal's.
-        following = index.get("next_file")
+        if (following := index.get(_absent_key(link), _PRESENT)) == _PRESENT:
+            following = index.get("next_file")
         for number, size in sizes.items():
             if number < following and index.db.execute("INSERT OR IGNORE INTO files VALUES (?, ?, 1)", (number, size)).rowcount:
                 index.totals["doomed_bytes"] += size

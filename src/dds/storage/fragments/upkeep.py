@@ -228,8 +228,9 @@ class Upkeep:
         return draft
 
     def _has_room_for(self, size: int) -> bool:
+        """Uploads leave that room and the reserve, of which the index and other files may have taken a part since."""
         store = self._store
-        return store.ops.free_bytes(store.home.path) - store.config.device_reserve_bytes >= size
+        return store.ops.free_bytes(store.home.path) - store.config.device_reserve_bytes // 2 >= size
 
     def _keep_damage(self, index: Index, damage: Damage) -> None:
         found = Recovery(damage=[damage])
