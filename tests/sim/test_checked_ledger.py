@@ -8,6 +8,7 @@ from random import Random
 
 from dds.engines.replica import Replica
 from dds.harness.sim.tester.world import DAY_S, HOUR_S
+from dds.ledger.events import Event
 from dds.ledger.records import SEGMENTS
 from dds.ledger_client import roots
 from dds.ledger_client.client import open_ledger
@@ -15,8 +16,10 @@ from dds.ledger_host.succession.self_repair import SelfRepair
 from dds.node.keep import ledger_copy
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.ledger_state.ledger_home import LedgerHome
+from dds.storage.ledger_state.ledger_pruning import prune_piece
 from dds.storage.ledger_state.node_copy import LedgerCopies
 from dds.storage.node_state.head_file import HeadFile
+from dds.wire.codec import decode
 from dds.wire.ledger import Transfer
 from dds.wire.ledger_hosts import LoggedBlock, LogReply
 from tests.sim.test_erasure import is_readable, put
@@ -180,6 +183,54 @@ async def lost_databases(world):
 
 def test_a_host_that_is_emptied_or_rolled_back_continues_from_the_nodes_copies(tmp_path):
     play(lost_databases, tmp_path)
+
+
+async def damage_under_no_root(world):
+    it = await network(world)
+    for change in (
+        None,
+        "UPDATE events SET event = x'c1' WHERE seq = 2",
+        "UPDATE blocks SET record = x'c1' WHERE height = 2",
+        "UPDATE kept SET pruned_seq = -1",
+    ):
+        head = await next_block(it)
+        await world.ledger.daemon.stop()
+        if change is None:
+            raw = it.files.store_file.read_bytes()
+            it.files.store_file.write_bytes(raw[:18] + b"\x03" + raw[19:])  # SQLite then only reads it
+        else:
+            with closing(sqlite3.connect(it.files.store_file)) as db, db:
+                db.execute(change)
+        assert await world.start(world.ledger).started()
+        await next_block(it)
+        replica = it.ledger._replica
+        assert dict(replica.blocks())[head.height].root == head.root and replica.store.kept().pruned_seq == 0
+        assert decode(replica.events(after=1, limit=1)[0].event, Event).name
+    inode = it.files.store_file.stat().st_ino
+    await world.ledger.daemon.stop()
+    assert await world.start(world.ledger).started() and it.files.store_file.stat().st_ino == inode
+
+
+def test_a_host_also_repairs_its_header_and_its_history(tmp_path):
+    play(damage_under_no_root, tmp_path)
+
+
+async def lone_objector(world):
+    it = await network(world)
+    keeper = it.keeper(world.nodes[0])
+    keeper._copy = lambda: asyncio.sleep(0)  # its copy falls behind
+    for _ in range(3):
+        head = await next_block(it)
+    for host in world.nodes[1:]:
+        await host.daemon.stop()
+    prune_piece(it.ledger._replica.store, head.height - 1)
+    await world.nodes[0].daemon.call(keeper._may_leave_copy(head))  # it objects
+    await asyncio.sleep(70)
+    assert (await next_block(it)).height > head.height and not (it.files.root / "replaced.sqlite").exists()
+
+
+def test_one_node_cannot_take_the_ledger_back_while_the_others_are_off(tmp_path):
+    play(lone_objector, tmp_path)
 
 
 async def invented_state(world):

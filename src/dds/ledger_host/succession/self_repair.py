@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import Final
 
 from dds.engines.replica import Replica
-from dds.ledger.records import NUMBERS
+from dds.ledger.host_records import Hosting
+from dds.ledger.records import HOSTING, NUMBERS
 from dds.ledger_client._rebuilding import rebuild
 from dds.ledger_client.copies import NodeCopy, find_copies
 from dds.ledger_host.roster import Roster
@@ -25,7 +26,7 @@ from dds.runtime.tasks import finished
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.disk.fileops import FileOps, disk_errors
 from dds.storage.ledger_state.checkpoint_file import CheckpointDirectory
-from dds.storage.ledger_state.ledger_check import MALFORMED, checked_head
+from dds.storage.ledger_state.ledger_check import MALFORMED, checked_head, damaged_until
 from dds.storage.ledger_state.ledger_store import LedgerStore, StoredHead
 from dds.transport.client import PeerClient
 from dds.transport.routes import Request, Route, rpc_route
@@ -34,6 +35,7 @@ from dds.wire.ledger_api import head_signers
 from dds.wire.ledger_hosts import OBJECTION_PATH, Objection, ObjectionReply
 
 REBUILT_NAME: Final = "rebuilt.sqlite"
+OBJECTORS_MIN: Final = 2  # or the only node that answers could take the ledger back to its own old copy
 OBJECTORS_MAX: Final = 64
 OBJECTION_S: Final = 90.0  # for which one counts; a node repeats it sooner
 COUNT_PAUSE_S: Final = 10.0  # anyone may object, and each count costs a search for the copies
@@ -97,6 +99,11 @@ class SelfRepair:
         elif self._suspicion:
             with suppress(UnavailableError):  # the database has passed its check
                 await self._rebuild(copies, self._suspicion)
+        elif copies and (height := await finished(asyncio.to_thread(damaged_until, self._files.store_file))) is not None:
+            with suppress(UnavailableError):  # the state is sound, so no block may be lost for this
+                await self._rebuild(
+                    [each for each in copies if each.head.height >= height], "an old block or event is malformed"
+                )
 
     async def _copies(self) -> list[NodeCopy]:
         """Those that this host has signed since it was appointed or restored, newest first."""
@@ -172,8 +179,11 @@ class SelfRepair:
         objectors = {node: each.root for node, (at_s, each) in self._objections.items() if at_s >= since_s}
         found = await self._copies() if objectors else []
         registered = await asyncio.to_thread(lambda: [each for each in found if replica.find(NUMBERS, each.node)])
-        copies = registered or found  # a ledger that has started empty knows none of them
+        nodes = (await asyncio.to_thread(replica.find, HOSTING) or Hosting()).nodes
+        copies = registered if nodes else found  # a ledger that has started empty knows none of them
         objecting = [each for each in copies if objectors.get(each.node) == each.head.root]
+        if len(objecting) < min(OBJECTORS_MIN, nodes):
+            return
         # Only once for each state: if the nodes are wrong, rebuilding changes nothing.
         if 2 * len(objecting) > len(copies) and objecting[0].head.root != self._tried_root:
             self._tried_root = objecting[0].head.root

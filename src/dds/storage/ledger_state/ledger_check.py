@@ -1,19 +1,25 @@
 """Checks a ledger's database before a host uses it: its structure, its head, and every entry against the root.
 
-Events and the contents of old blocks are under no root, and are not checked. Source: docs/spec/hosts.md, "Rebuilding".
+Events and old blocks are under no root, and only their form is checked. Source: docs/spec/hosts.md, "Rebuilding".
 """
 
 from __future__ import annotations
 
+import sqlite3
 from contextlib import closing
 from itertools import groupby
 from pathlib import Path
 from typing import Final
 
+from msgspec import ValidationError, convert
+
+from dds.ledger.events import Event
 from dds.ledger.tree import BucketTree, leaf_of
-from dds.primitives.errors import CorruptError
+from dds.primitives.errors import CorruptError, FormatError, StorageError
 from dds.primitives.hashing import sha256
 from dds.storage.ledger_state.ledger_store import DAMAGE_HINT, LedgerStore, StoredHead
+from dds.wire.codec import decode
+from dds.wire.ledger_api import EventRow, Number
 
 MALFORMED: Final = (TypeError, ValueError, LookupError)  # a damaged row can have values of any type
 _OTHER_COLUMNS: Final = (
@@ -43,8 +49,36 @@ def checked_head(path: Path) -> StoredHead | None:
         raise CorruptError(f"{path} is damaged: it has a malformed row", hint=DAMAGE_HINT) from None
 
 
+def damaged_until(path: Path) -> int | None:
+    """For a database that has passed `checked_head`: None if its history can be served and pruned.
+
+    Otherwise the height after which it has every block intact.
+    """
+    with closing(LedgerStore(path)) as store, store.snapshot() as db:
+        for (height,) in db.execute("SELECT height FROM blocks ORDER BY height DESC"):
+            if not _is_intact(store, db, height):
+                return int(height)
+        try:
+            convert(db.execute("SELECT first_ms, pruned_seq, gap_seq FROM kept").fetchone(), list[Number])
+            for row in db.execute("SELECT seq, height, coalesce(tx_id, x''), tx_name, event FROM events"):
+                decode(convert(row, EventRow, builtin_types=[bytes]).event, Event)
+        except (FormatError, ValidationError, sqlite3.DatabaseError):
+            return store.kept().first_height - 1
+        return None
+
+
+def _is_intact(store: LedgerStore, db: sqlite3.Connection, height: int) -> bool:
+    query = "SELECT 1 FROM txs WHERE tx_id = ? AND height = ? AND position = ?"
+    try:
+        block = store.block(height)
+    except StorageError:
+        return False
+    return block is not None and all(db.execute(query, (sha256(tx), height, at)).fetchone() for at, tx in enumerate(block.txs))
+
+
 def _check_structure(store: LedgerStore) -> None:
-    with store.errors("checking it"), store.transaction() as db:  # a damaged header can make the file read-only
+    with store.errors("checking it"), store.transaction() as db:
+        db.execute("DELETE FROM head WHERE 0")  # writes nothing, but fails if a damaged header has made the file read-only
         (verdict,) = db.execute("PRAGMA integrity_check(1)").fetchone()
         if verdict != "ok":
             raise store.damaged(" ".join(verdict.split()))
