@@ -16,6 +16,7 @@ class PointSeries(Message, frozen=True):
 class RestorePoint(Message, frozen=True):
     epoch: int
     note: bytes
+    clock: int  # the rent clock, which stands during an outage, as the notice of what the point leads to does
 
 
 def series_id(account: bytes, scope: bytes) -> bytes:

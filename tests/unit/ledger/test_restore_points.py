@@ -33,6 +33,15 @@ def test_a_point_stays_for_a_notice_period_after_it_is_superseded():
     assert notes(ledger) == [b"wrong", b"later", b"last"]
 
 
+def test_a_point_outlasts_an_outage_as_the_notice_does():
+    ledger = stored()
+    mark(ledger, b"good")
+    mark(ledger, b"wrong")
+    ledger.to_epoch(ledger.epoch + 2 * NOTICE, stepping=False)
+    mark(ledger, b"later")
+    assert notes(ledger) == [b"good", b"wrong", b"later"]
+
+
 def test_neither_a_flood_nor_a_stranger_pushes_a_point_out(monkeypatch):
     monkeypatch.setattr(restore_points, "POINTS_MAX", 2)
     ledger = stored()
