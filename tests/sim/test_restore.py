@@ -7,10 +7,12 @@ from random import Random
 import pytest
 
 from dds import Client
+from dds.client.objects.removal import Removal
 from dds.client.stores.posts.posts import Posts
 from dds.harness.sim.tester._erasure import Erasures, _Erased
 from dds.harness.sim.tester.world import DAY_S
 from dds.primitives.cid import parse_cid
+from dds.primitives.errors import InputError
 from dds.runtime.dates import iso_text
 from dds.storage.client_state.tombstones import Tombstones
 from dds.wire.catalog import SALT_BYTES, Root, seal
@@ -202,6 +204,95 @@ async def a_neighbour_of_erased_data_is_restored(world):
 
 def test_an_erasure_keeps_its_date_when_its_segment_is_taken_back(tmp_path):
     play(a_neighbour_of_erased_data_is_restored, tmp_path)
+
+
+async def a_segment_from_before_a_repack_is_restored(world):
+    it, me = await begin(world)
+    secret = await me.put("secret", data(1, 2000), "--append-log")
+    await me.put("note", data(2, 2000), "--append-log")
+    await it.dds(it.home, "compact", "--yes")
+    await me.rm("note")
+    await it.dds(it.home, "compact", "--purge", "--yes")
+    gone_by_ms = (await me.rm("secret", "--erase"))["gone_by_ms"]
+    me.home = await it.users.restore(it.owner)
+    await it.dds(me.home, "restore", "note", "--term", "1y", "--yes")
+    await wait_days(world, 15)
+    erased = _Erased(it.owner, parse_cid(secret["content"]), data(1, 2000), gone_by_ms)
+    await Erasures(it.users, it.faults, it.reading._uploads)._check_disks(erased)
+    assert await me.get("note") == data(2, 2000)
+
+
+def test_a_restore_does_not_keep_an_earlier_copy_of_erased_data(tmp_path):
+    play(a_segment_from_before_a_repack_is_restored, tmp_path)
+
+
+async def old_versions_are_removed(world):
+    it, me = await begin(world)
+    old = await publish(it, 1)
+    await publish(it, 2)
+    for what in (old["content"], old["address"]):
+        await undo(it, await me.rm(what, "--force"))
+        assert not await removed(it)
+        assert await page_of(it, old) == data(2)
+    assert "use --at" in await say(it, "restore", "blog")
+
+
+def test_undoing_a_removal_does_not_publish_an_old_version(tmp_path):
+    play(old_versions_are_removed, tmp_path)
+
+
+async def an_old_post_is_removed(world):
+    it, me = await begin(world)
+    old = await me.put("note", b"old", "--append-log")
+    await me.put("note", data(1))
+    await undo(it, await me.rm(old["content"]))
+    assert await me.get("note") == data(1)
+
+
+def test_a_restored_post_does_not_become_the_newest_version(tmp_path):
+    play(an_old_post_is_removed, tmp_path)
+
+
+async def names_are_mistaken(world):
+    async def pass_a_list():
+        async with Client(it.home.home.root) as client:
+            with pytest.raises(InputError, match="must be a string"):
+                await client.restore(["a1"])
+
+    it, me = await begin(world)
+    await me.put("a1", data(1))
+    await me.put("a[1]", data(2))
+    await me.rm("a1", "--erase")
+    removal = await me.rm("a[1]", "--erase")
+    assert "removed before that time" in await say(it, "restore", "a1", "--erased", "--at", await now(world))
+    assert "as a whole" in await say(it, "restore", "a1/part", status=2)
+    await world.embed(it.home, "restore").call(pass_a_list())
+    for _ in range(2):
+        await undo(it, removal)
+        assert await me.names() == ["a[1]"]
+    await wait_days(world, 15)
+    await me.rm("a[1]")
+    assert "left out: 1 object; a1 was removed" in await say(it, "restore", "a*", "--dry-run")
+
+
+def test_a_name_restores_only_itself_and_omissions_are_explained(tmp_path):
+    play(names_are_mistaken, tmp_path)
+
+
+async def a_name_is_lost_after_an_earlier_removal(world):
+    it, me = await begin(world)
+    await me.put("photo", data(1))
+    await me.rm("photo")
+    await me.put("photo", data(1))
+    before = await now(world)
+    Removal._leave_tombstones = lambda self, now_ms: None
+    await me.rm("photo")
+    await it.dds(it.home, "restore", "--at", before, "--yes")
+    assert await me.names() == ["photo"]
+
+
+def test_an_old_tombstone_does_not_hide_a_later_loss(tmp_path):
+    play(a_name_is_lost_after_an_earlier_removal, tmp_path)
 
 
 async def packing_misses_a_post(world):

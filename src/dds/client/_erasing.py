@@ -11,8 +11,6 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from msgspec import structs
-
 from dds.client.discovery.upkeep import upkeep
 from dds.client.maintenance.compaction._other_homes import for_each
 from dds.client.maintenance.compaction.compaction import DAEMON_BYTES_MAX, Compaction
@@ -27,6 +25,7 @@ from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID
 from dds.protocol._erasure import BATCH_MS, PURGE_AFTER_MS
 from dds.protocol.compaction import CompactionResult
+from dds.protocol.restoring import as_erased
 
 REPACKS_MS_MAX: Final = 10_000  # each repack dates an object's manifest 1 ms later
 
@@ -57,7 +56,7 @@ async def recording(
                 segments += [segment for segment, _ in catalog.lookup([cid]).values()] if erase and not segments else []
                 catalog.removed.add(cid, segments, now_ms + (wait_ms if erase else PURGE_AFTER_MS), is_erased=erase)
                 if erase:
-                    catalog.deleted.add(structs.replace(each, is_erased=True) for each in catalog.deleted.of(cid))
+                    catalog.deleted.add(as_erased(each, catalog.removed.segments(cid)) for each in catalog.deleted.of(cid))
                     catalog.removed.begin_erasure(cid, max(now_ms, 0 if note is None else note.put_ms + REPACKS_MS_MAX))
 
     is_finished = False

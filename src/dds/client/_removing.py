@@ -84,7 +84,7 @@ async def remove(
             return reference.role == Role.PUT
         return reference.key in {each.key for each in going[content]}
 
-    warnings = await asyncio.to_thread(lambda: [*_several_names(going, names or {}), *_last_versions(catalog, going, gone)])
+    warnings = await asyncio.to_thread(lambda: [*_several_names(going, names or {}), *_last_versions(catalog, going, {*gone})])
 
     def explained(plan: RemovalPlan) -> RemovalPlan:
         return replace(plan, names={cid: [one.name for one in each] for cid, each in going.items()}, warnings=warnings)

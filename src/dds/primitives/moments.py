@@ -36,6 +36,7 @@ def parse_moment(text: str, now_ms: int, zone: tzinfo | None = None) -> int:
 
 
 def _moment_ms(words: str, now_ms: int, zone: tzinfo | None) -> int:
+    words = re.sub(r"(^| )(\d\d?) ?(am|pm)\b", r"\1\2:00\3", words)
     if clock := _CLOCK.fullmatch(words):
         return round(_on_the_clock(clock, now_ms, zone).timestamp() * 1000)
     if re.match(r"\d{4}-", words):

@@ -37,6 +37,15 @@ def _alone(entry: Entry, reference: Reference) -> Entry:
     return replace(with_references(entry, [reference]), ends_ms=None, promised_ms=until_ms)
 
 
+def as_erased(tombstone: Tombstone, segments: Iterable[SegmentID]) -> Tombstone:
+    return replace(tombstone, is_erased=True, erased_from=tuple(sorted({*tombstone.erased_from, *segments})))
+
+
+def is_outdated(tombstone: Tombstone, entry: Entry) -> bool:
+    """Whether the object was put again after this removal. The second comparison guards against another home's clock."""
+    return entry.put_ms > tombstone.removed_ms and entry.put_ms > tombstone.entry.put_ms
+
+
 def reference_of(tombstone: Tombstone) -> Reference:
     return references_of(tombstone.entry)[0]
 

@@ -64,6 +64,7 @@ class Tombstone(msgspec.Struct, frozen=True, array_like=True):
     entry: Entry  # as it was, with only this reference and its promise
     is_erased: bool = False
     published_ms: tuple[int, ...] = ()  # when rollbacks published this version of a site again
+    erased_from: tuple[bytes, ...] = ()  # the segments that held it when it was erased, also those from before a repack
 
     @property
     def key(self) -> bytes:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from dds.client.session import ClientSession
 from dds.client.sites.site_head import find_site
 from dds.client.sites.sites import promised_until
-from dds.client.undo.removed import Removed, called
+from dds.client.undo.removed import Names, Removed
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, NotFoundError, UnavailableError
 from dds.primitives.text import counted, valid_name
@@ -48,6 +48,12 @@ class Choice:
     sites: dict[str, SiteChange] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)  # what was asked for and cannot come back
+    _restorable: Names = field(init=False)
+    _gone: Names = field(init=False)
+
+    def __post_init__(self) -> None:
+        self._restorable = Names(self.removed.tombstones)
+        self._gone = Names(self.removed.gone)
 
     async def make(self, names: Sequence[str]) -> None:
         """Raises InputError or NotFoundError for a name that leads to nothing."""
@@ -64,26 +70,40 @@ class Choice:
         self.tombstones = self._allowed(with_dependencies(self.tombstones, self.removed.tombstones))
 
     async def _add_named(self, name: str, *, is_site: bool) -> None:
-        found = called(self.removed.tombstones, name)
-        gone = called(self.removed.gone, name)
+        found = self._restorable.called(name)
+        gone = self._gone.called(name)
+        # A known name is never a pattern, or restoring "a[1]" twice would bring back "a1".
+        if not (found or gone or await self._is_stored(name)):
+            found = self._restorable.matching(name)
+            gone = self._gone.matching(name)
         if not found and not (is_site and self.at_ms is not None):
-            await self._explain_absence(name, gone)
+            await self._explain_absence(name, gone, is_site=is_site)
         elif found and not self.with_erased and all(each.is_erased for each in found) and not (is_site and self.at_ms):
             raise InputError(f"{valid_name(name)} was erased", hint="to bring it back all the same, pass --erased")
         elif self.at_ms is not None:
             self._add_since(found, gone)
+            if not is_site and found[0].removed_ms < self.at_ms:
+                self.notes.append(f"{valid_name(name)} was removed before that time, on {date_text(found[0].removed_ms)}")
         else:
             await self._add_last(name, found)
+            if gone and not is_site:
+                self.notes.append(f"left out: {counted(len(gone), 'object')}; {_too_late(gone[0])}")
 
-    async def _explain_absence(self, name: str, gone: Sequence[Tombstone]) -> None:
-        if await asyncio.to_thread(select, self.client.catalog, Selection(name)):
-            self.notes.append(f"{valid_name(name)} is stored, and nothing removed under that name can be restored")
+    async def _is_stored(self, name: str) -> bool:
+        return bool(await asyncio.to_thread(select, self.client.catalog, Selection(name)))
+
+    async def _explain_absence(self, name: str, gone: Sequence[Tombstone], *, is_site: bool) -> None:
+        if await self._is_stored(name):
+            advice = "; for an earlier version of the site, use --at" * is_site
+            self.notes.append(f"{valid_name(name)} is stored, and nothing removed under that name can be restored{advice}")
         elif gone:
             raise NotFoundError(_too_late(gone[0]), hint="put it again, if you have a copy")
         elif self.removed.notes:
             raise UnavailableError(f"cannot tell whether {valid_name(name)} was removed: {self.removed.notes[0]}")
         else:
             hint = "see what can come back: dds list --removed. For a bucket, pass --bucket"
+            if whole := self._restorable.called(name.partition("/")[0]):
+                hint = f"a directory comes back as a whole: restore {whole[0].entry.name}"
             raise InputError(f"nothing called {valid_name(name)} was removed", hint=hint)
 
     async def _add_last(self, name: str, found: Sequence[Tombstone]) -> None:
@@ -113,7 +133,7 @@ class Choice:
         return reference_of(tombstone).role == Role.VERSION and not site_of(tombstone).startswith(ADDRESS_PREFIX)
 
     async def _add_site(self, site: str, wanted: Version | None = None) -> None:
-        own = [each for each in (*self.removed.tombstones, *self.removed.gone) if site_of(each) == site]
+        own = [each for each in (*self._restorable.called(site), *self._gone.called(site)) if site_of(each) == site]
         address = next((each for each in own if reference_of(each).role == Role.ADDRESS), None)
         if wanted is None and address is not None and address not in self.tombstones:
             return  # the site was offline at that time, or stays erased
@@ -126,6 +146,9 @@ class Choice:
                 lambda: [each for note in listed for each in self.client.catalog.deleted.of(note.cid)]
             )
             others += [one for each in (*versions.values(), *recorded) if site_of(each) == site for one in _versions(each)]
+            if wanted is not None and any(each.content == wanted.content for each in head.history.versions):
+                self._add_version(versions[wanted.content])  # its removal did not change what the site shows
+                return
             wanted = wanted or live_at(head.history, others, self.at_ms or 0)
             if wanted is None:
                 self.notes.append(f"the site {site} stays as it is: no version of that time is known")

@@ -58,16 +58,31 @@ class Removed:
         return [_row(each, self.until_ms.get(each.content)) for each in tombstones]
 
     def select(self, selection: Selection) -> list[RemovedRow]:
-        named = self.tombstones if selection.name is None else called(self.tombstones, selection.name)
+        named = self.tombstones
+        if selection.name is not None:
+            names = Names(named)
+            named = names.called(selection.name) or names.matching(selection.name)
         pattern = Selection(pattern=selection.pattern)
         return [row for row in self.rows(named) if pattern.matches(row.name, row.kind)][: selection.limit]
 
 
-def called(tombstones: Sequence[Tombstone], text: str) -> list[Tombstone]:
-    """Those with this name, site or ContentID; if there are none, those that match it as a pattern."""
-    name = valid_name(text).rstrip("/")
-    exact = [each for each in tombstones if name and name in (each.entry.name, site_of(each), cid_text(CID(each.content)))]
-    return exact or [each for each in tombstones if Selection(pattern=text).matches(each.entry.name, each.entry.kind)]
+class Names:
+    """Looks tombstones up without going through all of them for each name."""
+
+    def __init__(self, tombstones: Sequence[Tombstone]) -> None:
+        self._tombstones = tombstones
+        self._index = dict[str, list[Tombstone]]()
+        for each in tombstones:
+            for name in {each.entry.name, site_of(each), cid_text(CID(each.content))} - {""}:
+                self._index.setdefault(name, []).append(each)
+
+    def called(self, text: str) -> list[Tombstone]:
+        """Those with this name, site or ContentID."""
+        return self._index.get(valid_name(text).rstrip("/"), [])
+
+    def matching(self, pattern: str) -> list[Tombstone]:
+        selection = Selection(pattern=pattern)
+        return [each for each in self._tombstones if selection.matches(each.entry.name, each.entry.kind)]
 
 
 async def find_removed(client: ClientSession) -> Removed:

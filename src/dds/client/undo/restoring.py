@@ -94,6 +94,8 @@ async def restore(
     """
     if not names and at_ms is None:
         raise InputError("give a name or a time to restore", hint="see what can come back: dds list --removed")
+    if not all(isinstance(each, str) for each in names):
+        raise InputError("each name must be a string", hint="pass several as separate arguments")
     client.catalog.check_writable()
     choice = Choice(client, await find_removed(client), at_ms, erased)
     await choice.make(names)
@@ -235,7 +237,7 @@ class _Restoring:
         catalog.compaction.prune(books.segments)
         released = {at for at in books.segments if not running(books, at)}
         for each in catalog.deleted.since():
-            shared = released.intersection(unpack_needs(each.entry.needs or b""))
+            shared = released.intersection([*unpack_needs(each.entry.needs or b""), *each.erased_from])
             if each.is_erased and shared and not catalog.references(CID(each.content)):
                 catalog.removed.add(CID(each.content), shared, self.client.network.now_ms(), is_erased=True)
                 self._has_erased_neighbours = True

@@ -283,5 +283,5 @@ class DaemonRecords:
 
     def forget(self, cid: CID) -> None:
         """Call inside a catalog transaction."""
-        for table in ("looks", "keeps", "manifests", "privates", "partials", "unfindable", "sources"):
+        for table in ("looks", "keeps", "manifests", "privates", "partials", "unfindable"):
             self._db.execute(f"DELETE FROM {table} WHERE cid = ?", (cid,))  # noqa: S608 - our own names

@@ -26,6 +26,7 @@ from dds.storage.client_state import _keeping_records as keeping_records
 from dds.storage.client_state.daemon_records import DaemonRecords
 from dds.storage.client_state.post_index import PostIndex, PostRow
 from dds.storage.client_state.term_records import OWN_PREFIX, Need, TermRecords
+from dds.storage.client_state.tombstones import Tombstones
 from dds.storage.client_state.upload_cache import CIDS_PER_QUERY, unpack_nodes
 from dds.storage.disk.database import Database
 from dds.wire.catalog import Promises, Several, decode_promises, decode_several
@@ -98,6 +99,7 @@ class ObjectRecords:
     terms: TermRecords
     care: DaemonRecords
     posts: PostIndex
+    deleted: Tombstones
     keeping: keeping_records.KeepingRecords
 
     def add_content(self, note: ContentNote, tier: TierNote | None = None, references: Sequence[Reference] = ()) -> None:
@@ -145,6 +147,18 @@ class ObjectRecords:
                 self._set_references(note.stating(united([*(each for each in before if each.name != instead_of), reference])))
 
         self._db.batch("recording a reference", add)
+
+    def keep_post_times(self, cids: Iterable[CID]) -> None:
+        """Date the names of posts that were just stored by their puts, so that a later version stays the newest."""
+
+        def write() -> None:
+            for cid in cids:
+                if (post := self.posts.get(cid)) and (note := self.content(cid)):
+                    times_ms = {each.key: each.put_ms for each in post.references}
+                    dated = [each._replace(put_ms=times_ms.get(each.key, each.put_ms)) for each in self.references(cid)]
+                    self._set_references(note.stating(dated))
+
+        self._db.batch("recording the times of posts", write)
 
     def remove_references(self, cid: CID, which: Callable[[Reference], bool]) -> None:
         """With its last reference the object is forgotten, and its segments are queued for release."""
@@ -301,6 +315,7 @@ class ObjectRecords:
             self._db.execute("UPDATE synced SET is_removed = 1 WHERE key = ?", (b"c" + cid,))
             self.terms.forget(cid)
             self.care.forget(cid)
+            self.deleted.forget_sources(cid)
 
         self._db.write("deleting an object record", forget)
 

@@ -21,7 +21,7 @@ from dds.primitives.ids import ID_BYTES, SegmentID
 from dds.protocol._erasure import PURGE_AFTER_MS
 from dds.protocol._references import Role
 from dds.protocol.catalog import descends, is_changed, is_stored_again, merge, merge_pins, merge_tombstones, references_of
-from dds.protocol.restoring import lost_names
+from dds.protocol.restoring import is_outdated, lost_names
 from dds.storage.client_state._keeping_records import KeepingRecords
 from dds.storage.client_state._removed import RemovedRecords
 from dds.storage.client_state.term_records import OWN_PREFIX, unpack_needs
@@ -40,6 +40,7 @@ from dds.wire.catalog import (
     Tombstone,
     decode_entry,
     decode_root,
+    decode_tombstone,
     encode,
 )
 
@@ -116,12 +117,16 @@ class SyncState:
     def bury_lost_names(self, changes: Changes, now_ms: int) -> Changes:
         """Add the tombstones that `changes` lack, so that no bug takes a name from the network without one."""
 
+        def is_missing(wanted: Tombstone) -> bool:
+            raw = self._tombstones.value(wanted.key)
+            return raw is None or is_outdated(decode_tombstone(raw), wanted.entry)
+
         def look() -> list[Tombstone]:
             found = []
             for key, value in changes.items():
                 if key.startswith(CONTENT_KEY) and (base := self._synced(key)[0]):
                     found += lost_names(CID(key[1:]), decode_entry(base), decode_entry(value) if value else None, now_ms)
-            return [each for each in found if self._tombstones.value(each.key) is None]
+            return [*filter(is_missing, found)]
 
         if missing := self._db.run("looking for removed names", look):
             self._tombstones.add(missing)
@@ -155,6 +160,7 @@ class SyncState:
             theirs = Changes.fromkeys(key for (key,) in self._db.execute("SELECT key FROM synced")) if is_complete else {}
             released = {segment for (segment,) in self._db.execute(_RELEASED)}
             pins_first = sorted((theirs | changes).items(), key=lambda each: not each[0].startswith(PINS_KEY))
+            pins_first.sort(key=lambda each: each[0].startswith(TOMBSTONE_KEY))  # last, so a restored object keeps its sources
             count = sum(self._receive(key, value, released, now_ms) for key, value in pins_first)
             pending, lost = self._differences()
             set_touched(self._db, [*pending, *lost])

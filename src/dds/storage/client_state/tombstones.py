@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from dds.primitives.cid import CID
+from dds.primitives.units import CID_BYTES
 from dds.storage.disk.database import Database
 from dds.wire.catalog import TOMBSTONE_KEY, Tombstone, decode_tombstone, encode
 
@@ -46,6 +47,8 @@ class Tombstones:
         def write() -> None:
             self._db.executemany("DELETE FROM tombstones WHERE key = ?", keys)
             self._db.executemany("UPDATE synced SET is_removed = 1 WHERE key = ?", keys)
+            for (key,) in keys:
+                self.forget_sources(CID(key[1 : 1 + CID_BYTES]))
 
         if keys:
             self._db.write("deleting records of removals", write)
@@ -53,7 +56,16 @@ class Tombstones:
     def prune(self, before_ms: int) -> None:
         self.drop(self._select("removed_ms < ?", before_ms))
 
-    # For sync_state.py, inside an operation
+    # Inside an operation
+
+    def forget_sources(self, content: CID) -> None:
+        """An object keeps its paths while it can come back: they make it a version of its namesakes."""
+        statement = (
+            "DELETE FROM sources WHERE cid = ?1 AND NOT EXISTS (SELECT 1 FROM contents WHERE cid = ?1) "
+            "AND NOT EXISTS (SELECT 1 FROM posts WHERE cid = ?1) "
+            "AND NOT EXISTS (SELECT 1 FROM tombstones WHERE key >= ?2 AND key < ?3)"
+        )
+        self._db.execute(statement, (content, TOMBSTONE_KEY + content, TOMBSTONE_KEY + content + b"\xff"))
 
     def value(self, key: bytes) -> bytes | None:
         row = self._db.execute("SELECT value FROM tombstones WHERE key = ?", (key,)).fetchone()
@@ -62,6 +74,7 @@ class Tombstones:
     def set_value(self, key: bytes, value: bytes | None) -> None:
         if value is None:
             self._db.execute("DELETE FROM tombstones WHERE key = ?", (key,))
+            self.forget_sources(CID(key[1 : 1 + CID_BYTES]))
         else:
             self._db.execute("REPLACE INTO tombstones VALUES (?, ?, ?)", (key, decode_tombstone(value).removed_ms, value))
 

@@ -13,7 +13,6 @@ from dds.apps.cli.content import restore_bucket
 from dds.apps.cli.content.restore_bucket import BucketOption, PublicOption, UploadsOption
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError, UnavailableError
-from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 from dds.runtime.dates import date_text
 
@@ -109,9 +108,7 @@ def restore(
     session.result(data, [*map(printable, plan_lines(done) if dry_run else result_lines(done))])
     show_notes(done)
     if done.problems and not dry_run:
-        raise UnavailableError(
-            f"{counted(len(done.problems), 'object')} did not come back", hint="repeating the command is safe"
-        )
+        raise UnavailableError("not everything came back", hint="repeating the command is safe")
 
 
 def list_removed(session: Session, selection: Selection) -> None:

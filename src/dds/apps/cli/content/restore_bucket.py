@@ -95,9 +95,9 @@ def restore_bucket(session: Session, path: str, at_ms: int | None, *, public: bo
     async def work(client: ClientSession) -> BucketRestore:
         async with planning(client, selection) as restore:
             for note in restore.planned.notes:
-                session.say(f"note: {note}")
+                session.say(f"note: {printable(note)}")
             for problem in restore.planned.problems:
-                session.say(f"warning: {problem}")
+                session.say(f"warning: {printable(problem)}")
             if dry_run or not restore.planned.buckets:
                 return restore.planned
             restore.require_no_server()

@@ -137,15 +137,19 @@ def _undo_command(session: Session, plan: RemovalPlan, given: Sequence[str]) -> 
     """Name each object as the user did, or else by its ContentID. Many are named by the time of their removal."""
     import shlex
 
-    from dds.protocol.restoring import site_of
+    from dds.protocol._references import Role
+    from dds.protocol.restoring import reference_of, site_of
     from dds.runtime.dates import iso_text
 
     if not plan.restorable:
         return None
     typed = {each.rstrip("/") for each in given if each == printable(each) and not each.startswith("-")}
+    whole_sites = {site_of(each) for each in plan.restorable if reference_of(each).role == Role.ADDRESS}
+    typed |= {each for each in whole_sites if not each.startswith("-")}
+    has_single_versions = bool({*map(site_of, plan.restorable)} - whole_sites - {""})  # a time does not select those
     names = ((site_of(each) or each.entry.name, cid_text(CID(each.content))) for each in plan.restorable)
     words = [*dict.fromkeys(name if name in typed else content for name, content in names)]
-    if len(words) > UNDO_NAMES_MAX:
+    if len(words) > UNDO_NAMES_MAX and not has_single_versions:
         words = ["*", "--at", iso_text(min(each.removed_ms for each in plan.restorable))]
     erased = ["--erased"] * any(each.is_erased for each in plan.restorable)
     return command_hint(shlex.join(["restore", *words, *erased]), session)
@@ -168,7 +172,8 @@ def _show_erasure(session: Session, data: Mapping[str, object], plan: RemovalPla
 
     names, date_ms = _removed_names(plan), erasure.gone_by_ms
     erased = {"erased": [*map(cid_text, erasure.withdrawn)], "gone_by_ms": date_ms}
-    gone = [cid for cid in erasure.withdrawn if not any(line.startswith(cid_text(cid)) for line in erasure.staying)]
+    staying = {line.partition(":")[0] for line in erasure.staying}
+    gone = {cid for cid in erasure.withdrawn if cid_text(cid) not in staying}
     lines = [
         f"{'erased' if cid in gone else 'removed'} {cid_text(cid)}  {printable(names.get(cid, ''))}".rstrip()
         for cid in dict.fromkeys([*names, *erasure.withdrawn])
@@ -195,8 +200,8 @@ def describe(plan: RemovalPlan, *, erase: bool = False, verbose: bool = False) -
         lines.append("nodes stop serving your copy now; others' copies are not affected")
     elif plan.segments:
         lines.append(
-            f"rent stops for {segments_text(plan.segments)} and nodes will delete the data, which stays readable until then; "
-            "downloaded copies are not affected"
+            f"rent stops for {segments_text(plan.segments)} after the notice period, and nodes will delete the data, "
+            "which stays readable until then; downloaded copies are not affected"
         )
     lines += map(printable, plan.notes)
     if plan.others_pay:

@@ -242,6 +242,7 @@ class Posts:
             async with only_packing(self._catalog, LOCK_WAIT_S):
                 posts = [each for each in self.log.posts_in((await self.log.salvage()).records) if each.content in contents]
                 await self._store(await self._still_to_store(posts), lambda amount, term_ms: False)
+                await asyncio.to_thread(self._catalog.keep_post_times, contents)
         except DDSError as error:
             told.warning("the removal of small objects from the log cannot be undone: %s", error.message)
 
