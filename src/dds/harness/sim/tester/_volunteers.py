@@ -121,6 +121,7 @@ class Volunteers(Objects):
             await self._insist(lambda: world.dds(host, "node leave", "--no-wait", "--yes"))
             for step in self._meanwhile, self._faults.end, lambda: self._changes.grow(1):
                 await step()
+                await asyncio.sleep(EXIT_S)
                 await world.leap(EXIT_EPOCHS * HOUR_S)
                 await asyncio.sleep(EXIT_S)
                 answer = await world.dds(host, "node leave", "--status")

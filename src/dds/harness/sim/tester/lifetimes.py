@@ -37,7 +37,7 @@ class Lifetimes(Objects):
         files = {name: self._random.randbytes(self._random.choice(LARGE_BYTES[:2])) for name in "abc"}
         whole = await self._put(user, home, files, "--term", LONG_TERMS[-1])
         for name, term in zip("ab", (self._users.term(), LONG_TERMS[0]), strict=True):
-            await self._put(user, home, {name: files[name], "own": self._users.data(LARGE_BYTES[:1])}, "--term", term)
+            await self._put(user, home, {name: files[name], "own": self._large()}, "--term", term)
         if whole.content:
             await self._remove(user, home, whole)
         await self._users.dds(home, "compact", "--purge", "--yes")

@@ -69,7 +69,7 @@ MORE_FEATURES: Final = {"undo": 0.15, "small-segments": 0.35}  # -> the chance t
 MORE_FAULTS: Final = {"limits": 0.2, "lost-disks": 0.12, "ledger-host": 0.12, "chores": 0.05}
 # Unguided runs take these in turn, so any eight consecutive seeds have them all.
 THEMES: Final = ("extend", "undo_removal", "repack", "undo_in_bucket", "collect", "undo_publication", "exit_node", "")
-COSTLY_THEMES: Final = ("collect", "exit_node")  # these get a small network
+THEME_NODES_MAX: Final = {"collect": 4, "exit_node": NODES_MIN}  # so few that no node is spare
 ERRAND_SEEDS: Final = 15  # so many consecutive unguided seeds end with each errand once, on small networks
 THEME_STEPS: Final = 3  # that a theme replaces
 COSTLY_FAULTS: Final = ("growth", "expiry", "crowds", "subnets", "hosts", "blackout")  # each takes as long as several runs
@@ -326,8 +326,7 @@ class Run:
     async def _found(self) -> None:
         world, random, users = self._world, self._random, self._users
         (nodes,) = random.choices(list(NODES), list(NODES.values()))
-        if self._theme in COSTLY_THEMES:
-            nodes = min(nodes, WATCHED_NODES_MAX)
+        nodes = min(nodes, THEME_NODES_MAX.get(self._theme, nodes))
         nodes = self._options.nodes or nodes
         rules = self._rules = NEWEST - (random.random() < EARLIER_RULES_CHANCE or self._options.has_earlier_rules)
         world.operators = random.choice(OPERATORS) * ("hosts" not in self._kinds)  # there a minority tries first
