@@ -86,6 +86,14 @@ class Stories(_stories.Stories):
         await self._world.pass_epochs(1)
         await self._drop(user, second, await self._put(user, second, self._grown(files), "--term", "2y"))
 
+    async def trim_partly(self):
+        """The repacked object also has a segment that stays as it is."""
+        (user, home), part = self._users.pick(), self._new_tree()
+        old = await self._put(user, home, self._grown(part), "--term", "2y")
+        await self._put(user, home, {**part, "own": self._random.randbytes(LARGE_BYTES[-1])}, "--term", "2y")
+        await self._drop(user, home, old)
+        await self._users.dds(home, "compact", "--purge", "--yes")
+
     async def pack_posts(self):
         await Objects(self._users).pack_posts()
         require(await self._world.dds(self._users.pick()[1], "renew", "--auto", "1", "--yes"))
