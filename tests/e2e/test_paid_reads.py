@@ -24,6 +24,7 @@ from dds.primitives.units import KIB, MIB
 from dds.storage.client_state.payment_channels import ChannelStore
 from dds.storage.homes.home import Home, NodeHome, load_client_config, load_node_config, write_client_config, write_node_config
 from dds.storage.node_state.reader_accounts import Earnings, ReaderAccountStore
+from dds.wire.ledger import EraseSegments
 from tests.e2e.devnet_cli import Program, remind_until, running_devnet, same_file, wait_until, write_random
 
 pytestmark = [pytest.mark.e2e]
@@ -76,6 +77,12 @@ async def holders(dds: Program, segment: str) -> list[str]:
     config = Home(dds.home).client_config()
     async with open_ledger(config.ledger_access, network=config.network) as ledger:
         return [id_text(node) for _, node in await assigned_holders(ledger, SegmentID(parse_id(segment)))]
+
+
+async def end_notice(dds: Program, segments: list[str]) -> None:
+    home = Home(dds.home)
+    async with open_ledger(home.client_config().ledger_access, network=home.client_config().network) as ledger:
+        await ledger.submit(home.identity(), EraseSegments(sorted(map(parse_id, segments)), epochs_max=0))
 
 
 def segment_of(dds: Program, content: str) -> str:
@@ -164,6 +171,7 @@ def test_a_strangers_endowment_keeps_one_object_after_its_publisher_has_removed_
     assert (added.contract, added.given) == (contract, 3 * TOKEN // 4)
 
     publisher.run("rm", kept, other, "--yes")
+    asyncio.run(end_notice(publisher, segments))
     wait_until(lambda: not asyncio.run(holders(dds, segments[1])))
     wait_until(lambda: sponsors(giver, kept) == [1])
     giver.run("get", kept, "-o", tmp_path / "got")

@@ -15,7 +15,7 @@ from dds.ledger.records import SEGMENTS, Holding
 from dds.primitives.cid import cid_text
 from dds.primitives.units import MIB
 from dds.storage.homes.home import Home
-from tests.e2e.devnet_cli import Program, running_devnet
+from tests.e2e.devnet_cli import Program, running_devnet, wait_until
 from tests.e2e.test_s3_backups import no_aws_settings, serving
 from tests.support.patience import HANG_S
 
@@ -44,6 +44,7 @@ def sizes(home: Path) -> dict[Path, int]:
 @pytest.mark.parametrize("epoch_s", [3600])
 def test_a_new_bucket_and_a_first_post_add_under_a_mebibyte_to_all_disks(dds: Program, tmp_path: Path) -> None:
     (post := tmp_path / "post.txt").write_text("hello")
+    wait_until(lambda: len([*dds.home.glob("devnet/nodes/*/ledger-copy/state.sqlite-shm")]) == 4)  # part of a node's start
     before = sizes(dds.home)
     with serving(dds) as server:
         server.boto().create_bucket(Bucket="photos")

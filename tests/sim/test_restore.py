@@ -68,7 +68,7 @@ async def a_script_removes_everything(world, options):
     before = await now(world)
     for name in (*files, "blog"):
         assert (await me.rm(name, "--force", *options))["restorable_until_ms"] >= world.now_ms() + 14 * DAY_S * 1000
-    await me.put("photo", data(7), "--term", "1y")
+    newer = await me.put("photo", data(7), "--term", "1y")
     await wait_days(world, 13)
     home = it.home = me.home = await it.users.restore(it.owner)
     assert {row["name"] for row in await removed(it)} == {*files, "unwanted", "site/blog", "blog.site.head"}
@@ -87,8 +87,9 @@ async def a_script_removes_everything(world, options):
     await wait_days(world, 20)
     assert not await removed(it)
     assert "time to restore it is over" in await say(it, "restore", "unwanted", "--yes", status=3)
-    assert await me.get(photo["content"]) == files["photo"]
-    assert {name: await me.get(name) for name in files} == {**files, "photo": data(7)}
+    assert await me.get(photo["content"]) == files.pop("photo")
+    assert [row["content"] for row in await me.rows("photo")] == [newer["content"], photo["content"]]
+    assert {name: await me.get(name) for name in files} == files
     assert await page_of(it, site) == data(6)
     assert await days(it, photo) > 3600
     await it.dds(home, "catalog check")

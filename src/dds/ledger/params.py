@@ -132,7 +132,7 @@ class Params(Message, frozen=True):
     excused_epochs: Number = 24 * 7  # to earn one excuse for a secret that an outage left unrevealed
     witness_pay_ppm: Ppm = 500  # of the treasury, per judged epoch's committee: a half-life of two months
     recovery_epochs: Number = 24 * 90  # after a reported rollback, in which held segments can be registered again
-    grace_ms: Number = GRACE_MS  # nodes keep ended content this long for revival; no rule reads it
+    grace_ms: Number = GRACE_MS  # nodes keep ended content this long; the periods of rules 10 scale with it
     segment_sponsors_max: Annotated[int, Meta(ge=1, le=120)] = 64  # replaces sponsors_max
     endowed_term_epochs: Annotated[int, Meta(ge=1, le=1 << 20)] = 24 * 30  # an object's endowment pays per renewal
     reward_fee_ppm: Ppm = 800_000  # of the fee, burned to back subsidies; replaces fee_burned_ppm

@@ -410,7 +410,7 @@ def test_commands_say_what_they_do_with_the_log(
             assert (told["class_name"], wait(here.read(parse_cid(told["content"])))) == (expected, data_of("piped", size))
 
         wait(here.put("regretted"))
-        assert "stay readable by ContentID until the append log is packed" in dds("rm", "regretted", "-y")
+        assert "run: dds restore regretted" in dds("rm", "regretted", "-y")
         post = wait(here.put("post"))
         tiered = json.loads(dds("tier", "auto", post.link, "--budget", "0.1", "--after", "30d", "-y", "--json"))
         assert [each["content"] for each in tiered["left"]] == [post.link] and not tiered["failed"]  # too small to archive

@@ -149,7 +149,7 @@ async def test_what_a_payer_has_staged_makes_room_for_nobody(tmp_path: Path) -> 
 
     with FragmentStore(tmp_path / "store", StoreConfig(GIB)) as store, ThreadPoolExecutor(1) as pool:
         quota = StagingQuota(total_bytes_max=200_000, ttl_s=3600)
-        faces: Any = SimpleNamespace(admission=Door(), meter=None)
+        faces: Any = SimpleNamespace(admission=Door(), meter=None, room_maker=None)
         routes = NodeRoutes(NodeService(store, SigningKey(b"\x05" * 32), NETWORK), pool, quota, faces)
         put = next(route.handler for route in routes.routes() if route.method == "PUT")
 

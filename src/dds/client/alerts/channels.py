@@ -118,8 +118,10 @@ def run_command(command: str, directory: str, alert: Alert) -> None:
             try:
                 process.communicate(f"{alert.title}\n{alert.message}\n".encode(), TIMEOUT_S)
             except subprocess.TimeoutExpired:
-                with suppress(ProcessLookupError):
-                    os.killpg(process.pid, signal.SIGKILL)
+                if hasattr(os, "killpg") and hasattr(signal, "SIGKILL"):
+                    with suppress(ProcessLookupError):
+                        os.killpg(process.pid, signal.SIGKILL)
+                process.kill()
                 raise UnavailableError(f"the command took more than {TIMEOUT_S:g} s") from None
     except OSError as error:
         raise UnavailableError(f"cannot run the command: {error.strerror}") from None

@@ -425,7 +425,7 @@ def _lasts_text(found: ContractStanding, params: Params) -> str:
 
     epochs = found.lasts(params)
     if epochs is None:
-        return "no rent is due"
+        return "nothing to renew" if found.record.segments else "no rent is due"
     if found.first_end is None and not found.unnamed:
         return "nothing to renew"
     if found.outlook is None:
