@@ -206,8 +206,12 @@ async def test_uploads_follow_the_change_and_old_packs_stop_costing(tmp_path: Pa
         assert small.size_bytes * 4 < max(entry.size_bytes for entry in large.values())
         packs = [entry for entry in own(a).values() if entry.name == "catalog/pack"]
 
-        for cid in cids[1:]:
+        for cid in cids[2:]:
             a.catalog.forget_content(cid)
+        await a.catalog_sync.sync()
+        assert len(a.catalog.deleted.since()) == 999
+        a.catalog.deleted.prune(a.network.now_ms() + 1)  # as when their time is over
+        a.catalog.forget_content(cids[1])
         await a.catalog_sync.sync()
         assert sum(entry.size_bytes for entry in own(a).values() if entry.name == "catalog/pack") < 1.5 * small.size_bytes
         for segment in (segment for entry in packs for segment in unpack_needs(entry.needs)):

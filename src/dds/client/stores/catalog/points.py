@@ -13,8 +13,10 @@ from typing import Final
 
 from dds.client.discovery.network import Network
 from dds.client.objects.restore_points import RestorePoints
+from dds.client.payment.books import read_books
 from dds.primitives.errors import FormatError
 from dds.primitives.ids import ID_BYTES
+from dds.protocol.restoring import tombstone_life_ms
 from dds.storage.client_state.catalog import Catalog
 from dds.wire.catalog import Pack, PackPointers, Root, decode_pointers, encode
 
@@ -49,6 +51,12 @@ class CatalogPoints:
 
     async def mark(self, packs: Sequence[Pack]) -> None:
         await self._points.mark(encode(tuple((each.content, each.entry.holders[:ID_BYTES]) for each in packs)))
+
+    async def prune_tombstones(self) -> None:
+        network = self._network
+        if (ledger := network.configured_ledger()) is not None:
+            books = await read_books(ledger, network.key.public, (), network.now_ms)
+            await asyncio.to_thread(self._catalog.deleted.prune, network.now_ms() - tombstone_life_ms(books))
 
     async def since(self, time_ms: int) -> list[tuple[int, PackPointers]]:
         """The points that were the newest at some moment from a time on, oldest first, each with the last such moment."""

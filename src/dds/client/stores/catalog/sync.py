@@ -246,7 +246,8 @@ class CatalogSync:
         writer = await asyncio.to_thread(self._notes.writer)
         root = next_root(known or Root(os.urandom(GENERATION_BYTES)), writer, changes)
         if known is not None and needs_point:
-            with _postponing_point():
+            # Not out of the puts' quotes for the catalog, which its renewal needs.
+            with _postponing_point(), unattended(self._catalog.path, "writing a restore point"):
                 root = await self._with_point(known, writer, changes)
         root, note = await self._fit(root)
         await asyncio.to_thread(self._notes.begin, changes)
@@ -268,6 +269,7 @@ class CatalogSync:
     async def _with_point(self, known: Root, writer: bytes, changes: Changes) -> Root:
         """Return the next root, whose packs are a restore point. It still has what these changes remove: they may be wrong."""
         root = next_root(known, writer, {key: value for key, value in changes.items() if value is not None})
+        await self.points.prune_tombstones()
         if root.tail:
             root = await self._pack_tail(root)
         await self.points.mark(root.packs)
