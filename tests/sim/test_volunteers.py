@@ -34,8 +34,10 @@ async def listen(it, host):
 
 
 async def traffic_runs_out(world):
-    it, host = await village(world, 4, with_content=False), world.nodes[3]
-    told, content = await listen(it, host), await put(it, 1, size=9_000_000)
+    it = await village(world, 4, with_content=False)
+    content = await put(it, 1, size=9_000_000)
+    host = next(each for each in reversed(world.nodes) if any(each.home.node.root.rglob("*.frag")))
+    told = await listen(it, host)
     on_all_four = it.users.write({"": PHOTO}, "photo"), "--class", "custom", "-k", 2, "-m", 2, "--yes"
     used = (await it.dds(host, "node earnings"))["traffic"]["used_bytes"]
     assert 4_000_000 < used < 10_000_000

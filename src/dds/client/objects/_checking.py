@@ -38,7 +38,7 @@ from dds.primitives.text import counted
 from dds.protocol._keeping import SLACK_EPOCHS, is_broken, own_sponsors, running
 from dds.protocol._references import Role
 from dds.protocol.lookup import Presence, after_failure
-from dds.protocol.terms import LedgerSnapshot, own_end, paid_until_ms
+from dds.protocol.terms import LedgerSnapshot, is_unpaid, own_end, paid_until_ms
 from dds.runtime.logs import TOLD
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.disk.database import damaged_copies
@@ -243,7 +243,10 @@ class Check:
     async def _fall_back(self, short: Shortfall) -> bool:
         """List an object with the copy that readers now get, if this key pays longer for that."""
         with suppress(DDSError):
-            needs = (await find_foreign(self.network, self.catalog, short.content)).needs
+            listed = (await asyncio.to_thread(self.catalog.terms.needs, [short.content])).get(short.content, {})
+            books = await read_books(self.ledger, self.network.key.public, listed, self.network.now_ms)
+            ended = {at for at in listed if is_unpaid(books, at)}  # nodes serve an expired copy for weeks
+            needs = (await find_foreign(self.network, self.catalog, short.content, is_own=bool(ended), avoiding=ended)).needs
             books = await read_books(self.ledger, self.network.key.public, needs, self.network.now_ms)
             end = own_end(books, {at: need.stripes for at, need in needs.items()})
             if end and end > books.params.epoch_of(short.paid_ms or 0) + SLACK_EPOCHS:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
@@ -42,6 +42,7 @@ from dds.protocol._replacement import stored_geometry
 from dds.protocol.terms import LedgerSnapshot, content_end, paid_until_ms
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
 from dds.storage.client_state.term_records import Need
+from dds.storage.fragments.manifest_order import named_segments
 from dds.wire.api import ManifestReply, ManifestRequest
 from dds.wire.ledger import OpenContract
 from dds.wire.log import LOGGED_CLASS
@@ -98,9 +99,11 @@ async def _left_to_others(network: Network, catalog: Catalog, ledger: LedgerClie
 
 
 @upkeep
-async def find_foreign(network: Network, catalog: Catalog, content: CID, *, is_own: bool = False) -> Adopted:
+async def find_foreign(
+    network: Network, catalog: Catalog, content: CID, *, is_own: bool = False, avoiding: Collection[SegmentID] = ()
+) -> Adopted:
     """Find the stripes of an object that this home does not pay for, using the best manifest that works. `is_own`: only
-    this key's copies in segments count.
+    this key's copies in segments count, and only those without a segment of `avoiding`.
 
     Raises:
         DDSError: the object, or a segment's index, is unavailable.
@@ -112,7 +115,7 @@ async def find_foreign(network: Network, catalog: Catalog, content: CID, *, is_o
 
     manifests = resolver.manifests(content, exhaustive=is_own)
     if is_own:
-        manifests = _signed_by(network.key.public, manifests)
+        manifests = _signed_by(network.key.public, manifests, avoiding)
     try:
         (found, needs), is_partial = await by_best_manifest(manifests, resolver, Fetcher(network), read)
     finally:
@@ -124,10 +127,14 @@ async def find_foreign(network: Network, catalog: Catalog, content: CID, *, is_o
     return Adopted(note, said, needs, known is not None, is_partial)
 
 
-async def _signed_by(publisher: bytes, manifests: AsyncGenerator[Found, None]) -> AsyncGenerator[Found, None]:
+async def _signed_by(
+    publisher: bytes, manifests: AsyncGenerator[Found, None], avoiding: Collection[SegmentID]
+) -> AsyncGenerator[Found, None]:
     has_any = False
     async with aclosing(manifests):
         async for found in manifests:
+            if any(each in avoiding for each in named_segments(found.manifest)):
+                continue
             if found.manifest.publisher == publisher and found.manifest.class_name != LOGGED_CLASS:
                 has_any = True
                 yield found
