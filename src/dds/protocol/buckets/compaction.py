@@ -15,7 +15,9 @@ SMALL_PACKS_MAX: Final = 8
 COPIED_BYTES_MAX: Final = 1024 * MIB  # per round
 
 
-def packs_to_compact(packs: Mapping[bytes, Pack], pieces_max: int, *, widen: bool = False, has_notice: bool = False) -> set[bytes]:
+def packs_to_compact(
+    packs: Mapping[bytes, Pack], pieces_max: int, *, widen: bool = False, has_notice: bool = False
+) -> set[bytes]:
     """Choose packs, emptiest first. A pack without live pieces needs no copying; one with a single large piece wastes nothing.
 
     `pieces_max` is a pack's capacity: merging half-full packs would give packs just as small. `widen` adds narrow packs.
