@@ -11,10 +11,14 @@ from dds.harness.sim.tester.faults import Faults
 from dds.harness.sim.tester.objects import Objects
 from dds.harness.sim.tester.oracle import Site
 from dds.harness.sim.tester.sites import Sites
-from dds.harness.sim.tester.users import LARGE_BYTES, SMALL_BYTES, Users
+from dds.harness.sim.tester.users import LARGE_BYTES, SMALL_BYTES, User, Users
+from dds.harness.sim.tester.world import DAY_S, Host
 from dds.ledger.params import Params
 
-ERRANDS: Final = ("revive", "report_loss", "rename_post", "reencode", "take_money_back", "endow_site", "restore_neighbour")
+ERRANDS: Final = (
+    "revive", "report_loss", "rename_post", "reencode", "take_money_back", "endow_site", "restore_neighbour", "renew_by_daemon",
+)  # fmt: skip
+DAEMON_ROUND_S: Final = 90.0  # until a daemon that has just started has renewed what is due
 MOVING_NODES_MIN: Final = 7
 LOSS_EPOCHS: Final = 3  # until a loss is reported and repaired
 
@@ -27,8 +31,26 @@ class Errands(Objects):
         self._faults = faults
         self._changes = Changes(users, faults)
 
+    async def _newcomer(self) -> tuple[User, Host]:
+        """Nothing renews this user's objects, whatever budgets and escrows the others have."""
+        home = self._world.new_host("newcomer")
+        self._world.connect(home)
+        user = await self._users.add("newcomer", home)
+        await self._world.pay(user.account)
+        return user, home
+
+    async def renew_by_daemon(self) -> None:
+        user, home = await self._newcomer()
+        stored = await self._put(user, home, {"": self._random.randbytes(LARGE_BYTES[1])}, "--term", "3d")
+        if stored.content:
+            await self._users.dds(home, "renew", stored.content, "--keep", "--term", "1y")
+            await self._users.dds(home, "renew", "--auto", "off")
+            await self._world.leap(2.5 * DAY_S)
+            if await self.start_daemon(home):
+                await asyncio.sleep(DAEMON_ROUND_S)
+
     async def revive(self) -> None:
-        user, home = self._users.pick()
+        user, home = await self._newcomer()
         stored = await self._put(user, home, {"": self._random.randbytes(LARGE_BYTES[1])}, "--term", "1d")
         if stored.content:
             await self._changes.absence((3, 8))
