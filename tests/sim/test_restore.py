@@ -313,6 +313,23 @@ def test_packing_empties_the_log_only_of_what_it_has_stored(tmp_path):
     play(packing_misses_a_post, tmp_path)
 
 
+async def many_are_erased_before_another(world):
+    it, me = await begin(world)
+    many = [f"{number}.txt" for number in range(9)]
+    for name in many:
+        await me.put(name, name.encode(), "--append-log")
+    secret = await me.put("secret", data(1))
+    mistake = await me.rm(*many, "--erase")
+    await me.rm("secret", "--erase")
+    await undo(it, mistake)
+    assert await me.names() == many
+    assert not await is_readable(world, it, secret["content"])
+
+
+def test_the_printed_undo_leaves_a_later_erasure_alone(tmp_path):
+    play(many_are_erased_before_another, tmp_path)
+
+
 async def a_restore_is_killed(world):
     it, me = await begin(world)
     stored = await me.put("photo", data(1), "--term", "1y")

@@ -644,7 +644,7 @@ def test_uploads_leave_room_on_the_device_to_erase_a_small_fragment(tmp_path: Pa
         compact_all(store)
         store.stage(UPLOAD, b"eraser", erased)
         store.stage_many(UPLOAD, OWNER, [content_of(number, 7000) for number in range(30)])
-        with pytest.raises(DiskFullError):  # noqa: PT012
+        with pytest.raises(DiskFullError):  # noqa: PT012 - any of these writes may fill it
             for number in range(100):
                 store.stage(UPLOAD, OWNER, content_of(number, 20_000))
         device.size_bytes -= 150 * KIB  # other files still grow

@@ -149,9 +149,9 @@ def _undo_command(session: Session, plan: RemovalPlan, given: Sequence[str]) -> 
     has_single_versions = bool({*map(site_of, plan.restorable)} - whole_sites - {""})  # a time does not select those
     names = ((site_of(each) or each.entry.name, cid_text(CID(each.content))) for each in plan.restorable)
     words = [*dict.fromkeys(name if name in typed else content for name, content in names)]
-    if len(words) > UNDO_NAMES_MAX and not has_single_versions:
-        words = ["*", "--at", iso_text(min(each.removed_ms for each in plan.restorable))]
     erased = ["--erased"] * any(each.is_erased for each in plan.restorable)
+    if len(words) > UNDO_NAMES_MAX and not (has_single_versions or erased):  # a time would undo later erasures too
+        words = ["*", "--at", iso_text(min(each.removed_ms for each in plan.restorable))]
     return command_hint(shlex.join(["restore", *words, *erased]), session)
 
 

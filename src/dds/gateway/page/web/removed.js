@@ -25,5 +25,5 @@ function removedSection() {
     new Change(`Go back to ${timeText(ms)}`, `times/${ms}/restore`, "Restore").propose();
   };
   return el("details", { ontoggle: () => place.firstChild || draw() }, el("summary", null, "Recently removed"), place,
-    form(goBack, el("label", null, "Files and sites as they were at ", time), el("button", null, "Go back")));
+    form(goBack, el("label", null, "Files, sites and buckets as they were at ", time), el("button", null, "Go back")));
 }
