@@ -27,7 +27,7 @@ from hypothesis.internal.conjecture import providers
 from tests.support.effort import repeats
 
 ID_CHARS_MAX = 200
-STRETCHES = {"e2e": (0.0, 0.9), "unit": (0.9, 1.1)}  # of a parallel run
+STRETCHES = {"e2e": (0.0, 0.9), "sim": (0.0, 0.75), "unit": (0.9, 1.1)}  # of a parallel run
 
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
@@ -61,7 +61,8 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """In a parallel run, spread the files of each kind over the whole run. Networks that run side by side slow each other, and
-    their daemons work in every epoch, so each would cost more. The unit tests are short, and come last.
+    their daemons work in every epoch, so each would cost more. Some simulations take minutes, so none starts late. The unit
+    tests are short, and come last.
     """
     if not getattr(config.option, "loadgroup", False):
         return
