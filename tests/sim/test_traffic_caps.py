@@ -14,6 +14,7 @@ from dds.node.repair.service import HEARD_PART
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import id_text
+from dds.protocol.traffic_reserve import Reserves
 from tests.sim.test_carrying_over import begin, endow_as_stranger, publish
 from tests.sim.test_erasure import is_readable, put
 from tests.sim.test_small_networks import PHOTO, village
@@ -56,6 +57,24 @@ async def a_bucket_outlasts_caps(world):
     await cap(it, world.nodes, USED_UP)
     report = await it.dds(it.home, "s3 repair", "--yes", "--give-up-unreachable")
     assert (report["damaged"], report["objects"]) == (False, 1)
+
+
+async def metadata_needs_no_reserve(world):
+    it, me = await begin(world)
+    await me.put("photo", PHOTO)
+    await it.buckets.put((1_200_000,))
+    await it.buckets.maintain()
+    await it.buckets.stop()
+    await world.leap(DAY_S)  # the next change packs the catalog, for a restore point
+    await me.rm("photo")
+    await cap(it, world.nodes, USED_UP)
+    Reserves.admits = lambda *_: False
+    new = await it.users.restore(it.owner)
+    found = await it.dds(new, "list", "--removed")
+    assert ([row["name"] for row in found["removed"]], found["notes"]) == (["photo"], [])
+    await it.dds(new, "restore", "photo", "--yes")
+    assert (await it.dds(new, "s3 repair", "--yes"))["objects"] == 1
+    assert (await world.dds(new, "get", "photo", "-o", it.users.write({}, "out"))).status == 4
 
 
 async def capped_nodes_repair_an_endangered_segment(world):
@@ -113,6 +132,7 @@ async def an_endowed_site_is_published_while_its_manifest_is_refused(world):
     [
         capped_nodes_revive,
         a_bucket_outlasts_caps,
+        metadata_needs_no_reserve,
         capped_nodes_repair_an_endangered_segment,
         strangers_get_half_of_a_cap,
         an_endowed_site_is_published_while_its_manifest_is_refused,

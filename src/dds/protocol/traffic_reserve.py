@@ -1,7 +1,7 @@
 """What a node still serves when its traffic cap stops readers. No I/O. Source: docs/manual/node.md, "Traffic".
 
-A segment's index and a catalog are read like any other fragment, and the reader alone says that a read is for upkeep. So such
-reads get a small daily reserve. Each purpose has its own, so that strangers cannot spend the owners'.
+The reader alone says that a read is for upkeep, so such reads get a small daily reserve. Each purpose has its own, so that
+strangers cannot spend the owners'. An owner's catalog and indexes need none.
 """
 
 from __future__ import annotations

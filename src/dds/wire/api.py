@@ -61,6 +61,7 @@ PROBE_REPLY_BYTES_MAX = 6 * KIB
 PROBED_HOLDERS = 3  # holders that one read's probes typically reach; each counts its share of the read
 FOR_REPAIR = "?for=repair"  # appended to a fragment path; older nodes ignore it
 FOR_UPKEEP = "for=upkeep"  # query field for a read that does not count toward popularity; older nodes ignore it
+METADATA = "metadata"  # query field beside FOR_UPKEEP, for a catalog or an index; older nodes ignore it
 READ_PATH = "/v1/read"
 REPAIR_READ_PATH = "/v1/read/repair"  # a path, not a query: an older node must refuse it rather than charge for it
 
@@ -83,6 +84,10 @@ def is_probe(query: str) -> bool:
 
 def is_upkeep(query: str) -> bool:
     return FOR_UPKEEP in query.split("&")
+
+
+def is_metadata(query: str) -> bool:
+    return METADATA in query.split("&")
 
 
 class ErrorReply(Message, frozen=True):

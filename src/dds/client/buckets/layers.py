@@ -9,7 +9,7 @@ from contextlib import aclosing
 from typing import Final
 
 from dds.client.buckets.packs import BucketPacks, Draft
-from dds.client.discovery.upkeep import upkeep
+from dds.client.discovery.upkeep import metadata, upkeep
 from dds.primitives.errors import FormatError, RemoteError, UnavailableError, UnsupportedVersion
 from dds.protocol.catalog import packs_kept
 from dds.storage.client_state.bucket_index import BucketIndex
@@ -44,6 +44,7 @@ class Layers:
         return missing
 
     @upkeep
+    @metadata
     async def read(self, content: bytes, take: Callable[[Changes], None]) -> str:
         """Pass a layer's readable frames to `take`. Returns the reason if the rest is unreadable. Raises as `load`."""
         buffer = bytearray()
@@ -60,6 +61,8 @@ class Layers:
             return error.message
         return "it ends in the middle of a frame" if buffer else ""
 
+    @upkeep
+    @metadata
     async def is_layer(self, content: bytes, size: int) -> bool:
         """Whether a pack of unknown kind begins with a readable layer frame. Raises as `load`."""
         try:

@@ -10,29 +10,42 @@ from contextvars import ContextVar
 from functools import wraps
 from typing import Any, Final, ParamSpec, TypeVar
 
-from dds.wire.api import FOR_UPKEEP
+from dds.wire.api import FOR_UPKEEP, METADATA
 
 Params = ParamSpec("Params")
 T = TypeVar("T")
 
 _is_upkeep: Final = ContextVar("is_upkeep", default=False)
+_is_metadata: Final = ContextVar("is_metadata", default=False)
 
 
 def upkeep(operation: Callable[Params, Coroutine[Any, Any, T]]) -> Callable[Params, Coroutine[Any, Any, T]]:
     """Decorates an operation that fetches nothing for a reader."""
+    return _marking(_is_upkeep, operation)
+
+
+def metadata(operation: Callable[Params, Coroutine[Any, Any, T]]) -> Callable[Params, Coroutine[Any, Any, T]]:
+    """Decorates the read of a catalog or an index. As part of its owner's upkeep, it passes every traffic cap."""
+    return _marking(_is_metadata, operation)
+
+
+def _marking(
+    mark: ContextVar[bool], operation: Callable[Params, Coroutine[Any, Any, T]]
+) -> Callable[Params, Coroutine[Any, Any, T]]:
 
     @wraps(operation)
     async def run(*args: Params.args, **kwargs: Params.kwargs) -> T:
-        before = _is_upkeep.get()
-        _is_upkeep.set(True)
+        before = mark.get()
+        mark.set(True)
         try:
             return await operation(*args, **kwargs)
         finally:
-            _is_upkeep.set(before)
+            mark.set(before)
 
     return run
 
 
 def marked(path: str) -> str:
     """Add the maintenance mark to a request path if the current operation has it."""
-    return f"{path}{'&' if '?' in path else '?'}{FOR_UPKEEP}" if _is_upkeep.get() else path
+    fields = f"{FOR_UPKEEP}&{METADATA}" if _is_metadata.get() else FOR_UPKEEP
+    return f"{path}{'&' if '?' in path else '?'}{fields}" if _is_upkeep.get() else path

@@ -20,6 +20,7 @@ from dds.client.discovery.queries import are_proven, leaves_of
 from dds.client.discovery.retry import NONE, Retry, is_transient
 from dds.client.discovery.rooms import find_room
 from dds.client.discovery.segments import Segment
+from dds.client.discovery.upkeep import metadata
 from dds.client.read.unpacking import StripeBytes, all_pieces, joined, pieces_of, take_blocks, unpack_all
 from dds.client.results import Culprit
 from dds.client.transfer.fragment import Downloader
@@ -164,6 +165,7 @@ class Fetcher:
             await self._convict(segment, stripes, suspects, f"block {cid_text(entries[0].cid)}")
         raise IntegrityError(f"segment {id_text(segment.segment_id)} returned corrupt data {_reads_max(segment)} times")
 
+    @metadata
     async def index(self, segment: Segment) -> bytes:
         """Load the segment's index, verified against its ID, and return its bytes."""
         raw = await self._read_or_derive(segment, lambda: self._read_index(segment), lambda room: find_anchor(room).index_raw)

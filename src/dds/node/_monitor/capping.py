@@ -20,7 +20,7 @@ from dds.primitives.units import KIB
 from dds.protocol._node_history import Cap
 from dds.protocol.traffic_reserve import Purpose, Reserves
 from dds.transport.routes import Request, Response, Route, message_response
-from dds.wire.api import CONTENT_REPLY_BYTES_MAX, FOR_REPAIR, ContentReply, TicketReply, TicketRequest, is_upkeep
+from dds.wire.api import CONTENT_REPLY_BYTES_MAX, FOR_REPAIR, ContentReply, TicketReply, TicketRequest, is_metadata, is_upkeep
 from dds.wire.codec import decode
 
 UPLOADS: Final = ("/v1/uploads/{upload}", "/v1/uploads/{upload}/{root}", "/v1/commit", "/v1/commit/paid")
@@ -95,7 +95,7 @@ class Capping:
             raise _refusal()
         if share is None or request.peer is None or not await self._is_owner(request.peer, share):
             return await self._from_reserve(Purpose.UPKEEP if for_upkeep else Purpose.PROBE, route, request)
-        if is_open:
+        if is_open or is_metadata(request.query_string):  # without it, an owner can neither renew nor restore
             return await route.handler(request)
         if is_repair and await self._serves_repair(share.segment):
             response = await route.handler(request)

@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import Final
 
 from dds.client.discovery.network import Network
-from dds.client.discovery.upkeep import upkeep
+from dds.client.discovery.upkeep import metadata, upkeep
 from dds.client.lifecycle import Lifecycle
 from dds.client.objects.dependencies import CATALOG_HEAD
 from dds.client.objects.giving_up import object_presence
@@ -78,10 +78,11 @@ class CatalogPacks:
     async def presence(self, pack: Pack) -> Presence:
         return await object_presence(self._network, self._catalog, CID(pack.content), unpack_needs(pack.entry.needs or b""))
 
-    @upkeep
     async def read(self, pack: Pack) -> bytes:
         return await self.read_from(pack.content, pack.entry.holders)
 
+    @upkeep
+    @metadata
     async def read_from(self, content: bytes, holders: bytes) -> bytes:
         hints = [NodeID(holders[at : at + ID_BYTES]) for at in range(0, len(holders), ID_BYTES)]
         return await self.internal.read(CID(content), hints, PACK_BYTES_MAX)
