@@ -116,6 +116,12 @@ def _second_put() -> Iterable[Row]:
     return second_put.run()
 
 
+def _many_files() -> Iterable[Row]:
+    from benchmarks import many_files
+
+    return many_files.run()
+
+
 def _ledger_bytes() -> Iterable[Row]:
     from benchmarks import ledger_bytes
 
@@ -188,6 +194,7 @@ SUITES: dict[str, Callable[[], Iterable[Row]]] = {
     "startup": _startup,
     "versions": _versions,
     "second-put": _second_put,
+    "many-files": _many_files,
     "catalog": _catalog,
     "scale": _scale,
     "stored": _stored,

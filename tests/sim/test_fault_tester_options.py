@@ -67,6 +67,7 @@ LEFT_OUT = {
         "node leave": "--cancel",
         "node move": "--disk",
         "node set": "--role --traffic-reset-day",
+        "put": "--preserve-mode --preserve-mtime",
         "restore": "--public --uploads",
         "s3 publish": "--name --prefix --public-only",
         "s3 run": "--read-only --renew-limit",

@@ -34,6 +34,8 @@ class Options(TypedDict, total=False):
     private: bool
     key_of: str | None
     reread: bool
+    preserve_mode: bool
+    preserve_mtime: bool
 
 
 _OPTION_TYPES: Final[dict[str, tuple[type, str]]] = {

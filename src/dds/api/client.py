@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import logging
 import os
+import warnings
 from collections.abc import AsyncGenerator, Callable, Generator, Sequence
 from contextlib import AsyncExitStack, aclosing, suppress
 from datetime import datetime
@@ -156,14 +157,19 @@ class Client:
         client, home = self._opened()
         if isinstance(source, str | PathLike):  # other sources are temporary, so they wait for the network
             options.setdefault("ack", home.client_config().ack)
-        elif not name:  # unnamed data cannot be a new version of private content
-            options.setdefault("private", False)
+        else:
+            options["preserve_mode"] = options["preserve_mtime"] = False  # they would be those of a temporary file
+            if not name:  # unnamed data cannot be a new version of private content
+                options.setdefault("private", False)
         chosen = put_options(options)
         with accepting(home, max_cost, "storing") as confirm:
             if isinstance(source, bytes) and (posted := await client.post(file_name(name), source, chosen, confirm)):
                 return stored_of(posted)
             async with as_path(source, home.spool_dir, name) as path:
-                return stored_of(await client.put(path, chosen, progress, confirm=confirm))
+                result = await client.put(path, chosen, progress, confirm=confirm)
+        for line in result.warnings:
+            warnings.warn(line, stacklevel=2)
+        return stored_of(result)
 
     async def publish(
         self,

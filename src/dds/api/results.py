@@ -56,6 +56,8 @@ class Stored:
     link: str = field(default="", repr=False)  # to share: the ContentID, followed by "#KEY" for private content
     nines: float | None = None  # durability over a year; None while the daemon is still sending
     unread_files: int = 0  # taken as unchanged since an earlier put; reread=True reads them
+    changed: list[str] = field(default_factory=list)  # files that changed while they were read: their copies may be torn
+    vanished: list[str] = field(default_factory=list)  # entries that were gone when their turn came, and are not stored
 
 
 @dataclass(frozen=True, slots=True)
@@ -267,10 +269,12 @@ def stored_of(result: core.PutResult) -> Stored:
         cost=0 if payment is None else payment.total,
         paid_until=None if payment is None else moment(payment.until_ms),
         on_network=result.on_network,
-        notes=list(result.notes),
+        notes=[*result.notes, *result.warnings],
         link=result.link,
         nines=result.nines,
         unread_files=result.unread_files,
+        changed=result.changed,
+        vanished=result.vanished,
     )
 
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, STANDARD
 from dds.primitives.cid import CID
 from dds.primitives.ids import NodeID, PublisherID, SegmentID
+from dds.primitives.text import printable
 from dds.protocol._references import Role
 from dds.storage.homes.home import ClientConfig
 from dds.wire import origin
@@ -55,6 +56,8 @@ class PutOptions:
     reread: bool = False  # read even the files whose size, times and inode are as at an earlier put
     role: Role | None = None  # of the put's reference; None: a user's put. Only with ack "all"
     owner: str = ""  # with `role`: the site or store
+    preserve_mode: bool = False  # store permission bits; like the next, it changes the ContentID
+    preserve_mtime: bool = False  # store modification times
 
 
 def noted_class(options: PutOptions, stored_as: str) -> str:
@@ -117,6 +120,16 @@ class PutResult:
     parity: int | None = None  # with ack "all": every segment survives the loss of this many nodes
     nines: float | None = None  # with ack "all": durability over a year (protocol/nines.py)
     unread_files: int = 0  # taken as unchanged since an earlier put, and not read in full
+    changed: list[str] = field(default_factory=list)  # files that changed while they were read: their copies may be torn
+    vanished: list[str] = field(default_factory=list)  # entries that were gone when their turn came, and are not stored
+
+    @property
+    def warnings(self) -> list[str]:
+        """One line for each entry that is not stored as it was."""
+        return [
+            *(f"{printable(path)} changed while it was read, so its stored copy may be inconsistent" for path in self.changed),
+            *(f"{printable(path)} vanished before it was read, and is not stored" for path in self.vanished),
+        ]
 
 
 @dataclass(frozen=True, slots=True)

@@ -212,6 +212,7 @@ class ContentWriter(Reader):
             NotEnoughNodes: too few nodes accepted their fragments. Running it again resumes.
         """
         from dds.client.stores.posts.choice import groupable_bytes
+        from dds.client.write.changing_source import again_if_changed
         from dds.client.write.class_choice import check_exclusions
         from dds.client.write.slow_paths import warn_if_chunking_is_slow
         from dds.content.chunking import FASTCDC
@@ -224,13 +225,16 @@ class ContentWriter(Reader):
         salt = b"" if options.key_of is None else await self._own_salt(options.key_of)
         size = groupable_bytes(source, options) if self.network.configured_ledger() else 0
         may_post, may_pay = (False, False) if size else await self._log.may_post(options)
-        with readable(source) as opened:
+
+        async def attempt() -> PutResult:
             if size and isinstance(opened, Path):
-                result = await self._groups.put(opened, size, options, progress, confirm, salt)
-            elif may_post:
-                result = await self.posting.put(opened, options, progress, total_bytes, confirm, salt, may_pay=may_pay)
-            else:
-                result = await self.storing.put(opened, options, progress, total_bytes, confirm, salt)
+                return await self._groups.put(opened, size, options, progress, confirm, salt)
+            if may_post:
+                return await self.posting.put(opened, options, progress, total_bytes, confirm, salt, may_pay=may_pay)
+            return await self.storing.put(opened, options, progress, total_bytes, confirm, salt)
+
+        with readable(source) as opened:
+            result = await again_if_changed(attempt, opened, options)
         if isinstance(opened, Path) and not opened.is_relative_to(self._home.spool_dir):
             with suppress(DDSError):  # it is stored, and an unknown source is safe
                 await asyncio.to_thread(self._catalog.sources.note, result.content, opened)

@@ -9,14 +9,25 @@ Source: IPIP-499; UnixFS specification.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
-from dds.content.block import Block, Built, Output
+from dds.content.block import Block, Built, Output, UnreadBlock
 from dds.content.dagpb import PBLink, PBNode, encode_node, link_bytes, varint_bytes
 from dds.content.hamt import ShardBuilder, hash_order
+from dds.content.leaves import encode_leaf, leaf_bytes, leaf_codec, leaf_metadata
 from dds.content.names import check_name
-from dds.content.unixfs import DIRECTORY_DATA, SYMLINK_TARGET_BYTES_MAX, DataType, UnixFSData, encode_unixfs
+from dds.content.unixfs import (
+    DIRECTORY_DATA,
+    NO_METADATA,
+    SYMLINK_TARGET_BYTES_MAX,
+    DataType,
+    Metadata,
+    UnixFSData,
+    encode_metadata,
+    encode_unixfs,
+)
 from dds.primitives.cid import CID, DAG_PB, RAW, cid_from_digest, cid_of
 from dds.primitives.errors import FormatError, InputError, SourceChangedError
 from dds.primitives.units import CHUNK_BYTES
@@ -58,10 +69,11 @@ class SizeOnly:
 
 
 class FileBuilder:
-    """Builds one file from its chunks, in order; `finish` returns its root."""
+    """Builds one file from its chunks, in order; `finish` returns its root. With `metadata`, use `take` (see leaves.py)."""
 
-    def __init__(self, out: Output) -> None:
+    def __init__(self, out: Output, metadata: Metadata | None = None) -> None:
         self._out = out
+        self._metadata = metadata
         self._levels: list[list[Built]] = [[]]  # levels[0]: leaves that have no parent yet
 
     def add(self, chunk: bytes) -> None:
@@ -71,41 +83,71 @@ class FileBuilder:
 
     def add_emitted(self, cid: CID, size_bytes: int) -> None:
         """Append a chunk that the caller has just emitted."""
-        self._push(0, Built(cid, size_bytes, size_bytes))
+        self._levels[0].append(Built(cid, size_bytes, size_bytes))
+        self._close_full()
+
+    def take(self, leaf: Block, chunk_bytes: int) -> None:
+        """Emit and append a leaf."""
+        self._close_full()  # only now is it known that a full node is not the root
+        cid = self._out.take(leaf) if isinstance(self._out, PostOrder) else self._out.emit(b"", RAW)
+        self._levels[0].append(Built(cid, leaf.size_bytes, chunk_bytes))
 
     def finish(self) -> Built:
-        """Return the root, which is the leaf itself for a single chunk, and an empty raw leaf for an empty file."""
+        """Return the root, which is the leaf itself for a single chunk, and an empty leaf for an empty file."""
         level = 0
         while True:
             waiting, higher = self._levels[level], any(self._levels[level + 1 :])
             if not higher and len(waiting) == 1:
                 return waiting[0]
             if not higher and not waiting:
-                return Built(self._out.emit(b"", RAW), 0, 0)
+                empty = encode_leaf(b"", self._metadata)
+                return Built(self._out.emit(empty, leaf_codec(self._metadata)), len(empty), 0)
             if waiting:
-                self._close(level)
+                self._close(level, NO_METADATA if higher else self._metadata or NO_METADATA)
             level += 1
 
-    def _push(self, level: int, child: Built) -> None:
-        if level == len(self._levels):
-            self._levels.append([])
-        self._levels[level].append(child)
-        if len(self._levels[level]) == FILE_LINKS_MAX:
-            self._close(level)
+    def _close_full(self) -> None:
+        level = 0
+        while len(self._levels[level]) == FILE_LINKS_MAX:
+            self._close(level, NO_METADATA)
+            level += 1
 
-    def _close(self, level: int) -> None:
+    def _close(self, level: int, metadata: Metadata) -> None:
         """Emit the parent of a level's waiting nodes, directly after its last child as post-order requires."""
         children, self._levels[level] = self._levels[level], []
-        block = _file_node(children)
+        block = _file_node(children, metadata)
         filesize = sum(child.filesize for child in children)
         tsize = len(block) + sum(child.tsize for child in children)
-        self._push(level + 1, Built(self._out.emit(block, DAG_PB), tsize, filesize))
+        if level + 1 == len(self._levels):
+            self._levels.append([])
+        self._levels[level + 1].append(Built(self._out.emit(block, DAG_PB), tsize, filesize))
 
 
-def _file_node(children: list[Built]) -> bytes:
+def _file_node(children: list[Built], metadata: Metadata) -> bytes:
     sizes = tuple(child.filesize for child in children)
     links = tuple(PBLink(child.cid, b"", child.tsize) for child in children)  # empty, not absent, as in other software
-    return encode_node(PBNode(links, encode_unixfs(UnixFSData(DataType.FILE, filesize=sum(sizes), blocksizes=sizes))))
+    data = UnixFSData(DataType.FILE, filesize=sum(sizes), blocksizes=sizes, metadata=metadata)
+    return encode_node(PBNode(links, encode_unixfs(data)))
+
+
+def measure_file(out: Output, chunk_sizes: Sequence[int], metadata: Metadata | None) -> Built:
+    """The sizes of a file with such chunks. `out` is a SizeOnly."""
+    builder = FileBuilder(out, metadata)
+    of_leaves = leaf_metadata(metadata, len(chunk_sizes))
+    for size in chunk_sizes:
+        builder.take(UnreadBlock(_ANY_CID[RAW], leaf_bytes(size, of_leaves), bytes), size)
+    return builder.finish()
+
+
+def measure_fixed_file(out: Output, size: int, metadata: Metadata | None) -> Built:
+    """Like `measure_file`, for the fixed chunker. `out` sees the file as one block."""
+    if 0 < size <= CHUNK_BYTES:
+        tsize = leaf_bytes(size, metadata)
+    elif metadata is None:
+        tsize = fixed_file_tsize(size)
+    else:
+        tsize = measure_file(SizeOnly(), [min(CHUNK_BYTES, size - at) for at in range(0, size, CHUNK_BYTES)], metadata).tsize
+    return Built(out.emit(b"", RAW), tsize, size)
 
 
 def fixed_file_tsize(size: int) -> int:
@@ -131,7 +173,7 @@ def _node_sizes(runs: list[tuple[int, int, int]]) -> tuple[int, int]:
     return links + 1 + varint_bytes(data) + data, filesize
 
 
-def build_symlink(out: Output, target: bytes) -> Built:
+def build_symlink(out: Output, target: bytes, metadata: Metadata = NO_METADATA) -> Built:
     """Emit a symbolic link's node.
 
     Raises:
@@ -139,26 +181,28 @@ def build_symlink(out: Output, target: bytes) -> Built:
     """
     if not 0 < len(target) <= SYMLINK_TARGET_BYTES_MAX:
         raise InputError(f"a symbolic link's target has {len(target)} bytes; it must have 1 to {SYMLINK_TARGET_BYTES_MAX}")
-    block = encode_node(PBNode((), encode_unixfs(UnixFSData(DataType.SYMLINK, data=target))))
+    block = encode_node(PBNode((), encode_unixfs(UnixFSData(DataType.SYMLINK, data=target, metadata=metadata))))
     return Built(out.emit(block, DAG_PB), len(block), 0)
 
 
-def basic_directory_bytes(entries: Iterable[tuple[bytes, int]]) -> int:
+def basic_directory_bytes(entries: Iterable[tuple[bytes, int]], metadata: Metadata = NO_METADATA) -> int:
     """Serialized bytes of the basic directory with these (name, tsize)."""
-    return _EMPTY_DIRECTORY_BYTES + sum(link_bytes(len(name), tsize) for name, tsize in entries)
+    return (
+        _EMPTY_DIRECTORY_BYTES + len(encode_metadata(metadata)) + sum(link_bytes(len(name), tsize) for name, tsize in entries)
+    )
 
 
-def needs_shards(entries: Iterable[tuple[bytes, int]]) -> bool:
+def needs_shards(entries: Iterable[tuple[bytes, int]], metadata: Metadata = NO_METADATA) -> bool:
     """Whether a directory with these (name, tsize) is sharded: its basic block would exceed BASIC_DIRECTORY_BYTES_MAX."""
-    return basic_directory_bytes(entries) > BASIC_DIRECTORY_BYTES_MAX
+    return basic_directory_bytes(entries, metadata) > BASIC_DIRECTORY_BYTES_MAX
 
 
-def needs_shards_by_names(names: Iterable[bytes]) -> bool | None:
+def needs_shards_by_names(names: Iterable[bytes], metadata: Metadata = NO_METADATA) -> bool | None:
     """Like `needs_shards`, from the names alone; None if it depends on the sizes (about 4,200 to 4,800 entries)."""
-    least = most = _EMPTY_DIRECTORY_BYTES
-    for name in names:
-        least += link_bytes(len(name), 0)
-        most += link_bytes(len(name), _TSIZE_MAX)
+    least = most = _EMPTY_DIRECTORY_BYTES + len(encode_metadata(metadata))
+    for length, count in Counter(map(len, names)).items():
+        least += count * link_bytes(length, 0)
+        most += count * link_bytes(length, _TSIZE_MAX)
     if most <= BASIC_DIRECTORY_BYTES_MAX:
         return False
     return True if least > BASIC_DIRECTORY_BYTES_MAX else None
@@ -175,9 +219,10 @@ class DirectoryBuilder:
         LimitError: two names with the same 64-bit hash in a sharded directory.
     """
 
-    def __init__(self, out: Output, names: Iterable[bytes], *, sharded: bool) -> None:
+    def __init__(self, out: Output, names: Iterable[bytes], *, sharded: bool, metadata: Metadata = NO_METADATA) -> None:
         self._out = out
         self._sharded = sharded
+        self._metadata = metadata
         given = list(names)
         for name in given:
             check_name(name)
@@ -186,7 +231,7 @@ class DirectoryBuilder:
         self.order: list[bytes] = hash_order(given) if sharded else sorted(given)
         self._shards = ShardBuilder(out, self.order) if sharded else None
         self._links: list[PBLink] = []
-        self._basic_bytes = _EMPTY_DIRECTORY_BYTES
+        self._basic_bytes = _EMPTY_DIRECTORY_BYTES + len(encode_metadata(metadata))
         self._next = 0
 
     def add(self, name: bytes, child: Built) -> None:
@@ -199,6 +244,13 @@ class DirectoryBuilder:
         else:
             self._links.append(PBLink(child.cid, name, child.tsize))
 
+    def drop(self, name: bytes) -> None:
+        """Leave out an entry. Call it before adding the preceding one, whose shard depends on its successor."""
+        at = self.order.index(name, self._next)
+        del self.order[at]
+        if self._shards is not None:
+            self._shards.drop(at)
+
     def finish(self) -> Built:
         """Return the directory's root.
 
@@ -209,20 +261,29 @@ class DirectoryBuilder:
         if (self._basic_bytes > BASIC_DIRECTORY_BYTES_MAX) != self._sharded:
             raise SourceChangedError("a directory's entries changed their sizes while it was read")
         if self._shards is not None:
-            return self._shards.finish()
-        block = encode_node(PBNode(tuple(self._links), DIRECTORY_DATA))
+            return self._shards.finish(self._metadata)
+        block = encode_node(PBNode(tuple(self._links), DIRECTORY_DATA + encode_metadata(self._metadata)))
         tsize = len(block) + sum(link.tsize or 0 for link in self._links)
         return Built(self._out.emit(block, DAG_PB), tsize, 0)
 
 
-def build_directory(out: Output, entries: Mapping[bytes, Built]) -> Built:
+def build_directory(out: Output, entries: Mapping[bytes, Built], metadata: Metadata = NO_METADATA) -> Built:
     """Build a directory over existing entries.
 
     Positions are correct only if `out` received the entries' blocks in this directory's order. Any order will do if only the
     ContentID or the sizes are needed.
     """
-    sharded = needs_shards((name, child.tsize) for name, child in entries.items())
-    builder = DirectoryBuilder(out, entries, sharded=sharded)
+    sharded = needs_shards(((name, child.tsize) for name, child in entries.items()), metadata)
+    builder = DirectoryBuilder(out, entries, sharded=sharded, metadata=metadata)
     for name in builder.order:
         builder.add(name, entries[name])
     return builder.finish()
+
+
+def measure_directory(out: Output, entries: Mapping[bytes, Built], metadata: Metadata) -> Built:
+    """Like `build_directory` for a SizeOnly, but a basic directory is not encoded."""
+    own_bytes = basic_directory_bytes(((name, child.tsize) for name, child in entries.items()), metadata)
+    if own_bytes > BASIC_DIRECTORY_BYTES_MAX:
+        return build_directory(out, entries, metadata)
+    check_name(max(entries, key=len, default=b"-"))  # a file system's names can only be too long
+    return Built(out.emit(b"", DAG_PB), own_bytes + sum(child.tsize for child in entries.values()), 0)

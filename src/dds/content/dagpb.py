@@ -46,7 +46,7 @@ class PBNode(NamedTuple):
 
 def varint_bytes(value: int) -> int:
     """How many bytes the varint of a non-negative integer takes."""
-    return max(1, (value.bit_length() + 6) // 7)
+    return (value.bit_length() + 6) // 7 or 1
 
 
 def link_bytes(name_bytes: int, tsize: int) -> int:

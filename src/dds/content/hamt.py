@@ -15,7 +15,7 @@ import mmh3
 
 from dds.content.block import Built
 from dds.content.dagpb import PBLink, PBNode, encode_node
-from dds.content.unixfs import MURMUR3_X64_64, DataType, UnixFSData, encode_unixfs
+from dds.content.unixfs import MURMUR3_X64_64, NO_METADATA, DataType, Metadata, UnixFSData, encode_unixfs
 from dds.primitives.cid import DAG_PB
 from dds.primitives.errors import LimitError
 
@@ -46,7 +46,7 @@ class ShardBuilder:
 
     def __init__(self, out: Output, names: list[bytes]) -> None:
         self._out = out
-        self._names = names
+        self._names = list(names)
         self._keys = [name_hash(name) for name in names]
         self._next = 0
         self._path = b""  # buckets from the root to the innermost open shard
@@ -70,21 +70,26 @@ class ShardBuilder:
         while len(self._path) > behind:  # close now: the next entry's blocks must come after the shards that end here
             self._close()
 
-    def finish(self) -> Built:
-        return self._emit(self._open.pop())
+    def drop(self, at: int) -> None:
+        """See `DirectoryBuilder.drop`."""
+        del self._names[at], self._keys[at]
+
+    def finish(self, metadata: Metadata = NO_METADATA) -> Built:
+        return self._emit(self._open.pop(), metadata)
 
     def _close(self) -> None:
         built = self._emit(self._open.pop())
         bucket, self._path = self._path[-1], self._path[:-1]
         self._open[-1].append((bucket, PBLink(built.cid, b"%02X" % bucket, built.tsize)))
 
-    def _emit(self, links: list[tuple[int, PBLink]]) -> Built:
+    def _emit(self, links: list[tuple[int, PBLink]], metadata: Metadata = NO_METADATA) -> Built:
         bits = sum(1 << bucket for bucket, _ in links)
         data = UnixFSData(
             DataType.HAMT_SHARD,
             data=bits.to_bytes((bits.bit_length() + 7) // 8, "big"),
             hash_type=MURMUR3_X64_64,
             fanout=FANOUT,
+            metadata=metadata,
         )
         block = encode_node(PBNode(tuple(link for _, link in links), encode_unixfs(data)))
         return Built(self._out.emit(block, DAG_PB), len(block) + sum(link.tsize or 0 for _, link in links), 0)

@@ -52,12 +52,15 @@ class OriginPut(Message, frozen=True):
     exclude: tuple[str, ...] = ()
     sealed: bool = False
     cost_max: int | None = None  # the accepted quote; a request passes it in the query instead
+    preserve_mode: bool = False
+    preserve_mtime: bool = False
 
 
 def encode_put(put: OriginPut) -> bytes:
     """Omit trailing fields that have their defaults: a daemon of an older release does not know them."""
     fields = [getattr(put, name) for name in put.__struct_fields__]
-    unused = 0 if put.cost_max is not None else 1 if put.sealed else 2 if put.exclude else 3
+    are_used = put.preserve_mtime, put.preserve_mode, put.cost_max is not None, put.sealed, bool(put.exclude), True
+    unused = are_used.index(True)
     return msgspec.msgpack.encode(fields[: len(fields) - unused])
 
 

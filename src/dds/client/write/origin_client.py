@@ -125,6 +125,8 @@ class OriginClient:
             as_meant(options.exclude, source),  # a daemon of an older release takes patterns literally
             options.sealed,
             cost_max,
+            options.preserve_mode,
+            options.preserve_mtime,
         )
         if options.ack == LOCAL:
             return await self._keep(put, progress)

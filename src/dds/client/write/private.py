@@ -20,6 +20,7 @@ from typing import BinaryIO, Final
 
 from dds.client.results import Progress, PutOptions
 from dds.client.write._ciphertext import Ciphertext
+from dds.client.write.changing_source import reading_options
 from dds.client.write.put import KeptSource
 from dds.client.write.put_source import file_cache
 from dds.client.write.resume_key import private_key
@@ -35,7 +36,7 @@ from dds.protocol.quote import packed_bytes_max
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.disk.scratch import make_scratch
 from dds.storage.trees._file_cache import FileCache, Unread
-from dds.storage.trees.source import BuiltTree, SourceOptions, build_dag, build_stream
+from dds.storage.trees.source import BuiltTree, build_dag, build_stream
 
 LINK_BYTES_MAX: Final = 64  # what one chunk adds to the DAG nodes above it
 
@@ -66,7 +67,8 @@ class PrivateSource:
         self.unread = Unread()
         # Content-defined chunks hide file boundaries, and still deduplicate when data is inserted before them.
         self.options = replace(options, chunker=FASTCDC, exclude=(), private=False, key_of=None)
-        self._source, self._how, self._keys, self._progress = source, SourceOptions.of(options), keys, progress
+        self.options = replace(self.options, preserve_mode=False, preserve_mtime=False)  # only the plaintext has them
+        self._source, self._how, self._keys, self._progress = source, reading_options(options), keys, progress
         self._name, self._blocks, self._is_stopped = name_of(source), 0, False
 
     @property

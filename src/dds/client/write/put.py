@@ -31,6 +31,7 @@ from dds.client.payment.put_payment import PutPayment
 from dds.client.results import Payment, Progress, PutOptions, PutResult, noted_class, noted_geometry
 from dds.client.write._earlier_copy import EarlierCopyStays, Replacement
 from dds.client.write.anchor_source import anchor_tree
+from dds.client.write.changing_source import reading_options, with_changes
 from dds.client.write.dedup import NETWORK, Reuse
 from dds.client.write.lookahead import LookAhead
 from dds.client.write.missing import find_missing
@@ -67,7 +68,7 @@ from dds.protocol.nines import bent_subnets, stated_nines
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
 from dds.storage.fragments.manifest_order import parse_stored
 from dds.storage.trees._file_cache import Unread
-from dds.storage.trees.source import BuiltTree, SourceOptions
+from dds.storage.trees.source import BuiltTree
 from dds.transport.heap import return_freed
 from dds.transport.link import Operation
 from dds.wire.manifest import INLINE_BODY_BYTES_MAX, Manifest, SegmentRow
@@ -345,7 +346,7 @@ class Put:
             packer.room(source.room)
             return anchor_tree(source.room)
         with file_cache(self.spool_dir, source, self.options, self.unread) as cache:
-            reader = SourceReader(source, SourceOptions.of(self.options), lambda: self._stop, cache=cache)
+            reader = SourceReader(source, reading_options(self.options), lambda: self._stop, cache=cache)
             built = reader.read(sink)
             ahead.finish(packer)
             may_copy = reader.is_repeatable and not self.packed.segments  # a pack has already chosen for all its objects
@@ -488,7 +489,7 @@ class Put:
         losses = self._segments.stored.losses_survived(self._rows, m)
         payment = None if self.desk is None else self.desk.payment()
         shortened = [payment.shortens_others] if payment is not None and payment.shortens_others else []
-        return PutResult(
+        result = PutResult(
             content=manifest.content,
             kind=manifest.kind,
             files=self._built.files,
@@ -514,3 +515,4 @@ class Put:
             unread_files=self.unread.files,
             nines=stated_nines(health, params, len(self.network.storing_nodes()), subnets, held_bytes),
         )
+        return with_changes(result, self._built)

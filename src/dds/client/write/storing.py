@@ -25,6 +25,7 @@ from dds.client.payment.put_payment import NO_NODES, PutPayment, open_payment
 from dds.client.payment.registry import NodeCounts, Supply
 from dds.client.results import Progress, PutOptions, PutResult, on_network
 from dds.client.write.anchor_source import Filler, has_rooms
+from dds.client.write.changing_source import with_changes
 from dds.client.write.class_choice import Choice, Explanation, choose_class, explain_put, fit_network, narrow, widen
 from dds.client.write.importing import CarSources, ImportedRoot, facts_of_dag, kept_source, notes_of, read_car
 from dds.client.write.inherited_term import inherited_term_notes
@@ -323,7 +324,7 @@ class Storing:
             await asyncio.to_thread(self._catalog.care.note_private, result.content, note)
             await asyncio.to_thread(self._catalog.care.guard, cid_text(result.content))  # a get may use this as the file name
             result = replace(result, kind=plain.kind, files=plain.files, content_bytes=plain.content_bytes, link=link)
-            result = replace(result, unread_files=put.private.unread.files)
+            result = with_changes(replace(result, unread_files=put.private.unread.files), plain)
         return replace(result, notes=put.choice.notes_before(result.notes))
 
     async def store(

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from dds.client.results import PutOptions
+from dds.client.write.changing_source import reading_options
 from dds.client.write.lookahead import BATCH_BLOCKS_MAX
 from dds.client.write.put_source import Source, SourceReader, file_cache
 from dds.content.block import Block
@@ -22,7 +23,6 @@ from dds.primitives.units import MIB
 from dds.storage.client_state._sources import source_of
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.trees._file_cache import CACHE_NAME, FileCache, Unread
-from dds.storage.trees.source import SourceOptions
 
 PROBE_BYTES_MAX: Final = 16 * MIB  # a file that begins with this much unknown data counts as new
 BEGUN: Final = b"begun"
@@ -104,7 +104,7 @@ def survey_source(
 
     try:
         with file_cache(spool_dir, source, options, unread) as cache:
-            SourceReader(source, SourceOptions.of(options), lambda: False, cache=cache).read(take)
+            SourceReader(source, reading_options(options), lambda: False, cache=cache).read(take)
     except _Unrelated:
         return None
     found.add(batch, catalog)

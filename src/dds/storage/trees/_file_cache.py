@@ -12,16 +12,18 @@ import logging
 import os
 import struct
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Final, Self, TypeVar
+from typing import Final, NamedTuple, Self, TypeVar
 
 from dds import platforms
-from dds.content.block import Block, Built, Output, UnreadBlock
-from dds.content.builder import FileBuilder, PostOrder
+from dds.content.block import Built, Output, UnreadBlock
+from dds.content.builder import FileBuilder
+from dds.content.leaves import leaf_bytes, leaf_metadata
+from dds.content.unixfs import SECOND_NS, Metadata, encode_metadata
 from dds.platforms._mounts import file_system
-from dds.primitives.cid import CID, RAW, codec_of
+from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, SourceChangedError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.units import MIB
@@ -36,7 +38,6 @@ log = logging.getLogger(__name__)
 CACHE_NAME: Final = "file-cache.db"
 CHUNK: Final = struct.Struct(">36sI")  # its CID and size
 HALF_KEY_BYTES: Final = 16  # a file's key is the hash of its directory, then that of its name
-SECOND_NS: Final = 10**9
 RACY_NS: Final = SECOND_NS // 4  # a file this young could change again and keep its times
 RACY_COARSE_NS: Final = 3 * SECOND_NS  # the same where times are whole seconds; FAT's are even ones
 REAL_TIME_NS_MIN: Final = 10**9 * SECOND_NS  # 2001. Reproducible images give all versions of a file one earlier time
@@ -61,6 +62,21 @@ def is_settled(times_ns: tuple[int, int], now_ns: int) -> bool:
     """Whether any later change will give a file other times than these."""
     racy_ns = RACY_NS if all(each % SECOND_NS for each in times_ns) else RACY_COARSE_NS
     return REAL_TIME_NS_MIN < max(times_ns) < now_ns - racy_ns
+
+
+class FileState(NamedTuple):
+    """What the file system says about a file, and the part of that which is stored with it."""
+
+    device: int
+    inode: int
+    size_bytes: int
+    times_ns: tuple[int, int]  # of the last modification and the last change
+    is_generated: bool  # it occupies no blocks, as in /sys
+    metadata: Metadata | None
+
+    def encode(self) -> bytes:
+        state = b"%d %d %d %d;" % (self.size_bytes, self.inode, *self.times_ns)
+        return state if self.metadata is None else state + encode_metadata(self.metadata)  # a lone leaf's CID depends on it
 
 
 class Unread:
@@ -95,35 +111,42 @@ class FileCache:
         if self._db is not None:
             self._db.close()
 
-    def build_file(self, fd: int, path: bytes, chunker: str, out: Output, read: Callable[[Output], Built]) -> Built:
-        """Build the open file at this absolute path from the cache, or else with `read`. Raises OSError."""
-        if self._path is None or len(path) > PATH_BYTES_MAX:
-            return read(out)
-        now_ns, status = time.time_ns(), os.fstat(fd)
-        if not self._shows_changes(path, status.st_dev):  # before any lookup: earlier releases recorded such files
-            return read(out)
-        times_ns = status.st_mtime_ns, platforms.changed_ns(fd, status)
+    def now_ns(self) -> int:
+        return time.time_ns()
+
+    def replay(self, path: bytes, chunker: str, state: FileState, out: Output, on_found: Callable[[], None]) -> Built | None:
+        """Build the file at this absolute path if it is unchanged. `on_found` is called before its first block is emitted."""
+        key, row = self._file_row(path, chunker, state)
+        if row is None or not (chunks := self._checked(key, state.encode(), row)):
+            return None
+        on_found()
+        self._unread_bytes.setdefault(key, state.size_bytes)
+        builder = FileBuilder(out, state.metadata)
+        metadata = leaf_metadata(state.metadata, len(chunks) // CHUNK.size)
+        is_large = state.size_bytes >= LARGE_FILE_BYTES_MIN
+        offset = 0
+        for cid, size_bytes in CHUNK.iter_unpack(chunks):
+            load = partial(self._load, key, path, offset, size_bytes, cid, metadata)
+            builder.take(UnreadBlock(cid, leaf_bytes(size_bytes, metadata), load, may_reread=is_large), size_bytes)
+            offset += size_bytes
+        return builder.finish()
+
+    def learn(self, path: bytes, chunker: str, state: FileState, chunks: bytes, began_ns: int) -> None:
+        """Record a reading that began at that time. `chunks` is empty if they cannot be trusted."""
+        if key := self._file_row(path, chunker, state)[0]:
+            self._unread_bytes[key] = 0
+            if chunks and not state.is_generated and is_settled(state.times_ns, began_ns):
+                self.note(key, state.encode(), chunks)
+
+    def _file_row(self, path: bytes, chunker: str, state: FileState) -> tuple[bytes, Row | None]:
+        """The key is empty if the cache does not apply. No lookup is made then: earlier releases recorded such files."""
+        if self._path is None or len(path) > PATH_BYTES_MAX or not self._shows_changes(path, state.device):
+            return b"", None
         directory, _, name = path.replace(os.sep.encode(), b"/").rpartition(b"/")
         prefix, rows = self._directory(directory + b"/")
-        key = prefix + tagged_hash(b"dds/file-cache-name/v1", chunker.encode(), b"/", name)[:HALF_KEY_BYTES]
-        state = b"%d %d %d %d;" % (status.st_size, status.st_ino, *times_ns)
-        if chunks := self._checked(key, state, rows.get(key)):
-            self._unread_bytes.setdefault(key, status.st_size)
-            return _replay(self._blocks(key, path, chunks, status.st_size), out)
-        self._unread_bytes[key] = 0
-        is_generated = getattr(status, "st_blocks", None) == 0  # as in /sys
-        if is_generated or not (isinstance(out, PostOrder) and status.st_size and is_settled(times_ns, now_ns)):
-            return read(out)
-        seen = bytearray()
-
-        def record(block: Block, _position: int) -> None:
-            if codec_of(out.take(block)) == RAW:
-                seen.extend(CHUNK.pack(block.cid, block.size_bytes))
-
-        built = read(PostOrder(record))
-        if built.filesize == status.st_size:  # if it has changed meanwhile, `state` never matches again
-            self.note(key, state, bytes(seen))
-        return built
+        leaves = b"/" if state.metadata is None else b" dag-pb/"
+        key = prefix + tagged_hash(b"dds/file-cache-name/v1", chunker.encode(), leaves, name)[:HALF_KEY_BYTES]
+        return key, rows.get(key)
 
     def _shows_changes(self, path: bytes, device: int) -> bool:
         if device not in self._is_sound:
@@ -166,18 +189,11 @@ class FileCache:
             self.note(key, state, chunks)
         return chunks
 
-    def _blocks(self, key: bytes, path: bytes, chunks: bytes, file_bytes: int) -> Iterator[Block]:
-        offset = 0
-        for cid, size_bytes in CHUNK.iter_unpack(chunks):
-            load = partial(self._load, key, path, offset, size_bytes, cid)
-            yield UnreadBlock(cid, size_bytes, load, may_reread=file_bytes >= LARGE_FILE_BYTES_MIN)
-            offset += size_bytes
-
-    def _load(self, key: bytes, path: bytes, offset: int, size_bytes: int, cid: CID) -> bytes:
+    def _load(self, key: bytes, path: bytes, offset: int, size_bytes: int, cid: CID, metadata: Metadata | None) -> bytes:
         """May be called in any thread, also after the reading has ended."""
         self._unread_bytes[key] -= size_bytes
         try:
-            return reread_chunk(path, path.decode("utf-8", "backslashreplace"), offset, size_bytes, cid)
+            return reread_chunk(path, path.decode("utf-8", "backslashreplace"), offset, size_bytes, cid, metadata)
         except SourceChangedError:
             self._pending.pop(key, None)
             with FileCache(self._path) as again:  # or a change that kept the times would fail every put
@@ -208,10 +224,3 @@ class FileCache:
 
 def _digest(key: bytes, state: bytes, chunks: bytes) -> bytes:
     return tagged_hash(b"dds/file-cache-row/v1", key, state, chunks)
-
-
-def _replay(blocks: Iterator[Block], out: Output) -> Built:
-    builder = FileBuilder(out)
-    for block in blocks:
-        builder.add_emitted(out.take(block) if isinstance(out, PostOrder) else out.emit(b"", RAW), block.size_bytes)
-    return builder.finish()

@@ -40,6 +40,9 @@ class Caveats:
     has_well_known: bool = False  # at the root, and skipped as hidden
     has_headers_file: bool = False
     problems: dict[str, list[str]] = field(default_factory=dict)  # by file, for the first EXAMPLES_MAX files
+    changed: list[bytes] = field(default_factory=list)  # files that may be torn
+    vanished: list[bytes] = field(default_factory=list)  # entries that were listed, but gone when their turn came
+    outdated: Tally = field(default_factory=Tally)  # directories that changed after they were listed
 
     def add_problems(self, file: bytes, problems: Sequence[str]) -> None:
         if problems and len(self.problems) < EXAMPLES_MAX:

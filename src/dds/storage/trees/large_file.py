@@ -18,7 +18,9 @@ from dds import platforms
 from dds.content.block import Block, Built
 from dds.content.builder import FileBuilder, PostOrder
 from dds.content.chunking import Chunker, read_chunks
-from dds.primitives.cid import CID, cid_of, cids_of
+from dds.content.leaves import leaf_block, leaf_blocks, leaf_metadata
+from dds.content.unixfs import Metadata
+from dds.primitives.cid import CID
 from dds.primitives.errors import SourceChangedError
 from dds.primitives.lanes import KERNEL
 from dds.primitives.units import MIB
@@ -29,30 +31,43 @@ OPEN_FILES_MAX: Final = 64  # in this process; the blocks of further files are s
 _open_files: weakref.WeakSet[_OpenFile] = weakref.WeakSet()
 
 
-def build_large_file(fd: int, where: str, chunker: Chunker, out: PostOrder) -> Built:
+def build_large_file(
+    fd: int,
+    where: str,
+    chunker: Chunker,
+    out: PostOrder,
+    *,
+    metadata: Metadata | None = None,
+    bytes_max: int | None = None,
+    on_leaf: Callable[[CID, int], None] = lambda cid, chunk_bytes: None,
+) -> Built:
     """`fd` is the caller's to close. `where` names the file in errors.
 
     Raises:
         OSError
     """
     file = _OpenFile(fd, where) if len(_open_files) < OPEN_FILES_MAX else None
-    builder, offset = FileBuilder(out), 0
-    chunks = read_chunks(_reader(fd), chunker)
-    while batch := list(islice(chunks, KERNEL.lanes)):
-        for chunk, cid in zip(batch, cids_of(batch), strict=True):
-            out.take(Block(cid, chunk, None if file is None else partial(file.reread, offset, len(chunk), cid)))
-            builder.add_emitted(cid, len(chunk))
+    builder = FileBuilder(out, metadata)
+    offset = count = 0
+    chunks = read_chunks(sequential_reader(fd, bytes_max), chunker)
+    while batch := list(islice(chunks, max(2, KERNEL.lanes))):  # two show that the first is not the root
+        count += len(batch)
+        of_leaves = leaf_metadata(metadata, count)
+        for chunk, leaf in zip(batch, leaf_blocks(batch, of_leaves), strict=True):
+            reread = None if file is None else partial(file.reread, offset, len(chunk), leaf.cid, of_leaves)
+            builder.take(Block(leaf.cid, leaf.data, reread), len(chunk))
+            on_leaf(leaf.cid, len(chunk))
             offset += len(chunk)
     return builder.finish()
 
 
-def _reader(fd: int) -> Callable[[int], bytes]:
+def sequential_reader(fd: int, bytes_max: int | None = None) -> Callable[[int], bytes]:
     """Read from the start without the file's position, which a concurrent `reread` moves on Windows."""
     at = 0
 
     def read(size_bytes: int) -> bytes:
         nonlocal at
-        data = platforms.pread(fd, size_bytes, at)
+        data = platforms.pread(fd, size_bytes if bytes_max is None else min(size_bytes, bytes_max - at), at)
         at += len(data)
         return data
 
@@ -65,12 +80,14 @@ class _OpenFile:
         weakref.finalize(self, os.close, self._fd)
         _open_files.add(self)
 
-    def reread(self, offset: int, size_bytes: int, cid: CID) -> bytes:
-        return reread_chunk(self._fd, self._where, offset, size_bytes, cid)
+    def reread(self, offset: int, size_bytes: int, cid: CID, metadata: Metadata | None = None) -> bytes:
+        return reread_chunk(self._fd, self._where, offset, size_bytes, cid, metadata)
 
 
-def reread_chunk(file: int | bytes, where: str, offset: int, size_bytes: int, cid: CID) -> bytes:
-    """Read a chunk from a descriptor or a path. Raises SourceChangedError unless it matches its CID."""
+def reread_chunk(
+    file: int | bytes, where: str, offset: int, size_bytes: int, cid: CID, metadata: Metadata | None = None
+) -> bytes:
+    """Read a leaf from a descriptor or a path. Raises SourceChangedError unless it matches its CID."""
     chunk = b""
     try:
         with ExitStack() as closing:
@@ -81,9 +98,10 @@ def reread_chunk(file: int | bytes, where: str, offset: int, size_bytes: int, ci
                 chunk += more
     except OSError as error:
         raise _changed(where, f"cannot be read again: {error.strerror}") from error
-    if cid_of(chunk) != cid:
+    leaf = leaf_block(chunk, metadata)
+    if leaf.cid != cid:
         raise _changed(where, "changed while it was being stored")
-    return chunk
+    return leaf.data
 
 
 def _changed(where: str, what: str) -> SourceChangedError:

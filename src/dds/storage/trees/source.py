@@ -3,7 +3,8 @@
 Regular files, directories (even empty ones) and symbolic links become content. Hidden entries (names that start with a dot) are
 included only on request, and patterns may exclude entries (ignoring.py). Any other kind of file is an error that names it.
 Names are the file system's bytes. The given path is followed (named_path.py); links below it are followed only on request. A
-file or directory that changes while it is read is an error. content/builder.py defines the DAG's shape.
+change that reading again (file_reader.py) does not resolve is an error, or with `may_change` a caveat. content/builder.py
+defines the DAG's shape.
 
 Directories are walked relative to an open descriptor, one at a time, without recursion: neither depth nor path length nor the
 number of open files limits the tree.
@@ -15,6 +16,7 @@ import errno
 import os
 import stat
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
@@ -27,30 +29,32 @@ from dds.content.builder import (
     PostOrder,
     Sink,
     SizeOnly,
-    build_directory,
     build_symlink,
-    fixed_file_tsize,
+    measure_directory,
     needs_shards,
     needs_shards_by_names,
 )
-from dds.content.chunking import FIXED, Chunker, make_chunker, read_chunks
+from dds.content.chunking import FIXED, make_chunker, read_chunks
 from dds.content.expand import DIRECTORY_DEPTH_MAX
 from dds.content.redirect_rules import RULES_BYTES_MAX, RULES_NAME, parse_rules
-from dds.primitives.cid import CID, RAW
+from dds.content.unixfs import NO_METADATA, Metadata
+from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError, SourceChangedError
 from dds.primitives.units import CHUNK_BYTES
-from dds.storage.homes.keyfile import is_key
+from dds.storage.homes.keyfile import KEY_SUFFIX, is_key
+from dds.storage.trees._file_cache import PATH_BYTES_MAX, FileCache
 from dds.storage.trees._typed_patterns import as_meant
 from dds.storage.trees.caveats import HEADERS_FILE, WELL_KNOWN, Caveats, leaves_content
+from dds.storage.trees.file_reader import FileReader
 from dds.storage.trees.ignoring import IGNORE_FILE, IGNORE_FILE_BYTES_MAX, Ignoring, Judge, patterns_text, unusable_lines
-from dds.storage.trees.large_file import LARGE_FILE_BYTES_MIN, build_large_file
+from dds.storage.trees.large_file import LARGE_FILE_BYTES_MIN
 from dds.storage.trees.named_path import kind_text, status_of
 
 if TYPE_CHECKING:
-    from dds.storage.trees._file_cache import FileCache
     from dds.storage.trees._pattern_check import PatternUse
 
 FOLLOWED_DEPTH_MAX: Final = 40  # symbolic links to directories on the way to one entry, as in the kernel's own limit
+_ALL_MAY_READ: Final = stat.S_IRUSR | stat.S_IRGRP | stat.S_IROTH
 _ANY_MAY_RUN: Final = stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH
 _OPEN = os.O_RDONLY | platforms.O_NOWAIT  # not blocking: a pipe must not hang us before we can refuse it
 _OPEN_DIRECTORY = _OPEN | platforms.O_DIRECTORY
@@ -64,10 +68,27 @@ class SourceOptions:
     hidden: bool = False
     follow_symlinks: bool = False
     exclude: tuple[str, ...] = ()  # patterns as in .gitignore, relative to the root
+    preserve_mode: bool = False
+    preserve_mtime: bool = False
+    may_change: bool = False  # changes inside a directory become caveats, which the caller must report
 
     @classmethod
     def of(cls, chosen: Chosen) -> SourceOptions:
-        return cls(chosen.chunker, chosen.hidden, chosen.follow_symlinks, tuple(chosen.exclude))
+        return cls(
+            chosen.chunker,
+            chosen.hidden,
+            chosen.follow_symlinks,
+            tuple(chosen.exclude),
+            chosen.preserve_mode,
+            chosen.preserve_mtime,
+        )
+
+    def metadata_of(self, status: os.stat_result) -> Metadata | None:
+        """What is stored about an entry. Like Kubo, omit the mode of a link, and a file's mode of 0."""
+        if not (self.preserve_mode or self.preserve_mtime):
+            return None
+        has_mode = self.preserve_mode and not stat.S_ISLNK(status.st_mode) and status.st_mode != stat.S_IFREG
+        return Metadata(stat.S_IMODE(status.st_mode) if has_mode else None, status.st_mtime_ns if self.preserve_mtime else None)
 
 
 class Chosen(Protocol):
@@ -81,6 +102,10 @@ class Chosen(Protocol):
     def follow_symlinks(self) -> bool: ...
     @property
     def exclude(self) -> tuple[str, ...]: ...
+    @property
+    def preserve_mode(self) -> bool: ...
+    @property
+    def preserve_mtime(self) -> bool: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,15 +158,11 @@ class Readable(Protocol):
 
 def build_stream(stream: Readable, options: SourceOptions, sink: Sink) -> BuiltTree:
     """Build the DAG of one file from a stream of unknown length, for example standard input; like `build_dag` otherwise."""
-    built = _build_file(stream.read, make_chunker(options.chunker), PostOrder(sink))
-    return BuiltTree(built, 1, 0, 0, built.filesize)
-
-
-def _build_file(read: Callable[[int], bytes], chunker: Chunker, out: Output) -> Built:
-    builder = FileBuilder(out)
-    for chunk in read_chunks(read, chunker):
+    builder = FileBuilder(PostOrder(sink))
+    for chunk in read_chunks(stream.read, make_chunker(options.chunker)):
         builder.add(chunk)
-    return builder.finish()
+    built = builder.finish()
+    return BuiltTree(built, 1, 0, 0, built.filesize)
 
 
 def compute_cid(path: Path, options: SourceOptions | None = None) -> CID:
@@ -189,10 +210,14 @@ def list_tree(path: Path, options: SourceOptions, use: PatternUse) -> Caveats:
     return _Listing(path, replace(options, chunker=FIXED), SizeOnly(), use=use).run().not_kept.caveats
 
 
+class _Gone(Exception):
+    """A listed entry no longer exists, or is now of another kind."""
+
+
 class _Frame:
     """A directory that is being read: `todo` in the order that its builder wants, or any when only sizes count."""
 
-    __slots__ = ("before", "builder", "built", "entries", "name", "return_fd", "todo")
+    __slots__ = ("before", "builder", "built", "entries", "last", "name", "path", "return_fd", "todo")
 
     def __init__(self, name: bytes, before: os.stat_result, entries: dict[bytes, int], return_fd: int | None) -> None:
         self.name = name
@@ -202,6 +227,14 @@ class _Frame:
         self.builder: DirectoryBuilder | None = None
         self.built: dict[bytes, Built] = {}
         self.todo: Iterator[bytes] = iter(entries)
+        self.path = b""  # absolute, with a final slash, for the file cache; cut off where that no longer applies
+        self.last: tuple[bytes, Built] | None = None  # not added to the builder until its successor is known to exist
+
+    def add_last(self) -> None:
+        """Call it before the next block is emitted."""
+        if self.builder is not None and self.last is not None:
+            self.builder.add(*self.last)
+            self.last = None
 
 
 class _Walk:
@@ -216,7 +249,8 @@ class _Walk:
         use: PatternUse | None = None,
         cache: FileCache | None = None,
     ) -> None:
-        self._cache, self._real_path = cache, b"" if cache is None else os.fsencode(os.path.realpath(path))
+        self._reader = FileReader(out, options.chunker, cache or FileCache(None), options.metadata_of, LARGE_FILE_BYTES_MIN)
+        self._real_path = b"" if cache is None else os.fsencode(os.path.realpath(path))
         self._path = path
         self._options = options
         self._out = out
@@ -224,6 +258,7 @@ class _Walk:
         self._ignoring = Ignoring(as_meant(options.exclude, path))
         self._use = use
         self._measuring = isinstance(out, SizeOnly)
+        self._may_change = options.may_change or self._measuring
         self._cwd = -1  # descriptor of the innermost frame's directory
         self._frames: list[_Frame] = []
         self._files = self._directories = self._symlinks = self._content_bytes = 0
@@ -234,6 +269,8 @@ class _Walk:
         make_chunker(self._options.chunker)  # reject an invalid name before any work
         try:
             root = self._run_at(None, os.fsencode(self._path), stat.S_IFMT(status_of(self._path).st_mode))
+        except _Gone:
+            raise self._changed() from None
         finally:
             self._close_all()
         not_kept = NotKept(self._caveats.hidden.count, self._ignored, self._executables, self._caveats)
@@ -246,7 +283,8 @@ class _Walk:
         self._frames = [frame]
         try:
             while (name := next(frame.todo, None)) is not None:
-                frame.built[name] = self._run_at(self._cwd, name, frame.entries[name])
+                with suppress(_Gone):
+                    frame.built[name] = self._run_at(self._cwd, name, frame.entries[name])
         finally:
             self._close_all()
         return [(name, built.tsize) for name, built in frame.built.items()]
@@ -262,16 +300,32 @@ class _Walk:
                 built = self._leave()
                 if len(self._frames) > floor:
                     self._add(self._frames[-1], frame.name, built)
-            elif (leaf := self._entry(self._cwd, below, frame.entries[below])) is not None:
-                self._add(frame, below, leaf)
+            else:
+                self._visit(frame, below)
         assert built is not None
         return built
+
+    def _visit(self, frame: _Frame, name: bytes) -> None:
+        try:
+            if (leaf := self._entry(self._cwd, name, frame.entries[name])) is not None:
+                self._add(frame, name, leaf)
+        except _Gone:
+            if not self._may_change:
+                raise self._changed(name) from None
+            self._caveats.vanished.append(self._inside(name))
+            if frame.builder is not None:
+                frame.builder.drop(name)
+
+    def _exists(self) -> None:
+        """The current entry will be stored."""
+        if self._frames:
+            self._frames[-1].add_last()
 
     def _add(self, frame: _Frame, name: bytes, built: Built) -> None:
         if frame.builder is None:
             frame.built[name] = built
         else:
-            frame.builder.add(name, built)
+            frame.last = name, built
 
     def _entry(self, directory_fd: int | None, name: bytes, mode: int) -> Built | None:
         """Build a file or link; enter a directory and return None."""
@@ -289,63 +343,62 @@ class _Walk:
     def _symlink(self, directory_fd: int | None, name: bytes) -> Built:
         try:
             target = platforms.readlink(name, dir_fd=directory_fd)
+            status = platforms.lstat(name, dir_fd=directory_fd)
         except OSError as error:
-            raise self._refused(name, error) from error
+            raise _Gone if error.errno in (errno.ENOENT, errno.EINVAL) else self._refused(name, error) from error
+        self._exists()
         self._symlinks += 1
         is_outside = leaves_content(self._inside(b""), target, has_hidden=self._options.hidden)
         if is_outside or not platforms.access(name, os.F_OK, dir_fd=directory_fd):
             self._caveats.broken_links.add(self._inside(name))
-        return build_symlink(self._out, target)
+        return build_symlink(self._out, target, self._metadata(status))
 
     def _file(self, directory_fd: int | None, name: bytes) -> Built:
-        fd = self._open(directory_fd, name)
+        path = self._frames[-1].path + name if self._frames else self._real_path
         try:
-            before = os.fstat(fd)
-            if not stat.S_ISREG(before.st_mode):
-                raise SourceChangedError(f"{self._where(name)} is no longer a regular file")
-            if is_key(os.path.basename(os.fsdecode(name)), before.st_size, fd):
-                raise InputError(
-                    f"{self._where(name)} is a private key: anyone who reads it gains control of its account",
-                    hint="exclude it with --exclude '*.key*', or put a directory that does not contain a dds home",
-                )
-            if self._measuring and self._options.chunker == FIXED and not _hides_size(fd, before):
-                built = Built(self._out.emit(b"", RAW), fixed_file_tsize(before.st_size), before.st_size)
-            else:
-                built = self._read(fd, name, before.st_size)
-            if name == RULES_NAME and len(self._frames) == 1:
-                self._check_redirects(fd, name)
-            if _state(before) != _state(os.fstat(fd)) or not _is_fully_read(built.filesize, before):
-                raise SourceChangedError(f"{self._where(name)} changed while it was read", path=self._where(name))
-        finally:
-            os.close(fd)
+            status = None if directory_fd is None else _plain_status(directory_fd, name)
+            built = None if status is None else self._reader.without_reading(path, status, self._exists)
+            if status is None or built is None:
+                built, status = self._read(directory_fd, name, path, is_unknown=status is not None)
+        except OSError as error:
+            raise self._refused(name, error) from error
         self._files += 1
         self._caveats.has_headers_file |= name == HEADERS_FILE and len(self._frames) == 1
-        self._executables += bool(before.st_mode & _ANY_MAY_RUN)
+        self._executables += bool(status.st_mode & _ANY_MAY_RUN) and not self._options.preserve_mode
         self._content_bytes += built.filesize
         if self._on_file is not None:
-            self._on_file(os.path.basename(name), built.filesize)
+            self._on_file(name if self._frames else os.path.basename(name), built.filesize)
         return built
 
-    def _check_redirects(self, fd: int, name: bytes) -> None:
+    def _read(self, directory_fd: int | None, name: bytes, path: bytes, *, is_unknown: bool) -> tuple[Built, os.stat_result]:
+        """`is_unknown`: the file has an ordinary name, and the cache lacks it."""
+        fd = self._open(directory_fd, name)
         try:
+            status = os.fstat(fd)
+            if not stat.S_ISREG(status.st_mode):
+                raise _Gone
+            self._exists()
+            if not is_unknown:
+                self._inspect(fd, name, status.st_size)
+                if built := self._reader.without_reading(path, status, self._exists, fd):
+                    return built, status
+            built, is_intact = self._reader.read(fd, path, lambda: self._where(name), waits=bool(self._frames))
+        finally:
+            os.close(fd)
+        if not is_intact:
+            if not (self._may_change and self._frames):  # a lone torn file is not worth storing
+                raise self._changed(name)
+            self._caveats.changed.append(self._inside(name))
+        return built, status
+
+    def _inspect(self, fd: int, name: bytes, size_bytes: int) -> None:
+        if is_key(os.path.basename(os.fsdecode(name)), size_bytes, fd):
+            raise InputError(
+                f"{self._where(name)} is a private key: anyone who reads it gains control of its account",
+                hint="exclude it with --exclude '*.key*', or put a directory that does not contain a dds home",
+            )
+        if name == RULES_NAME and len(self._frames) == 1:
             self._caveats.add_problems(name, parse_rules(platforms.pread(fd, RULES_BYTES_MAX + 1, 0)).problems)
-        except OSError as error:
-            raise self._refused(name, error) from error
-
-    def _read(self, fd: int, name: bytes, size_bytes: int) -> Built:
-        def read(out: Output) -> Built:
-            chunker = make_chunker(self._options.chunker)
-            if size_bytes >= LARGE_FILE_BYTES_MIN and isinstance(out, PostOrder):
-                return build_large_file(fd, self._where(name), chunker, out)
-            return _build_file(lambda size: os.read(fd, size), chunker, out)
-
-        try:
-            if self._cache is None:
-                return read(self._out)
-            path = self._real_path + b"/" + self._inside(name) if self._frames else self._real_path
-            return self._cache.build_file(fd, path, self._options.chunker, self._out, read)
-        except OSError as error:
-            raise self._refused(name, error) from error
 
     # --- directories ------------------------------------------------------------------------------------------------------
 
@@ -355,6 +408,7 @@ class _Walk:
         fd = self._open(directory_fd, name, platforms.O_DIRECTORY)
         try:
             before = os.fstat(fd)
+            self._exists()
             entries = self._list(fd, name)
             return_fd = self._way_back(directory_fd, name, before)
         except BaseException:
@@ -364,21 +418,25 @@ class _Walk:
             os.close(self._cwd)
         self._cwd = fd
         frame = _Frame(name, before, entries, return_fd)
+        frame.path = (self._frames[-1].path + name if self._frames else self._real_path)[: PATH_BYTES_MAX + 1] + b"/"
         self._frames.append(frame)
         self._directories += 1
         if not self._measuring:
-            frame.builder = DirectoryBuilder(self._out, entries, sharded=self._is_sharded(frame))
-            frame.todo = iter(frame.builder.order)
+            frame.builder = DirectoryBuilder(
+                self._out, entries, sharded=self._is_sharded(frame), metadata=self._metadata(before)
+            )
+            frame.todo = iter(list(frame.builder.order))
 
     def _list(self, fd: int, name: bytes) -> dict[bytes, int]:
         entries: dict[bytes, int] = {}
         at = name
+        prefix = os.path.join(name, b"")
         try:
             is_ignored = self._judge(fd, name)
             with platforms.scandir(fd) as listing:
                 for entry in listing:
                     entry_name = os.fsencode(entry.name)
-                    at = os.path.join(name, entry_name)
+                    at = prefix + entry_name
                     if not self._options.hidden and entry_name.startswith(b"."):
                         self._caveats.has_well_known |= entry_name == WELL_KNOWN and not self._frames
                         if entry_name != IGNORE_FILE:
@@ -434,18 +492,24 @@ class _Walk:
         """Decide on sharding before the entries are read, because it fixes their order. In the narrow band where it depends on
         their sizes, measure them first.
         """
-        decided = needs_shards_by_names(frame.entries)
+        decided = needs_shards_by_names(frame.entries, self._metadata(frame.before))
         if decided is not None:
             return decided
         ahead = _Walk(self._path, self._options, SizeOnly())
         here = _Frame(frame.name, frame.before, frame.entries, None)
-        return needs_shards(ahead.tsizes_here(self._cwd, here, self._ignoring.copy()))
+        return needs_shards(ahead.tsizes_here(self._cwd, here, self._ignoring.copy()), self._metadata(frame.before))
 
     def _leave(self) -> Built:
         frame = self._frames[-1]
         if _state(frame.before) != _state(os.fstat(self._cwd)):
-            raise SourceChangedError(f"the directory {self._where()} changed while it was read", path=self._where())
-        built = frame.builder.finish() if frame.builder else build_directory(self._out, frame.built)
+            if not self._may_change:
+                raise SourceChangedError(f"the directory {self._where()} changed while it was read", path=self._where())
+            self._caveats.outdated.add(self._inside(b"") or b"./")
+        frame.add_last()
+        if frame.builder is None:
+            built = measure_directory(self._out, frame.built, self._metadata(frame.before))
+        else:
+            built = frame.builder.finish()
         self._frames.pop()
         self._ignoring.leave()
         self._go_back(frame)
@@ -455,8 +519,9 @@ class _Walk:
         if not self._frames:
             return
         here, parent = self._cwd, self._frames[-1]
-        self._cwd = platforms.open("..", _OPEN_DIRECTORY, dir_fd=here) if frame.return_fd is None else frame.return_fd
-        os.close(here)
+        with suppress(FileNotFoundError):  # a deleted directory may have no parent, which the check below reports
+            self._cwd = platforms.open("..", _OPEN_DIRECTORY, dir_fd=here) if frame.return_fd is None else frame.return_fd
+            os.close(here)
         if not os.path.samestat(os.fstat(self._cwd), parent.before):
             raise SourceChangedError(f"the directory {self._where(frame.name)} was moved while it was read")
 
@@ -468,7 +533,7 @@ class _Walk:
             return platforms.open(name, _OPEN | nofollow | flags, dir_fd=directory_fd)
         except OSError as error:
             if error.errno in (errno.ELOOP, errno.ENOENT, errno.ENOTDIR) and directory_fd is not None:
-                raise SourceChangedError(f"{self._where(name)} changed while it was read") from error
+                raise _Gone from error
             raise self._refused(name, error) from error
 
     def _inside(self, name: bytes) -> bytes:
@@ -483,6 +548,12 @@ class _Walk:
         if name is not None and self._frames:
             parts.append(name)
         return os.path.join(*parts).decode("utf-8", "backslashreplace")
+
+    def _metadata(self, status: os.stat_result) -> Metadata:
+        return self._options.metadata_of(status) or NO_METADATA
+
+    def _changed(self, name: bytes | None = None) -> DDSError:
+        return SourceChangedError(f"{self._where(name)} changed while it was read", path=self._where(name))
 
     def _refused(self, name: bytes, error: OSError) -> DDSError:
         return InputError(f"cannot read {self._where(name)}: {error.strerror}", path=self._where(name))
@@ -514,19 +585,20 @@ def _is_directory(entry: os.DirEntry[str], follow: bool) -> bool:
     return entry.is_dir(follow_symlinks=follow)
 
 
-def _hides_size(fd: int, status: os.stat_result) -> bool:
-    """Whether a file has bytes and a size of 0, as those of /proc do."""
-    return status.st_size == 0 and bool(platforms.pread(fd, 1, 0))
-
-
-def _is_fully_read(read_bytes: int, status: os.stat_result) -> bool:
-    """Return whether all of a file was read. Files generated by the kernel occupy no blocks and report a nominal size: 0 in
-    /proc, a page in /sys.
-    """
-    said = status.st_size
-    return read_bytes == said or said == 0 or (getattr(status, "st_blocks", None) == 0 and read_bytes < said)
+def _plain_status(directory_fd: int, name: bytes) -> os.stat_result | None:
+    """The status of a readable regular file, unless it must be opened: to be inspected, or on Windows for its change time."""
+    if platforms.IS_WINDOWS or name == RULES_NAME or KEY_SUFFIX.encode() in name.lower():
+        return None
+    try:
+        status = platforms.lstat(name, dir_fd=directory_fd)
+    except OSError:  # opening it tells why
+        return None
+    if not stat.S_ISREG(status.st_mode):
+        return None
+    is_readable = status.st_mode & _ALL_MAY_READ == _ALL_MAY_READ or platforms.access(name, os.R_OK, dir_fd=directory_fd)
+    return status if is_readable else None
 
 
 def _state(status: os.stat_result) -> tuple[int, ...]:
-    """Return the metadata that changes when a file or directory does."""
+    """Return the metadata that changes when a directory does."""
     return (status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns)

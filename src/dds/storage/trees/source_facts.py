@@ -84,7 +84,9 @@ def notes_on(tree: BuiltTree) -> list[str]:
         lines.append(f"{what} left out by --exclude or {IGNORE_NAME}")
     if executables:
         what = "1 file is" if executables == 1 else f"{executables:,} files are"
-        lines.append(f"{what} executable, but permissions are not stored; run chmod +x after a get, or put a tar archive")
+        lines.append(
+            f"{what} executable, but permissions are not stored; run chmod +x after a get, or put with --preserve-mode"
+        )
     if links := caveats.broken_links.count:
         what = "1 symbolic link points" if links == 1 else f"{links:,} symbolic links point"
         lines.append(f"{what} to something that is not stored ({caveats.broken_links}); --follow-symlinks stores the targets")

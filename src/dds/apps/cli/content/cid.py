@@ -37,6 +37,12 @@ ExcludeOption = Annotated[
         help="Skip entries that match this .gitignore-style pattern. Repeatable. Patterns are also read from .ddsignore files.",
     ),
 ]
+ModeOption = Annotated[
+    bool, typer.Option("--preserve-mode", help="Include permissions, which 'dds get' restores. Changes the ContentID.")
+]
+MtimeOption = Annotated[
+    bool, typer.Option("--preserve-mtime", help="Include modification times, which 'dds get' restores. Changes the ContentID.")
+]
 QuietOption = Annotated[bool, typer.Option("--quiet", "-q", help="Print only the ContentID and errors.")]
 STDIN: Final = "-"
 
@@ -53,12 +59,14 @@ def cid(
     follow_symlinks: FollowOption = False,
     exclude: ExcludeOption = None,
     quiet: QuietOption = False,
+    preserve_mode: ModeOption = False,
+    preserve_mtime: MtimeOption = False,
 ) -> None:
     """Compute a ContentID without storing anything."""
     from dds.storage.trees.source import SourceOptions
 
     paths = check_paths(paths)
-    options = SourceOptions(chunker, hidden, follow_symlinks, tuple(exclude or ()))
+    options = SourceOptions(chunker, hidden, follow_symlinks, tuple(exclude or ()), preserve_mode, preserve_mtime)
     session = replace(session, quiet=quiet)
     for path in paths:
         found = stream_cid(sys.stdin.buffer, chunker) if path == STDIN else path_cid(Path(path), options)

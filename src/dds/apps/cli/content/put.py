@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import typer
 
+from dds.apps.cli.common import exits
 from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.session import Session, command, fields, printable, progress_on, with_client
 from dds.apps.cli.content.auto_renew import is_first_put, offer_auto_renewal
@@ -20,6 +21,8 @@ from dds.apps.cli.content.cid import (
     ExcludeOption,
     FollowOption,
     HiddenOption,
+    ModeOption,
+    MtimeOption,
     QuietOption,
     check_paths,
 )
@@ -135,6 +138,8 @@ def put(
         ),
     ] = None,
     reread: RereadOption = False,
+    preserve_mode: ModeOption = False,
+    preserve_mtime: MtimeOption = False,
 ) -> None:
     """Store files or directories and print their ContentIDs.
 
@@ -144,6 +149,7 @@ def put(
     options = put_options(class_name, k, m, chunker, ack or "all", hidden=hidden, dedup=dedup)
     options = replace(options, follow_symlinks=follow_symlinks, exclude=tuple(exclude or ()))
     options = replace(options, term=term, price_max=parse_price_max(max_price), sealed=sealed, reread=reread)
+    options = replace(options, preserve_mode=preserve_mode, preserve_mtime=preserve_mtime)
     session = replace(session, quiet=quiet)
     paths = check_paths(paths)
     if key_of is not None:
@@ -194,6 +200,8 @@ def put(
             session.say(line)
         if options.private:
             session.say(PRIVATE_NOTE)
+        for line in result.warnings:
+            replace(session, quiet=False).say(f"warning: {line}")
         return 0 if result.payment is None else result.payment.total
 
     async def work(client: ClientSession) -> int:
@@ -220,6 +228,10 @@ def put(
     spent = with_client(session, work)
     if is_first:
         offer_auto_renewal(session, spent, yes=yes)
+    if any(each.changed or each.vanished for each in stored):
+        from typer import Exit
+
+        raise Exit(exits.FAILED)
 
 
 async def dates_to_show(session: Session, client: ClientSession, paid_ms: dict[CID, int]) -> dict[CID, str]:

@@ -17,7 +17,7 @@ from dds.content.block import Block, Built
 from dds.content.builder import Sink
 from dds.erasure.segment_builder import SegmentBuilder
 from dds.primitives.cid import CID
-from dds.primitives.errors import IntegrityError, LimitError
+from dds.primitives.errors import IntegrityError, LimitError, SourceChangedError
 from dds.primitives.ids import PublisherID
 from dds.primitives.keys import SigningKey
 from dds.storage.trees.source import BuiltTree, SourceOptions, build_dag
@@ -51,7 +51,7 @@ def make_post(source: Path | KeptSource, options: PutOptions, key: SigningKey, n
 
     try:
         built = build_dag(source, SourceOptions.of(options), add) if isinstance(source, Path) else source.blocks.replay(add)
-    except LimitError:
+    except (LimitError, SourceChangedError):  # an ordinary put can report the change
         return None
     closed = builder.close_beside(builder.close().record.segment_id)  # so that a pack of this post alone is a different segment
     record, (stripe,) = closed.record, closed.stripes

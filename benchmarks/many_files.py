@@ -1,0 +1,85 @@
+"""`python -m benchmarks many-files`: small files are stored, stored again with one new, and fetched, by DDS and by restic.
+
+CPU is that of the whole command, including its start. DDS stores on a paid devnet of ten nodes with production parameters, and
+restic in a local repository. For another number of files: `python -m benchmarks.many_files --files 100000`.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import resource
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from random import Random
+from typing import Final
+
+from benchmarks.network import running_devnet
+from benchmarks.rows import Row, print_head, print_rows
+from benchmarks.wide import EPOCH_MS
+from dds.primitives.cid import cid_text
+from dds.storage.trees.source import compute_cid
+
+FILES: Final = 20_000
+FILES_PER_DIRECTORY: Final = 100
+FILE_BYTES: Final = range(1_000, 9_000)
+NODES: Final = 10
+CPU_RATIO_MAX: Final = 1.0
+
+Command = Sequence[str | Path]
+
+
+def run(files: int = FILES) -> Iterator[Row]:
+    if shutil.which("restic") is None:
+        print("many-files is skipped, because it needs restic; on Debian: apt-get install restic", file=sys.stderr)
+        return
+    with running_devnet("embedded", EPOCH_MS, production=True, nodes=NODES) as bench:
+        folder = make_folder(bench.scratch / "folder", files)
+        env = os.environ | {
+            "DDS_HOME": str(bench.scratch / "home"),
+            "RESTIC_REPOSITORY": str(bench.scratch / "repository"),
+            "RESTIC_CACHE_DIR": str(bench.scratch / "cache"),
+            "RESTIC_PASSWORD": "benchmark",
+        }
+
+        def compare(what: str, ours: Command, theirs: Command) -> Row:
+            restic_s = _cpu_s(["restic", *theirs], env)
+            dds_s = _cpu_s([Path(sys.executable).with_name("dds"), *ours], env)
+            return Row(f"{files:,} files, {what}: CPU against restic", dds_s, "s", restic_s, dds_s / restic_s, CPU_RATIO_MAX)
+
+        _cpu_s(["restic", "init"], env)
+        yield compare("first put", ["put", folder, "--yes"], ["backup", folder])
+        (folder / "0" / "new").write_bytes(b"one more file")
+        yield compare("second put", ["put", folder, "--yes"], ["backup", folder])
+        content = compute_cid(folder)
+        copy = bench.scratch / "copy"
+        yield compare("get", ["get", cid_text(content), "-o", copy], ["restore", "latest", "-t", bench.scratch / "restored"])
+        assert compute_cid(copy) == content, "the copy differs"
+
+
+def make_folder(folder: Path, files: int) -> Path:
+    random = Random(1)
+    for number in range(files):
+        directory = folder / str(number // FILES_PER_DIRECTORY)
+        directory.mkdir(parents=True, exist_ok=True)
+        (directory / f"{number}.dat").write_bytes(random.randbytes(random.choice(FILE_BYTES)))
+    return folder
+
+
+def _cpu_s(command: Command, env: dict[str, str]) -> float:
+    before = resource.getrusage(resource.RUSAGE_CHILDREN)
+    done = subprocess.run(command, env=env, capture_output=True, text=True, check=False)
+    after = resource.getrusage(resource.RUSAGE_CHILDREN)
+    assert done.returncode == 0, done.stderr
+    return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--files", type=int, default=FILES)
+    count = parser.parse_args().files
+    print_head()
+    print_rows(run(count))

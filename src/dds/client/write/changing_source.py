@@ -1,0 +1,43 @@
+"""What a put does about a source that changes under it: when it goes on, when it starts again, and what it reports.
+
+Source: docs/manual/storing.md, "Files that change".
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from pathlib import Path
+
+from dds.client.results import PutOptions, PutResult
+from dds.content.names import name_text
+from dds.primitives.errors import SourceChangedError
+from dds.runtime.logs import TOLD
+from dds.storage.trees.source import BuiltTree, SourceOptions
+
+
+def reading_options(options: PutOptions) -> SourceOptions:
+    """For a reading whose tree goes to `with_changes`. A site's version would go live unseen, so it tolerates no change."""
+    return replace(SourceOptions.of(options), may_change=options.role is None and not options.version_name)
+
+
+def with_changes(result: PutResult, tree: BuiltTree) -> PutResult:
+    caveats = tree.not_kept.caveats
+    changed = [*result.changed, *map(name_text, caveats.changed)]
+    vanished = [*result.vanished, *map(name_text, caveats.vanished)]
+    notes = list(result.notes)
+    if caveats.outdated.count:
+        notes.append(f"directories changed during the put ({caveats.outdated}); put it again to store their new entries")
+    return replace(result, changed=changed, vanished=vanished, notes=notes)
+
+
+async def again_if_changed(put: Callable[[], Awaitable[PutResult]], source: object, options: PutOptions) -> PutResult:
+    """Repeat a put once if it cannot go on after a change. The repetition reuses the segments that are paid for."""
+    try:
+        return await put()
+    except SourceChangedError as error:
+        if not isinstance(source, Path) or options.dedup == "off":  # it would pay for everything twice
+            raise
+        logging.getLogger(TOLD).warning("%s, so the source is read again", error.message)
+    return await put()
