@@ -16,6 +16,7 @@ import pytest
 
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.fsck import fsck
+from dds.storage.fragments.unlisted import keep_step
 from dds.storage.fragments.upkeep import Upkeep
 from tests.support.effort import repeats
 from tests.support.patience import HANG_S
@@ -146,7 +147,7 @@ def test_nothing_acknowledged_is_lost_when_the_writer_is_killed_again_and_again(
     with FragmentStore(path, CONFIG) as store:
         for fact, value in known.items():
             assert observed(store, fact) == value, fact
-        while Upkeep(store).sweep_step().more:
+        while keep_step(store) or Upkeep(store).sweep_step().more:
             pass
     report = fsck(path, deep=True)
     assert report.clean, report.problems

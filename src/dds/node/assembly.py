@@ -185,6 +185,7 @@ class Assembly:
                 context.metrics,
                 on_sweep=self._on_sweep,
                 recheck=recheck,
+                databases=[context.files.root / name for name in ("heads.sqlite", "logs.sqlite")],
                 returned=context.announcer.announce_segment,
                 damaged=None if losses is None else losses.damaged,
             ),

@@ -306,6 +306,8 @@ def make_own_losses(
         return leaving.is_wished() or segment in refused.segments()
 
     losses = OwnLosses(repair.node, repair.client, repair.ledger, node.files.root, is_unwanted)
+    losses.taking_back.announce = node.announcer.announce_segment
+    losses.taking_back.is_rolled_back = let_go.fates.history.file.is_alarmed
     let_go.subscribe(lambda page: losses.on_entries(page.entries))
     if audits.auditor is not None:
         audits.auditor.left_out = losses.damaged

@@ -13,22 +13,26 @@ import logging
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
+from pathlib import Path
 from typing import Final, TypeVar
 
 from dds.node.part import Part
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import FragmentRoot, SegmentID, id_text
 from dds.primitives.units import KIB, MIB
+from dds.protocol._erasure import REWRITE_MS
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
 from dds.runtime.threads import LoopThreads
 from dds.runtime.workers import Wait, Worker
+from dds.storage.disk.database import delete_damaged_copies
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.fragments._disks import DISKS
 from dds.storage.fragments.former_stores import FormerStores
 from dds.storage.fragments.fragment_store import FragmentStore, Stats
 from dds.storage.fragments.reader import HoldKey
 from dds.storage.fragments.returning_disks import use_returned_disks
+from dds.storage.fragments.unlisted import UnlistedSearch
 from dds.storage.fragments.upkeep import SCRUB_ITEM_BYTES_MIN, SWEEP_ITEMS, Problem, Upkeep
 
 T = TypeVar("T")
@@ -78,13 +82,17 @@ class StoreKeeper(Part):
         recheck: Recheck | None = None,
         damaged: Damaged | None = None,
         returned: Callable[[SegmentID, int], None] = lambda segment, index: None,
+        databases: Sequence[Path] = (),
     ) -> None:
         """`recheck` selects the trashed shares that may be deleted now; by default, all whose window is over. `damaged`
         receives the shares that the scrub finds damaged, and `returned` each one that comes back from a former store.
+        `databases` hold content beside the store, so their damaged copies must not stay.
         """
         self._upkeep, self._pace, self._on_sweep, self._recheck = Upkeep(store), pace, on_sweep, recheck
         self._store, self._damaged = store, damaged
         self._formers = FormerStores(store)
+        self._unlisted = UnlistedSearch(store)
+        self._databases = databases
         self._returned = returned
         self._thread = LoopThreads("upkeep", 1)
         self._swept = metrics.counter("dds_swept_total", "Expired fragments, purged holds, unlinked files.", "what")
@@ -102,7 +110,7 @@ class StoreKeeper(Part):
         self._formers.close()
 
     async def _sweep(self) -> Wait:
-        has_more = await self._tend_disks()
+        has_more = await self._tend_disks() | await self._keep_unlisted()
         swept = await self._step(self._upkeep.sweep_step, SWEEP_ITEMS, await self._approved())
         for what, count in (("expired", swept.expired), ("purged", swept.purged), ("unlinked", swept.unlinked)):
             self._swept.add(count, what)
@@ -120,6 +128,14 @@ class StoreKeeper(Part):
             self._returned(hold.segment, hold.place)
         return is_copying or taken is not None
 
+    async def _keep_unlisted(self) -> bool:
+        """As `_tend_disks`."""
+        try:
+            return await self._step(self._unlisted.step)
+        except DDSError as error:
+            event(_log, logging.WARNING, "cannot examine unlisted files", error=error)
+            return False
+
     def _disks_step(self) -> tuple[bool, list[HoldKey] | None]:
         with disk_errors("looking for disks"):
             if not (self._store.home.path / DISKS).exists():
@@ -134,8 +150,13 @@ class StoreKeeper(Part):
         return await self._recheck(due) if due else []
 
     async def _compact(self) -> Wait:
-        more = await self._step(self._upkeep.compact_step)
+        more = await self._step(self._compact_step)
         return Wait(self._pace.step_pause_s if more else self._pace.compact_every_s)
+
+    def _compact_step(self) -> bool:
+        for path in self._databases:
+            delete_damaged_copies(path, self._store.time.wall_ms - REWRITE_MS)
+        return self._upkeep.compact_step()
 
     async def _scrub(self) -> Wait:
         pace, clock_s = self._pace, asyncio.get_running_loop().time

@@ -25,6 +25,8 @@ from dds.ledger_client.client import LedgerClient
 from dds.node.part import Part
 from dds.node.repair.inventory import assigned_here, own_entry
 from dds.node.repair.own_client import OwnClient, RepairContext
+from dds.node.repair.taking_back import Share as Share
+from dds.node.repair.taking_back import TakingBack
 from dds.primitives.errors import DDSError, LedgerRefused, StorageError
 from dds.primitives.ids import SegmentID, id_text
 from dds.runtime.logs import event
@@ -43,7 +45,6 @@ UNLISTED_S: Final = 60.0  # between polls for the epoch whose inventory lists th
 REPORTED_AFTER: Final = 2  # epochs of failed rebuilds, so that one full epoch has passed
 
 _log: Final = logging.getLogger("dds.losses")
-Share = tuple[SegmentID, int]
 
 
 class OwnLosses(Part):
@@ -54,6 +55,7 @@ class OwnLosses(Part):
     ) -> None:
         self._node, self._client, self._ledger, self._root, self._is_unwanted = node, client, ledger, root, is_unwanted
         self.missing: set[Share] = set()  # assigned here, but not on this disk
+        self.taking_back = TakingBack(node.store, client, ledger)
         self.is_sure = True  # that they are really lost, and the disk is not just unmounted
         self._given_up: dict[Share, None] = {}  # no longer assigned here, but perhaps still on the disk
         self._damaged: set[Share] = set()
@@ -96,7 +98,9 @@ class OwnLosses(Part):
 
         def is_due() -> bool:
             has_work = self.missing or self._damaged or self._given_up or self._unlisted_in is not None or now() >= all_at
-            return (bool(has_work) and now() >= again_at) or read_loss_decision(self._root) != decision
+            return (bool(has_work or self.taking_back.unknown) and now() >= again_at) or read_loss_decision(
+                self._root
+            ) != decision
 
         async def step() -> None:
             nonlocal all_at, again_at, decision
@@ -131,6 +135,9 @@ class OwnLosses(Part):
             elif not self._has_checked and self._listed < node.assignments:
                 self._unlisted_in = chain.epoch
             self._has_checked = True
+        await self._take_back(self.missing | self._damaged, is_all=is_all)
+        if is_all and self._unlisted_in is None:
+            await self.taking_back.expire(self.is_ledger_verified)
         self.missing = await self._still_missing(node, self.missing | self._damaged)
         await self._handle_losses(node, chain.epoch)
         return float(params.epoch_ms / 1000)
@@ -139,7 +146,9 @@ class OwnLosses(Part):
 
     async def _return(self, node: Node) -> Node:
         """Have the ledger release this node's old assignments, and reinstate it, unless its disk has lost them."""
-        if node.assignments and not is_sure(len(await self._all_missing(node)), node.assignments):
+        missing = await self._all_missing(node)
+        await self.taking_back.run(missing, is_all=False)
+        if node.assignments and not is_sure(len(await self._not_here(sorted(missing))), node.assignments):
             return node
         async for page in assigned_here(self._ledger, node.number):
             for at in range(0, len(page), BATCH_MAX):
@@ -200,6 +209,11 @@ class OwnLosses(Part):
         return done, refusals
 
     # -- shares lost from the disk ----------------------------------------------------------------------------------------
+
+    async def _take_back(self, shares: Collection[Share], *, is_all: bool) -> None:
+        """A disk that has a part of a share is the right one, so the rest needs no confirmation."""
+        partial = await self.taking_back.run(await self._not_here(sorted(shares)), is_all=is_all)
+        await self._rebuild_all([share for share in partial if not self._is_unwanted(share[0])])
 
     async def _handle_losses(self, node: Node, epoch: int) -> None:
         word = read_loss_decision(self._root)

@@ -72,6 +72,14 @@ class Layout:
     log_bytes: int = 1000 * PAGE_BYTES  # write-ahead log size that triggers a checkpoint
 
 
+def delete_damaged_copies(path: Path, before_ms: int) -> None:
+    """Delete the copies that were set aside before that time, with their logs."""
+    for copy in list(path.parent.glob(f"{path.name}.damaged*")):
+        with suppress(OSError):
+            if copy.stat().st_ctime * 1000 < before_ms:
+                copy.unlink()
+
+
 def damaged_copies(path: Path) -> list[Path]:
     """List the damaged copies of `path` that were set aside."""
     found = path.parent.glob(f"{path.name}.damaged*")

@@ -71,11 +71,8 @@ def _links(store: Path, pattern: str) -> list[Path]:
 
 def require_disks(store: Path, salt: bytes) -> None:
     """Raises ConfigError, so that an unmounted disk is not taken for lost data."""
-    for link in missing_disks(store, salt):
-        raise ConfigError(
-            f"a part of this node's store is not at {os.readlink(link)}: is its disk mounted?",
-            hint=MISSING_HINT,
-        )
+    if places := " nor at ".join(map(os.readlink, missing_disks(store, salt))):
+        raise ConfigError(f"a part of this node's store is not at {places}: is its disk mounted?", hint=MISSING_HINT)
 
 
 def add_disk(store: Path, salt: bytes, place: Path) -> bool:

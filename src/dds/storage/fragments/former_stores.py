@@ -21,6 +21,7 @@ from dds.storage.disk.checksum import crc32
 from dds.storage.disk.fileops import FileOps, disk_errors
 from dds.storage.fragments import image as images
 from dds.storage.fragments._disks import DISKS, Former, lost_disks, missing_disks
+from dds.storage.fragments.blanking import blank, spans_of
 from dds.storage.fragments.commit import ManifestNote
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.index import OWN_FILE, Blob, FragmentPlace, Index, split_roots
@@ -76,11 +77,14 @@ class FormerStores:
                 replay(index, log, found)
                 merge = _Merge(self._store, home, log, index)
                 yield from merge.run(former.since)
-                if merge.waits_for_disk or not (home.is_in_place() and self._store.home.is_in_place()):
+                if not (home.is_in_place() and self._store.home.is_in_place()):
                     return
                 if not (merge.is_complete and found.is_sound) and not self._has_waited(former):
                     return
                 merge.delete_files()
+                if merge.waits_for_disk:  # its records still name that disk's shares, but its fragments may be erased ones
+                    _delete_fragments(home, log)
+                    return
             _delete(home.path)
         former.link.unlink()
 
@@ -221,6 +225,13 @@ def _checked(path: Path, root: FragmentRoot, place: FragmentPlace) -> bytes | No
         images.verify(read, root, place.size, deep=False)
         return bytes(images.read_range(read, root, place.size, 0, place.size))
     return None
+
+
+def _delete_fragments(home: StoreHome, log: PackLog) -> None:
+    for pack in log.numbers:
+        blank(FileOps(), log.path(pack), spans_of(log, pack, lambda op: True))
+    for path in filter(Path.is_file, list(home.quarantine.iterdir())):
+        path.unlink()
 
 
 def _delete(store: Path) -> None:

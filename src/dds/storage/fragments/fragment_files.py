@@ -1,8 +1,7 @@
 """Large fragments, one file each: frags/DDDDDDD/NNNNNNNNNN.frag, numbered in sequence, 1,024 to a directory.
 
 Files written together share a directory, so one directory sync covers them all. A file is complete and synced before the
-journal names it; a file that it never named was left by a crash, and is removed at the next start. Numbers are never reused
-while the index exists.
+journal names it; unlisted.py keeps intact files that it does not name. Numbers are never reused while the index exists.
 """
 
 from __future__ import annotations
@@ -10,7 +9,7 @@ from __future__ import annotations
 import os
 import re
 import threading
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
@@ -18,7 +17,8 @@ from pathlib import Path
 from dds.storage.disk.direct import write_each_aligned, write_uncached
 from dds.storage.disk.fileops import FileOps
 from dds.storage.fragments._disks import DISKS, MARKER
-from dds.storage.fragments.image import Image
+from dds.storage.fragments.image import Image, identify
+from dds.storage.fragments.journal import BODY_BYTES_MAX, PutFile
 
 FILES_PER_DIRECTORY = 1024
 _DIRECTORY = re.compile(r"\d{7,}")
@@ -36,7 +36,7 @@ class FragmentFiles:
         self._ops, self.directory, self._disks = ops, directory, disks
         self._lock = threading.Lock()
         self._next = 0
-        self._made: int | None = None  # the directory created last
+        self._first_written: dict[int, int] = {}  # by directory: the first number that was taken since the start
 
     def start_at(self, number: int) -> None:
         """Set the first free number."""
@@ -93,7 +93,7 @@ class FragmentFiles:
         return numbers
 
     def discard(self, numbers: Iterable[int]) -> None:
-        """Remove files that the journal does not name. The next start removes what is left."""
+        """Remove files that the journal does not name. The next start finds what is left."""
         with suppress(OSError):
             for number in numbers:
                 self._ops.unlink(self.path(number))
@@ -104,11 +104,11 @@ class FragmentFiles:
                 self._next += FILES_PER_DIRECTORY - self._next % FILES_PER_DIRECTORY
             number = self._next
             slot = number // FILES_PER_DIRECTORY
-            if self._made != slot:
+            if slot not in self._first_written:
                 if not self.directory_of(number).is_dir():
                     self._make_directory(self.directory_of(number))
                 self._ops.sync_directory(self.directory)
-                self._made = slot
+                self._first_written[slot] = number
             self._next += 1
         return number
 
@@ -148,12 +148,34 @@ class FragmentFiles:
 
     def listing(self, first: int = 0) -> Iterator[tuple[int, int]]:
         """List (number, bytes) of every file, starting with the directory that holds number `first`."""
-        floor = first // FILES_PER_DIRECTORY
-        names = sorted(name for name in os.listdir(self.directory) if _DIRECTORY.fullmatch(name))
-        for name in names:
-            if int(name) < floor or not os.path.isdir(self.directory / name):
-                continue
-            for entry in os.scandir(self.directory / name):
-                match = _FILE.fullmatch(entry.name)
-                if match:
-                    yield int(match[1]), entry.stat().st_size
+        for start in self.directories(first):
+            yield from ((number, entry.stat().st_size) for number, entry in self._entries(start))
+
+    def directories(self, first: int = 0) -> list[int]:
+        """The first number of each directory, starting with the one that holds number `first`."""
+        slots = (int(name) for name in os.listdir(self.directory) if _DIRECTORY.fullmatch(name))
+        return sorted(slot * FILES_PER_DIRECTORY for slot in slots if slot >= first // FILES_PER_DIRECTORY)
+
+    def others_in(self, first: int, named: Container[int]) -> dict[int, int]:
+        """The bytes of a directory's files that are not `named`. Those written since the start may be about to be."""
+        others = {}
+        for number, entry in self._entries(first):
+            if number not in named and number < self._first_written.get(first // FILES_PER_DIRECTORY, number + 1):
+                with suppress(FileNotFoundError):
+                    others[number] = entry.stat().st_size
+        return others
+
+    def _entries(self, first: int) -> Iterator[tuple[int, os.DirEntry[str]]]:
+        if os.path.isdir(directory := self.directory_of(first)):
+            yield from ((int(match[1]), entry) for entry in os.scandir(directory) if (match := _FILE.fullmatch(entry.name)))
+
+    def identify(self, number: int) -> PutFile | None:
+        """Read a file, and return the operation that names it; None if it is no intact image. Raises OSError."""
+        fd = self._ops.open(self.path(number))
+        try:
+            raw = self._ops.read(fd, min(os.fstat(fd).st_size, BODY_BYTES_MAX), 0)
+            self._ops.sync(fd)  # a killed process may have left it in the page cache only
+        finally:
+            self._ops.close(fd)
+        found = identify(raw)
+        return None if found is None else PutFile(*found, number, len(raw))

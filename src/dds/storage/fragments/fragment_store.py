@@ -23,6 +23,7 @@ from dds.primitives.errors import CorruptError, DiskFullError, InputError, Integ
 from dds.primitives.hashing import Buffer
 from dds.primitives.ids import UPLOAD_ID_BYTES, FragmentRoot, PublisherID, SegmentID, SegmentRoot
 from dds.primitives.units import KIB, MIB
+from dds.protocol._erasure import HOUR_MS
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.disk.fileops import FileOps, disk_errors, write_file_durably
 from dds.storage.fragments._disks import MARKER, DiskMissingError, link_directories, lost_disks
@@ -73,7 +74,7 @@ class Stats:
     journal_bytes: int  # overhead: packs without the fragments in them
     condemned_bytes: int  # overhead: files that await unlinking
     index_bytes: int  # overhead
-    other_bytes: int  # overhead: format, lock, quarantine
+    other_bytes: int  # overhead: format, lock, quarantine, unlisted files
     committed_count: int
     staged_count: int
     trash_count: int
@@ -118,6 +119,7 @@ class FragmentStore(FragmentReader):
         self._reserve_lock = threading.Lock()
         self._reserved = 0
         self.compacting = threading.Lock()  # two steps at once could drop a pack that only one has finished
+        self.keeping = threading.Lock()  # held while files of `unlisted` are examined
         self.spare_bytes = (0, 0)  # what the garbage collector would free for an upload: of the quota, and of the device
         self._disk_of = cache(lambda directory: file_system(directory).disk)  # every write asks
         self._has_failed = False  # a write has, and `check_writable` has not succeeded since
@@ -141,8 +143,10 @@ class FragmentStore(FragmentReader):
             for disk in self.home.mounted_disks():
                 link_directories(self.home.path, disk)
             self.journal_copy = JournalCopy(self.home, log, self.ops)
-            is_in_doubt = not self.journal_copy.compare() or bool(self.home.former_stores())
-            remove_leftovers(index, files, self.recovery, is_in_doubt=is_in_doubt)
+            self.journal_copy.compare()
+            self.unlisted = remove_leftovers(index, files, self.recovery)  # bytes by file, until unlisted.py has staged them
+            if self.recovery.rebuilt_index and self.recovery.replayed_records:  # the date of the next rewrite is lost
+                index.set("rewrite_by_ms", clock() + HOUR_MS)
             super().__init__(self.ops, Index(self.home.index, read_only=True), log, files)
         except BaseException:
             index.close()
@@ -465,7 +469,7 @@ class FragmentStore(FragmentReader):
             packs - totals["packed_bytes"],
             totals["doomed_bytes"],
             index_bytes,
-            other,
+            other + sum(self.unlisted.copy().values()),
             totals["committed_count"],
             totals["staged_count"],
             totals["trash_count"],

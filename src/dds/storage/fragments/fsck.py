@@ -3,7 +3,7 @@
 A second index is built from the full journal. Every fragment, encoding record and manifest in it is read and checked (`deep`
 recomputes Merkle roots), and the store's own index must agree with it. Every file in the directory must be accounted for, and
 the sizes must add up exactly to committed + staged + trash + overhead. Crash leftovers (a torn tail, a file not yet in the
-journal) are notes, not problems, because the next start removes them. Nothing is changed without `repair`.
+journal) are notes, not problems, because the next start handles them. Nothing is changed without `repair`.
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ from dds.storage.fragments.index import CONTENTS, OWN_FILE, Blob, FragmentPlace,
 from dds.storage.fragments.packs import Damage, PackLog, Torn
 from dds.storage.fragments.recovery import Recovery, quarantine, replay
 from dds.storage.fragments.store_home import INDEX_FILES, StoreHome
+from dds.storage.fragments.unlisted import UnlistedSearch
 
 PROBLEMS_MAX = 1000  # listed one by one; more are only counted
 _INDEX_ONLY = ("doomed_bytes", "file_count")  # these totals include pending unlinks, which are not in the journal
@@ -184,9 +185,7 @@ class _Check:
             own = self._copied()
             self._applied = own.applied
             self._floor = own.get("file_floor")
-            self._found.lacks_tail = bool(own.get("damaged"))
             if self._applied[0] and self._applied[0] not in self._log.sizes:
-                self._found.lacks_tail = self._applied[0] > max(self._log.sizes, default=0)
                 self._report.problem("index", "the index belongs to a different journal")
                 return None
             replay(own, self._log, Recovery())
@@ -301,8 +300,8 @@ class _Check:
                 self._add_orphan(number, size, own_floor)
 
     def _add_orphan(self, number: int, size: int, own_floor: int) -> None:
-        if number >= own_floor and self._found.is_sound and not self._found.lacks_tail:
-            self._note("leftover", "a file that was written but not committed; the next start removes it", file=number)
+        if number >= own_floor and self._found.is_sound:
+            self._note("leftover", "a file that the journal does not list; the node keeps it if it is intact", file=number)
         else:
             self._orphans.append(number)
             self._report.problem("orphan", f"{size} bytes in a file that the journal does not list", file=number)
@@ -371,7 +370,7 @@ def _shown(row: tuple[object, ...] | None) -> str:
 
 
 def _repair(path: Path, ops: FileOps, checked: _Checked) -> list[Finding]:
-    """Quarantine damage and orphans, rebuild a wrong index, recover, and mark corrupt fragments."""
+    """Quarantine damage, keep intact orphans, rebuild a wrong index, recover, and mark corrupt fragments."""
     done: list[Finding] = []
     home = StoreHome(path, ops, create=False)
     try:
@@ -382,6 +381,9 @@ def _repair(path: Path, ops: FileOps, checked: _Checked) -> list[Finding]:
             where = {"pack": damage.pack, "offset": damage.offset}
             done.append(Finding("journal", "damaged bytes were moved to the quarantine", where))
         for number in checked.orphans:
+            if files.identify(number) is not None:
+                done.append(Finding("orphan", "kept, for the node to take its share back", {"file": number}))
+                continue
             move = shutil.move if files.directory_of(number).is_symlink() else ops.rename
             move(files.path(number), home.quarantine / files.path(number).name)
             done.append(Finding("orphan", "moved to the quarantine", {"file": number}))
@@ -404,7 +406,11 @@ def _fill(log: PackLog, damage: Damage) -> None:
 
 def _reopen(path: Path, ops: FileOps, rotten: list[bytes]) -> None:
     """Open the store to run recovery, then mark the corrupt fragments so that they no longer count as held."""
-    with FragmentStore(path, StoreConfig(capacity_bytes=0), ops=ops) as store, store.writer.quiet():
-        store.index.begin()
-        store.index.db.executemany("UPDATE fragments SET bad = 1 WHERE root = ?", [(root,) for root in rotten])
-        store.index.commit()
+    with FragmentStore(path, StoreConfig(capacity_bytes=0), ops=ops) as store:
+        with store.writer.quiet():
+            store.index.begin()
+            store.index.db.executemany("UPDATE fragments SET bad = 1 WHERE root = ?", [(root,) for root in rotten])
+            store.index.commit()
+        search = UnlistedSearch(store)
+        while search.step():
+            continue

@@ -153,6 +153,20 @@ def _read_head(read: ViewAt, root: FragmentRoot, size: int) -> _Head:
     return _Head(leaves_crc, block_crcs, where, raw[HEAD_BYTES:table_at])
 
 
+def identify(raw: bytes) -> tuple[FragmentRoot, int] | None:
+    """The root and size of the fragment, if `raw` is exactly an intact image."""
+    if len(raw) < HEAD_BYTES:
+        return None
+    magic, root, size, _, _ = _HEAD.unpack_from(raw)
+    if len(raw) != layout_of(size, sealed=magic == SEALED_MAGIC).length:
+        return None
+    try:
+        verify(lambda length, at: raw[at : at + length], root, size, deep=False)
+    except CorruptError:
+        return None
+    return root, size
+
+
 def corrupt(root: bytes, why: str) -> CorruptError:
     return CorruptError(f"fragment {root.hex()[:16]} is damaged at rest: {why}", root=root)
 

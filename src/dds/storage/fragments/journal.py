@@ -14,13 +14,14 @@ from typing import Union
 import msgspec
 
 from dds.primitives.errors import CorruptError, FormatError
-from dds.primitives.ids import FragmentRoot
+from dds.primitives.ids import UPLOAD_ID_BYTES, FragmentRoot
 from dds.primitives.units import MIB
 from dds.storage.disk.checksum import crc32
 from dds.storage.fragments import image
 
 META_BYTES_MAX = 4 * MIB
 BODY_BYTES_MAX = 32 * MIB
+UNLISTED = bytes(UPLOAD_ID_BYTES), b"unlisted"  # the upload and owner of files that the journal had lost (unlisted.py)
 
 
 class Operation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):

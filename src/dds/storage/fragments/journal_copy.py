@@ -7,10 +7,11 @@ Source: docs/spec/fragment-store.md, "Several disks".
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
 import threading
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -18,6 +19,7 @@ from typing import Final
 from dds.primitives.units import MIB
 from dds.storage.disk.fileops import FileOps, write_file_durably
 from dds.storage.fragments._disks import COPY, DISKS, set_aside, set_link
+from dds.storage.fragments.blanking import Span, blank
 from dds.storage.fragments.packs import PackLog
 from dds.storage.fragments.store_home import StoreHome
 
@@ -68,9 +70,30 @@ class JournalCopy:
                     _delete(disk / COPY)
             except FileNotFoundError:
                 pass  # compaction has dropped the pack, or the disk has just gone
-            except OSError:
+            except OSError as error:
                 self.failed = chosen
+                if error.errno in (errno.ENOSPC, errno.EDQUOT):  # any other error may be of the journal's own disk
+                    self._drop_outdated()
             return False
+
+    def _drop_outdated(self) -> None:
+        """A copy that has no room to follow a rewrite would keep erased fragments. It begins again."""
+        for copy in (disk / COPY for disk in self._compared):
+            with suppress(OSError):
+                oldest = min(self._log.sizes)
+                if any(number < oldest for number in PackLog(self._ops, copy / "packs", self._home.salt).sizes):
+                    _delete(copy)
+
+    def blank(self, pack: int, spans: Sequence[Span]) -> None:
+        """Erase what was blanked in the journal. A copy that ends in that pack would look torn, so it begins again."""
+        with self._turn:
+            for copy in (disk / COPY for disk in self._compared):
+                with suppress(OSError):
+                    theirs = PackLog(self._ops, copy / "packs", self._home.salt)
+                    if pack in theirs.sizes and pack < theirs.current:
+                        blank(self._ops, theirs.path(pack), spans)
+                    elif pack in theirs.sizes and spans:
+                        _delete(copy)
 
     def _nearness(self, disk: Path) -> tuple[bool, bool]:
         """A disk that would be lost together with the journal comes last."""

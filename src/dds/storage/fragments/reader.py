@@ -25,6 +25,7 @@ from dds.storage.fragments._disks import DiskMissingError
 from dds.storage.fragments.fragment_files import FragmentFiles
 from dds.storage.fragments.image import ReadAt
 from dds.storage.fragments.index import OWN_FILE, Blob, FragmentPlace, Index, State, split_roots
+from dds.storage.fragments.journal import UNLISTED
 from dds.storage.fragments.manifest_index import Rank, rank_of
 from dds.storage.fragments.manifest_order import covered_bytes
 from dds.storage.fragments.packs import PackLog
@@ -449,10 +450,10 @@ class FragmentReader:
         """List (upload, owner, bytes, fragments, store time of the latest fragment) for every staged upload."""
         query = (
             "SELECT upload, owner, sum(size), count(*), max(at_ms) FROM staged "
-            "JOIN fragments ON fragments.root = staged.root GROUP BY upload, owner"
+            "JOIN fragments ON fragments.root = staged.root WHERE (upload, owner) != (?, ?) GROUP BY upload, owner"
         )
         with disk_errors("listing uploads"), self._read_lock:
-            return self._reader.db.execute(query).fetchall()
+            return self._reader.db.execute(query, UNLISTED).fetchall()
 
     def manifests(self, cid: CID, limit: int = MANIFESTS_READ_MAX, seed: bytes = b"") -> list[bytes]:
         """Return an object's signed manifests, one per publisher, ordered by rank, then size, then date. If a rank has more

@@ -2,23 +2,25 @@
 
 The journal is authoritative. It is replayed from the index's mark, or in full if there is no index. A tail that was being
 written during a crash was never acknowledged, and is truncated. Damage (bytes that were durable but no longer parse) is copied
-to the quarantine and reported, and the records after it are applied. While there is damage, files that the journal does not
-name are kept, because their record may be the lost one.
+to the quarantine and reported, and the records after it are applied. An intact file that the journal does not name is kept
+(unlisted.py): a crash leaves such files, but so does a journal that has lost records.
 """
 
 from __future__ import annotations
 
 import sqlite3
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 from dds.primitives.errors import DDSError
 from dds.storage.disk.fileops import FileOps
-from dds.storage.fragments.fragment_files import FragmentFiles
-from dds.storage.fragments.index import Index
+from dds.storage.fragments.fragment_files import FILES_PER_DIRECTORY, FragmentFiles
+from dds.storage.fragments.index import OWN_FILE, Index, State
 from dds.storage.fragments.packs import Damage, PackLog, Torn
 from dds.storage.fragments.store_home import StoreHome
 
 _RECORDS_PER_TRANSACTION = 2000
+_EXAMINED_FILES_MAX = 256  # more than a crash leaves; the rest must not delay the start
 
 
 @dataclass(slots=True)
@@ -31,7 +33,6 @@ class Recovery:
     rebuilt_index: bool = False
     damage: list[Damage] = field(default_factory=list)
     missing_packs: list[int] = field(default_factory=list)
-    lacks_tail: bool = False  # there was no pack, or the index had seen a later one
 
     @property
     def is_sound(self) -> bool:
@@ -40,10 +41,8 @@ class Recovery:
 
 def open_index(home: StoreHome, log: PackLog, found: Recovery) -> Index:
     """Open the index, or create an empty one if it is missing, unreadable, or does not match the journal."""
-    found.lacks_tail = not log.sizes
     try:
         index = Index(home.index)
-        found.lacks_tail |= index.applied[0] > max(log.sizes, default=0)
         if _fits(index, log):
             found.rebuilt_index = index.applied[0] == 0
             return index
@@ -136,29 +135,45 @@ def quarantine(home: StoreHome, ops: FileOps, log: PackLog, found: Recovery) -> 
         ops.sync_directory(home.quarantine)
 
 
-def remove_leftovers(index: Index, files: FragmentFiles, found: Recovery, *, is_in_doubt: bool = False) -> None:
-    """Remove files that were written but never named by the journal, and set the next free number.
+def remove_leftovers(index: Index, files: FragmentFiles, found: Recovery) -> dict[int, int]:
+    """Remove the useless files of a crash, and set the next free number. Returns the bytes of the other unlisted files.
 
-    Only directories written since the last start are scanned. Nothing is removed while the journal has damage, or
-    `is_in_doubt`: another journal may name the files.
+    Only directories written since the last start are scanned.
     """
-    floor = 0 if found.rebuilt_index else index.get("file_floor")
-    listed = dict(files.listing(floor))
-    leftovers = [number for number in listed if not is_named(index, number)]
-    following = max([index.get("next_file"), *(number + 1 for number in listed)])
-    if leftovers and found.lacks_tail:
-        index.set("damaged", 1)
-    keep = bool(index.get("damaged") or found.missing_packs or is_in_doubt)
-    if not keep:
-        files.unlink(leftovers)
-        found.leftover_files = len(leftovers)
+    unlisted: dict[int, int] = {}
+    for first in files.directories(0 if found.rebuilt_index else index.get("file_floor")):
+        unlisted |= files.others_in(first, named_in(index, first))
+    following = max(index.get("next_file"), max(unlisted, default=-1) + 1)
+    useless = [number for number in sorted(unlisted)[-_EXAMINED_FILES_MAX:] if _is_useless(index, files, number)]
+    files.unlink(useless)
+    found.leftover_files = len(useless)
+    for number in useless:
+        del unlisted[number]
     _forget_vanished(index, files)
     index.begin()
     index.set("next_file", following)
-    if not keep:
-        index.set("file_floor", following)
+    index.set("file_floor", min(unlisted, default=following))
     index.commit()
     files.start_at(following)
+    return unlisted
+
+
+def _is_useless(index: Index, files: FragmentFiles, number: int) -> bool:
+    """Whether it is incomplete, or a held share has an intact file of the same fragment."""
+    with suppress(OSError):
+        if (found := files.identify(number)) is None:
+            return True
+        place = index.place_of(found.root)
+        if place is not None and (place.home, place.state) == (OWN_FILE, State.COMMITTED):
+            other = files.identify(place.place)
+            return other is not None and (other.root, other.size) == (found.root, found.size)
+    return False
+
+
+def named_in(index: Index, first: int) -> set[int]:
+    """The files that the journal names in the directory that begins with number `first`."""
+    query = "SELECT id FROM files WHERE id >= ? AND id < ?"
+    return {number for (number,) in index.db.execute(query, (first, first + FILES_PER_DIRECTORY))}
 
 
 def is_named(index: Index, number: int) -> bool:

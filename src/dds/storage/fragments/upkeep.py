@@ -13,19 +13,34 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 
-from dds.primitives.errors import CorruptError
+from dds.primitives.errors import CorruptError, DiskFullError
 from dds.primitives.ids import FragmentRoot, SegmentID, SegmentRoot
 from dds.primitives.units import MIB
-from dds.protocol._erasure import REWRITE_MS
+from dds.protocol._erasure import DAY_MS, REWRITE_MS
 from dds.storage.disk.checksum import crc32
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.fragments import image as images
 from dds.storage.fragments._disks import DiskMissingError
+from dds.storage.fragments.blanking import blank, spans_of
 from dds.storage.fragments.fragment_files import FILES_PER_DIRECTORY
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.index import OWN_FILE, Blob, Index
-from dds.storage.fragments.journal import Encoding, Hold, Manifest, Op, Purge, Put, PutFile, Release, Reserve, Stage, Unstage
+from dds.storage.fragments.journal import (
+    UNLISTED,
+    Encoding,
+    Hold,
+    Manifest,
+    Op,
+    Purge,
+    Put,
+    PutFile,
+    Release,
+    Reserve,
+    Stage,
+    Unstage,
+)
 from dds.storage.fragments.packs import Damage, Record, Torn
 from dds.storage.fragments.reader import HoldKey
 from dds.storage.fragments.recovery import Recovery, forget_files, quarantine
@@ -36,6 +51,7 @@ SHORT_PART = 20  # a store is short of space when less than 1/20 of its capacity
 COMPACT_BUDGET_BYTES = MIB
 SCRUB_BUDGET_BYTES = 8 * MIB
 SCRUB_ITEM_BYTES_MIN = 64 << 10  # the scrub's minimum charge per item: a lookup and a seek cost as much
+QUARANTINE_MS = DAY_MS  # after a rewrite has begun, which may itself find damage
 _NEVER_MS = (1 << 63) - 1
 _LIVE_RECORD_BYTES = 160  # approximate journal space of a live fragment or hold, besides its blobs
 
@@ -121,8 +137,8 @@ class Upkeep:
 
     def _expire(self, index: Index, now_ms: int, items: int) -> Draft[int]:
         index.note_time(self._store.time)
-        query = "SELECT upload, owner, root FROM staged WHERE at_ms <= ? ORDER BY at_ms LIMIT ?"
-        rows = index.db.execute(query, (now_ms - self._store.config.staged_ttl_ms, items)).fetchall()
+        query = "SELECT upload, owner, root FROM staged WHERE at_ms <= ? AND (upload, owner) != (?, ?) ORDER BY at_ms LIMIT ?"
+        rows = index.db.execute(query, (now_ms - self._store.config.staged_ttl_ms, *UNLISTED, items)).fetchall()
         by_upload: dict[tuple[bytes, bytes], list[bytes]] = {}
         for upload, owner, root in rows:
             by_upload.setdefault((upload, owner), []).append(root)
@@ -169,7 +185,16 @@ class Upkeep:
         """
         with disk_errors("compacting the store"), self._store.compacting:
             self._store.writer.submit(self._plan_rewrite)
-            at_work, at_end = self._store.writer.submit(lambda index: self._compact(index, budget_bytes))
+            self._store.writer.submit(self._empty_quarantine)
+            if not self.can_rewrite() and self._blank_pack():
+                return True
+            try:
+                with disk_errors("compacting the store"):
+                    at_work, at_end = self._store.writer.submit(lambda index: self._compact(index, budget_bytes))
+            except DiskFullError:  # a user's disk quota does not show in the free space
+                if self._blank_pack():
+                    return True
+                raise
             if at_end:
                 self._drop_pack()
         return at_work
@@ -201,8 +226,48 @@ class Upkeep:
         if last_ms or is_promised:
             index.set("rewrite_by_ms", _NEVER_MS)
             index.set("rewrite_through", log.current)
+            index.set("blanked_through", 0)
+            until_ms = self._store.time.wall_ms + QUARANTINE_MS
+            index.set("quarantine_until_ms", min(until_ms, index.get("quarantine_until_ms", _NEVER_MS)))
             log.begin_new_next()
         return Draft(None, noted=True)
+
+    def _empty_quarantine(self, index: Index) -> Draft[None]:
+        """Damaged bytes may be erased ones, so they go with the packs that they came from."""
+        store = self._store
+        if store.time.wall_ms < index.get("quarantine_until_ms", _NEVER_MS):
+            return Draft(None)
+        for path in filter(Path.is_file, list(store.home.quarantine.iterdir())):
+            store.ops.unlink(path)
+        store.ops.sync_directory(store.home.quarantine)
+        index.set("quarantine_until_ms", _NEVER_MS)
+        return Draft(None, noted=True)
+
+    def _blank_pack(self) -> bool:
+        """Erase in place what a due rewrite would drop from one more pack. Returns False if none is left."""
+        store = self._store
+        with store.writer.quiet():
+            last = min(store.index.get("rewrite_through"), store.log.current - 1)  # zeros in the newest look like a torn tail
+            due = [pack for pack in store.log.numbers if store.index.get("blanked_through") < pack <= last]
+        if not due:
+            return False
+
+        def note(index: Index) -> Draft[None]:
+            index.set("blanked_through", due[0])
+            return Draft(None, noted=True)
+
+        store.journal_copy.step()
+        spans = spans_of(store.log, due[0], self._is_deleted)
+        blank(store.ops, store.log.path(due[0]), spans)
+        store.journal_copy.blank(due[0], spans)
+        store.writer.submit(note)
+        return True
+
+    def _is_deleted(self, op: Put | Manifest) -> bool:
+        """If it is stored again meanwhile, it goes to the newest pack."""
+        if isinstance(op, Put):
+            return self._store.find(FragmentRoot(op.root)) is None
+        return not self._store.query("SELECT 1 FROM manifests WHERE cid = ? AND publisher = ?", (op.cid, op.publisher))
 
     def _compact(self, index: Index, budget_bytes: int) -> Draft[tuple[bool, bool]]:
         """Rewrite the live entries in the next part of the pack. The result is (did work, reached the pack's end)."""
@@ -222,6 +287,8 @@ class Upkeep:
             at = item.end
             if at >= stop:
                 break
+        else:
+            at = log.sizes[pack]  # a pack without records must end too, or no later one is ever rewritten
         index.set("compact_pack", pack)
         index.set("compact_at", at)
         draft.result = (True, at >= log.sizes[pack])

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from dds.storage.homes.home import NodeConfig, NodeHome
 
 LEDGER_TIMEOUT_S: Final = 8.0  # for a first answer: the status is wanted most during an outage
-SHOWN_APART: Final = ("stopped", "rollback", "shares-missing")  # findings that have a more detailed line
+SHOWN_APART: Final = ("stopped", "rollback", "shares-missing", "disk-missing")  # findings that have a more detailed line
 
 
 def status(session: Session) -> None:
@@ -73,7 +73,7 @@ def status(session: Session) -> None:
         lines.append(f"{'leaving':<10} {leaving['left']:,} shares left; see {command_hint('node leave --status', session)}")
     if store := list(check_store_of(node, config, data.get("health"))):
         data["store"] = store
-        lines += [f"{'store':<10} {each.found}; {each.todo}" for each in store]
+        lines += [f"{'store':<10} {_with_remedy(each.found, each.todo)}" for each in store]
     if alarm := check_rollback(node.root, data.get("health", {})):
         data["rollback"] = alarm.detail
         lines.append(f"{'ROLLBACK':<10} {alarm.found}; {alarm.todo}")
@@ -203,6 +203,10 @@ def _kept(health: dict[str, Any]) -> list[str]:
     if size := kept.get("ended_bytes"):
         lines.append(f"{human_bytes(size)} unpaid: the term has ended; deletion starts after {kept['ended_until']}")
     return lines
+
+
+def _with_remedy(found: str, todo: str) -> str:
+    return f"{found} {todo[:1].upper()}{todo[1:]}" if found.endswith("?") else f"{found}; {todo}"
 
 
 def _job_text(job: dict[str, Any]) -> str:
