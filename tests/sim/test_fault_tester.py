@@ -21,7 +21,7 @@ ROOT = Path(__file__).parents[2]
 READ_ONLY = """
     audit, cache status, catalog status, cid, contract list, contract show, daemon status, devnet status, doctor, explain,
     export, get, key link, key list, ledger checkpoint, ledger export, ledger status, ledger verify, list, ls, market asks,
-    market price, market quote, node earnings, node status, node usage, placement explain, plan, policy check, policy explain,
+    market price, market quote, node earnings, node status, placement explain, plan, policy check, policy explain,
     policy show, s3 key list, s3 key show, s3 list, site history, site list, stake show, stat, tier log, tier status, top,
     verify-evidence, version, wallet list, wallet show, node workers, daemon workers,
     gateway users, ledger hosts, node page
@@ -34,12 +34,12 @@ LEFT_OUT = {
         cache clear, gateway reader, gateway token, ledger init, ledger invite, node alerts, node init,
         network gateways, policy init, wallet grant, wallet new""",
     "it needs real sockets; the tester founds its network from a genesis, and nodes stake with `node join`": """
-        network create, network invite, network join""",
+        network create""",
     "it needs a replicated ledger or an archive host, and the tester has one embedded ledger": """
         ledger archive, ledger join, ledger restore""",
-    "it gives up a promise on purpose": "catalog off, node refuse, node rollback",
+    "it gives up a promise on purpose": "catalog off, node refuse",
     "it is one transaction, which the ledger's property tests draw at random": """
-        stake register, stake retire""",
+        stake retire""",
     "it adds each file with the same call as an upload": "gateway import",
     "it changes a setting of the store through the same commit as an object": "s3 key add, s3 key revoke",
 }
@@ -51,7 +51,7 @@ def named(text):
 
 def driven():
     """The second argument of the tester's calls of `dds` and `launch`."""
-    calls = (node for file in Path(tester.__file__).parent.glob("*.py") for node in ast.walk(ast.parse(file.read_text())))
+    calls = (node for file in Path(tester.__file__).parent.rglob("*.py") for node in ast.walk(ast.parse(file.read_text())))
     calls = (each for each in calls if isinstance(each, ast.Call) and getattr(each.func, "attr", "") in ("dds", "launch"))
     return {each.args[1].value for each in calls if isinstance(each.args[1], ast.Constant)}
 

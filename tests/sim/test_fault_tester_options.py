@@ -41,6 +41,7 @@ LEFT_OUT = {
         "ledger appoint": "--host",
         "ledger prepare": "--host --port --engine",
         "ledger propose": "--engine",
+        "network join": "--node --advertise --port --capacity --region --operator",
         "node set": "--advertise",
         "s3 run": "--host --port --domain --trusted-proxy",
     },
@@ -59,7 +60,7 @@ LEFT_OUT = {
         "node join": "--bond --pool --ask --term --payout",
         "node set": "--price --term",
         "stake ask": "--term --capacity",
-        "stake bond": "--region",
+        "stake register": "--ask --term --capacity --payout",
     },
     "it changes an outcome that the oracle cannot predict yet": {
         "gateway refuse": "--remove",
@@ -68,7 +69,6 @@ LEFT_OUT = {
         "node move": "--disk",
         "node set": "--role --traffic-reset-day",
         "put": "--preserve-mode --preserve-mtime",
-        "restore": "--public --uploads",
         "s3 publish": "--name --prefix --public-only",
         "s3 run": "--read-only --renew-limit",
     },
@@ -101,7 +101,7 @@ def definitions(nodes):
 def drawn():
     """The words that the tester passes to each command."""
     words = defaultdict(set, {command: {each[0] for each in options} for command, options in OPTIONS.items()})
-    modules = [ast.parse(file.read_text()) for file in Path(tester.__file__).parent.glob("*.py")]
+    modules = [ast.parse(file.read_text()) for file in Path(tester.__file__).parent.rglob("*.py")]
     functions = definitions(each for module in modules for each in ast.walk(module) if isinstance(each, ast.FunctionDef))
     for module in modules:
         for function in (each for each in ast.walk(module) if isinstance(each, ast.AsyncFunctionDef)):

@@ -22,8 +22,10 @@ from dds.harness.sim.tester._outcomes import rarely_successful
 from dds.harness.sim.tester._stories import STORIES
 from dds.harness.sim.tester._volunteers import CHORES
 from dds.harness.sim.tester.changes import NODES_MAX
+from dds.harness.sim.tester.errands import ERRANDS
 from dds.harness.sim.tester.paid_reads import PAID_READ
 from dds.harness.sim.tester.pool import play_seeds
+from dds.harness.sim.tester.preludes.table import PRELUDES
 from dds.harness.sim.tester.run import FAULTS, FEATURES, MORE_FAULTS, MORE_FEATURES, Options
 from dds.placement.sizing import NODES_MIN
 from dds.runtime.processes import python_command
@@ -89,7 +91,10 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--steps", type=int, default=0, help="give every run so many steps")
     stories = [story for each in (*STORIES.values(), *ERASURES.values(), *CHORES.values()) for story in each]
     parser.add_argument(
-        "--story", choices=[*stories, PAID_READ], default="", help="use only this step, and only the faults that are named"
+        "--story",
+        choices=[*stories, PAID_READ, *ERRANDS, *PRELUDES],
+        default="",
+        help="use only this step, and only the faults that are named",
     )
     parser.add_argument("--backup", action=argparse.BooleanOptionalAction, help="whether users back up keys and share catalogs")
     parser.add_argument("--no-python", action="store_true", help="users run only commands, which show their quotes")

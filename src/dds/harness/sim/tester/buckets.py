@@ -53,11 +53,11 @@ class Buckets:
 
     # -- servers ------------------------------------------------------------------------------------------------------------
 
-    async def start(self, home: Host) -> Server | None:
+    async def start(self, home: Host, *words: object) -> Server | None:
         """Start a server that clients use from now on. An earlier one must notice this by itself."""
         async with self._starting:
             began, began_ms = instant(), self._world.now_ms()
-            options = *self._users.options("s3 run"), *self._users.any_class()
+            options = *words, *self._users.options("s3 run"), *self._users.any_class()
             program = self._world.launch(home, "s3 run", "--term", self.term, "--hide-keys", *options)
             hosted = self._hosted[program.process] = self._world.kernel.create_future()
             await asyncio.wait([hosted, program.exited], timeout=COMMAND_S_MAX, return_when=asyncio.FIRST_COMPLETED)

@@ -14,6 +14,7 @@ from dds.harness.sim.tester.sites import Sites
 from dds.harness.sim.tester.users import LARGE_BYTES, SMALL_BYTES, User, Users
 from dds.harness.sim.tester.world import DAY_S, Host
 from dds.ledger.params import Params
+from dds.primitives.amounts import parse_duration_ms
 
 ERRANDS: Final = (
     "revive", "report_loss", "rename_post", "reencode", "take_money_back", "endow_site", "restore_neighbour", "renew_by_daemon",
@@ -31,11 +32,11 @@ class Errands(Objects):
         self._faults = faults
         self._changes = Changes(users, faults)
 
-    async def _newcomer(self) -> tuple[User, Host]:
+    async def _newcomer(self, *, is_backed_up: bool = True) -> tuple[User, Host]:
         """Nothing renews this user's objects, whatever budgets and escrows the others have."""
         home = self._world.new_host("newcomer")
         self._world.connect(home)
-        user = await self._users.add("newcomer", home)
+        user = await self._users.add("newcomer", home, is_backed_up=is_backed_up)
         await self._world.pay(user.account)
         return user, home
 
@@ -43,11 +44,13 @@ class Errands(Objects):
         user, home = await self._newcomer()
         stored = await self._put(user, home, {"": self._random.randbytes(LARGE_BYTES[1])}, "--term", "3d")
         if stored.content:
-            await self._users.dds(home, "renew", stored.content, "--keep", "--term", "1y")
+            marked = await self._users.dds(home, "renew", stored.content, "--keep", "--term", "1y")
             await self._users.dds(home, "renew", "--auto", "off")
             await self._world.leap(2.5 * DAY_S)
             if await self.start_daemon(home):
                 await asyncio.sleep(DAEMON_ROUND_S)
+                if marked.ok:  # no command shows this date, so only the daemon can have paid for it
+                    stored.extend(self._world.now_ms() + parse_duration_ms("1y"))
 
     async def revive(self) -> None:
         user, home = await self._newcomer()

@@ -249,9 +249,12 @@ class Faults:
         if len(self.damaged) >= max(1, self._users.losses_survived - 1):
             nodes = [each for each in nodes if each in self.damaged]
         chosen = nodes[:1] if self._random.random() < 1 / 2 else self._any(nodes)
-        self.damaged.update(chosen)
-        self._blame(chosen)
+        self.damage(chosen)
         return chosen
+
+    def damage(self, hosts: list[Host]) -> None:
+        self.damaged.update(hosts)
+        self._blame(hosts)
 
     def _any(self, hosts: list[Host]) -> list[Host]:
         return self._random.sample(hosts, min(1, len(hosts)))

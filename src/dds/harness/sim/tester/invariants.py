@@ -37,6 +37,7 @@ class Invariants:
         self._forfeits = Counter[tuple[bytes, int]]()  # unspent forfeits, by segment and index
         self._failed: dict[tuple[bytes, int], int] = {}  # the node that forfeited it
         self._leaving: set[int] = set()
+        self.events: list[Event] = []
         self.on_handover: Callable[[list[Host]], None] = lambda hosts: None  # with the giver and the takers
         commit = EmbeddedEngine._commit
 
@@ -90,6 +91,7 @@ class Invariants:
         self._leaving = {node.number for node in nodes if node is not None and not node.term_epochs_max}
 
     def _event(self, event: Event) -> None:
+        self.events.append(event)
         self._world.history.counts[f"ledger: {event.name}"] += event.name in (
             "slash",
             "redrawn",

@@ -12,6 +12,7 @@ from typing import Final
 from dds.harness.sim.tester.faults import SETTLING_S
 from dds.harness.sim.tester.history import Violation
 from dds.harness.sim.tester.users import Users, require
+from dds.harness.sim.tester.world import World
 from dds.primitives.ids import id_text
 from dds.primitives.units import KIB, MIB
 from dds.storage.homes.home import load_node_config, write_node_config
@@ -24,10 +25,7 @@ ARCHIVE_BYTES: Final = (3 * MIB, 12 * MIB)  # too small to be quoted in advance,
 ROUND_TRIPS_MAX: Final = 20  # before a kill
 
 
-async def paid_read(users: Users) -> None:
-    """Needs a network in which every node runs."""
-    world = users.world
-    random = users.random
+async def lower_allowance(world: World) -> None:
     world.history.note("the nodes lower their free allowance")
     for host in world.nodes:
         world.power_off(host)
@@ -37,6 +35,13 @@ async def paid_read(users: Users) -> None:
         world.start(host)
     await world.all_started()
     await world.leap(SETTLING_S)
+
+
+async def paid_read(users: Users) -> None:
+    """Needs a network in which every node runs."""
+    world = users.world
+    random = users.random
+    await lower_allowance(world)
     files = {f"{number}.jpg": random.randbytes(FILE_BYTES) for number in range(random.choice(ARCHIVE_BYTES) // FILE_BYTES)}
     stored = await world.dds(world.founder, "put", users.write(files, "archive"), "--yes")
     if not stored.ok:  # too many nodes have left

@@ -39,13 +39,14 @@ from dds.primitives._forwarding import or_released
 from dds.primitives.errors import LedgerRefused
 from dds.primitives.ids import id_text
 from dds.primitives.keys import SigningKey
-from dds.primitives.money import parse_tokens
+from dds.primitives.money import TOKEN, parse_tokens
 from dds.protocol._read_quote import ReadQuote
 from dds.storage.homes.home import Home
 
 # The user names the amount in these. Every other command may spend only what it has quoted.
-AMOUNT_NAMED: Final = ("wallet", "contract", "stake", "node", "ledger", "endow", "sponsor", "site key", "tier auto")
+AMOUNT_NAMED: Final = ("wallet", "contract", "stake", "node", "ledger", "endow", "sponsor", "site key", "tier auto", "network")
 COSTS: Final = ("rent", "fee", "fee-burned", "repair-reserve")
+NEW_INDEX_COST_MAX: Final = TOKEN // 100_000
 CATALOG_COST: Final = re.compile(r"keeping the catalog on the network cost ([\d.,]+)")
 PURGE_COST: Final = re.compile(r"without the erased data cost another ([\d.,]+)")
 
@@ -74,7 +75,8 @@ class Bill:
                 self.met_empty_escrow |= outcome.refusal == "insufficient-escrow"
                 continue
             for event in outcome.events:
-                if event.name != "sent":  # `site revoke` empties the build key's account, which is not the home's
+                # `site revoke` empties the build key's account, which is not the home's. Congestion fees have their own limit.
+                if event.name not in ("sent", "traffic"):
                     is_returned = event.name == "unheld" or event.detail == "withdrawn from escrow"
                     self.debited -= event.delta if event.delta < 0 or is_returned else 0
                 self.costs[event.name] += event.amount if event.name in COSTS else 0
@@ -209,8 +211,12 @@ class Quotes:
     def _check(self, command: str, program: Program, answer: Answer) -> None:
         self._check_catalog(command, program, answer)
         bill = self._commands.pop(program.process, Bill())
+        if "--auto" in self._world.words[program.process]:  # before rules 8, it deposits up to the amount that it names
+            bill.debited = 0
         if command == "restore":  # its purge has no quote, but the limit for unattended spending
             bill.quoted += sum(map(parse_tokens, PURGE_COST.findall(str(answer.results))))
+        if command == "s3 repair" and self._world.history.counts["logs lost"]:  # it shows no quote for a new index
+            bill.quoted += NEW_INDEX_COST_MAX
         if bill.quoted or not command.startswith(AMOUNT_NAMED):
             self._world.history.counts["quotes checked"] += bill.quoted > 0
             if excess := bill.excess():

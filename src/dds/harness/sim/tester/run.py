@@ -39,6 +39,8 @@ from dds.harness.sim.tester.lifetimes import Lifetimes
 from dds.harness.sim.tester.mishaps import Mishaps
 from dds.harness.sim.tester.objects import Objects
 from dds.harness.sim.tester.paid_reads import PAID_READ, paid_read
+from dds.harness.sim.tester.preludes.stage import Stage
+from dds.harness.sim.tester.preludes.table import PRELUDES, Prelude
 from dds.harness.sim.tester.quotes import Quotes
 from dds.harness.sim.tester.reading import Reading
 from dds.harness.sim.tester.sampling import know_only_samples
@@ -168,6 +170,14 @@ def _raise_bugs() -> None:
     exits.tell_error = tell
 
 
+def prelude_of(seed: int) -> Prelude | None:
+    """The seeds that have no errand take the preludes in turn."""
+    turn, place = divmod(seed, ERRAND_SEEDS)
+    if place < len(ERRANDS):
+        return None
+    return [*PRELUDES.values()][(turn * (ERRAND_SEEDS - len(ERRANDS)) + place - len(ERRANDS)) % len(PRELUDES)]
+
+
 class Run:
     def __init__(self, world: World, options: Options, seed: int = 0) -> None:
         self._world, self._random, self._options = world, world.random, options
@@ -175,6 +185,9 @@ class Run:
         self._is_unguided = not (options.story or options.steps or options.features or options.faults)
         self._errand = dict(enumerate(ERRANDS)).get(seed % ERRAND_SEEDS) if self._is_unguided else None
         self._theme = THEMES[seed % len(THEMES)] if self._is_unguided else ""
+        self._prelude = prelude_of(seed) if self._is_unguided else PRELUDES.get(options.story)
+        if options.story in ERRANDS:
+            self._errand = options.story
 
     async def play(self) -> None:
         world, random, users = self._world, self._random, self._users
@@ -207,6 +220,9 @@ class Run:
             if "uploads" in self._features:  # a gateway takes none while the budget is off
                 require(await world.dds(users.all[0].homes[0], "renew", "--auto", "1", "--yes"))
         users.calm = self._calm
+        if self._prelude is not None:
+            stage = self._prelude.stage(users, self._faults, invariants, self._reading, buckets, uploads)
+            await self._play_prelude(self._prelude, stage)
         if self._is_watched:
             await Watching(users, self._changes, invariants, self._reading).play(self._serverless)
         users.python_chance, users.pool_chance = (
@@ -219,7 +235,7 @@ class Run:
             and random.random() < LONG_CHANCE
         )
         steps = self._options.steps or random.randint(*(LONG_STEPS if is_long else STEPS))
-        if self._is_watched and not (is_long or self._options.steps):
+        if (self._is_watched or self._prelude) and not (is_long or self._options.steps):
             steps //= 2
         steps -= THEME_STEPS * bool(self._theme)
         if self._opening is not None:
@@ -271,11 +287,26 @@ class Run:
             random = self._users.stream("more")
             self._features = [*self._features, *(name for name, chance in MORE_FEATURES.items() if random.random() < chance)]
             self._kinds = [*self._kinds, *(name for name, chance in MORE_FAULTS.items() if random.random() < chance)]
+        if self._is_unguided and self._prelude is not None:  # an expiry must be the first thing in its run
+            self._kinds = [each for each in self._kinds if self._prelude.allows_faults and each != "expiry"]
+            self._features = [each for each in self._features if each != self._prelude.excludes]
         self._chosen_chore = next((each for each in (options.story, self._theme) if each in CHORES["objects"]), "")
         by_chance = not (options.story or options.steps or options.features) and self._users.aside(CHORES_CHANCE)
         self._has_chores = bool(self._chosen_chore) or "chores" in self._kinds or by_chance
         if "small-segments" in self._features:
             use_small_segments(self._world.history)
+
+    async def _play_prelude(self, prelude: Prelude, stage: Stage) -> None:
+        """It leaves the run's generator where it was."""
+        self._world.history.note(f"a prelude: {prelude.name}")
+        state = self._random.getstate()
+        self._random.setstate(self._users.stream("prelude").getstate())
+        with self._world.stepping():
+            await prelude.play(stage)
+        await self._world.drain()
+        self._random.setstate(state)
+        self._world.history.note("the prelude is over")
+        await self._quiet_point()
 
     async def _round(self, steps: int, operations: Sequence[Step], events: list[Step]) -> None:
         """Removes the events that happen only once from `events`."""
@@ -330,13 +361,21 @@ class Run:
         nodes = self._options.nodes or nodes
         rules = self._rules = NEWEST - (random.random() < EARLIER_RULES_CHANCE or self._options.has_earlier_rules)
         world.operators = random.choice(OPERATORS) * ("hosts" not in self._kinds)  # there a minority tries first
+        params: dict[str, int] = {}
+        if (prelude := self._prelude) is not None:
+            nodes = prelude.nodes
+            rules = int(prelude.rules)
+            params |= prelude.params
+            self._rules = rules if rules >= Rules.V9 else NEWEST  # such a prelude waits for the upgrade
+            world.operators = 0
         world.history.note(f"{nodes} nodes, {world.network.distance_s} s between regions, rules {rules}")
         world.history.note(f"operators: {world.operators or nodes}")
         may_watch = users.variety is not None and nodes <= WATCHED_NODES_MAX and "expiry" not in self._kinds
         is_wanted = self._options.watches_dates or (may_watch and users.stream("dates").random() < WATCHED_CHANCE)
-        self._is_watched = is_wanted and rules == NEWEST
-        has_small_nodes = self._has_chores or self._is_watched
-        await world.found(nodes, rules, **({"capacity_bytes_min": 1} if has_small_nodes else {}))  # runs store megabytes
+        self._is_watched = is_wanted and rules == NEWEST and prelude is None
+        if self._has_chores or self._is_watched:
+            params["capacity_bytes_min"] = 1  # runs store megabytes
+        await world.found(nodes, rules, **params)
         for name in ("owner", "stranger")[: random.choice((1, 1, 2))]:
             world.connect(home := world.new_host(name))
             if (is_backed_up := self._options.is_backed_up) is None:
@@ -468,7 +507,7 @@ class Run:
         erasing = {story: getattr(self._erasures, story) for name in features for story in ERASURES.get(name, ())}
         self._alone = (*self._alone, *erasing.values())
         if story := self._options.story:
-            comes_later = self._chosen_chore or story == PAID_READ
+            comes_later = self._chosen_chore or story in (PAID_READ, *ERRANDS, *PRELUDES)
             weights = [(erasing.get(story) or getattr(teller, "put" if comes_later else story), 1)]
             self._traffic = None
         elif not 0 < self._options.steps <= STEPS[1] and self._users.aside(ERASURES_CHANCE):

@@ -35,7 +35,7 @@ class Subnets:
         await world.pass_epochs(self._random.choice((0, 2)))  # so that some move before they are first observed
         moved = self._random.sample(world.nodes, self._random.randint(2, max(2, len(world.nodes) // 2)))
         world.history.note(f"{', '.join(host.name for host in moved)}: now in subnet {RACK_LABEL}")
-        ids = {self._move(host) for host in moved}
+        ids = {self.move(host) for host in moved}
         await asyncio.sleep(ANNOUNCED_S)
         await world.pass_epochs(NOTICED_EPOCHS)
         if put.ok:
@@ -45,7 +45,7 @@ class Subnets:
             await self._check(content, ids, is_calm=is_calm, is_repaired=True)
         self._faults.later(self._let_nodes_spread)
 
-    def _move(self, host: Host) -> str:
+    def move(self, host: Host) -> str:
         """Give the machine a second address, and advertise only that one. Returns the node's id."""
         ip, files = f"{RACK}.{self._world.nodes.index(host) + 1}", host.home.node
         self._world.network.machines[ip] = host.machine

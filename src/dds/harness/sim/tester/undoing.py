@@ -17,7 +17,7 @@ from dds.harness.sim.tester.objects import PUT_OPTIONS, Objects
 from dds.harness.sim.tester.oracle import Site
 from dds.harness.sim.tester.sites import Sites
 from dds.harness.sim.tester.users import LARGE_BYTES, SMALL_BYTES, User, Users
-from dds.harness.sim.tester.world import Answer, Host
+from dds.harness.sim.tester.world import Answer, Host, World
 from dds.runtime.dates import iso_text
 
 LATE_DAYS: Final = 13
@@ -28,6 +28,14 @@ MOMENT_S: Final = 1.5  # times are given in whole seconds
 PERIODS: Final = ("14d", "20d", "60d")  # none is shorter than the default
 TERM: Final = "1y"
 Restore = Callable[[float | None], Awaitable[Answer]]  # is given when to kill it
+
+
+async def moment_of(world: World) -> str:
+    """A time for `--at` that is after all earlier steps, and before all later ones."""
+    await asyncio.sleep(MOMENT_S)
+    moment = iso_text(world.now_ms())
+    await asyncio.sleep(MOMENT_S)
+    return moment
 
 
 class Undoing(Objects):
@@ -54,7 +62,7 @@ class Undoing(Objects):
         )
         if not stored.content:
             return
-        moment = await self._moment()
+        moment = await moment_of(self._world)
         erases = random.random() < 1 / 3
         await self._remove(user, home, stored, erases=erases)
         if any(stored.is_stored.allowed()):
@@ -94,7 +102,7 @@ class Undoing(Objects):
         site = Site(name=f"site-{len(user.promises.sites)}")
         user.promises.sites[site.name] = site
         await self._sites.publish_files(site, home, good := self._users.tree(), TERM)
-        moment = await self._moment()
+        moment = await moment_of(self._world)
         await self._sites.publish_files(site, home, self._users.tree(), TERM, keep=1)
         if len(site.versions) < len(site.tried) or user.promises.clock_error_ms:
             return
@@ -112,7 +120,7 @@ class Undoing(Objects):
         bucket = user.promises.bucket
         for sizes in SMALL_BYTES, LARGE_BYTES:
             await buckets.put(sizes)
-        moment = await self._moment()
+        moment = await moment_of(self._world)
         before = {register: register.allowed() for register in bucket.keys.values()}
         for step in self._random.sample((buckets.delete, buckets.delete, buckets.overwrite, buckets.maintain), 4):
             await step()
@@ -130,12 +138,6 @@ class Undoing(Objects):
             for begun, values in zip(writes, before.values(), strict=True):
                 for write in begun if None not in values else ():
                     write.acknowledge()
-
-    async def _moment(self) -> str:
-        await asyncio.sleep(MOMENT_S)
-        moment = iso_text(self._world.now_ms())
-        await asyncio.sleep(MOMENT_S)
-        return moment
 
     async def _later(self, user: User, home: Host, *, is_shared: bool) -> Host:
         """Perhaps let the days pass. Returns the home that restores."""

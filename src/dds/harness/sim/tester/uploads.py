@@ -78,6 +78,10 @@ class Uploads:
             return None
         return _Gateway(program, hosted.result(), home)
 
+    async def stop(self) -> None:
+        if self._gateway is not None:
+            await self._gateway.program.stop()
+
     async def restart(self) -> None:
         """Restart in any home. The current gateway is killed or left running."""
         if self._gateway is not None and self._random.random() < 2 / 3:
