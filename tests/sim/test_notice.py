@@ -3,8 +3,12 @@
 import shutil
 from random import Random
 
+import pytest
+
 from dds.harness.sim.tester._erasure import Erasures, _Erased
 from dds.harness.sim.tester.world import DAY_S
+from dds.ledger import machine
+from dds.ledger.rules import witnesses
 from dds.primitives.cid import parse_cid
 from tests.sim.test_erasure import is_readable, put
 from tests.sim.test_small_networks import village
@@ -36,7 +40,7 @@ def test_the_stated_refund_arrives_after_the_chosen_period(tmp_path):
     play(chosen_period, tmp_path)
 
 
-async def erased_in_time(world):
+async def erased_in_time(world, is_new_home):
     it = await village(world, 4, with_content=False)
     await it.dds(it.home, "wallet notice", "200d", "--yes")
     expired = await put(it, 0, "--term", "1d")
@@ -48,17 +52,35 @@ async def erased_in_time(world):
     await it.dds(it.home, "rm", posts[1], "--yes")
     pack = (await it.dds(it.home, "compact", "--purge", "--yes"))["segments_before"]
     assert pack == 1, "so an earlier segment has the first post too"
+    await it.dds(it.home, "catalog sync")
+    home = await it.users.restore(it.owner) if is_new_home else it.home  # a new one has not seen the repack
     erased = []
     for seed, content in enumerate([expired, ending, prepaid, posts[0]]):
-        date_ms = (await it.dds(it.home, "rm", content, "--erase", "--yes"))["gone_by_ms"]
+        date_ms = (await it.dds(home, "rm", content, "--erase", "--yes"))["gone_by_ms"]
         assert date_ms <= world.now_ms() + 33 * DAY_MS
         erased.append(_Erased(it.owner, parse_cid(content), Random(seed).randbytes(2000), date_ms))
     for each in erased:
         await Erasures(it.users, it.faults, None)._check_disks(each)
 
 
-def test_an_erasure_keeps_its_date_after_an_expiry_a_repack_or_with_a_long_notice(tmp_path):
-    play(erased_in_time, tmp_path)
+@pytest.mark.parametrize("is_new_home", [False, True])
+def test_an_erasure_keeps_its_date_after_an_expiry_a_repack_or_with_a_long_notice(tmp_path, is_new_home):
+    play(erased_in_time, tmp_path, is_new_home)
+
+
+async def erased_without_verdicts(world):
+    it = await village(world, 4, with_content=False)
+    secret, removed = [await put(it, seed, "--term", "1y", size=300_000) for seed in range(2)]
+    await it.dds(it.home, "rm", removed, "--yes")
+    date_ms = (await it.dds(it.home, "rm", secret, "--erase", "--yes"))["gone_by_ms"]
+    machine.EPOCH_STEPS = (witnesses.close_epoch, *machine.EPOCH_STEPS[1:])  # as in production, a pause has no verdicts
+    erased = _Erased(it.owner, parse_cid(secret), Random(0).randbytes(300_000), date_ms)
+    await Erasures(it.users, it.faults, None)._check_disks(erased)
+    assert await is_readable(world, it, removed), "so the rent clock has stood"
+
+
+def test_an_erasure_keeps_its_date_while_the_rent_clock_stands(tmp_path):
+    play(erased_without_verdicts, tmp_path)
 
 
 async def released_elsewhere(world):

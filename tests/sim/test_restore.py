@@ -9,10 +9,11 @@ import pytest
 from dds import Client
 from dds.client.objects.removal import Removal
 from dds.client.stores.posts.posts import Posts
-from dds.harness.sim.tester._erasure import Erasures, _Erased
+from dds.harness.sim.tester._erasure import KEYS, Erasures, _Erased
 from dds.harness.sim.tester.world import DAY_S
-from dds.primitives.cid import parse_cid
+from dds.primitives.cid import cid_of, cid_text, parse_cid
 from dds.primitives.errors import InputError
+from dds.primitives.hashing import sha256
 from dds.runtime.dates import iso_text
 from dds.storage.client_state.tombstones import Tombstones
 from dds.wire.catalog import SALT_BYTES, Root, seal
@@ -225,6 +226,30 @@ async def a_segment_from_before_a_repack_is_restored(world):
 
 def test_a_restore_does_not_keep_an_earlier_copy_of_erased_data(tmp_path):
     play(a_segment_from_before_a_repack_is_restored, tmp_path)
+
+
+async def a_neighbour_of_an_erased_upload_is_restored(world):
+    it, me = await begin(world)
+    uploads = it.reading._uploads
+    secret = data(1, 2000)
+    await uploads.upload_blob(KEYS[0], secret)
+    note = await me.put("note", data(2, 2000), "--append-log")
+    await it.dds(it.home, "compact", "--yes")
+    found = [await it.dds(it.home, "stat", each) for each in (note["content"], cid_text(cid_of(secret)))]
+    assert len({each["segments"][0]["segment"] for each in found}) == 1
+    await me.rm("note")
+    assert await uploads.delete_blob(KEYS[0], sha256(secret).hex()) and await uploads.sweep_fully()
+    erased = _Erased(it.owner, cid_of(secret), secret, world.now_ms() + 33 * 1000 * DAY_S)
+    await wait_days(world, 1)
+    assert await uploads.purge_fully()
+    await wait_days(world, 11)
+    await it.dds(it.home, "restore", "note", "--term", "1y", "--yes")
+    await Erasures(it.users, it.faults, uploads)._check_disks(erased)
+    assert await me.get("note") == data(2, 2000)
+
+
+def test_a_restore_does_not_keep_an_erased_upload(tmp_path):
+    play(a_neighbour_of_an_erased_upload_is_restored, tmp_path)
 
 
 async def old_versions_are_removed(world):

@@ -22,10 +22,12 @@ from dds.client.session import ClientSession
 from dds.ledger_client.spending import quoted
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
-from dds.primitives.ids import NodeID
+from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol._erasure import BATCH_MS, PURGE_AFTER_MS
 from dds.protocol.compaction import CompactionResult
 from dds.protocol.restoring import as_erased
+from dds.storage.client_state.term_records import unpack_needs
+from dds.wire.catalog import Entry
 
 REPACKS_MS_MAX: Final = 10_000  # each repack dates an object's manifest 1 ms later
 
@@ -53,6 +55,7 @@ async def recording(
         for cid, note in notes.items():
             if (note is not None or is_finished) and not catalog.references(cid):
                 segments = [*needs.get(cid, ()), *catalog.removed.segments(cid)]
+                segments += [at for each in catalog.deleted.of(cid) for at in _segments_of(each.entry)] if erase else []
                 segments += [segment for segment, _ in catalog.lookup([cid]).values()] if erase and not segments else []
                 catalog.removed.add(cid, segments, now_ms + (wait_ms if erase else PURGE_AFTER_MS), is_erased=erase)
                 if erase:
@@ -69,6 +72,10 @@ async def recording(
             await asyncio.to_thread(catalog.database.batch, "recording a removal", lambda: record(now_ms, is_finished))
             if erase and await asyncio.to_thread(lambda: any(map(catalog.deleted.of, contents))):
                 client.batching.changed()
+
+
+def _segments_of(entry: Entry) -> list[SegmentID]:
+    return [*unpack_needs(entry.needs or b""), *(SegmentID(at) for at, _ in entry.former)]
 
 
 @upkeep

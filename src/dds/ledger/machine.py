@@ -266,6 +266,7 @@ BODIES_SINCE: Final[dict[type, int]] = {  # the first rules version that has eac
 
 EPOCH_STEPS: Final[tuple[EpochStep, ...]] = (
     witnesses.close_epoch,
+    notices.end_overdue,
     inventory.freeze,
     locations.count_subnets,
     market.clear,

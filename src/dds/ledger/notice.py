@@ -54,6 +54,12 @@ def unpaid_epochs(params: Params, entry: SponsorEntry) -> int:
     return entry.kept_epochs if entry.is_final else expired_epochs(params)
 
 
+def kept_until(params: Params, entry: SponsorEntry, end_epoch: int) -> int:
+    """Until which epoch nodes keep the stripes of a sponsorship that ends in `end_epoch`."""
+    until = end_epoch + unpaid_epochs(params, entry)
+    return min(until, entry.erased_by or until)
+
+
 def with_lapse(lapses: Sequence[Lapse], new: Lapse, epoch: int) -> tuple[Lapse, ...]:
     """For its stripes, `new` replaces the lapses that are over and its publisher's own. Nobody shortens another's."""
     trimmed = (

@@ -73,6 +73,7 @@ class SponsorEntry(Message, frozen=True):
     cut_epochs: int = 0  # rules 10: prepaid beyond the end of its notice
     is_final: bool = False  # rules 10: it has a full notice, or is erased, so its end does not count as an expiry
     kept_epochs: int = 0  # rules 10, if final: the part of the notice after `end_epoch`, which is unpaid
+    erased_by: int = 0  # rules 10, if erased: the epoch, not a value of the rent clock, in which it ends at the latest
 
     @property
     def prepaid_end(self) -> int:
@@ -284,8 +285,8 @@ def _tiering_fields(tiering: Tiering) -> list[Any]:
 
 def _sponsor_fields(entry: SponsorEntry) -> tuple[Any, ...]:
     if entry.has_notice:
-        return astuple(entry)
-    fields = astuple(entry)[:-4]
+        return astuple(entry)[: None if entry.erased_by else -1]
+    fields = astuple(entry)[:-5]
     if entry.from_account:
         return fields
     unused = 1 if entry.from_pool else 2 if entry.ceiling or entry.aid else 4 if entry.sealed else 5

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from dds.ledger._pins import pins_of
-from dds.ledger.notice import default_notice_epochs, expired_epochs, unpaid_epochs
+from dds.ledger.notice import default_notice_epochs, expired_epochs, kept_until, unpaid_epochs
 from dds.ledger.records import Course, Segment, SponsorEntry
 from dds.ledger.rules.rates import is_rated
 from dds.ledger.versions import Rules
@@ -101,6 +101,26 @@ def outlasts_erasure(books: LedgerSnapshot, segment: Segment | None, publisher: 
     ends = [each.end_epoch + unpaid_epochs(books.params, each) for each in sponsors]
     ends += [each.until_epoch for each in segment.lapses if (each.publisher == publisher) == is_own]
     return max(ends, default=0) > books.epoch + SLACK_EPOCHS + default_notice_epochs(books.params)
+
+
+def needs_date(books: LedgerSnapshot, segment: Segment | None, publisher: bytes) -> bool:
+    """Rules 10: whether nodes still keep a released segment for this publisher, and the ledger does not know of its erasure."""
+    if segment is None or books.rules < Rules.V10:
+        return False
+    if any(each.contract in books.contracts and not each.erased_by for each in segment.sponsors):
+        return True
+    has_expired = any(each.publisher == publisher and not each.is_final for each in segment.lapses)
+    return has_expired or outlasts_erasure(books, segment, publisher, is_own=True)
+
+
+def erased_until(books: LedgerSnapshot, segment: Segment | None, publisher: bytes) -> int:
+    """The epoch in which a segment ends that this publisher has erased; otherwise 0."""
+    if segment is None:
+        return 0
+    if own := [each for each in segment.sponsors if each.contract in books.contracts]:
+        return max(kept_until(books.params, each, each.end_epoch) if each.erased_by else 0 for each in own)
+    ends = (each.until_epoch for each in segment.lapses if each.publisher == publisher and each.is_final)
+    return max((end for end in ends if end > books.epoch), default=0)
 
 
 def covered_end(books: LedgerSnapshot, needs: Needs, end_max: int) -> int:

@@ -24,7 +24,7 @@ PACK_GROWTH: Final = 2  # a pack holds more than this multiple of the next pack'
 def is_changed(base: Entry, ours: Entry) -> bool:
     """Whether the difference is worth an upload."""
     same = replace(ours, holders=base.holders, ends_ms=base.ends_ms, promised_ms=base.promised_ms, references=base.references)
-    if replace(same, promises=base.promises) != base or (ours.references or ()) != (base.references or ()):
+    if replace(same, promises=base.promises, former=base.former) != base or (ours.references or ()) != (base.references or ()):
         return True
     if ours.promises and ours.promises != base.promises:
         return True

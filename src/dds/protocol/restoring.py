@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from dds.ledger import rent
 from dds.ledger.ended import REMEMBERED_GRACES
-from dds.ledger.notice import expired_epochs, unpaid_epochs
+from dds.ledger.notice import expired_epochs, kept_until
 from dds.ledger.records import Course, Ended, Segment
 from dds.ledger.versions import Rules
 from dds.primitives.cid import CID, cid_text
@@ -107,7 +107,7 @@ def _stripe_until(books: LedgerSnapshot, segment: Segment, ended: Ended | None, 
         if books.rules < Rules.V10:
             ends.append(min(entry.end_epoch, books.epoch + 1) + grace)
         elif entry.course == Course.LEAVING:
-            ends.append(entry.end_epoch + unpaid_epochs(books.params, entry))
+            ends.append(kept_until(books.params, entry, entry.end_epoch))
         else:  # other objects keep it paid, and a repack may release it at any time
             ends.append(books.epoch + max(1, books.notice_epochs))
     if ends or ended is None:

@@ -32,6 +32,7 @@ _NONCE: Final = bytes(12)  # every message has its own key
 Changes = dict[bytes, bytes | None]
 Several = tuple[tuple[str, str, str], ...]  # role, owner and name of each reference; empty if the name is the only one
 Promises = tuple[tuple[str, int, int], ...]  # for each of those: its name, when it was put, and until when it is promised
+Former = tuple[tuple[bytes, int | None], ...]  # segments that held an object before, and until when nodes may keep each
 PackPointers = tuple[tuple[bytes, bytes], ...]  # a restore point: the ContentID and a holder of each pack
 
 
@@ -54,6 +55,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     references: Several | None = None  # None: written by a release that drops this field and the next
     promised_ms: int = 0  # if that is later than `ends_ms`
     promises: Promises | None = None  # None: written by a release in which a put replaces the name of an earlier one
+    former: Former = ()  # for an erasure; never merged, and no reason for an update
 
 
 class Tombstone(msgspec.Struct, frozen=True, array_like=True):

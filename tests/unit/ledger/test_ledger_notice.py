@@ -131,6 +131,24 @@ def test_erased_data_is_kept_for_the_default_period_and_no_longer(term: int, not
     assert discarded(ledger) - began in (NOTICE, NOTICE + 1)
 
 
+@pytest.mark.parametrize("stepping", [True, False])
+@pytest.mark.parametrize("course", ["released", "erased", "restored"])
+def test_only_an_erasure_ends_while_the_rent_clock_stands(course: str, stepping: bool) -> None:
+    ledger = stored()
+    release(ledger)
+    if course != "released":
+        ledger.ok(ledger.anna, wire.EraseSegments([ONE]))
+    if course == "restored":
+        ledger.sponsor(ledger.anna)
+    began = ledger.epoch
+    ledger.to_epoch(began + NOTICE, stepping=stepping)
+    assert is_stored(ledger)
+    ledger.to_epoch(began + 3 * NOTICE, stepping=stepping)
+    ledger.assert_sound()
+    assert is_stored(ledger) == (course != "erased")
+    assert course != "erased" or discarded(ledger) <= began + NOTICE + 3
+
+
 def test_an_erasure_spares_running_sponsorships_and_other_publishers() -> None:
     ledger = stored(20, notice=100)
     end = sponsorship(ledger).end_epoch

@@ -21,6 +21,7 @@ from dds.client.discovery.upkeep import upkeep
 from dds.client.maintenance.compaction._other_homes import for_each
 from dds.client.maintenance.compaction.compaction import UNLIMITED_BYTES
 from dds.client.objects._settling import relying
+from dds.client.objects.erased_segments import find_erased
 from dds.client.objects.recovery import Recovering, RecoveryResult
 from dds.client.objects.renewal import RenewalOffer
 from dds.client.objects.segment_lock import using_segments
@@ -36,12 +37,14 @@ from dds.ledger_client.spending import quoted
 from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, NotFoundError
+from dds.primitives.ids import SegmentID
 from dds.primitives.money import short_tokens
-from dds.protocol._keeping import own_sponsors, running
-from dds.protocol._references import version_of
+from dds.protocol._keeping import running
+from dds.protocol._references import Role, version_of
 from dds.protocol.buckets.restoring import Selection
 from dds.protocol.restoring import restored_entry
 from dds.protocol.terms import LedgerSnapshot
+from dds.protocol.uploads import STORE_NAME
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.client_state.term_records import unpack_needs
@@ -190,8 +193,9 @@ class _Restoring:
             segments = {at for entry in entries.values() for at in unpack_needs(entry.needs or b"")}
             await hold.add(segments)
             books = None if ledger is None else await read_books(ledger, network.key.public, sorted(segments), network.now_ms)
+            erased = {} if ledger is None else await find_erased(ledger, network.key.public, books)
             # Listed before it is paid, so that the home never pays for what it has no record of.
-            await asyncio.to_thread(catalog.database.batch, "recording a restore", lambda: self._relist(books))
+            await asyncio.to_thread(catalog.database.batch, "recording a restore", lambda: self._relist(books, erased))
             client.batching.changed()
             if ledger is not None and books is not None:
                 if books.rules >= Rules.V9:
@@ -228,7 +232,7 @@ class _Restoring:
             entries[content] = structs.replace(entry, promised_ms=max(other_names_ms, self._ends_ms[content]))
         return entries
 
-    def _relist(self, books: LedgerSnapshot | None) -> None:
+    def _relist(self, books: LedgerSnapshot | None, erased: dict[SegmentID, int]) -> None:
         catalog = self.client.catalog
         SyncState(catalog.database).relist(self._entries())
         catalog.removed.cancel(self._ends_ms)
@@ -236,14 +240,16 @@ class _Restoring:
             return
         catalog.compaction.prune(books.segments)
         released = {at for at in books.segments if not running(books, at)}
+        # Uploads leave no tombstones, so only the ledger's marks tell where one was erased.
+        tainted = set(erased if catalog.referred(Role.STORE_LOG, STORE_NAME) else ())
         for each in catalog.deleted.since():
             shared = released.intersection([*unpack_needs(each.entry.needs or b""), *each.erased_from])
             if each.is_erased and shared and not catalog.references(CID(each.content)):
                 catalog.removed.add(CID(each.content), shared, self.client.network.now_ms(), is_erased=True)
-                self._has_erased_neighbours = True
-        if books.rules >= Rules.V10:
-            ends = {at: max((each.end_epoch for each in own_sponsors(books, at)), default=0) for at in released}
-            catalog.removed.note_interrupted(ends)
+                tainted |= shared
+        ends = {at: erased[at] for at in tainted & erased.keys()}
+        catalog.removed.note_interrupted(ends, self.client.network.now_ms())
+        self._has_erased_neighbours = bool(tainted)
 
     async def _pay(self, catalog: Catalog, confirm: Callable[[RenewalOffer], bool]) -> RecoveryResult:
         own = await asyncio.to_thread(catalog.contents_of, self._ends_ms)

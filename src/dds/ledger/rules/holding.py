@@ -17,7 +17,7 @@ from dds.ledger import inventory, money, queues, rent
 from dds.ledger.danger import can_await_absent, needed_shape
 from dds.ledger.ended import forget_ended, remember_ended
 from dds.ledger.faults import require
-from dds.ledger.notice import unpaid_epochs, with_lapse
+from dds.ledger.notice import kept_until, unpaid_epochs, with_lapse
 from dds.ledger.records import (
     CONTRACTS,
     SEGMENTS,
@@ -80,6 +80,16 @@ def end_due(state: State, clock: int) -> None:
         if state.find(SEGMENTS, segment_id) is not None:
             touch(state, segment_id)
     forget_ended(state, clock)
+
+
+def end_erased(state: State, segment_id: bytes, epoch: int) -> None:
+    """End the erased sponsorships whose date has come by `epoch`, wherever the rent clock stands."""
+    segment = touch(state, segment_id)
+    sponsors = tuple(
+        replace(each, end_epoch=segment.charged) if 0 < each.erased_by <= epoch else each for each in segment.sponsors
+    )
+    if sponsors != segment.sponsors:
+        keep(state, segment_id, _end_sponsors(state, segment_id, replace(segment, sponsors=sponsors)))
 
 
 def touch_living(state: State, segment_id: bytes) -> Segment:
@@ -353,7 +363,7 @@ def _with_lapses(state: State, segment: Segment, ended: Sequence[SponsorEntry]) 
         return segment
     lapses = segment.lapses
     for entry in sorted(ended, key=lambda each: unpaid_epochs(state.params, each)):  # a publisher's last one counts
-        until = state.epoch + unpaid_epochs(state.params, entry)
+        until = kept_until(state.params, entry, state.epoch)
         lapses = with_lapse(lapses, Lapse(_contract(state, entry).publisher, entry.stripes, until, entry.is_final), state.epoch)
     return replace(segment, lapses=lapses)
 

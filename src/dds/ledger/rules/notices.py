@@ -5,16 +5,23 @@ sponsors.py starts a notice, and holding.py ends it. Source: docs/spec/ledger.md
 
 from __future__ import annotations
 
+from typing import Final
+
 from msgspec.structs import replace
 
+from dds.ledger import queues
 from dds.ledger.faults import require, require_ascending
 from dds.ledger.notice import default_notice_epochs, notice_epochs, notice_epochs_max, unpaid_epochs
-from dds.ledger.records import ENDED, NOTICES, SEGMENTS, Course, Notice, Segment, SponsorEntry
+from dds.ledger.records import ENDED, NOTICES, SEGMENTS, Course, Notice, Segment, SponsorEntry, number_key
 from dds.ledger.rules.funding import find_contract
-from dds.ledger.rules.holding import touch
+from dds.ledger.rules.holding import end_erased, touch
 from dds.ledger.rules.rates import keep
 from dds.ledger.state import State
+from dds.ledger.versions import Rules
+from dds.primitives.ids import ID_BYTES
 from dds.wire.ledger import EraseSegments, SetNotice, Tx
+
+LATE_EPOCHS: Final = 2  # an erasure waits this long for the rent clock, so that its holders' last epochs are paid
 
 
 def set_notice(state: State, tx: Tx, body: SetNotice) -> None:
@@ -39,14 +46,32 @@ def erase_segments(state: State, tx: Tx, body: EraseSegments) -> None:
     left = 1 + min(body.epochs_max, default_notice_epochs(state.params))
     for segment_id in body.segments:
         if state.find(SEGMENTS, segment_id) is not None:
-            keep(state, segment_id, _erased(state, tx.sender, touch(state, segment_id), left))
+            before = touch(state, segment_id)
+            after = keep(state, segment_id, _erased(state, tx.sender, before, left))
+            for epoch in {each.erased_by for each in after.sponsors} - {each.erased_by for each in before.sponsors}:
+                queues.append(state, _queue_key(epoch), segment_id)
         if (ended := state.find(ENDED, segment_id)) is not None:
             state.put(ENDED, segment_id, replace(ended, segment=_erased(state, tx.sender, ended.segment, left)))
 
 
+def end_overdue(state: State, ending: int, beginning: int) -> None:
+    """Epoch step: an erasure keeps its date without verdicts, because its publisher has signed it."""
+    if state.rules < Rules.V10:
+        return
+    last_queued = ending + 1 + default_notice_epochs(state.params) + LATE_EPOCHS
+    for epoch in range(ending + 1, min(beginning, last_queued) + 1):
+        for segment_id in list(queues.take(state, _queue_key(epoch), ID_BYTES)):
+            if state.find(SEGMENTS, segment_id) is not None:
+                end_erased(state, segment_id, epoch)
+
+
+def _queue_key(epoch: int) -> bytes:
+    return b"X" + number_key(epoch)
+
+
 def _erased(state: State, publisher: bytes, segment: Segment, left: int) -> Segment:
     sponsors = tuple(
-        _limited(state, each, max(each.start_epoch, segment.charged) + left)
+        _limited(state, each, max(each.start_epoch, segment.charged) + left, state.epoch + left + LATE_EPOCHS)
         if each.course == Course.LEAVING and find_contract(state, each.contract).publisher == publisher
         else each
         for each in segment.sponsors
@@ -60,8 +85,9 @@ def _erased(state: State, publisher: bytes, segment: Segment, left: int) -> Segm
     return replace(segment, sponsors=sponsors, lapses=lapses)
 
 
-def _limited(state: State, entry: SponsorEntry, last: int) -> SponsorEntry:
-    """A released sponsorship whose stripes are kept, paid or not, at most until the rent clock is `last`."""
+def _limited(state: State, entry: SponsorEntry, last: int, epoch: int) -> SponsorEntry:
+    """A released sponsorship whose stripes are kept, paid or not, at most until the rent clock is `last`, or `epoch`."""
     end = min(entry.end_epoch, last)
     kept = min(unpaid_epochs(state.params, entry), last - end)
-    return replace(entry, end_epoch=end, cut_epochs=entry.prepaid_end - end, has_notice=True, is_final=True, kept_epochs=kept)
+    dated = replace(entry, erased_by=min(epoch, entry.erased_by or epoch))
+    return replace(dated, end_epoch=end, cut_epochs=entry.prepaid_end - end, has_notice=True, is_final=True, kept_epochs=kept)

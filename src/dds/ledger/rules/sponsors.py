@@ -234,6 +234,7 @@ def _more_time(
         cut_epochs=0,
         is_final=False,
         kept_epochs=0,
+        erased_by=0,
     )
 
 

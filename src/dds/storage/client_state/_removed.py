@@ -16,6 +16,7 @@ from typing import Any, Final
 from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
 from dds.storage.disk.database import Database
+from dds.wire.catalog import Former
 
 TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS removed(cid BLOB, segment BLOB, due_ms INT, is_erased INT, PRIMARY KEY(cid, segment)) "
@@ -32,6 +33,7 @@ FORMER: Final = (  # triggers see every repack, second put, removal and merge
     "CREATE TRIGGER IF NOT EXISTS segment_joined AFTER INSERT ON segment_users "
     "BEGIN DELETE FROM former WHERE segment = new.segment AND cid = new.cid; END",
 )
+UNKNOWN_OBJECT: Final = CID(b"")  # the ledger marks an erased segment, but names no object
 _IS_UNUSED: Final = "NOT EXISTS (SELECT 1 FROM segment_users WHERE segment_users.segment = {}.segment)"
 
 
@@ -52,6 +54,14 @@ class RemovedRecords:
         if is_erased:
             self._write("DELETE FROM former WHERE cid = ?", [(cid,)])
 
+    def former(self, cid: CID) -> Former:
+        """Call it, and `learn_former`, inside an operation."""
+        return tuple(self._db.execute("SELECT segment, until_ms FROM former WHERE cid = ? ORDER BY segment", (cid,)))
+
+    def learn_former(self, cid: CID, former: Former, default_ms: int | None = None) -> None:
+        rows = [(segment, cid, until_ms or default_ms) for segment, until_ms in former]
+        self._db.executemany("INSERT OR IGNORE INTO former VALUES (?, ?, ?)", rows)
+
     def note_released(self, until_ms: Mapping[SegmentID, int], now_ms: int) -> None:
         """Record until when nodes may keep these segments, and forget those that they have deleted."""
         self._write("UPDATE former SET until_ms = ?2 WHERE segment = ?1", list(until_ms.items()))
@@ -61,8 +71,9 @@ class RemovedRecords:
         """Omits those that a listed object needs: if it has expired, nodes must go on keeping it."""
         return [each for (each,) in self._rows(f"SELECT segment FROM erased WHERE {_IS_UNUSED.format('erased')}")]  # noqa: S608 - our own text
 
-    def note_interrupted(self, end_epochs: Mapping[SegmentID, int]) -> None:
-        """Record when segments with erased data would have ended, had a restore not taken them back."""
+    def note_interrupted(self, end_epochs: Mapping[SegmentID, int], now_ms: int) -> None:
+        """Queue segments with erased data that are being paid for again. Once repacked, they end when they would have."""
+        self.add(UNKNOWN_OBJECT, end_epochs, now_ms, is_erased=True)
         self._write("UPDATE erased SET end_epoch = ?2 WHERE segment = ?1 AND end_epoch IS NULL", list(end_epochs.items()))
 
     def interrupted(self) -> dict[SegmentID, int]:
@@ -96,7 +107,6 @@ class RemovedRecords:
     def cancel(self, restored: Iterable[CID]) -> None:
         rows = [(each,) for each in restored]
         self._write("DELETE FROM removed WHERE cid = ?", rows)
-        self.settle((), (), 0, 0)  # their segments no longer count as erased
         self._write("DELETE FROM erasures WHERE cid = ?", rows)
         self._spare_clean()
 

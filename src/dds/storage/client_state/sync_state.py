@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from dds.ledger.notice import EXPIRED_MS, NOTICE_MS_MAX
 from dds.primitives.cid import CID
 from dds.primitives.ids import ID_BYTES, SegmentID
 from dds.protocol._erasure import PURGE_AFTER_MS
@@ -82,6 +83,7 @@ class SyncState:
     def __init__(self, db: Database) -> None:
         self._db, self._keeping = db, KeepingRecords(db)
         self._tombstones = Tombstones(db)
+        self._removed = RemovedRecords(db)
 
     def root(self) -> Root | None:
         """Return None if this home has never read or written a root."""
@@ -186,7 +188,10 @@ class SyncState:
 
     def entries(self, contents: Iterable[CID]) -> dict[CID, Entry]:
         """Omits the objects that are not listed."""
-        return self._db.run("looking up objects", lambda: {cid: entry for cid in contents if (entry := self._entry(cid))})
+        return self._db.run(
+            "looking up objects",
+            lambda: {cid: self._with_former(cid, entry) for cid in contents if (entry := self._entry(cid))},
+        )
 
     def relist(self, entries: Mapping[CID, Entry]) -> None:
         """Record restored objects. They are in doubt, so that their promises are kept even if the restore is killed."""
@@ -274,9 +279,8 @@ class SyncState:
             base, is_removed = self._synced(key)
             entry = self._entry(CID(key[1:])) if key.startswith(CONTENT_KEY) else None
             if entry is not None and not entry.name.startswith(OWN_PREFIX):
-                raw = encode(entry)
-                if base is None or (base != raw and is_changed(decode_entry(base), entry)):
-                    changes[key] = raw
+                if base is None or (base != encode(entry) and is_changed(decode_entry(base), entry)):
+                    changes[key] = encode(self._with_former(CID(key[1:]), entry))
             elif key.startswith(PINS_KEY):
                 rows = self._db.execute("SELECT pins FROM pins WHERE segment = ?", (key[1:],)).fetchall()
                 changes.update((key, pins or None) for (pins,) in rows if (pins or None) != base)
@@ -309,6 +313,9 @@ class SyncState:
             return False
         cid = CID(key[1:])
         base, theirs = (None if raw is None else decode_entry(raw) for raw in (base_raw, value))
+        if theirs is not None and theirs.former:
+            self._removed.learn_former(cid, theirs.former, now_ms + NOTICE_MS_MAX + EXPIRED_MS)
+        base, theirs = (each and replace(each, former=()) for each in (base, theirs))
         ours = self._entry(cid)
         merged = merge(base, ours, theirs) if ours is not None or is_removed else theirs
         self._note(key, value, is_removed=merged is None)
@@ -319,7 +326,7 @@ class SyncState:
             return False
         self._write(cid, ours, merged)
         if merged is None and ours is not None and any(each.role in (Role.PUT, Role.UPLOAD) for each in references_of(ours)):
-            RemovedRecords(self._db).add(cid, unpack_needs(ours.needs or b""), now_ms + PURGE_AFTER_MS)
+            self._removed.add(cid, unpack_needs(ours.needs or b""), now_ms + PURGE_AFTER_MS)
         if released and merged is not None and not released.isdisjoint(unpack_needs(merged.needs or b"")):
             self._db.execute("REPLACE INTO unchecked VALUES (?)", (cid,))
         return True
@@ -353,6 +360,8 @@ class SyncState:
         run("REPLACE INTO contents VALUES (?, ?, ?, ?, ?, ?, ?)", row)
         run("REPLACE INTO tiers VALUES (?, ?, ?, ?, ?, ?, ?)", (cid, *entry.tier))
         self._keeping.set_several(cid, entry.references or (), entry.promises or ())
+        if entry.former:
+            self._removed.learn_former(cid, entry.former)
         if entry.promised_ms:
             self._keeping.promise(cid, entry.promised_ms)
         if entry.move is None:
@@ -378,6 +387,9 @@ class SyncState:
         if entry is None or not (several := self._keeping.several(cid)):
             return entry
         return replace(entry, references=several, promises=self._keeping.promises(cid))
+
+    def _with_former(self, cid: CID, entry: Entry) -> Entry:
+        return replace(entry, former=self._removed.former(cid))
 
     def _entries(self, where: str, value: object) -> dict[CID, Entry]:
         return {CID(row[0]): _entry_of(row) for row in self._db.execute(_ENTRIES + where, (value,))}
