@@ -188,24 +188,29 @@ def test_a_restore_point_outlasts_an_overwritten_head(tmp_path):
     play(the_catalog_is_wiped, tmp_path)
 
 
-async def a_neighbour_of_erased_data_is_restored(world):
+async def a_neighbour_of_erased_data_is_restored(world, command):
     it, me = await begin(world)
     secret = await me.put("secret", data(1, 2000), "--append-log")
-    await me.put("note", data(2, 2000), "--append-log")
+    note = await me.put("note", data(2, 2000), "--append-log")
     await it.dds(it.home, "compact", "--yes")
     await me.rm("note")
     gone_by_ms = (await me.rm("secret", "--erase"))["gone_by_ms"]
     await wait_days(world, 13)
-    await it.dds(it.home, "restore", "note", "--term", "1y", "--yes")
+    name = "note" if command == "restore" else note["content"]
+    await it.dds(it.home, command, name, "--term", "1y", "--yes")
+    if command == "renew":
+        assert await Erasures(it.users, it.faults, None).start_daemon(it.home)
+        await asyncio.sleep(40)
     await wait_days(world, 2)
-    assert not await removed(it)
+    assert command == "renew" or not await removed(it)
     erased = _Erased(it.owner, parse_cid(secret["content"]), data(1, 2000), gone_by_ms)
     await Erasures(it.users, it.faults, it.reading._uploads)._check_disks(erased)
-    assert await me.get("note") == data(2, 2000)
+    assert await me.get(name) == data(2, 2000)
 
 
-def test_an_erasure_keeps_its_date_when_its_segment_is_taken_back(tmp_path):
-    play(a_neighbour_of_erased_data_is_restored, tmp_path)
+@pytest.mark.parametrize("command", ["restore", "renew"])
+def test_an_erasure_keeps_its_date_when_its_segment_is_taken_back(tmp_path, command):
+    play(a_neighbour_of_erased_data_is_restored, tmp_path, command)
 
 
 async def a_segment_from_before_a_repack_is_restored(world):
