@@ -238,6 +238,7 @@ MODULES: Final[dict[str, str]] = {  # old name: new name
     "dds.storage.care_notes": "dds.storage.client_state.daemon_records",
     "dds.storage.client_state.care_notes": "dds.storage.client_state.daemon_records",
     "dds.storage.client_state.compaction_notes": "dds.storage.client_state.compaction_journal",
+    "dds.storage.client_state.download_journal": "dds._released.download_journal",
     "dds.storage.client_state.post_notes": "dds.storage.client_state.post_index",
     "dds.storage.client_state.purse_book": "dds.storage.client_state.payment_channels",
     "dds.storage.client_state.sync_notes": "dds.storage.client_state.sync_state",

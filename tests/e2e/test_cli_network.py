@@ -62,7 +62,7 @@ def stored(dds: Program, large: Path) -> str:
 
 def is_writing(directory: Path) -> bool:
     """Whether a get has bytes in its temporary file already."""
-    return any(sizes(directory, ".dds-*.part").values())
+    return any(sizes(directory, ".dds-*.part/data").values())
 
 
 def stored_bytes(dds: Program) -> int:
@@ -155,7 +155,7 @@ def test_an_interrupted_get_leaves_nothing_half_written(
         process.send_signal(number)
         out, err = process.communicate(timeout=HANG_S)
     assert process.returncode == code, err
-    assert (out, list(tmp_path.iterdir())) == (b"", [])
+    assert (out, [path.suffix for path in tmp_path.iterdir()]) == (b"", [".part"])
     assert b"Traceback" not in err
 
 

@@ -515,12 +515,16 @@ class Client:
         *,
         overwrite: bool = False,
         follow_symlinks: bool = False,
+        keep_going: bool = False,
         max_cost: str | int | None = None,
         progress: Callable[[Progress], None] = _silent,
     ) -> Path:
         """Download a file or directory to `out` (default: its own name) and return its path. If `out` is an existing
         directory, the file or the directory's entries go into it. `follow_symlinks` applies to the path in `content`; symbolic
         links below it are always written as links. `max_cost`: the most to pay beyond the free allowance, as in `put`.
+
+        The same call resumes an interrupted one. With `keep_going`, all available files of a directory are written before
+        UnavailableError is raised; its `fields["missing"]` has the paths of the others.
 
         Raises:
             InputError: a file exists and `overwrite` is not set, or the quote is above `max_cost`.
@@ -536,8 +540,17 @@ class Client:
         target = Path(name) if out is None else local_path(out)
         is_into = target.is_dir()
         result = await client.get(
-            cid, target, path=path, name=name, overwrite=overwrite, progress=progress, key=key, quoter=quoter
+            cid,
+            target,
+            path=path,
+            name=name,
+            overwrite=overwrite,
+            progress=progress,
+            key=key,
+            quoter=quoter,
+            keep_going=keep_going,
         )
+        result.require_complete()
         return target / name if is_into and result.kind != "directory" else target
 
     async def ls(self, content: str) -> AsyncGenerator[Entry, None]:

@@ -384,12 +384,19 @@ class SyncClient:
         *,
         overwrite: bool = False,
         follow_symlinks: bool = False,
+        keep_going: bool = False,
         max_cost: str | int | None = None,
         progress: Callable[[Progress], None] = lambda progress: None,
     ) -> Path:
         """As `Client.get`; `progress` is called in another thread."""
         work = self._client.get(
-            content, out, overwrite=overwrite, follow_symlinks=follow_symlinks, max_cost=max_cost, progress=progress
+            content,
+            out,
+            overwrite=overwrite,
+            follow_symlinks=follow_symlinks,
+            keep_going=keep_going,
+            max_cost=max_cost,
+            progress=progress,
         )
         return self._run(work)
 

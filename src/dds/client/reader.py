@@ -91,13 +91,14 @@ class Reader:
         progress: Callable[[Progress], None] = silent,
         key: Key = b"",
         quoter: ReadQuoter | None = None,
+        keep_going: bool = False,
     ) -> GetResult:
         """Download an object, or `path` in it, or bytes [a, b) of one file; (-n, None) selects the last n bytes.
 
         If `out` is a directory, a directory's entries go into it, and a file goes there under `name` or its own name. With
         `into`, `out` must be a directory and is created if missing. Existing files are replaced only with `overwrite`. Content
         over `size_max` bytes is refused before anything is written. `key`: for private content. `quoter`: from `read_quoter`,
-        to pay for a read beyond the free allowance.
+        to pay for a read beyond the free allowance. `keep_going`: skip unavailable entries, and list them in the result.
 
         Raises:
             InputError: the path does not exist, the output does, or the range is of a directory or past the end.
@@ -114,7 +115,11 @@ class Reader:
         reading.expect = quoter.expect
         async with quoter.paying(), self.telling_its_end(content):
             if isinstance(out, Path):
-                result = await reading.to_path(out, path, byte_range, overwrite=overwrite, into=into, name=name)
+                result = await reading.to_path(
+                    out, path, byte_range, overwrite=overwrite, into=into, name=name, keep_going=keep_going
+                )
+                if result.missing:  # what an unpaid node withholds is not lost
+                    await quoter.require_paid()
             else:
                 result = await reading.to_stream(out, path, byte_range)
             return replace(result, paid=0 if self.network.purse is None else await self.network.purse.settle())

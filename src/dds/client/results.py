@@ -6,6 +6,7 @@ from dataclasses import dataclass, field, replace
 
 from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, STANDARD
 from dds.primitives.cid import CID
+from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import NodeID, PublisherID, SegmentID
 from dds.primitives.text import printable
 from dds.protocol._references import Role
@@ -142,7 +143,7 @@ class Culprit:
 
 @dataclass(frozen=True, slots=True)
 class LeftOut:
-    """A directory entry that was not written, because it is not a file, directory or symbolic link."""
+    """A directory entry that was not written, because it is unavailable or is not a file, directory or symbolic link."""
 
     path: str  # relative to the requested path
     what: str  # a short description
@@ -163,6 +164,18 @@ class GetResult:
     left_out: list[LeftOut] = field(default_factory=list)
     resumed_bytes: int = 0  # downloaded by an interrupted run
     cached_bytes: int = 0  # block bytes from the home's disk cache
+    present_bytes: int = 0  # found in the destination's own files
+    missing: list[LeftOut] = field(default_factory=list)  # unavailable entries, if the get kept going
+
+    def require_complete(self) -> None:
+        """Raise UnavailableError, with the paths as its field `missing`, if entries were unavailable."""
+        if self.missing:
+            first = self.missing[0]
+            raise UnavailableError(
+                f"the output lacks {len(self.missing):,} of its files or directories, such as {first.path!r}: {first.what}",
+                hint="all others were written; run the same command again to fetch only the missing ones",
+                missing=[each.path for each in self.missing],
+            )
 
 
 @dataclass(frozen=True, slots=True)

@@ -58,11 +58,29 @@ class Unreadable:
 
 
 @dataclass(frozen=True, slots=True)
+class KeptFile:
+    """A whole file that the host has verified on disk: in an earlier run's output if `is_staged`, else in the destination."""
+
+    name: bytes
+    size: int
+    is_staged: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Missing:
+    """The host gave up a block of the entry at `path`. If it `is_part` of the open file, its `Data` events are incomplete."""
+
+    path: tuple[bytes, ...]
+    why: str
+    is_part: bool
+
+
+@dataclass(frozen=True, slots=True)
 class Close:
     """The innermost open file or directory is complete."""
 
 
-Event = OpenDirectory | OpenFile | Data | Symlink | TreeEntry | Unreadable | Close
+Event = OpenDirectory | OpenFile | Data | Symlink | TreeEntry | Unreadable | KeptFile | Missing | Close
 CLOSE = Close()
 
 

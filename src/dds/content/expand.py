@@ -33,6 +33,7 @@ class Whole:
     start: int = 0
     stop: int | None = None
     file_only: bool = False
+    path: tuple[bytes, ...] = ()  # the names that lead to it from the root
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +44,8 @@ class Part:
     start: int
     stop: int
     depth: int
+    path: tuple[bytes, ...] = ()  # of its file
+    offset: int = 0  # of its first byte in the output; negative if the wanted range starts later
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +117,7 @@ def _file(ref: Ref, node: FileNode, whole: Whole) -> Iterator[Event | Child]:
     stop = node.filesize if whole.stop is None else min(whole.stop, node.filesize)
     start = whole.start if whole.start >= 0 else max(0, node.filesize + whole.start)
     yield OpenFile(whole.name, node.filesize, ref)
-    yield from _part(ref, node, Part(node.filesize, min(start, stop), stop, 0))
+    yield from _part(ref, node, Part(node.filesize, min(start, stop), stop, 0, whole.path, -start))
     yield CLOSE
 
 
@@ -142,7 +145,8 @@ def _pieces(ref: Ref, node: FileNode, part: Part) -> Iterator[Event | Child]:
         if at >= part.stop:
             return
         if size and at + size > part.start:
-            yield Child(child, Part(size, max(part.start - at, 0), min(part.stop - at, size), part.depth + 1))
+            start = max(part.start - at, 0)
+            yield Child(child, Part(size, start, min(part.stop - at, size), part.depth + 1, part.path, part.offset + at))
         at += size
 
 
@@ -177,4 +181,4 @@ def _shard(ref: Ref, node: ShardNode, shard: SubShard) -> Iterator[Event | Child
 
 
 def _entry(whole: Whole, name: bytes, ref: Ref) -> Child | TreeEntry:
-    return Child(ref, Whole(name, whole.depth + 1)) if whole.descend else TreeEntry(name, ref)
+    return Child(ref, Whole(name, whole.depth + 1, path=(*whole.path, name))) if whole.descend else TreeEntry(name, ref)

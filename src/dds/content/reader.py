@@ -22,7 +22,7 @@ from typing import Final
 from dds.content._entry_tables import parse_for_lookup
 from dds.content.block import Ref, child_refs
 from dds.content.events import Data, Event
-from dds.content.expand import Child, Part, Role, Whole, expand, unread
+from dds.content.expand import Child, Part, Role, SubShard, Whole, expand, unread
 from dds.content.hamt import HASH_BITS, name_hash
 from dds.content.names import name_text, spellings
 from dds.content.nodes import FileNode, Node, OtherNode, ShardNode, bucket_of
@@ -55,6 +55,12 @@ class Request:
 
     ref: Ref
     bytes_max: int
+    role: Role = field(default_factory=Whole)
+
+    @property
+    def path(self) -> tuple[bytes, ...]:
+        """Of the file or directory that the block belongs to."""
+        return self.role.whole.path if isinstance(self.role, SubShard) else self.role.path
 
 
 @dataclass(slots=True, eq=False)
@@ -64,6 +70,7 @@ class _Waiting:
     child: Child
     cost: int
     is_put_off: bool = False  # until there is room for the largest possible block
+    below_bytes: int = 0  # what an entry's block will lead to, beyond its cost
 
 
 @dataclass(slots=True, eq=False)
@@ -129,6 +136,15 @@ class DagReader:
         place = self._places.pop(request)
         self._unfold(self._line.index(place), place, block)
 
+    def awaits(self, request: Request) -> bool:
+        return request in self._places
+
+    def skip(self, request: Request, event: Event) -> None:
+        """Emit `event` in place of a requested block and everything below it."""
+        place = self._places.pop(request)
+        self._held_bytes -= place.cost
+        self._line[self._line.index(place)] = _Ready(event)
+
     def put_off(self, request: Request) -> None:
         """Report that a block is longer than `bytes_max`. It is requested again when there is room for it.
 
@@ -146,6 +162,7 @@ class DagReader:
     def _advance(self) -> None:
         """Expand from the front until the window is full."""
         at = 0
+        coming_bytes = 0  # without this room, later files would fill the window for as long as a large directory takes
         while at < len(self._line):
             place = self._line[at]
             if isinstance(place, _Waiting) and place.is_put_off:
@@ -154,8 +171,9 @@ class DagReader:
                 place.is_put_off = False
                 self._request(place, BLOCK_BYTES_MAX)
             elif not isinstance(place, _Unfolding):
+                coming_bytes += place.below_bytes if isinstance(place, _Waiting) else 0
                 at += 1
-            elif at and (self._held_bytes >= self._window.bytes_max or at >= self._window.requests_max):
+            elif at and (self._held_bytes + coming_bytes >= self._window.bytes_max or at >= self._window.requests_max):
                 return
             else:
                 self._step(at, place)
@@ -193,8 +211,10 @@ class DagReader:
 
     def _request(self, place: _Waiting, bytes_max: int) -> None:
         place.cost = bytes_max
+        if isinstance(place.child.role, Whole):
+            place.below_bytes = max(0, (place.child.ref.tsize or 0) - bytes_max)
         self._held_bytes += bytes_max
-        request = Request(place.child.ref, bytes_max)
+        request = Request(place.child.ref, bytes_max, place.child.role)
         self._places[request] = place
         self._fresh.append(request)
 

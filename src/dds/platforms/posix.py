@@ -29,10 +29,10 @@ if TYPE_CHECKING:
 
 __all__ = [
     "CONNECTING", "O_DIRECTORY", "O_NOFOLLOW", "O_NOWAIT", "access", "allocate_pages", "at_fork", "changed_ns", "entry_mode",
-    "exposure", "forget_cached", "free_space", "fsdecode", "fsencode", "interrupt", "link", "lock", "lstat", "make_private",
-    "mkdir", "new_event_loop", "on_terminate", "open", "pread", "pread_into", "pwritev", "raise_open_files", "readiness",
-    "readlink", "replace", "rmdir", "scandir", "set_blocking", "set_direct", "socket_error", "symlink", "sync_file", "unlink",
-    "unlock", "wait_readable",
+    "exposure", "forget_cached", "free_space", "fsdecode", "fsencode", "interrupt", "is_foreign", "link", "lock", "lstat",
+    "make_private", "mkdir", "new_event_loop", "on_terminate", "open", "pread", "pread_into", "pwritev", "raise_open_files",
+    "readiness", "readlink", "replace", "rmdir", "scandir", "set_blocking", "set_direct", "socket_error", "symlink",
+    "sync_file", "unlink", "unlock", "wait_readable",
 ]  # fmt: skip
 
 O_DIRECTORY: Final = os.O_DIRECTORY
@@ -76,6 +76,11 @@ def entry_mode(entry: os.DirEntry[str]) -> int:
 
 def make_private(directory: StrOrBytesPath) -> None:
     """Keep other users out of a directory that was just created with mode 0700. Here the mode has done that."""
+
+
+def is_foreign(status: os.stat_result, parent: os.stat_result) -> bool:
+    """Whether an entry belongs to neither this user nor its directory's owner, who could replace it anyway."""
+    return status.st_uid not in (os.geteuid(), parent.st_uid)
 
 
 def exposure(path: StrOrBytesPath, status: os.stat_result) -> tuple[str, str] | None:

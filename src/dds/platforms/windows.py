@@ -36,10 +36,10 @@ if TYPE_CHECKING:
 
 __all__ = [
     "CONNECTING", "O_DIRECTORY", "O_NOFOLLOW", "O_NOWAIT", "access", "allocate_pages", "at_fork", "changed_ns", "entry_mode",
-    "exposure", "forget_cached", "free_space", "fsdecode", "fsencode", "interrupt", "link", "lock", "lstat", "make_private",
-    "mkdir", "new_event_loop", "on_terminate", "open", "pread", "pread_into", "pwritev", "raise_open_files", "readiness",
-    "readlink", "replace", "rmdir", "scandir", "set_blocking", "set_direct", "socket_error", "symlink", "sync_file", "unlink",
-    "unlock", "wait_readable",
+    "exposure", "forget_cached", "free_space", "fsdecode", "fsencode", "interrupt", "is_foreign", "link", "lock", "lstat",
+    "make_private", "mkdir", "new_event_loop", "on_terminate", "open", "pread", "pread_into", "pwritev", "raise_open_files",
+    "readiness", "readlink", "replace", "rmdir", "scandir", "set_blocking", "set_direct", "socket_error", "symlink",
+    "sync_file", "unlink", "unlock", "wait_readable",
 ]  # fmt: skip
 
 O_DIRECTORY: Final = 1 << 28  # bits that the C runtime does not use
@@ -259,6 +259,11 @@ def _private(inheritance: str) -> c_void_p:
 
 def make_private(directory: StrOrBytesPath) -> None:
     _check(_security.SetFileSecurityW(os.fsdecode(directory), _DACL, _private("OICI")))
+
+
+def is_foreign(status: os.stat_result, parent: os.stat_result) -> bool:
+    """Owners are not checked, as in `exposure`."""
+    return False
 
 
 def exposure(path: StrOrBytesPath, status: os.stat_result) -> tuple[str, str] | None:

@@ -15,6 +15,7 @@ from dds.primitives.errors import LinkDown, RemoteError
 from dds.primitives.ids import NodeID
 
 OUTAGE_S_MAX: Final = 300.0  # a router restarts within this time
+SLEPT_S_MIN: Final = 60.0  # a timeout that is this late was slept through, so the hosts have not had their chance
 PROBED_MAX: Final = 8  # hosts at once; half of them the most recently heard
 PROBE_TIMEOUT_S: Final = 4.0
 PROBE_INTERVAL_S: Final = 0.5  # between probes of one host
@@ -82,14 +83,18 @@ class Presence:
         return sum(at >= since_s for at in self._heard.values())
 
     async def _hears(self, quorum: int, since_s: float, timeout_s: float) -> bool:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                while self._count(since_s) < quorum:
-                    self.probe()
-                    self._news.clear()
-                    await self._news.wait()
-                return True
-        return False
+        now = asyncio.get_running_loop().time
+        while True:
+            due_s = now() + timeout_s
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(due_s):
+                    while self._count(since_s) < quorum:
+                        self.probe()
+                        self._news.clear()
+                        await self._news.wait()
+                    return True
+            if now() < due_s + SLEPT_S_MIN:
+                return False
 
     async def _ask(self, node: NodeID) -> None:
         try:

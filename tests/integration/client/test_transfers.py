@@ -5,6 +5,7 @@ import random
 from contextlib import asynccontextmanager
 
 import pytest
+from dds.storage.client_state.download_journal import DownloadJournal
 
 from dds.client.read.get import Reading
 from dds.client.results import PutOptions
@@ -12,7 +13,6 @@ from dds.devnet.cable import Cable
 from dds.primitives.amounts import parse_rate
 from dds.primitives.errors import InputError, LinkDown
 from dds.primitives.units import KIB, MIB
-from dds.storage.client_state.download_journal import DownloadJournal
 from dds.storage.homes.home import parse_host_port
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.routes import refusal
@@ -29,7 +29,6 @@ DATA = random.Random(1).randbytes(3 * MIB)
 @pytest.fixture
 def source(tmp_path, monkeypatch):
     monkeypatch.setattr("dds.transport.presence.PROBE_TIMEOUT_S", 0.5)
-    monkeypatch.setattr("dds.client.transfer.fragment.JOURNAL_AFTER_S", 0)
     (tmp_path / "source").write_bytes(DATA)
     return tmp_path / "source"
 
@@ -122,16 +121,17 @@ async def test_an_interrupted_get_resumes_and_leaves_nothing_behind(tmp_path, so
     async with sites(tmp_path, 4) as nodes, reader(nodes) as later, over_cable(nodes) as (network, _):
         content = (await put(later, tmp_path, source, OPTIONS)).content
         getting = asyncio.create_task(get(network))
-        await settled(lambda: network.received_bytes() > 1.1 * MIB)
+        await settled(lambda: any(each.stat().st_size > MIB for each in tmp_path.glob(".dds-*.part/data")))
         getting.cancel()
         await asyncio.wait([getting])
         assert not (tmp_path / "out").exists()
         assert sum(node._server.counters.sent_bytes for node in nodes) < network.received_bytes() + MIB / 2, (
             "the limit holds on the wire"
         )
+        (tmp_path / "downloads").mkdir()  # of an earlier release
         result = await get(later)
     assert (tmp_path / "out").read_bytes() == DATA and not (tmp_path / "downloads").exists()
-    assert result.resumed_bytes > MIB
+    assert result.resumed_bytes > MIB and not list(tmp_path.glob(".dds-*"))
 
 
 def test_a_journal_gives_only_intact_bytes_and_has_one_writer(tmp_path):

@@ -11,6 +11,7 @@ import asyncio
 import logging
 from bisect import bisect_right
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
 from dds.client.discovery.resolver import Found, Resolver
@@ -162,7 +163,7 @@ class ContentBlocks:
                 return current
             self._resolver.refuse(failed)
             try:
-                other = await self._resolver.segment(row, self.found)
+                other = await self._fetcher.unless_failed((row, "other"), lambda: self._resolver.segment(row, self.found))
             except (NotFoundError, NotEnoughFragments):
                 return None
             log.warning("segment %s: unusable encoding record; trying another", id_text(failed.segment_id))
@@ -233,7 +234,7 @@ class ContentBlocks:
         if segment.entries is None:
             async with self._loading.setdefault(row.segment_id, asyncio.Lock()):
                 if segment.entries is None:
-                    segment = await self._load_index(segment)
+                    segment = await self._fetcher.unless_failed((row, "index"), partial(self._load_index, segment))
                     self._make_room()
             self._loading.pop(row.segment_id, None)
         return segment
@@ -270,9 +271,9 @@ class ContentBlocks:
 
     async def _segment(self, row: SegmentRow) -> Segment:
         """Load a segment, retrying if no node had its record and some timed out."""
-        return await self._fetcher.patience.run(
-            lambda: self._known_segment(row), SilentAnswers(self._fetcher.network.count_silent)
-        )
+        fetcher = self._fetcher
+        silence = SilentAnswers(fetcher.network.count_silent)
+        return await fetcher.unless_failed(row, lambda: fetcher.patience.run(lambda: self._known_segment(row), silence))
 
     async def _known_segment(self, row: SegmentRow) -> Segment:
         self._rows[row.segment_id] = row

@@ -8,13 +8,15 @@ for several fragments at a time. They grow with the stripes, because a node hold
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from typing import Final
 
+from dds.client.read.early_blocks import early_receiver
 from dds.content.block import Ref
-from dds.content.events import Event
+from dds.content.events import Event, KeptFile, Missing
 from dds.content.reader import DagReader, Request, Window
-from dds.primitives.cid import RAW, codec_of
+from dds.primitives.cid import CID, RAW, codec_of
 from dds.primitives.errors import LongBlockError
 from dds.primitives.units import MIB
 
@@ -26,56 +28,106 @@ BULK_WINDOW: Final = Window(bytes_max=2 * BULK_BATCH_BYTES, requests_max=READ_WI
 BULK_STRIPE_BYTES_MAX: Final = 30 * MIB  # of 30+20; larger stripes get the same window, which bounds memory
 
 Fetch = Callable[[Sequence[Ref]], Awaitable[list[bytes]]]
+Answer = bytes | KeptFile | Missing
+Answering = Callable[[Sequence[Request]], Awaitable[Sequence[Answer]]]
 
 
 async def drive(
-    reader: DagReader, fetch: Fetch, is_bulk: Callable[[], bool] | None = None, stripe_bytes: Callable[[], int] = lambda: 0
+    reader: DagReader,
+    fetch: Fetch,
+    is_bulk: Callable[[], bool] | None = None,
+    stripe_bytes: Callable[[], int] = lambda: 0,
+    *,
+    answer: Answering | None = None,
+    idle: Callable[[], Awaitable[None]] | None = None,
 ) -> AsyncGenerator[Event, None]:
-    """Yield the reader's events, in order. `is_bulk`, if given, adjusts the reader's window during the read, to the
-    size of the stripes that `stripe_bytes` reports.
+    """Yield the reader's events, in order.
+
+    Args:
+        is_bulk: adjusts the reader's window during the read, to the size of the stripes that `stripe_bytes` reports.
+        answer: replaces `fetch`. Blocks are then also taken early (early_blocks.py), here and in the reads that it makes.
+        idle: called before each wait for blocks.
 
     Raises:
         Whatever `fetch` and the reader raise; requests in flight are cancelled.
     """
-    running: dict[asyncio.Task[list[bytes]], list[Request]] = {}
+    is_eager = answer is not None or early_receiver.get() is not None
+    flight = _InFlight(reader, answer or (lambda batch: fetch([bounded(request) for request in batch])), is_eager=is_eager)
     held: list[Request] = []  # a short batch that waits for more while another runs
-
-    def start(batch: list[Request]) -> None:
-        running[asyncio.ensure_future(fetch([bounded(request) for request in batch]))] = batch
-
-    async def receive_next() -> None:
-        """A separate function, so that no variable keeps a batch's blocks alive while the next ones are fetched."""
-        done, _ = await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
-        for task in done:
-            batch = running.pop(task)
-            if isinstance(error := task.exception(), LongBlockError):
-                if others := _without_long(reader, batch, error):
-                    start(others)
-                continue
-            for request, block in zip(batch, task.result(), strict=True):
-                if len(block) > request.bytes_max:
-                    reader.put_off(request)
-                else:
-                    reader.receive(request, block)
-
+    has_room = True  # early blocks make none: refilling the window block by block would split the batches
     try:
-        while not reader.done:
-            in_bulk = is_bulk is not None and is_bulk()
-            batch_bytes, window = bulk_sizes(stripe_bytes()) if in_bulk else (BATCH_BYTES, READ_WINDOW)
-            if is_bulk is not None:
-                reader.set_window(window)
-            groups = batches([*held, *reader.requests()], batch_bytes)
-            held = groups.pop() if in_bulk and groups and (running or groups[1:]) and _may_grow(groups[-1], batch_bytes) else []
-            for batch in groups:
-                start(batch)
+        while not reader.done or flight.running:
+            if has_room:
+                in_bulk = is_bulk is not None and is_bulk()
+                batch_bytes, window = bulk_sizes(stripe_bytes()) if in_bulk else (BATCH_BYTES, READ_WINDOW)
+                if is_bulk is not None:
+                    reader.set_window(window)
+                groups = batches([*held, *reader.requests()], batch_bytes)
+                may_wait = in_bulk and groups and (flight.running or groups[1:])
+                held = groups.pop() if may_wait and _may_grow(groups[-1], batch_bytes) else []
+                for batch in groups:
+                    flight.start(batch)
             for event in reader.events():
                 yield event
-            if running and not reader.done:
-                await receive_next()
+            if flight.running:
+                if idle is not None and not in_bulk:
+                    await idle()
+                has_room = await flight.receive()
     finally:
-        for task in running:
+        for task in flight.running:
             task.cancel()
-        await asyncio.gather(*running, return_exceptions=True)
+        await asyncio.gather(*flight.running, return_exceptions=True)
+
+
+class _InFlight:
+    """The batches that are being fetched for a reader."""
+
+    def __init__(self, reader: DagReader, answer: Answering, *, is_eager: bool) -> None:
+        self.running: dict[asyncio.Future[Sequence[Answer]], list[Request]] = {}
+        self._reader = reader
+        self._answer = answer
+        self._is_eager = is_eager
+        self._early: dict[Request, bytes] = {}
+        self._woken: asyncio.Future[Sequence[Answer]] = asyncio.get_running_loop().create_future()
+
+    def start(self, batch: list[Request]) -> None:
+        token = early_receiver.set(partial(self._arrived, batch) if self._is_eager else None)
+        try:
+            self.running[asyncio.ensure_future(self._answer(batch))] = batch
+        finally:
+            early_receiver.reset(token)
+
+    async def receive(self) -> bool:
+        """Wait for blocks and pass them to the reader. Returns whether a batch has ended."""
+        await asyncio.wait([*self.running, self._woken], return_when=asyncio.FIRST_COMPLETED)
+        if self._woken.done():
+            self._woken = asyncio.get_running_loop().create_future()
+            while self._early:
+                self._give(*self._early.popitem())
+        done = [task for task in self.running if task.done()]
+        for task in done:
+            batch = self.running.pop(task)
+            if not isinstance(error := task.exception(), LongBlockError):
+                for request, answer in zip(batch, task.result(), strict=True):
+                    self._give(request, answer)
+            elif others := _without_long(self._reader, list(filter(self._reader.awaits, batch)), error):
+                self.start(others)
+        return bool(done)
+
+    def _arrived(self, batch: Sequence[Request], blocks: Mapping[CID, bytes]) -> None:
+        self._early |= {request: blocks[request.ref.cid] for request in batch if request.ref.cid in blocks}
+        if not self._woken.done():
+            self._woken.set_result(())
+
+    def _give(self, request: Request, answer: Answer) -> None:
+        if not self._reader.awaits(request):
+            return
+        if isinstance(answer, (KeptFile, Missing)):
+            self._reader.skip(request, answer)
+        elif len(answer) > request.bytes_max:
+            self._reader.put_off(request)
+        else:
+            self._reader.receive(request, answer)
 
 
 async def drive_in_turn(reader: DagReader, fetch: Fetch) -> AsyncGenerator[Event, None]:

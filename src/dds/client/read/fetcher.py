@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
+from copy import copy
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Final, TypeVar
 from weakref import WeakValueDictionary
 
@@ -21,6 +23,7 @@ from dds.client.discovery.retry import NONE, Retry, is_transient
 from dds.client.discovery.rooms import find_room
 from dds.client.discovery.segments import Segment
 from dds.client.discovery.upkeep import metadata
+from dds.client.read.early_blocks import EarlyBlocks
 from dds.client.read.unpacking import StripeBytes, all_pieces, joined, pieces_of, take_blocks, unpack_all
 from dds.client.results import Culprit
 from dds.client.transfer.fragment import Downloader
@@ -30,7 +33,7 @@ from dds.content.anchors import derive_block, find_anchor
 from dds.erasure.layout import Layout, SlotRange
 from dds.erasure.reed_solomon import decode
 from dds.primitives.cid import cid_text
-from dds.primitives.errors import DDSError, FormatError, IntegrityError, NotEnoughFragments, UnavailableError
+from dds.primitives.errors import DDSError, FormatError, IntegrityError, NotEnoughFragments, NotFoundError, UnavailableError
 from dds.primitives.ids import id_text
 from dds.primitives.units import LEAF_BYTES
 from dds.protocol.download import Ready, StripeRead, Stuck, Wanted
@@ -49,6 +52,9 @@ BATCH_ENDS_KEPT: Final = 2  # stripes; two batches run at once, and may end in e
 REREADS_MAX: Final = 8  # rereads after corrupt data, plus one for each parity fragment
 INDEX_LEAD_BYTES: Final = 8 << 10  # read with the index on a distant link: the root block is stored just before it
 GAPS_BYTES_MAX: Final = 4 << 20
+SPARSE_GAP_BYTES_MAX: Final = 8 << 10
+SPARSE_READS_AT_ONCE: Final = 8
+RETRY_AFTER_FAILURE_S: Final = 1.0  # the unreachable nodes have been waited for; an outage of our own link still is
 DECODE_IN_THREAD_BYTES: Final = 1 << 20
 VERIFY_IN_THREAD_BYTES: Final = 2 << 20
 
@@ -98,7 +104,10 @@ class Fetcher:
     pieces: PieceCache = field(default_factory=PieceCache)
     culprits: list[Culprit] = field(default_factory=list)
     downloader: Downloader = field(init=False)
-    _decoded: set[tuple[bytes, int]] = field(init=False, default_factory=set)  # a stripe may be decoded in several parts
+    is_sparse: bool = field(init=False, default=False)  # what lies between the wanted blocks is probably on disk already
+    failures: dict[Hashable, DDSError] | None = field(init=False, default=None)  # if set, see `unless_failed`
+    _early: list[EarlyBlocks] = field(init=False, default_factory=list)
+    _decoded: dict[bytes, int] = field(init=False, default_factory=dict)  # by segment, a bit for each stripe
     _batch_ends: list[tuple[bytes, int]] = field(init=False, default_factory=list)
     _unpacking: asyncio.Lock = field(init=False, default_factory=asyncio.Lock)  # unpacking needs memory beyond the window
 
@@ -106,6 +115,19 @@ class Fetcher:
         self.downloader = Downloader(self.network, Operation(waiting=self.patience.tell))
         if self.patience.limit_s:
             self.patience = replace(self.patience, link=self.network.client.link)
+
+    async def unless_failed(self, key: Hashable, read: Callable[[], Awaitable[T]]) -> T:
+        """Run `read`. A get that goes on after failures tries each only once: it may take minutes, and concern many files."""
+        if self.failures is None:
+            return await read()
+        if key in self.failures:
+            raise copy(self.failures[key])
+        try:
+            return await read()
+        except (NotFoundError, NotEnoughFragments, IntegrityError) as error:
+            self.failures[key] = copy(error)  # without the traceback, which refers to downloaded data
+            self.patience = replace(self.patience, limit_s=min(self.patience.limit_s, RETRY_AFTER_FAILURE_S))
+            raise
 
     async def blocks(self, segment: Segment, entries: Sequence[IndexEntry]) -> list[bytes]:
         """Return the verified blocks of `entries`, in order.
@@ -141,8 +163,14 @@ class Fetcher:
     async def _read_both(self, segment: Segment, entries: Sequence[IndexEntry]) -> list[tuple[bytes, bytes | memoryview]]:
         self.stripe_bytes = segment.record.stripes[0].data_bytes
         found: dict[int, tuple[bytes, bytes | memoryview]] = {}
-        for group in neighbours(entries, max(shape.slot_bytes for shape in segment.record.stripes)):
-            found |= zip(group, await self._neighbours(segment, [entries[at] for at in group]), strict=True)
+        slot_bytes = max(shape.slot_bytes for shape in segment.record.stripes)
+        groups = iter(neighbours(entries, slot_bytes, SPARSE_GAP_BYTES_MAX if self.is_sparse else GAPS_BYTES_MAX))
+
+        async def read() -> None:
+            for group in groups:
+                found.update(zip(group, await self._neighbours(segment, [entries[at] for at in group]), strict=True))
+
+        await (gather_all([read() for _ in entries[:SPARSE_READS_AT_ONCE]]) if self.is_sparse else read())
         return [found[at] for at in range(len(entries))]
 
     async def _neighbours(self, segment: Segment, entries: Sequence[IndexEntry]) -> list[tuple[bytes, bytes | memoryview]]:
@@ -150,7 +178,7 @@ class Fetcher:
         plans = list(map(Layout.of(segment.record).locate_entry, entries))
         verified: list[tuple[bytes, bytes | memoryview]] = []
         for attempt in range(_reads_max(segment)):
-            stripes = await self._stripes(segment, plans)
+            stripes = await self._watched_stripes(segment, entries, plans)
             if sum(entry.raw_bytes for entry in entries) >= VERIFY_IN_THREAD_BYTES:
                 async with self._unpacking:
                     found = await asyncio.to_thread(take_blocks, stripes, entries, plans)
@@ -190,6 +218,20 @@ class Fetcher:
 
     # -- stripes ----------------------------------------------------------------------------------------------------------
 
+    async def _watched_stripes(
+        self, segment: Segment, entries: Sequence[IndexEntry], plans: Sequence[Sequence[SlotRange]]
+    ) -> dict[int, StripeBytes]:
+        early = EarlyBlocks(segment.encoding, entries, plans)
+        self._early.append(early)
+        try:
+            return await self._stripes(segment, plans)
+        finally:
+            self._early.remove(early)
+
+    def _arrived(self, encoding: bytes, stripe: int, piece: Piece) -> None:
+        for early in () if self.downloader.is_bulk() else self._early:
+            early.arrived(encoding, stripe, piece)
+
     async def _stripes(self, segment: Segment, plans: Sequence[Sequence[SlotRange]]) -> dict[int, StripeBytes]:
         """Fetch the columns that contain these ranges, by stripe."""
         wanted: dict[int, dict[int, tuple[int, int]]] = {}
@@ -226,7 +268,9 @@ class Fetcher:
 
     async def _stripe(self, segment: Segment, number: int, wanted: list[Wanted], ahead: Sequence[Piece]) -> StripeBytes:
         """Read columns of a stripe, retrying if unreachable nodes would make up k fragments."""
-        return await self.patience.run(lambda: self._any_stripe(segment, number, wanted, ahead), _silence)
+        read = partial(self._any_stripe, segment, number, wanted, ahead)
+        key = segment.segment_id, hash(segment.encoding), number, *(want.slot for want in wanted)
+        return await self.unless_failed(key, lambda: self.patience.run(read, _silence))
 
     async def _any_stripe(self, segment: Segment, number: int, wanted: list[Wanted], ahead: Sequence[Piece]) -> StripeBytes:
         """Read from the known holders and, if they are too few, search for others."""
@@ -270,6 +314,7 @@ class Fetcher:
     async def _read(self, segment: Segment, number: int, machine: StripeRead, ahead: Sequence[Piece]) -> StripeBytes:
         at_hand = self._at_hand(segment, number, ahead)
         download = StripeDownload(self.downloader, segment.record.records[number], machine, at_hand)
+        download.on_piece = partial(self._arrived, segment.encoding, number)
         outcome = await download.run()
         pieces, download.pieces = download.pieces, {}  # the traceback of a failure refers to the download: a reference cycle
         if isinstance(outcome, Stuck):
@@ -298,8 +343,9 @@ class Fetcher:
             out.slots[slot] = (ready.lo, columns[slot])
         out.decoded = k > 1
         if out.decoded:
-            self._decoded.add((segment.segment_id, number))
-            self.decoded_stripes = len(self._decoded)
+            before = self._decoded.get(segment.segment_id, 0)
+            self._decoded[segment.segment_id] = before | 1 << number
+            self.decoded_stripes += not before >> number & 1  # a stripe may be decoded in several parts
         return out
 
     def _stuck(self, segment: Segment, number: int, stuck: Stuck, silent: int, unknown: int) -> NotEnoughFragments:
@@ -395,16 +441,16 @@ def _silence(error: UnavailableError) -> str | None:
     return f"{silent} unreachable nodes"
 
 
-def neighbours(entries: Sequence[IndexEntry], slot_bytes: int) -> list[list[int]]:
+def neighbours(entries: Sequence[IndexEntry], slot_bytes: int, gaps_bytes_max: int = GAPS_BYTES_MAX) -> list[list[int]]:
     """Group the entries to fetch together, by position in `entries`. A slot is read from its first wanted byte to its last, so
-    the gaps between blocks are downloaded too. A group has at most about GAPS_BYTES_MAX of gaps.
+    the gaps between blocks are downloaded too. A group has at most about `gaps_bytes_max` of gaps.
     """
     groups: list[list[int]] = []
     gaps, end = 0, 0
     for at in sorted(range(len(entries)), key=lambda at: entries[at].offset):
         gap = max(0, entries[at].offset - end)
         gaps += gap if gap < slot_bytes else 0  # a larger gap is in another slot
-        if not groups or gaps > GAPS_BYTES_MAX:
+        if not groups or gaps > gaps_bytes_max:
             groups.append([])
             gaps = 0
         groups[-1].append(at)

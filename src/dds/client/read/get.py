@@ -8,10 +8,12 @@ none yields the blocks. Every byte returned is verified against the ContentID.
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final, TypeVar
@@ -32,28 +34,31 @@ from dds.client.read.paths import check_kept, check_readable, find_path, split_p
 from dds.client.read.private import Key, plain_source
 from dds.client.read.size_guard import NO_ROOM_NEEDED, SizeGuard
 from dds.client.read.sources import Sources, first_working
+from dds.client.read.supply import Supply, missing_in_both
 from dds.client.read.write_behind import WriteBehind, Writer
 from dds.client.results import ContentStat, Entry, GetResult, LeftOut, Progress
 from dds.content.block import Ref
-from dds.content.events import Close, Data, Event, OpenDirectory, OpenFile, Symlink, Unreadable
+from dds.content.events import Close, Data, Event, KeptFile, Missing, OpenDirectory, OpenFile, Symlink, TreeEntry, Unreadable
 from dds.content.names import default_name
-from dds.content.reader import DagReader, read_file, read_tree
-from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import FormatError, InputError, NotFoundError, UnavailableError
+from dds.content.reader import DagReader, list_directory, read_file, read_tree
+from dds.primitives.cid import CID, DAG_PB, cid_text, codec_of
+from dds.primitives.errors import DDSError, FormatError, InputError, NotEnoughFragments, NotFoundError, UnavailableError
 from dds.primitives.foreign_cid import inline_block
-from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID
+from dds.primitives.units import KIB
 from dds.runtime.tasks import finished
-from dds.storage.client_state.download_journal import DownloadJournal
+from dds.storage.disk.removal import remove
 from dds.storage.trees.named_path import open_output, takes_stream
-from dds.storage.trees.sink import StreamWriter, TreeWriter
+from dds.storage.trees.sink import Room, StreamWriter, TreeWriter
 from dds.wire.manifest import SegmentRow
 
 if TYPE_CHECKING:
     from dds.client.read.content_stat import KnownIndex, Payers, Usage
+    from dds.storage.trees.local_blocks import LocalBlocks
 
 T = TypeVar("T")
 
+ESTIMATED_BYTES_MIN: Final = 64 * KIB  # for less, it is not worth a request to see what the destination has
 READER_POLL_S: Final = 0.05  # between checks of a named pipe that has no reader yet
 
 
@@ -67,7 +72,7 @@ class Reading:
     progress: Callable[[Progress], None] = lambda progress: None
     size_max: int | None = None  # total file bytes; larger content is refused before anything is written
     key: Key = field(default=b"", repr=False)  # for private content
-    journals: Path | None = None  # the directory that lets an interrupted get resume
+    journals: Path | None = None  # left by gets of earlier releases, and deleted by this one
     own: OwnParts | None = None  # finds parts of this home's content by their own CIDs
     disk: DiskCache | None = None
     # Told the size of a download before it starts, its likely nodes, and the bytes that may be on this machine. It may refuse.
@@ -80,6 +85,9 @@ class Reading:
     _files: int = 0
     _file_bytes: int = 0  # the full size of the last file read
     _left_out: list[LeftOut] = field(default_factory=list)
+    _missing: dict[str, LeftOut] = field(default_factory=dict, init=False)
+    _local: Sequence[LocalBlocks] = field(default=(), init=False)
+    _local_bytes: int = field(default=0, init=False)  # their size before they are verified
     _kind: str = ""
     _cached: CachedSource | None = None
     _sources: Sources = field(init=False)
@@ -103,21 +111,55 @@ class Reading:
         overwrite: bool,
         into: bool = False,
         name: str = "",
+        keep_going: bool = False,
     ) -> GetResult:
-        """Write `path` to `out` atomically. A device or pipe is written to as a stream."""
+        """Write `path` to `out` atomically, resuming an interrupted run. A device or pipe is written to as a stream.
+
+        With `keep_going`, a directory is written without its unavailable entries, which the result lists.
+        """
         if not into and takes_stream(out, overwrite=overwrite):
             with await _open_output(out) as stream:
                 return await self.to_stream(stream, path, byte_range)
         name = name or default_name(self.content, path)
+        if self.journals is not None:
+            remove(self.journals)
+        if keep_going:
+            self.fetcher.failures = {}
+        writer: TreeWriter | None = None
+        result: GetResult | None = None
 
         async def attempt(blocks: BlockSource, root: Ref) -> None:
+            nonlocal writer, result
             blocks, root = as_file(blocks, root)
-            with TreeWriter(out, name=name, overwrite=overwrite, into=into) as writer:
+            reader = self._reader(root, byte_range)
+            key = root.cid + repr(byte_range).encode()
+            with TreeWriter(out, name=name, overwrite=overwrite, into=into, resume_key=key) as writer:
                 guard = SizeGuard(writer.room(), self.size_max, blocks.content_bytes, not path, byte_range)
-                await self._write(blocks, root, self._reader(root, byte_range), writer, guard)
+                self._local = writer.local_blocks()
+                await self._count_local(blocks, root, guard)
+                await self._write(blocks, root, reader, writer, guard, Supply(blocks.fetch, self._local, keep_going=keep_going))
                 await finished(asyncio.to_thread(writer.commit))
+            latest = self._result()
+            if result is not None:
+                best = max(result, latest, key=lambda each: each.files)
+                latest = replace(best, missing=missing_in_both(result.missing, latest.missing), moved_bytes=latest.moved_bytes)
+            result = latest
+            if result.missing:  # another source may add them to the output
+                raise NotEnoughFragments(f"{len(result.missing)} entries are missing")
 
-        return await self._resumably(path, byte_range, attempt)
+        try:
+            await self._each_source(path, attempt)
+        except DDSError as error:
+            if result is None or not isinstance(error, NotEnoughFragments):
+                hints = [error.hint]
+                if isinstance(error, NotEnoughFragments | NotFoundError) and self._kind == "directory":
+                    hints.append("to get all other files, add --keep-going (in Python: keep_going=True)")
+                if writer is not None and writer.kept_path is not None:
+                    hints.append(f"what has arrived is kept in {writer.kept_path}")
+                error.hint = "; ".join(filter(None, hints)) or None
+                raise
+        assert result is not None
+        return result
 
     async def to_stream(self, stream: BinaryIO, path: str, byte_range: tuple[int, int | None] | None) -> GetResult:
         """Write a file's bytes to `stream`. After a failure, the output is correct but incomplete."""
@@ -132,7 +174,8 @@ class Reading:
             guard = SizeGuard(NO_ROOM_NEEDED, self.size_max, blocks.content_bytes, not path, byte_range)
             await self._write(blocks, root, reader, StreamWriter(stream), guard)
 
-        return await self._resumably(path, byte_range, attempt)
+        await self._each_source(path, attempt)
+        return self._result()
 
     async def entries(self, path: str) -> list[Entry]:
         """List a directory in stored order, including unavailable entries. A file or symbolic link is listed as itself."""
@@ -213,25 +256,6 @@ class Reading:
 
     # -- sources, one after the other -------------------------------------------------------------------------------------
 
-    async def _resumably(
-        self, path: str, byte_range: tuple[int, int | None] | None, attempt: Callable[[BlockSource, Ref], Awaitable[None]]
-    ) -> GetResult:
-        """Run `_each_source` with a download journal, which is kept unless the get succeeds."""
-        journal, is_done = None, False
-        if self.journals is not None:
-            start, stop = byte_range or (0, None)
-            name = sha256(self.content + os.fsencode(f"{start}:{stop}:{path}")).hex()
-            journal = self.fetcher.downloader.journal = DownloadJournal(self.journals / name)
-            if self.journals.is_dir():
-                await asyncio.to_thread(journal.load)
-        try:
-            await self._each_source(path, attempt)
-            is_done = True
-        finally:
-            if journal is not None:
-                journal.close(keep=not is_done)
-        return self._result()
-
     async def _each_source(self, path: str, attempt: Callable[[BlockSource, Ref], Awaitable[None]]) -> None:
         """Run `attempt` on the first manifest or origin that works."""
         names = split_path(path)
@@ -253,55 +277,90 @@ class Reading:
             return read_tree(root, READ_WINDOW)
         return read_file(root, byte_range[0], byte_range[1], READ_WINDOW)
 
+    async def _count_local(self, blocks: BlockSource, root: Ref, guard: SizeGuard) -> None:
+        """Estimate how much is on disk already, which needs neither space nor payment again."""
+        self._local_bytes = 0
+        for local in self._local:
+            if local.is_staged:
+                self._local_bytes, count = await finished(asyncio.to_thread(local.size_of, (), math.inf))
+                free_bytes = guard.room.free_bytes
+                free_entries = guard.room.free_entries
+                guard.room = Room(
+                    None if free_bytes is None else free_bytes + self._local_bytes,
+                    None if free_entries is None else free_entries + count,
+                )
+            elif codec_of(root.cid) == DAG_PB and (root.tsize or math.inf) >= ESTIMATED_BYTES_MIN:
+                guard.present_bytes = await _present_bytes(local, blocks, root)
+        self._local_bytes += guard.present_bytes
+        self.fetcher.is_sparse = self._local_bytes > 0
+
     async def _announce(self, root: Ref, size: int, byte_range: tuple[int, int | None] | None) -> None:
         if self.expect is None:
             return
         size = len(range(min(size, sys.maxsize))[slice(*byte_range or (0, None))])
-        journal = self.fetcher.downloader.journal
-        local_bytes = 0 if journal is None else journal.size_bytes
+        local_bytes = self._local_bytes
         if self.disk is not None and os.path.exists(self.disk.files.path_of(root.cid)):
             local_bytes = size
         await self.expect(size, self._sources.likely_nodes, local_bytes)
 
-    async def _write(self, blocks: BlockSource, root: Ref, reader: DagReader, writer: Writer, guard: SizeGuard) -> None:
+    async def _write(
+        self, blocks: BlockSource, root: Ref, reader: DagReader, writer: Writer, guard: SizeGuard, supply: Supply | None = None
+    ) -> None:
         if root.tsize:
             await self._announce(root, root.tsize, guard.byte_range)
         total = None if isinstance(writer, StreamWriter) else blocks.content_bytes
         if not isinstance(writer, StreamWriter):
             self._written = self._files = 0
             self._left_out.clear()
+            self._missing.clear()
         downloader = self.fetcher.downloader
         shown = _Shown(self.progress, total, self._written, downloader.operation.moved_bytes)
         downloader.operation.progress = shown.received
-        if downloader.journal is not None:
-            downloader.journal.output_bytes = total or 0
         where: list[bytes] = []  # names of the open files and directories
-        async with WriteBehind(writer) as out:
-            async for event in drive(reader, blocks.fetch, downloader.is_bulk, lambda: self.fetcher.stripe_bytes):
-                self._kind = self._kind or _kind_of(event)
+        counted = self._files, self._written  # before the open file
+        is_torn = False  # a part of the open file is missing
+        out = WriteBehind(writer)
+        answer, idle = (None, None) if supply is None else (supply.answer, out.flush)
+        events = drive(reader, blocks.fetch, downloader.is_bulk, lambda: self.fetcher.stripe_bytes, answer=answer, idle=idle)
+        async with out, aclosing(events):
+            async for event in events:
                 guard.see(event)
-                if not (root.tsize or where) and isinstance(event, OpenDirectory | OpenFile):  # an edge names no size
-                    await self._announce(
-                        root, event.size if isinstance(event, OpenFile) else event.below_bytes, guard.byte_range
-                    )
+                if not self._kind:
+                    self._kind = _kind_of(event)
+                    if isinstance(event, OpenFile) and shown.total is None and supply is not None:
+                        shown.total = event.size
+                    if not root.tsize and isinstance(event, OpenDirectory | OpenFile):  # an edge names no size
+                        size = event.size if isinstance(event, OpenFile) else event.below_bytes
+                        await self._announce(root, size, guard.byte_range)
                 if isinstance(event, Unreadable):
-                    path = platforms.fsdecode(b"/".join([*where[1:], event.name]))
-                    self._left_out.append(LeftOut(path, event.what))
+                    self._left_out.append(LeftOut(_path_text([*where[1:], event.name]), event.what))
                     continue
                 await out.write(event)
-                if isinstance(event, OpenDirectory | OpenFile):
-                    where.append(event.name)
-                elif isinstance(event, Close):
-                    where.pop()
                 match event:
-                    case Data(data):
-                        self._written += len(data)
+                    case Data():
+                        self._written += len(event.data)
                         shown.wrote(self._written)
-                    case OpenFile() | Symlink():
+                    case OpenFile():
+                        where.append(event.name)
+                        counted = self._files, self._written
                         self._files += 1
-                        self._file_bytes = event.size if isinstance(event, OpenFile) else 0
-                        if shown.total is None and isinstance(event, OpenFile) and isinstance(writer, TreeWriter):
-                            shown.total = event.size if self._kind == "file" else None
+                        self._file_bytes = event.size
+                    case Close():
+                        where.pop()
+                        if is_torn:
+                            self._files, self._written = counted
+                            is_torn = False
+                    case OpenDirectory():
+                        where.append(event.name)
+                    case KeptFile():
+                        self._files += 1
+                        self._written += event.size
+                        shown.wrote(self._written)
+                    case Symlink():
+                        self._files += 1
+                    case Missing():
+                        is_torn = event.is_part
+                        self._missing.setdefault(_path_text(event.path), LeftOut(_path_text(event.path), event.why))
                     case _:
                         pass
 
@@ -316,7 +375,9 @@ class Reading:
             decoded_stripes=self.fetcher.decoded_stripes,
             culprits=list(self.fetcher.culprits),
             edge_bytes=self._sources.edge_bytes,
-            resumed_bytes=self.fetcher.downloader.resumed_bytes,
+            resumed_bytes=sum(each.found_bytes for each in self._local if each.is_staged),
+            present_bytes=sum(each.found_bytes for each in self._local if not each.is_staged),
+            missing=list(self._missing.values()),
             cached_bytes=0 if self._cached is None else self._cached.cached_bytes,
             left_out=list(self._left_out),
         )
@@ -338,6 +399,22 @@ class _Shown:
     def received(self, count: int) -> None:
         if self.total is not None:
             self.wrote(min(count - self.received_before, self.total - 1))
+
+
+async def _present_bytes(destination: LocalBlocks, blocks: BlockSource, root: Ref) -> int:
+    """The size of the destination's entries that have the names of the root's. An unreadable root is left to the get."""
+    sizes: dict[bytes, int] = {}
+    with suppress(NotFoundError, NotEnoughFragments):
+        async with aclosing(drive(list_directory(root, READ_WINDOW), blocks.fetch)) as events:
+            async for event in events:
+                if isinstance(event, TreeEntry):
+                    sizes[event.name] = event.ref.tsize or 0
+    counts = (destination.size_of((name,), size_bytes)[0] for name, size_bytes in sizes.items())
+    return await finished(asyncio.to_thread(lambda: sum(counts)))
+
+
+def _path_text(names: Sequence[bytes]) -> str:
+    return platforms.fsdecode(b"/".join(names)) or "."
 
 
 async def _open_output(out: Path) -> BinaryIO:

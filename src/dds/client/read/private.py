@@ -7,12 +7,14 @@ Format: content/private.py.
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import aclosing
 from typing import Any, Final
 
 from dds.client.links import is_plain_name
 from dds.client.read.dag_host import READ_WINDOW, Fetch, drive
+from dds.client.read.early_blocks import early_receiver
 from dds.client.read.edge_blocks import BlockSource
 from dds.client.read.memory_cache import MemoryCache
 from dds.client.read.opened import ReadableContent
@@ -21,7 +23,7 @@ from dds.content.events import Data
 from dds.content.private import FOOTER_BYTES, Envelope, Table, envelope_of, table_bytes_in
 from dds.content.reader import EMPTY_BLOCK, read_file
 from dds.primitives.cid import CID, DAG_PB, codec_of
-from dds.primitives.errors import PrivateError
+from dds.primitives.errors import IntegrityError, PrivateError
 from dds.primitives.foreign_cid import inline_block
 from dds.primitives.ids import ID_TEXT_CHARS
 from dds.primitives.units import KIB, MIB
@@ -88,12 +90,25 @@ class PlainBlocks:
         blocks = {EMPTY_BLOCK: b""}
 
         async def read(run: Sequence[Ref]) -> None:
-            first = spans[run[0]][0]
-            async with self._room:
-                data = await _read(self._file, self._fetch, first, spans[run[-1]][1])
-            for ref in run:
-                start, stop = spans[ref]
-                blocks[ref.cid] = self._table.block(ref, data[start - first : stop - first])
+            first = spans[run[0]][0]  # the offset of `data` in the file
+            reader = read_file(self._file, first, spans[run[-1]][1], READ_WINDOW)
+            data = b""
+            waiting = deque(run)
+            async with self._room, aclosing(drive(reader, self._fetch)) as events:
+                async for event in events:
+                    data += event.data if isinstance(event, Data) else b""
+                    fresh = {}
+                    while waiting and spans[waiting[0]][1] <= first + len(data):
+                        start, stop = spans[ref := waiting.popleft()]
+                        fresh[ref.cid] = self._table.block(ref, data[start - first : stop - first])
+                    blocks.update(fresh)
+                    if fresh and (receiver := early_receiver.get()) is not None:
+                        receiver(fresh)
+                    used_bytes = min(spans[waiting[0]][0] - first, len(data)) if waiting else 0
+                    data = data[used_bytes:]
+                    first += used_bytes
+            if waiting:
+                raise IntegrityError("this private content is malformed: a piece lies beyond its end")
 
         await gather_all([read(run) for run in runs])
         return [blocks[ref.cid] for ref in refs]

@@ -7,9 +7,9 @@ signed. Each file is counted when it starts, so an excess is refused at the firs
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
-from dds.content.events import Event, OpenDirectory, OpenFile, Symlink
+from dds.content.events import Event, KeptFile, OpenDirectory, OpenFile, Symlink
 from dds.primitives.errors import DiskFullError, FormatError, InputError, LimitError
 from dds.primitives.units import human_bytes
 from dds.storage.trees.sink import Room
@@ -34,6 +34,8 @@ class SizeGuard:
     byte_range: tuple[int, int | None] | None = None
     _bytes: int = 0
     _entries: int = 0
+    present_bytes: int = field(default=0, kw_only=True)  # what the destination may have already
+    _kept_bytes: int = field(default=0, init=False)  # what it does have
 
     def see(self, event: Event) -> None:
         """Check the next event before it is written.
@@ -44,11 +46,14 @@ class SizeGuard:
             FormatError: the blocks exceed the size in the manifest.
         """
         match event:
-            case OpenFile(_, size, _):
-                self._entries += 1
+            case OpenFile(_, size) | KeptFile(_, size):
+                if isinstance(event, KeptFile) and not event.is_staged:
+                    self._kept_bytes += size
+                else:
+                    self._entries += 1
                 self._bytes += self._wanted(size)
                 self._check_signed(self._bytes)
-                self._check(self._bytes)
+                self._check(self._bytes - self._kept_bytes)
                 self._check_limit(self._bytes)
             case OpenDirectory():
                 if not self._entries:
@@ -84,11 +89,11 @@ class SizeGuard:
         """
         if self.signed_bytes is None:
             try:
-                self._check(below_bytes)
+                self._check(below_bytes - self.present_bytes)
             except DiskFullError as error:
                 raise UnsignedSizeError(error.message, hint=error.hint, **error.fields) from None
             return
-        self._check(min(below_bytes, self.signed_bytes))
+        self._check(min(below_bytes, self.signed_bytes) - self.present_bytes)
         if self.is_whole:
             self._check_limit(min(below_bytes, self.signed_bytes))
 

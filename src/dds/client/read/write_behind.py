@@ -60,6 +60,11 @@ class WriteBehind:
         if self._group_bytes >= GROUP_BYTES or len(self._group) >= GROUP_EVENTS:
             await self._hand_over()
 
+    async def flush(self) -> None:
+        """Start writing the queued events, so that an interruption does not lose them."""
+        if self._group:
+            await self._hand_over()
+
     async def _hand_over(self) -> None:
         await self._settle()
         group, self._group, self._group_bytes = self._group, [], 0

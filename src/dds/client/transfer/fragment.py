@@ -10,8 +10,7 @@ from dds.client.discovery.network import Network
 from dds.client.discovery.upkeep import marked
 from dds.primitives.ids import FragmentRoot, NodeID
 from dds.primitives.units import KIB, MIB
-from dds.runtime.tasks import cancel_all, finished
-from dds.storage.client_state.download_journal import DownloadJournal
+from dds.runtime.tasks import cancel_all
 from dds.transport.client import NEARBY_ROUND_TRIP_S
 from dds.transport.flow import Flow
 from dds.transport.link import Operation, Transfer
@@ -21,7 +20,7 @@ FETCH_TIMEOUT_S: Final = 20.0  # without progress
 RANGE_S: Final = 0.1  # one range request asks for what the whole link carries in this time
 RANGE_BYTES_MIN: Final = 256 * KIB  # each range costs its connection a round trip
 LIMITED_RANGE_BYTES_MIN: Final = 32 * KIB  # socket buffers take a range at the link's full speed, whatever the rate limit
-JOURNAL_AFTER_S: Final = 0.5  # a range that arrives sooner, queue included, costs less to download again than to write twice
+JOURNAL_AFTER_S: Final = 0.5  # released name; unused
 REPAIR_HEDGE_S_MIN: Final = 5.0  # nodes hold repair reads back while they serve readers, and no reader waits for a repair
 BULK_BYTES_MIN: Final = 16 * MIB  # downloaded by the operation
 BULK_BYTES_PER_S_MIN: Final = 32 * MIB  # below it CPU does not matter, and an interrupted large request would cost seconds
@@ -33,9 +32,9 @@ class Downloader:
 
     network: Network
     operation: Operation = field(default_factory=Operation)
-    journal: DownloadJournal | None = None
+    journal: object = None  # released argument; unused
     for_repair: bool = False  # nodes serve these reads free of charge, after other readers
-    resumed_bytes: int = 0  # taken from the journal
+    resumed_bytes: int = 0  # released argument; unused
     asked_singly: set[NodeID] = field(default_factory=set)  # nodes that refused or garbled a multi-fragment request
 
     def is_bulk(self) -> bool:
@@ -58,22 +57,10 @@ class Downloader:
         Raises:
             RemoteError: the node failed. LinkDown: our own link did.
         """
-        request, journal, now = transfer.request, self.journal, asyncio.get_running_loop().time
-        source, hi, began_s, kept = request.node + root, lo + request.size_bytes, now(), b""
-        if journal is not None and journal.has(source):
-            kept = await asyncio.to_thread(journal.read, source, lo, hi)
-            request.size_bytes -= len(kept)
-            self.resumed_bytes += len(kept)
-            self.operation.moved(len(kept))
         parts: list[bytes] = []
-        try:
-            if request.size_bytes:
-                await self._download(transfer, root, lo + len(kept), parts)
-        finally:
-            data = b"".join(parts)
-            if journal is not None and data and now() - began_s >= JOURNAL_AFTER_S:
-                await finished(asyncio.to_thread(journal.append, source, lo + len(kept), data))
-        return kept + data
+        if transfer.request.size_bytes:
+            await self._download(transfer, root, lo, parts)
+        return b"".join(parts)
 
     async def _download(self, transfer: Transfer, root: FragmentRoot, lo: int, parts: list[bytes]) -> None:
         """Append the downloaded bytes to `parts`, including those that arrived before a failure."""

@@ -74,13 +74,11 @@ async def read_together(
 
 
 def _first_ranges(downloader: Downloader, record: EncodingRecord, plans: Mapping[int, StripeRead]) -> Iterator[_Range]:
-    journal, now = downloader.journal, asyncio.get_running_loop().time()
+    now = asyncio.get_running_loop().time()
     for stripe, plan in plans.items():
         for fetch in plan.start(now):
             if isinstance(fetch, Fetch) and fetch.node not in downloader.asked_singly:
-                root = record.records[stripe][fetch.index].root
-                if journal is None or not journal.has(fetch.node + root):
-                    yield _Range(stripe, root, fetch)
+                yield _Range(stripe, record.records[stripe][fetch.index].root, fetch)
 
 
 def _by_node(ranges: Iterable[_Range]) -> Iterator[list[_Range]]:

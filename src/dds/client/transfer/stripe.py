@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from dataclasses import dataclass
 
 from dds.client.transfer.fragment import Downloader
@@ -34,6 +34,7 @@ class StripeDownload:
         self.pieces = {machine.offer(p.index, p.node, p.lo, p.lo + len(p.data)): p for p in at_hand}  # by ticket
         self.failures: dict[tuple[int, NodeID], DDSError] = {}  # by fragment index and holder
         self._downloader, self._rows, self._machine, self._ranking = downloader, rows, machine, downloader.network.ranking
+        self.on_piece: Callable[[Piece], None] = lambda piece: None
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._transfers: dict[int, Transfer] = {}
         self._ticker: asyncio.Task[None] | None = None
@@ -52,7 +53,7 @@ class StripeDownload:
                 self._ticker.cancel()
             # A cancelled task's traceback refers to this object, and such a cycle would keep the pieces until it is collected.
             running, self._tasks, self._ticker = [task for task in self._tasks.values() if not task.done()], {}, None
-            await cancel_all(running)  # each journals what it has received
+            await cancel_all(running)
 
     def _spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
         task = asyncio.create_task(work)
@@ -106,4 +107,5 @@ class StripeDownload:
         else:
             self.failures.pop((fetch.index, fetch.node), None)
             self.pieces[fetch.ticket] = Piece(fetch.index, fetch.node, fetch.lo, data)
+            self.on_piece(self.pieces[fetch.ticket])
             self._perform(self._machine.arrived(fetch.ticket, self._now()))

@@ -19,11 +19,7 @@ _DIRECTORY = os.O_RDONLY | platforms.O_DIRECTORY | platforms.O_NOFOLLOW
 def remove(path: Path) -> bool:
     """Remove `path` if it exists, and return whether it is gone. Disk errors are not raised, because this is cleanup."""
     try:
-        if stat.S_ISDIR(platforms.lstat(path).st_mode):
-            _empty(path)
-            path.rmdir()
-        else:
-            path.unlink()
+        remove_at(path, None)
     except FileNotFoundError:
         return not os.path.lexists(path)
     except OSError:
@@ -31,8 +27,17 @@ def remove(path: Path) -> bool:
     return True
 
 
-def _empty(path: Path) -> None:
-    cwd = platforms.open(path, _DIRECTORY)
+def remove_at(name: Path | bytes, directory_fd: int | None) -> None:
+    """Remove an entry of an open directory. Raises OSError."""
+    if stat.S_ISDIR(platforms.lstat(name, dir_fd=directory_fd).st_mode):
+        _empty(platforms.open(name, _DIRECTORY, dir_fd=directory_fd))
+        platforms.rmdir(name, dir_fd=directory_fd)
+    else:
+        platforms.unlink(name, dir_fd=directory_fd)
+
+
+def _empty(cwd: int) -> None:
+    """Closes `cwd`."""
     try:
         levels = [_unlink_files(cwd)]
         names: list[str] = []

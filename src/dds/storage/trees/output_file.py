@@ -5,6 +5,7 @@ Source: docs/why/transfers.md, "Large transfers".
 
 from __future__ import annotations
 
+import os
 from contextlib import suppress
 from typing import Final
 
@@ -21,10 +22,11 @@ _ZEROS: Final = bytes(HOLE_BYTES)
 
 
 class OutputFile:
-    """Fills an empty file from its start. It is complete after `finish`. Methods raise OSError; the caller closes `fd`."""
+    """Fills a file from its start. It is complete after `finish`. Methods raise OSError; the caller closes `fd`."""
 
-    def __init__(self, ops: FileOps, fd: int, size_bytes: int) -> None:
-        """`size_bytes` only chooses how it is written."""
+    def __init__(self, ops: FileOps, fd: int, size_bytes: int, earlier_bytes: int = 0) -> None:
+        """`size_bytes` only chooses how it is written. The file has `earlier_bytes` already, which are corrected in place."""
+        self._earlier_bytes = earlier_bytes
         self.fd, self._ops = fd, ops
         self._buffer = _large_buffer() if size_bytes > CACHED_FILE_BYTES_MAX else None
         self._at = 0  # the offset of the buffer's first byte, or of the next byte if the buffer is empty
@@ -33,6 +35,12 @@ class OutputFile:
 
     def write(self, data: bytes) -> None:
         at = 0
+        if self._at < self._earlier_bytes:
+            overlap = data[: self._earlier_bytes - self._at]
+            at = len(overlap)
+            if platforms.pread(self.fd, at, self._at) != overlap:
+                self._ops.write(self.fd, [overlap], self._at)
+            self._at += at
         while at < len(data):
             start, self._ends_in_hole = at, data.startswith(_ZEROS, at)
             while at < len(data) and data.startswith(_ZEROS, at) == self._ends_in_hole:
@@ -45,6 +53,8 @@ class OutputFile:
 
     def finish(self) -> None:
         self._flush()
+        if self._at < self._earlier_bytes:
+            os.ftruncate(self.fd, self._at)
         if self._ends_in_hole:  # a trailing hole does not extend the file by itself
             self._ops.write(self.fd, [b"\0"], self._at - 1)
 

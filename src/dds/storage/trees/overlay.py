@@ -11,6 +11,7 @@ import errno
 import os
 import stat
 from collections.abc import Iterator
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import Final
 
@@ -69,6 +70,18 @@ def appear(source: bytes, source_fd: int, name: bytes, directory_fd: int) -> Non
     platforms.replace(source, name, src_dir_fd=source_fd, dst_dir_fd=directory_fd)
 
 
+def sync_replacement(name: bytes, directory_fd: int) -> None:
+    """Flush a file that is about to replace another. Otherwise a power cut could leave neither of the two."""
+    if stat.S_ISREG(platforms.lstat(name, dir_fd=directory_fd).st_mode):
+        with suppress(PermissionError):  # its own mode forbids opening it
+            flags = os.O_RDWR if platforms.IS_WINDOWS else os.O_RDONLY
+            fd = platforms.open(name, flags | platforms.O_NOFOLLOW, dir_fd=directory_fd)
+            try:
+                platforms.sync_file(fd)
+            finally:
+                os.close(fd)
+
+
 class DirectoryCursor:
     """A directory cursor that moves down by name and up again, with one descriptor at any depth. The caller closes it."""
 
@@ -88,10 +101,19 @@ class DirectoryCursor:
         Raises:
             OSError: the directory was moved elsewhere meanwhile.
         """
-        self._move(platforms.open("..", OPEN_DIRECTORY, dir_fd=self.fd))
-        self.names = self.names[:-1]
-        if not os.path.samestat(os.fstat(self.fd), self._above.pop()):
+        above = platforms.open("..", OPEN_DIRECTORY, dir_fd=self.fd)
+        if not os.path.samestat(os.fstat(above), self._above[-1]):
+            os.close(above)
             raise OSError(errno.ESTALE, "a directory was moved during the operation")
+        self._move(above)
+        self._above.pop()
+        self.names = self.names[:-1]
+
+    def go(self, names: tuple[bytes, ...]) -> None:
+        while self.names != names[: len(self.names)]:
+            self.up()
+        for name in names[len(self.names) :]:
+            self.down(name)
 
     def close(self) -> None:
         os.close(self.fd)
@@ -117,6 +139,14 @@ class ConflictChecker:
         if not self._new:
             there = mode_at(name, self._steps.fd)
             check_place(path_text(self._where, *self._steps.names, name), there, mode, overwrite=self._overwrite)
+
+    def has(self, name: bytes, target: bytes | None) -> bool:
+        """Whether the destination has a link to `target` or, for None, an empty file."""
+        if self._new or (mode := mode_at(name, self._steps.fd)) is None:
+            return False
+        if target is None:
+            return stat.S_ISREG(mode) and not platforms.lstat(name, dir_fd=self._steps.fd).st_size
+        return stat.S_ISLNK(mode) and platforms.readlink(name, dir_fd=self._steps.fd) == target
 
     def enter(self, name: bytes) -> None:
         self.check(name, stat.S_IFDIR)
@@ -163,6 +193,7 @@ class Overlay:
         self._tree, self._target = DirectoryCursor(tree_fd), DirectoryCursor(directory_fd)
         self._directory_fd, self._old_fd = directory_fd, old_fd
         self._where, self._overwrite, self._fsync = where, overwrite, fsync
+        self._tree_fd = tree_fd
         self._done: list[_Done] = []
         self.is_undone = True  # false if a rollback failed: `old_fd` may then hold the only copy of some entries
 
@@ -181,13 +212,13 @@ class Overlay:
             self._target.close()
 
     def _merge(self) -> None:
-        waiting = [_entries(self._tree.fd)]
+        waiting = [entries_of(self._tree.fd)]
         while waiting:
             entry = next(waiting[-1], None)
             if entry is not None and self._place(*entry):
                 self._tree.down(entry[0])
                 self._target.down(entry[0])
-                waiting.append(_entries(self._tree.fd))
+                waiting.append(entries_of(self._tree.fd))
             elif entry is None:
                 if self._fsync:
                     platforms.sync_file(self._target.fd)
@@ -206,6 +237,7 @@ class Overlay:
             return False
         if stat.S_ISDIR(mode):
             return True
+        sync_replacement(name, self._tree.fd)
         old = b"%d" % len(self._done)
         step = _Done(self._target.names, name, old)
         try:
@@ -219,21 +251,22 @@ class Overlay:
         return False
 
     def _undo(self) -> None:
-        """Undo the steps in reverse order, as far as the disk allows."""
+        """Undo the steps in reverse order, as far as the disk allows. New entries go back, so that the get can resume."""
         self.is_undone, failed = False, 0
-        for at, step in reversed(list(enumerate(self._done))):
-            steps = DirectoryCursor(self._directory_fd)
+        for step in reversed(self._done):
             try:
-                for name in step.directory:
-                    steps.down(name)
-                if step.old is None:
-                    platforms.replace(step.name, b"%d.new" % at, src_dir_fd=steps.fd, dst_dir_fd=self._old_fd)
-                else:
-                    platforms.replace(step.old, step.name, src_dir_fd=self._old_fd, dst_dir_fd=steps.fd)
+                with closing(DirectoryCursor(self._directory_fd)) as target, closing(DirectoryCursor(self._tree_fd)) as tree:
+                    target.go(step.directory)
+                    if step.old is None:
+                        tree.go(step.directory)
+                        platforms.replace(step.name, step.name, src_dir_fd=target.fd, dst_dir_fd=tree.fd)
+                        continue
+                    with suppress(OSError):
+                        tree.go(step.directory)
+                        platforms.link(step.name, step.name, src_dir_fd=target.fd, dst_dir_fd=tree.fd)
+                    platforms.replace(step.old, step.name, src_dir_fd=self._old_fd, dst_dir_fd=target.fd)
             except OSError:
                 failed += 1
-            finally:
-                steps.close()
         self.is_undone = not failed
 
 
@@ -242,7 +275,7 @@ def path_text(where: str, *names: bytes) -> str:
     return os.path.join(where, *map(os.fsdecode, names))
 
 
-def _entries(directory_fd: int) -> Iterator[tuple[bytes, int]]:
+def entries_of(directory_fd: int) -> Iterator[tuple[bytes, int]]:
     """Read all names and modes up front, because the entries are moved during the walk."""
     with platforms.scandir(directory_fd) as listing:
         names = [os.fsencode(entry.name) for entry in listing]

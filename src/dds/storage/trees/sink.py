@@ -13,20 +13,21 @@ from __future__ import annotations
 import errno
 import os
 import stat
-from dataclasses import dataclass, replace
+from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
-from typing import BinaryIO, Final
+from typing import TYPE_CHECKING, BinaryIO, Final
 
 from dds import platforms
-from dds.content.block import Ref
-from dds.content.events import CLOSE, Close, Data, Event, OpenDirectory, OpenFile, Symlink, TreeEntry
-from dds.content.names import name_text
-from dds.primitives.cid import CID
+from dds.content.events import Close, Data, Event, KeptFile, Missing, OpenDirectory, OpenFile, Symlink, TreeEntry
+from dds.content.names import name_text, spellings
+from dds.content.reader import EMPTY_BLOCK
 from dds.primitives.errors import DiskFullError, FormatError, InputError, StorageError
+from dds.primitives.units import KIB
 from dds.storage.disk.fileops import FileOps
 from dds.storage.disk.parts import hold, new_part, old_of, sweep
-from dds.storage.disk.removal import remove
+from dds.storage.disk.removal import remove, remove_at
 from dds.storage.trees.named_path import check_local_name, followed, takes_stream
 from dds.storage.trees.output_file import OutputFile
 from dds.storage.trees.overlay import (
@@ -36,13 +37,19 @@ from dds.storage.trees.overlay import (
     Overlay,
     appear,
     check_place,
+    entries_of,
     mode_at,
     path_text,
+    sync_replacement,
 )
+from dds.storage.trees.staging import DATA, Staging, open_staging, remove_abandoned
 
+if TYPE_CHECKING:
+    from dds.storage.trees.local_blocks import LocalBlocks
+
+KEPT_BYTES_MIN: Final = 256 * KIB  # less is not worth leaving behind for the next run
 _CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | platforms.O_NOFOLLOW
 _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
-_WRAPPING: Final = OpenDirectory(b"", Ref(CID(b"")))
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +66,9 @@ class TreeWriter:
     If `target` is a directory, a directory is merged into it, and a file or link is placed in it as `name`. With `into`,
     `target` must be a directory, and is created if missing.
 
+    With a `resume_key`, unfinished output stays (staging.py), and the next writer with that key continues in it. Only what that
+    writer's own events name is committed.
+
     Raises (from any method):
         InputError: something is in the way and `overwrite` is not set or does not extend to it, the parent is missing, or
             Windows cannot use a name.
@@ -68,7 +78,14 @@ class TreeWriter:
     """
 
     def __init__(
-        self, target: Path, *, name: str = "", overwrite: bool = False, fsync: bool = False, into: bool = False
+        self,
+        target: Path,
+        *,
+        name: str = "",
+        overwrite: bool = False,
+        fsync: bool = False,
+        into: bool = False,
+        resume_key: bytes = b"",
     ) -> None:
         self._target = followed(target)
         self._was_link = target.is_symlink()
@@ -83,6 +100,12 @@ class TreeWriter:
         self._temporary = new_part(self._base)
         self._old = old_of(self._temporary)
         self._is_old_needed = False
+        self._resume_key = resume_key
+        self._staging: Staging | None = None
+        self._earlier: list[dict[bytes, int]] = [{}]  # above the root, then per open directory: modes of unclaimed entries
+        self._written_bytes = 0
+        self._is_committed = False
+        self._is_skipping = False  # until the open file's Close
         self._base_fd = self._cwd = -1
         self._held = -1  # the lock that marks the temporary name as in use
         self._file: OutputFile | None = None
@@ -102,7 +125,14 @@ class TreeWriter:
             raise InputError(f"no such directory: {self._base}") from None
         except OSError as error:
             raise InputError(f"cannot write to {self._base}: {error.strerror}") from error
-        self._cwd = os.dup(self._base_fd)
+        if self._resume_key:
+            key = self._resume_key + b"/" + (b"" if self._is_into else self._name)
+            self._staging = open_staging(self._base, key)
+        self._cwd = os.dup(self._base_fd if self._staging is None else self._staging.fd)
+        if self._staging is not None:
+            self._temporary = self._staging.path / os.fsdecode(DATA)
+            if (mode := mode_at(DATA, self._cwd)) is not None:
+                self._earlier = [{DATA: mode}]
         sweep(self._base)
         return self
 
@@ -112,11 +142,37 @@ class TreeWriter:
             self._conflicts.close()
         os.close(self._cwd)
         os.close(self._base_fd)
-        remove(self._temporary)
+        if self._staging is None:
+            remove(self._temporary)
+        else:
+            self._staging.close(keep=self.kept_path is not None)
+            if self._is_committed:
+                remove_abandoned(self._base)
         if not self._is_old_needed:
             remove(self._old)
         if self._held >= 0:
             os.close(self._held)
+
+    @property
+    def kept_path(self) -> Path | None:
+        """Where the output stays if the writer is closed now."""
+        if self._staging is None or self._is_committed:
+            return None
+        return self._staging.path if self._staging.has_data or self._written_bytes >= KEPT_BYTES_MIN else None
+
+    def local_blocks(self) -> list[LocalBlocks]:
+        """The trees that may have some of the content, while the writer is open: the destination, then earlier output."""
+        staging = self._staging if self._staging is not None and self._staging.has_data else None
+        if staging is None and not self._is_into:
+            return []
+        from dds.storage.trees.local_blocks import LocalBlocks  # most gets have neither
+
+        found = []
+        if self._is_into and any(not name.startswith(".dds-") for name in os.listdir(self._base)):
+            found.append(LocalBlocks(self._base_fd, (), is_staged=False))
+        if staging is not None:
+            found.append(LocalBlocks(staging.fd, (DATA,), is_staged=True))
+        return found
 
     def room(self) -> Room:
         """Return the free space at the target."""
@@ -124,25 +180,36 @@ class TreeWriter:
 
     def write(self, event: Event) -> None:
         """Take the next event."""
-        if self._is_new_directory and not self._links and isinstance(event, OpenFile | Symlink):
-            self.write(_WRAPPING)
-            self._is_wrapped = True
-            event = replace(event, name=self._own_name)
+        if self._is_skipping:
+            self._is_skipping = not isinstance(event, Close)
+            return
         name = self._name_of(event)
         try:
             match event:
                 case Data():
                     assert self._file is not None
                     self._file.write(event.data)
+                    self._written_bytes += len(event.data)
+                case OpenFile() if event.ref.cid == EMPTY_BLOCK and self._is_in_destination(name, None):
+                    self._is_skipping = True
                 case OpenFile():
                     self._check_entry(event.name, stat.S_IFREG)
-                    self._file = OutputFile(FileOps(), platforms.open(name, _CREATE, 0o666, dir_fd=self._cwd), event.size)
+                    self._file = self._open_file(name, event.size)
                     self._file_name = name
                     self._hold(self._file.fd)
                 case OpenDirectory():
                     self._check_entry(event.name, stat.S_IFDIR)
                     self._enter(name)
-                case Symlink():
+                case KeptFile(is_staged=True):
+                    self._check_entry(event.name, stat.S_IFREG)
+                    if not self._claim(name, stat.S_IFREG):  # an entry with another spelling has claimed it
+                        raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST))
+                case Missing() if self._file is not None:
+                    self._close_file()
+                    platforms.unlink(self._file_name, dir_fd=self._cwd)
+                    self._is_skipping = True
+                case Symlink() if not self._is_in_destination(name, event.target):
+                    self._claim(name, None)
                     self._check_entry(event.name, stat.S_IFLNK)
                     self._symlink(name, event.target)
                 case Close():
@@ -156,14 +223,15 @@ class TreeWriter:
     def commit(self) -> None:
         """Move the finished tree into place."""
         assert self._file is None, "commit comes after the last event"
-        if self._is_wrapped:
-            self.write(CLOSE)
         assert not self._links, "commit comes after the last event"
         try:
-            if self._conflicts is None:
+            if self._is_wrapped:
+                self._settle_wrapped()
+            elif self._conflicts is None:
                 self._settle()
             else:
                 self._merge_into_target()
+            self._is_committed = True
             if self._fsync:
                 platforms.sync_file(self._base_fd)
         except OSError as error:
@@ -173,12 +241,39 @@ class TreeWriter:
 
     def _name_of(self, event: Event) -> bytes:
         """The entry's name where it is created: the root goes under the temporary name."""
-        if isinstance(event, Data | Close | TreeEntry):
+        if isinstance(event, (Data, Close, TreeEntry, Missing)):
             return b""
         if not self._links:
             return os.fsencode(self._temporary.name)
         check_local_name(event.name)
         return event.name
+
+    def _is_in_destination(self, name: bytes, target: bytes | None) -> bool:
+        """As `KeptFile`, for the entries that have no data to compare: links and empty files."""
+        return bool(self._resume_key) and self._conflicts is not None and self._conflicts.has(name, target)
+
+    def _claim(self, name: bytes, kind: int | None) -> bool:
+        """Take over an earlier run's entry if it is of this kind, and otherwise remove it."""
+        earlier = self._earlier[-1]
+        if not earlier or mode_at(name, self._cwd) is None:
+            return False
+        listed = next((each for each in spellings(name) if each in earlier), None)  # HFS+ changes the Unicode form
+        if listed is None:
+            return False
+        if stat.S_IFMT(earlier.pop(listed)) == kind:
+            return True
+        remove_at(name, self._cwd)
+        return False
+
+    def _open_file(self, name: bytes, size_bytes: int) -> OutputFile:
+        if self._claim(name, stat.S_IFREG):
+            status = platforms.lstat(name, dir_fd=self._cwd)
+            if status.st_nlink == 1:  # a get that was killed while it committed may have linked it into the destination
+                with suppress(PermissionError):
+                    fd = platforms.open(name, os.O_RDWR | platforms.O_NOFOLLOW, dir_fd=self._cwd)
+                    return OutputFile(FileOps(), fd, size_bytes, status.st_size)
+            platforms.unlink(name, dir_fd=self._cwd)
+        return OutputFile(FileOps(), platforms.open(name, _CREATE, 0o666, dir_fd=self._cwd), size_bytes)
 
     def _finish_file(self, file: OutputFile) -> None:
         file.finish()
@@ -187,7 +282,7 @@ class TreeWriter:
         self._close_file()
 
     def _hold(self, descriptor: int) -> None:
-        if self._held < 0:
+        if self._held < 0 and self._staging is None:
             self._held = hold(descriptor)
 
     def _close_file(self) -> None:
@@ -196,13 +291,18 @@ class TreeWriter:
             os.close(file.fd)
 
     def _enter(self, name: bytes) -> None:
-        platforms.mkdir(name, dir_fd=self._cwd)
+        is_earlier = self._claim(name, stat.S_IFDIR)
+        if not is_earlier:
+            platforms.mkdir(name, dir_fd=self._cwd)
         self._move(platforms.open(name, OPEN_DIRECTORY, dir_fd=self._cwd))
         self._hold(self._cwd)
+        self._earlier.append(dict(entries_of(self._cwd)) if is_earlier else {})
         self._links.append([])
         self._directories.append(name)
 
     def _leave(self) -> None:
+        for name in self._earlier.pop():  # unverified, so they must not reach the destination
+            remove_at(name, self._cwd)
         for name, target in self._links[-1]:
             try:
                 platforms.symlink(target, name, dir_fd=self._cwd)
@@ -239,6 +339,10 @@ class TreeWriter:
         if self._is_into and stat.S_ISDIR(mode):
             self._conflicts = ConflictChecker(self._base_fd, str(self._target), overwrite=self._overwrite)
             return
+        if self._is_new_directory and not stat.S_ISDIR(mode):
+            check_local_name(self._own_name)
+            self._is_wrapped = True
+            mode = stat.S_IFDIR
         if not self._name:
             raise InputError(f"{self._target} is a directory, but the content is not", hint="give the path of a file inside it")
         check_local_name(self._name)
@@ -257,16 +361,29 @@ class TreeWriter:
     def _settle(self) -> None:
         """Move the root into place in one step."""
         made = os.fsencode(self._temporary.name)
-        if self._check_root(platforms.lstat(made, dir_fd=self._base_fd).st_mode) is None:
-            appear(made, self._base_fd, self._name, self._base_fd)
+        if self._check_root(platforms.lstat(made, dir_fd=self._cwd).st_mode) is None:
+            appear(made, self._cwd, self._name, self._base_fd)
         else:
-            platforms.replace(made, self._name, src_dir_fd=self._base_fd, dst_dir_fd=self._base_fd)
+            sync_replacement(made, self._cwd)
+            platforms.replace(made, self._name, src_dir_fd=self._cwd, dst_dir_fd=self._base_fd)
+
+    def _settle_wrapped(self) -> None:
+        platforms.mkdir(self._name, dir_fd=self._base_fd)
+        fd = platforms.open(self._name, OPEN_DIRECTORY, dir_fd=self._base_fd)
+        try:
+            appear(os.fsencode(self._temporary.name), self._cwd, self._own_name, fd)
+            if self._fsync:
+                platforms.sync_file(fd)
+        except OSError:
+            platforms.rmdir(self._name, dir_fd=self._base_fd)
+            raise
+        finally:
+            os.close(fd)
 
     def _merge_into_target(self) -> None:
         platforms.mkdir(self._old.name, 0o700, dir_fd=self._base_fd)
-        tree_fd, old_fd = (
-            platforms.open(path.name, OPEN_DIRECTORY, dir_fd=self._base_fd) for path in (self._temporary, self._old)
-        )
+        tree_fd = platforms.open(self._temporary.name, OPEN_DIRECTORY, dir_fd=self._cwd)
+        old_fd = platforms.open(self._old.name, OPEN_DIRECTORY, dir_fd=self._base_fd)
         overlay = Overlay(tree_fd, self._base_fd, old_fd, str(self._target), overwrite=self._overwrite, fsync=self._fsync)
         try:
             overlay.run()

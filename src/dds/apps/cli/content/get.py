@@ -13,7 +13,7 @@ from dds.apps.cli.common import exits
 from dds.apps.cli.common._read_prompt import read_prompt
 from dds.apps.cli.common.links import find_link
 from dds.apps.cli.common.links import split_content as split_content
-from dds.apps.cli.common.session import Session, command, fields, progress_on, with_client
+from dds.apps.cli.common.session import Session, command, fields, printable, progress_on, with_client
 from dds.content.names import default_name as default_name
 from dds.primitives.errors import InputError, StorageError
 from dds.primitives.ids import id_text
@@ -88,11 +88,15 @@ def get(
     no_quote: Annotated[
         bool, typer.Option("--no-quote", help="Start without a quote, and read as far as the free allowance lasts.")
     ] = False,
+    keep_going: Annotated[
+        bool,
+        typer.Option("--keep-going", help="If some files are unavailable, get all others, list those, and exit with status 4."),
+    ] = False,
 ) -> None:
     """Download content and verify every byte.
 
-    If OUT is a directory, the content is written into it. A download that fails leaves the output unchanged; run it again to
-    resume. A download beyond the free allowance shows its price first, and asks.
+    If OUT is a directory, the content is written into it, and files that it already has are not fetched. A download that fails
+    leaves the output unchanged; run it again to resume. A download beyond the free allowance shows its price first, and asks.
     """
     session = replace(session, quiet=quiet)
     link = find_link(session, content, path)
@@ -137,6 +141,7 @@ def get(
                 progress=report,
                 key=link.key or client.keys.key_of,
                 quoter=quoter_of(client),
+                keep_going=keep_going,
             )
 
     sponsor = read_grant(grant) if grant is not None else b""
@@ -151,9 +156,10 @@ def get(
         session.result({"out": where, **fields(result)}, where, exact=where)
     for line in summary(result):
         session.say(line)
-    if result.left_out:
+    if result.left_out or result.missing:
         for line in _left_out(result) if quiet else ():
             replace(session, quiet=False).say(line)
+        result.require_complete()
         from typer import Exit
 
         raise Exit(exits.FAILED)
@@ -198,7 +204,8 @@ def parse_range(text: str) -> tuple[int, int | None]:
 
 
 def _left_out(result: GetResult) -> list[str]:
-    return [f"not written: {entry.path} is {entry.what}" for entry in result.left_out]
+    lines = [f"not written: {entry.path} is {entry.what}" for entry in result.left_out]
+    return lines + [f"missing: {printable(entry.path)}" for entry in result.missing]
 
 
 def summary(result: GetResult) -> list[str]:
@@ -211,6 +218,8 @@ def summary(result: GetResult) -> list[str]:
     ]
     if result.resumed_bytes:
         lines.append(f"resumed: {human_bytes(result.resumed_bytes)} was already downloaded")
+    if result.present_bytes:
+        lines.append(f"{human_bytes(result.present_bytes)} was already in the destination, and was not fetched")
     if result.cached_bytes:
         lines.append(f"{human_bytes(result.cached_bytes)} came from this home's disk cache, not from the network")
     if result.edge_bytes:

@@ -1,10 +1,4 @@
-"""Fragment ranges that an unfinished get has downloaded, so that the same get resumes.
-
-    HOME/downloads/NAME     records: CRC-32 of the rest, NodeID, fragment root, offset, length, bytes
-
-The journal is a cache. It is not synced, a damaged record is downloaded again, and no disk error fails a get. Its bytes are
-verified like those from the network; private content is encrypted in it as it is on the nodes.
-"""
+"""The journal of fragment ranges from which gets of earlier releases resumed. No get reads or writes it now."""
 
 from __future__ import annotations
 

@@ -1,0 +1,194 @@
+"""Finds the blocks of a download in the files that are already on disk.
+
+Only hashes decide: sizes merely rule files out, and nothing is remembered between runs. Files and small directories are built
+again as a put would build them, so that not even their inner blocks are fetched. Symbolic links are never followed, and
+whatever cannot be read counts as absent. Source: docs/spec/transfers.md, "Resuming a get".
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from typing import Final
+
+from dds import platforms
+from dds.content.block import Block, Built, Ref
+from dds.content.builder import FileBuilder, PostOrder, build_directory, build_symlink
+from dds.content.chunking import CHUNKERS, make_chunker, read_chunks
+from dds.content.dagpb import PBNode, encode_node
+from dds.content.events import KeptFile
+from dds.content.expand import Part, Whole
+from dds.content.reader import Request
+from dds.content.unixfs import DataType, UnixFSData, encode_unixfs
+from dds.primitives.cid import CID, DAG_PB, RAW, codec_of, matches
+from dds.primitives.errors import DDSError
+from dds.primitives.units import BLOCK_BYTES_MAX, KIB, MIB
+from dds.storage.trees.named_path import check_local_name
+from dds.storage.trees.overlay import OPEN_DIRECTORY, DirectoryCursor, entries_of
+
+REBUILT_BYTES_MAX: Final = 64 * MIB  # the block of a larger directory costs little to fetch, compared with its files
+REBUILT_DEPTH_MAX: Final = 8
+NODES_CACHED_BYTES_MAX: Final = 8 * MIB
+LINK_BYTES_MIN: Final = 40
+_READ: Final = os.O_RDONLY | platforms.O_NOFOLLOW | platforms.O_NOWAIT
+
+
+class _NoMatchError(Exception):
+    """A comparison is given up."""
+
+
+class LocalBlocks:
+    """One local tree, which is at `root` below `directory_fd`. Methods block on the disk; use one thread at a time."""
+
+    def __init__(self, directory_fd: int, root: tuple[bytes, ...], *, is_staged: bool) -> None:
+        self.is_staged = is_staged
+        self.found_bytes = 0
+        self._directory_fd = directory_fd
+        self._root = root
+        self._chunkers = list(CHUNKERS)  # the last one that matched comes first
+        self._nodes: dict[CID, bytes] = {}  # built from local files
+        self._nodes_bytes = 0
+        self._budget_bytes = 0  # left for the directory that is being built
+        self._is_stopped = False
+
+    def stop(self) -> None:
+        """Make a running `find` return soon; hashing one file may take hours."""
+        self._is_stopped = True
+
+    def find(self, requests: Sequence[Request]) -> dict[Request, bytes | KeptFile]:
+        """Return the verified blocks, and the files that are complete."""
+        found: dict[Request, bytes | KeptFile] = {}
+        with closing(DirectoryCursor(self._directory_fd)) as cursor:
+            for request in requests:
+                path = (*self._root, *request.path)
+                with suppress(OSError, DDSError, _NoMatchError):
+                    if path:
+                        _check_names(path)
+                        cursor.go(path[:-1])
+                        found[request] = self._find(request, path[-1], cursor.fd)
+                if request not in found and request.ref.cid in self._nodes:
+                    found[request] = self._nodes[request.ref.cid]
+        return found
+
+    def size_of(self, path: tuple[bytes, ...], bytes_max: float) -> tuple[int, int]:
+        """Count the file bytes and the entries at `path`, unverified, until they reach `bytes_max`."""
+        size_bytes = 0
+        count = 0
+        waiting = [(*self._root, *path)]
+        with closing(DirectoryCursor(self._directory_fd)) as cursor:
+            while waiting and size_bytes < bytes_max:
+                path = waiting.pop()
+                with suppress(OSError, DDSError):
+                    _check_names(path)
+                    cursor.go(path[:-1])
+                    status = platforms.lstat(path[-1], dir_fd=cursor.fd)
+                    count += 1
+                    if stat.S_ISDIR(status.st_mode):
+                        cursor.down(path[-1])
+                        waiting += [(*path, name) for name, _ in entries_of(cursor.fd)]
+                    else:
+                        size_bytes += status.st_size
+        return int(min(size_bytes, bytes_max)), count
+
+    def _find(self, request: Request, name: bytes, directory_fd: int) -> bytes | KeptFile:
+        ref = request.ref
+        role = request.role
+        status = platforms.lstat(name, dir_fd=directory_fd)
+        if stat.S_ISREG(status.st_mode):
+            with _opened(name, _READ, directory_fd) as fd:
+                if isinstance(role, Part):
+                    return self._leaf(ref, role, fd)
+                if isinstance(role, Whole) and not role.file_only and self._is_file(ref, fd, status.st_size):
+                    self.found_bytes += status.st_size
+                    return KeptFile(role.name, status.st_size, self.is_staged)
+        elif isinstance(role, Whole) and ref.cid not in self._nodes and 0 < (ref.tsize or 0) <= REBUILT_BYTES_MAX:
+            self._budget_bytes = (ref.tsize or 0) + LINK_BYTES_MIN
+            self._build(name, directory_fd, 0)
+        raise _NoMatchError
+
+    def _leaf(self, ref: Ref, part: Part, fd: int) -> bytes:
+        if part.offset >= 0 and part.size <= BLOCK_BYTES_MAX:
+            for block in _leaf_forms(ref.cid, platforms.pread(fd, part.size, part.offset)):
+                if matches(ref.cid, block):
+                    self.found_bytes += part.size
+                    return block
+        raise _NoMatchError
+
+    def _is_file(self, ref: Ref, fd: int, size_bytes: int) -> bool:
+        if codec_of(ref.cid) == RAW:
+            if size_bytes > BLOCK_BYTES_MAX:
+                return False
+            data = platforms.pread(fd, size_bytes + 1, 0)
+            return len(data) == size_bytes and matches(ref.cid, data)
+        if not size_bytes <= (ref.tsize or -1) <= size_bytes + size_bytes // KIB + KIB:  # inner blocks add less than that
+            return False
+        for chunker in self._chunkers:
+            built = self._build_file(fd, chunker)
+            if built.cid == ref.cid:
+                self._chunkers.sort(key=chunker.__ne__)
+                return built.filesize == size_bytes
+        return False
+
+    def _build(self, name: bytes, directory_fd: int, depth: int) -> Built:
+        status = platforms.lstat(name, dir_fd=directory_fd)
+        is_file = stat.S_ISREG(status.st_mode)
+        self._budget_bytes -= LINK_BYTES_MIN + (status.st_size if is_file else 0)
+        if self._budget_bytes < 0 or depth > REBUILT_DEPTH_MAX or self._is_stopped:
+            raise _NoMatchError
+        if stat.S_ISLNK(status.st_mode):
+            return build_symlink(PostOrder(self._keep), platforms.readlink(name, dir_fd=directory_fd))
+        with _opened(name, _READ if is_file else OPEN_DIRECTORY, directory_fd) as fd:
+            if is_file:
+                return self._build_file(fd, self._chunkers[0])
+            entries = {each: self._build(each, fd, depth + 1) for each, _ in entries_of(fd)}
+        return build_directory(PostOrder(self._keep), entries)
+
+    def _build_file(self, fd: int, chunker: str) -> Built:
+        offset = 0
+
+        def read(size_bytes: int) -> bytes:
+            nonlocal offset
+            if self._is_stopped:
+                raise _NoMatchError
+            data = platforms.pread(fd, size_bytes, offset)
+            offset += len(data)
+            return data
+
+        builder = FileBuilder(PostOrder(self._keep))
+        for chunk in read_chunks(read, make_chunker(chunker)):
+            builder.add(chunk)
+        return builder.finish()
+
+    def _keep(self, block: Block, position: int) -> None:
+        if codec_of(block.cid) == DAG_PB and block.cid not in self._nodes:
+            if self._nodes_bytes > NODES_CACHED_BYTES_MAX:
+                self._nodes.clear()
+                self._nodes_bytes = 0
+            self._nodes[block.cid] = block.data
+            self._nodes_bytes += block.size_bytes
+
+
+def _check_names(path: Sequence[bytes]) -> None:
+    """On Windows a valid name in content may be a device, or lead elsewhere."""
+    for name in path:
+        check_local_name(name)
+
+
+def _leaf_forms(cid: CID, data: bytes) -> Iterator[bytes]:
+    """The blocks that may hold these bytes. Imported content often wraps its leaves in dag-pb."""
+    if codec_of(cid) == RAW:
+        yield data
+    else:
+        for kind in DataType.FILE, DataType.RAW:
+            yield encode_node(PBNode((), encode_unixfs(UnixFSData(kind, data=data, filesize=len(data)))))
+
+
+@contextmanager
+def _opened(name: bytes, flags: int, directory_fd: int) -> Iterator[int]:
+    fd = platforms.open(name, flags, dir_fd=directory_fd)
+    try:
+        yield fd
+    finally:
+        os.close(fd)

@@ -1,0 +1,116 @@
+"""What a get takes from the files that are already on disk, and what it must not."""
+
+import asyncio
+import os
+import random
+import shutil
+from dataclasses import replace
+
+import pytest
+
+from dds.primitives.errors import DiskFullError, InputError
+from dds.primitives.units import KIB, MIB
+from dds.storage.trees.sink import Room, TreeWriter
+from dds.storage.trees.staging import open_staging
+from tests.integration.client.test_get_output import OPTIONS, client, work
+from tests.support.archives import files_in, photos, write_files
+
+__all__ = ["client", "work"]
+
+FILES = {**photos(100, 10_000), "empty": b"", "film": random.Random(1).randbytes(4 * MIB + 5)}
+
+
+async def stored(client, tmp_path, options=OPTIONS):
+    (write_files(tmp_path / "in", FILES) / "link").symlink_to("nowhere")
+    return (await client.put(tmp_path / "in", options)).content
+
+
+async def staged(client, content, out, **options):
+    """Fail a get at its last step, by taking its name. Returns what it kept."""
+    with pytest.raises(InputError) as raised:
+        await client.get(content, out, progress=lambda progress: out.touch(), **options)
+    out.unlink()
+    (part,) = out.parent.iterdir()
+    assert str(part) in raised.value.hint
+    return part / "data"
+
+
+def damage(path, offset):
+    before = path.stat()
+    with path.open("r+b") as file:
+        file.seek(offset)
+        file.write(bytes(100))
+    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+
+async def test_nothing_that_an_earlier_run_left_is_trusted(client, work, tmp_path):
+    content = await stored(client, tmp_path)
+    data = await staged(client, content, work / "out")
+    outside = write_files(tmp_path / "outside", mine := {"00020.jpg": b"mine", "hard": b"mine"})
+    damage(data / "film", MIB + 7)
+    damage(data / "000/00000.jpg", 0)
+    os.truncate(data / "000/00001.jpg", 5)
+    os.truncate(data / "000/00002.jpg", 20_000)
+    for name in "000/00003.jpg", "000/00004.jpg":
+        (data / name).unlink()
+    (data / "000/00003.jpg").hardlink_to(outside / "hard")
+    (data / "000/00004.jpg").symlink_to(outside / "00020.jpg")
+    shutil.rmtree(data / "001")
+    (data / "001").symlink_to(outside)
+    write_files(data, {"stray/file": b"x", "empty": b"x"})
+    result = await client.get(content, work / "out")
+    assert files_in(work / "out") == FILES and files_in(outside) == mine and os.listdir(work) == ["out"]
+    assert result.resumed_bytes == result.content_bytes - MIB - 25 * 10_000
+
+
+@pytest.mark.parametrize(("byte_range", "resumed_mib"), [(None, 2), ((MIB - 9, 4 * MIB), 2), ((-4 * MIB, None), 1)])
+async def test_a_file_resumes_after_its_last_whole_block(client, work, tmp_path, byte_range, resumed_mib):
+    content = await stored(client, tmp_path)
+    options = {"path": "film", "byte_range": byte_range}
+    os.truncate(await staged(client, content, work / "out", **options), 2 * MIB + 500)
+    assert (await client.get(content, work / "out", **options)).resumed_bytes == resumed_mib * MIB
+    assert (work / "out").read_bytes() == FILES["film"][slice(*byte_range or (None,))]
+
+
+@pytest.mark.parametrize("chunker", ["fixed", "fastcdc"])
+async def test_only_the_files_that_differ_are_fetched_and_need_space(client, work, tmp_path, monkeypatch, chunker):
+    content = await stored(client, tmp_path, replace(OPTIONS, chunker=chunker))
+    out = tmp_path / "in"
+    inode = (out / "film").stat().st_ino
+    monkeypatch.setattr(TreeWriter, "room", lambda self: Room(100 * KIB, None))
+    with pytest.raises(DiskFullError):
+        await client.get(content, write_files(work, {"other": FILES["film"]}))
+    (out / "002/00045.jpg").unlink()
+    assert (await client.get(content, out)).moved_bytes < 50 * KIB
+    damage(out / "000/00001.jpg", 5)
+    damage(out / "004/00099.jpg", 5)
+    with pytest.raises(InputError, match=r"00001\.jpg already exists"):
+        await client.get(content, out)
+    result = await client.get(content, out, overwrite=True)
+    assert result.moved_bytes < 60 * KIB and result.present_bytes == result.content_bytes - 20_000
+    assert files_in(out) == FILES and (out / "film").stat().st_ino == inode
+
+
+@pytest.mark.parametrize("name", ["film", "001"])
+async def test_a_link_to_the_right_data_does_not_stand_for_it(client, work, tmp_path, name):
+    content = await stored(client, tmp_path)
+    (work / name).symlink_to(tmp_path / "in" / name)
+    with pytest.raises(InputError, match="is a symbolic link"):
+        await client.get(content, work, overwrite=True)
+
+
+async def test_two_gets_to_one_place_do_not_share_their_output(client, work, tmp_path):
+    content = await stored(client, tmp_path)
+    await asyncio.gather(*(client.get(content, work / "film", path="film", overwrite=True) for _ in range(2)))
+    assert files_in(work) == {"film": FILES["film"]}
+
+
+async def test_only_output_that_was_abandoned_long_ago_is_removed(client, work, tmp_path):
+    old, running, recent = (open_staging(work, key) for key in (b"a", b"b", b"c"))
+    for each in old, recent:
+        each.close(keep=True)
+    for each in old, running:
+        os.utime(each.path, (0, 0))
+    await client.get(await stored(client, tmp_path), work, path="empty")
+    assert set(work.iterdir()) == {running.path, recent.path, work / "empty"}
+    running.close(keep=False)
