@@ -43,8 +43,11 @@ class UnreadBlock(Block):
     _size_bytes: int
 
     def __init__(self, cid: CID, size_bytes: int, load: Callable[[], bytes], *, may_reread: bool = False) -> None:
-        for name, value in ("cid", cid), ("_size_bytes", size_bytes), ("_load", load), ("reread", load if may_reread else None):
-            object.__setattr__(self, name, value)  # it is frozen
+        assign = object.__setattr__  # it is frozen
+        assign(self, "cid", cid)
+        assign(self, "_size_bytes", size_bytes)
+        assign(self, "_load", load)
+        assign(self, "reread", load if may_reread else None)
 
     @property
     def data(self) -> bytes:

@@ -23,6 +23,7 @@ _NODE_DATA, _NODE_LINK = 0x0A, 0x12  # PBNode: Data = 1, Links = 2
 _LINK_HASH, _LINK_NAME, _LINK_TSIZE = 0x0A, 0x12, 0x18
 _HASH_FIELD = bytes((_LINK_HASH, CID_BYTES))
 _HASH_FIELD_BYTES = len(_HASH_FIELD) + CID_BYTES
+_SHORT_NAME_BYTES_MAX = 64  # its length and that of its link take one byte each
 
 
 class PBLink(NamedTuple):
@@ -51,6 +52,8 @@ def varint_bytes(value: int) -> int:
 
 def link_bytes(name_bytes: int, tsize: int) -> int:
     """Bytes that a link with a name of `name_bytes` takes inside its node."""
+    if name_bytes <= _SHORT_NAME_BYTES_MAX:
+        return 2 + _HASH_FIELD_BYTES + 2 + name_bytes + 1 + varint_bytes(tsize)
     body = _HASH_FIELD_BYTES + 1 + varint_bytes(name_bytes) + name_bytes + 1 + varint_bytes(tsize)
     return 1 + varint_bytes(body) + body
 

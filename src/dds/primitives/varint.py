@@ -9,6 +9,8 @@ VARINT_BYTES_MAX = 9
 
 def encode_varint(value: int) -> bytes:
     assert 0 <= value < 1 << 63
+    if value <= 0x7F:
+        return value.to_bytes()
     out = bytearray()
     while value > 0x7F:
         out.append(value & 0x7F | 0x80)

@@ -118,6 +118,9 @@ def stripes_of(segment: Segment, entries: set[int]) -> set[int]:
     assert segment.entries is not None
     record, layout = segment.record, Layout.of(segment.record)
     ranges = layout.locate(record.index_offset, record.data_bytes)
-    for entry in entries:
-        ranges += layout.locate_entry(segment.entries[entry])
+    firsts = sorted(row for row in entries if row - 1 not in entries)
+    lasts = sorted(row for row in entries if row + 1 not in entries)
+    for first, last in zip(firsts, lasts, strict=True):  # consecutive rows are contiguous
+        end = segment.entries[last]
+        ranges += layout.locate(segment.entries[first].offset, end.offset + end.stored_bytes)
     return {at.stripe for at in ranges}

@@ -19,7 +19,7 @@ from typing import Final, NamedTuple, Self, TypeVar
 
 from dds import platforms
 from dds.content.block import Built, Output, UnreadBlock
-from dds.content.builder import FileBuilder
+from dds.content.builder import FileBuilder, PostOrder
 from dds.content.leaves import leaf_bytes, leaf_metadata
 from dds.content.unixfs import SECOND_NS, Metadata, encode_metadata
 from dds.platforms._mounts import file_system
@@ -46,6 +46,7 @@ UNUSED_DAYS_MAX: Final = 400
 TOUCH_DAYS: Final = 30  # a row's use is recorded this seldom
 PENDING_BYTES_MAX: Final = MIB // 4  # of chunk lists, for one transaction
 
+_SEPARATOR: Final = os.sep.encode()
 _LAYOUT: Final = Layout(
     "the file cache",
     "Nothing is lost: files are read again",
@@ -114,6 +115,10 @@ class FileCache:
     def now_ns(self) -> int:
         return time.time_ns()
 
+    def knows(self, directory: bytes) -> bool:
+        """Whether any file in this directory, a path with a final slash, may be unchanged."""
+        return self._path is not None and bool(self._directory(directory.replace(_SEPARATOR, b"/"))[1])
+
     def replay(self, path: bytes, chunker: str, state: FileState, out: Output, on_found: Callable[[], None]) -> Built | None:
         """Build the file at this absolute path if it is unchanged. `on_found` is called before its first block is emitted."""
         key, row = self._file_row(path, chunker, state)
@@ -121,6 +126,11 @@ class FileCache:
             return None
         on_found()
         self._unread_bytes.setdefault(key, state.size_bytes)
+        if len(chunks) == CHUNK.size and isinstance(out, PostOrder):  # most files: the leaf is the root
+            cid, size_bytes = CHUNK.unpack(chunks)
+            tsize = leaf_bytes(size_bytes, state.metadata)
+            out.take(UnreadBlock(cid, tsize, partial(self._load, key, path, 0, size_bytes, cid, state.metadata)))
+            return Built(cid, tsize, size_bytes)
         builder = FileBuilder(out, state.metadata)
         metadata = leaf_metadata(state.metadata, len(chunks) // CHUNK.size)
         is_large = state.size_bytes >= LARGE_FILE_BYTES_MIN
@@ -142,7 +152,7 @@ class FileCache:
         """The key is empty if the cache does not apply. No lookup is made then: earlier releases recorded such files."""
         if self._path is None or len(path) > PATH_BYTES_MAX or not self._shows_changes(path, state.device):
             return b"", None
-        directory, _, name = path.replace(os.sep.encode(), b"/").rpartition(b"/")
+        directory, _, name = path.replace(_SEPARATOR, b"/").rpartition(b"/")
         prefix, rows = self._directory(directory + b"/")
         leaves = b"/" if state.metadata is None else b" dag-pb/"
         key = prefix + tagged_hash(b"dds/file-cache-name/v1", chunker.encode(), leaves, name)[:HALF_KEY_BYTES]

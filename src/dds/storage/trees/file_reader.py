@@ -47,14 +47,16 @@ class FileReader:
             return measure_fixed_file(self.out, status.st_size, self.metadata_of(status))
         return self.cache.replay(path, self.chunker, self._state(fd, status), self.out, on_found)
 
-    def read(self, fd: int, path: bytes, where: Callable[[], str], *, waits: bool) -> tuple[Built, bool]:
+    def read(
+        self, fd: int, status: os.stat_result, path: bytes, where: Callable[[], str], *, waits: bool
+    ) -> tuple[Built, bool]:
         """Return the file, and whether it is intact. `waits`: give a writer that was just active the time to show itself."""
         if not isinstance(self.out, PostOrder):
             sizes = [len(chunk) for chunk in read_chunks(sequential_reader(fd), make_chunker(self.chunker))]
-            return measure_file(self.out, sizes, self.metadata_of(os.fstat(fd))), True
+            return measure_file(self.out, sizes, self.metadata_of(status)), True
         began_ns = self.cache.now_ns()
-        for _ in range(READINGS_MAX):
-            before = self._state(fd, os.fstat(fd))
+        for reading in range(READINGS_MAX):
+            before = self._state(fd, os.fstat(fd) if reading else status)
             chunks = self._hold(fd, before.size_bytes)
             if chunks is None:
                 break

@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from dds.storage.trees._pattern_check import PatternUse
 
 FOLLOWED_DEPTH_MAX: Final = 40  # symbolic links to directories on the way to one entry, as in the kernel's own limit
+_KEY_SUFFIX: Final = KEY_SUFFIX.encode()
 _ALL_MAY_READ: Final = stat.S_IRUSR | stat.S_IRGRP | stat.S_IROTH
 _ANY_MAY_RUN: Final = stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH
 _OPEN = os.O_RDONLY | platforms.O_NOWAIT  # not blocking: a pipe must not hang us before we can refuse it
@@ -217,7 +218,7 @@ class _Gone(Exception):
 class _Frame:
     """A directory that is being read: `todo` in the order that its builder wants, or any when only sizes count."""
 
-    __slots__ = ("before", "builder", "built", "entries", "last", "name", "path", "return_fd", "todo")
+    __slots__ = ("before", "builder", "built", "entries", "is_cached", "last", "name", "path", "return_fd", "todo")
 
     def __init__(self, name: bytes, before: os.stat_result, entries: dict[bytes, int], return_fd: int | None) -> None:
         self.name = name
@@ -228,6 +229,7 @@ class _Frame:
         self.built: dict[bytes, Built] = {}
         self.todo: Iterator[bytes] = iter(entries)
         self.path = b""  # absolute, with a final slash, for the file cache; cut off where that no longer applies
+        self.is_cached = False
         self.last: tuple[bytes, Built] | None = None  # not added to the builder until its successor is known to exist
 
     def add_last(self) -> None:
@@ -356,10 +358,7 @@ class _Walk:
     def _file(self, directory_fd: int | None, name: bytes) -> Built:
         path = self._frames[-1].path + name if self._frames else self._real_path
         try:
-            status = None if directory_fd is None else _plain_status(directory_fd, name)
-            built = None if status is None else self._reader.without_reading(path, status, self._exists)
-            if status is None or built is None:
-                built, status = self._read(directory_fd, name, path, is_unknown=status is not None)
+            built, status = self._read(directory_fd, name, path)
         except OSError as error:
             raise self._refused(name, error) from error
         self._files += 1
@@ -370,19 +369,23 @@ class _Walk:
             self._on_file(name if self._frames else os.path.basename(name), built.filesize)
         return built
 
-    def _read(self, directory_fd: int | None, name: bytes, path: bytes, *, is_unknown: bool) -> tuple[Built, os.stat_result]:
-        """`is_unknown`: the file has an ordinary name, and the cache lacks it."""
+    def _read(self, directory_fd: int | None, name: bytes, path: bytes) -> tuple[Built, os.stat_result]:
+        is_special = name == RULES_NAME or _KEY_SUFFIX in name.lower()
+        may_skip = self._measuring or not self._frames or self._frames[-1].is_cached
+        status = _readable_status(directory_fd, name) if may_skip and not is_special else None
+        if status is not None and (built := self._reader.without_reading(path, status, self._exists)):
+            return built, status
         fd = self._open(directory_fd, name)
         try:
             status = os.fstat(fd)
             if not stat.S_ISREG(status.st_mode):
                 raise _Gone
             self._exists()
-            if not is_unknown:
+            if is_special:
                 self._inspect(fd, name, status.st_size)
-                if built := self._reader.without_reading(path, status, self._exists, fd):
-                    return built, status
-            built, is_intact = self._reader.read(fd, path, lambda: self._where(name), waits=bool(self._frames))
+            if may_skip and (built := self._reader.without_reading(path, status, self._exists, fd)):
+                return built, status
+            built, is_intact = self._reader.read(fd, status, path, lambda: self._where(name), waits=bool(self._frames))
         finally:
             os.close(fd)
         if not is_intact:
@@ -422,6 +425,7 @@ class _Walk:
         self._frames.append(frame)
         self._directories += 1
         if not self._measuring:
+            frame.is_cached = self._reader.cache.knows(frame.path)
             frame.builder = DirectoryBuilder(
                 self._out, entries, sharded=self._is_sharded(frame), metadata=self._metadata(before)
             )
@@ -431,6 +435,7 @@ class _Walk:
         entries: dict[bytes, int] = {}
         at = name
         prefix = os.path.join(name, b"")
+        inside = b"" if self._use is None else self._inside(name + b"/")
         try:
             is_ignored = self._judge(fd, name)
             with platforms.scandir(fd) as listing:
@@ -446,8 +451,9 @@ class _Walk:
                     else:
                         entries[entry_name] = _mode_of(entry, self._options.follow_symlinks)
                     if self._use is not None:
-                        inside = self._inside(name + b"/" + entry_name)
-                        self._use.see(inside, _is_directory(entry, self._options.follow_symlinks), entry_name in entries)
+                        self._use.see(
+                            inside + entry_name, _is_directory(entry, self._options.follow_symlinks), entry_name in entries
+                        )
         except OSError as error:
             raise self._refused(at, error) from error
         return entries
@@ -585,9 +591,9 @@ def _is_directory(entry: os.DirEntry[str], follow: bool) -> bool:
     return entry.is_dir(follow_symlinks=follow)
 
 
-def _plain_status(directory_fd: int, name: bytes) -> os.stat_result | None:
-    """The status of a readable regular file, unless it must be opened: to be inspected, or on Windows for its change time."""
-    if platforms.IS_WINDOWS or name == RULES_NAME or KEY_SUFFIX.encode() in name.lower():
+def _readable_status(directory_fd: int | None, name: bytes) -> os.stat_result | None:
+    """The status of a readable regular file in a directory. Windows tells a change time only for an open file."""
+    if platforms.IS_WINDOWS or directory_fd is None:
         return None
     try:
         status = platforms.lstat(name, dir_fd=directory_fd)
