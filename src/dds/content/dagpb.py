@@ -98,6 +98,11 @@ def decode_node(block: bytes) -> PBNode:
     return PBNode(tuple(links), data)
 
 
+def is_only_data(block: bytes) -> bool:
+    """Whether a valid node has no links."""
+    return bool(block) and block[0] == _NODE_DATA and _field(block, 0, len(block))[1] == len(block)
+
+
 def link_hashes(block: bytes) -> list[bytes]:
     """A node's linked CIDs in their original form; a PBLink converts version 0 to 1. Raises as `decode_node`."""
     decode_node(block)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from dds.content.block import Ref
+from dds.content.unixfs import NO_METADATA, Metadata
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,6 +19,7 @@ class OpenDirectory:
     name: bytes
     ref: Ref
     below_bytes: int = 0
+    metadata: Metadata = NO_METADATA
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,6 +29,7 @@ class OpenFile:
     name: bytes
     size: int
     ref: Ref
+    metadata: Metadata = NO_METADATA
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +41,7 @@ class Data:
 class Symlink:
     name: bytes
     target: bytes
+    metadata: Metadata = NO_METADATA
 
 
 @dataclass(frozen=True, slots=True)

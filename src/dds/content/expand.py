@@ -14,6 +14,7 @@ from dds.content.block import Ref, child_refs
 from dds.content.events import CLOSE, Data, Event, OpenDirectory, OpenFile, Symlink, TreeEntry, Unreadable
 from dds.content.hamt import HASH_BITS, name_hash
 from dds.content.nodes import DirectoryNode, FileNode, Node, OtherNode, ShardNode, SymlinkNode, bucket_of, parse_node
+from dds.content.unixfs import NO_METADATA
 from dds.primitives.errors import FormatError, InputError
 
 FILE_DEPTH_MAX: Final = 32  # 1024 links per node reach 10 TB at depth 3; other layouts are deeper
@@ -109,14 +110,14 @@ def _whole(ref: Ref, node: Node, whole: Whole) -> Iterator[Event | Child]:
     if whole.file_only:
         raise InputError("not a file, but a " + ("symbolic link" if isinstance(node, SymlinkNode) else "directory"))
     if isinstance(node, SymlinkNode):
-        return iter((Symlink(whole.name, node.target),))
+        return iter((Symlink(whole.name, node.target, node.metadata),))
     return _directory(ref, node, whole)
 
 
 def _file(ref: Ref, node: FileNode, whole: Whole) -> Iterator[Event | Child]:
     stop = node.filesize if whole.stop is None else min(whole.stop, node.filesize)
     start = whole.start if whole.start >= 0 else max(0, node.filesize + whole.start)
-    yield OpenFile(whole.name, node.filesize, ref)
+    yield OpenFile(whole.name, node.filesize, ref, NO_METADATA if whole.file_only else node.metadata)
     yield from _part(ref, node, Part(node.filesize, min(start, stop), stop, 0, whole.path, -start))
     yield CLOSE
 
@@ -157,7 +158,7 @@ def _directory(ref: Ref, node: DirectoryNode | ShardNode, whole: Whole) -> Itera
 
 
 def _entries(ref: Ref, node: DirectoryNode | ShardNode, whole: Whole) -> Iterator[Event | Child]:
-    yield OpenDirectory(whole.name, ref, sum(link.tsize or 0 for link in node.links))
+    yield OpenDirectory(whole.name, ref, sum(link.tsize or 0 for link in node.links), node.metadata)
     if isinstance(node, ShardNode):
         yield from _shard(ref, node, SubShard(whole, node.fanout, 0, 0))
     else:

@@ -18,8 +18,10 @@ from dds.content.names import check_name
 from dds.content.unixfs import (
     FANOUT_MAX,
     MURMUR3_X64_64,
+    NO_METADATA,
     SYMLINK_TARGET_BYTES_MAX,
     DataType,
+    Metadata,
     UnixFSData,
     decode_unixfs,
 )
@@ -39,6 +41,7 @@ class FileNode:
     inline: bytes
     links: tuple[PBLink, ...]
     sizes: tuple[int, ...]
+    metadata: Metadata = NO_METADATA
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +49,7 @@ class DirectoryNode:
     """A basic directory; every link's name is the entry's name."""
 
     links: tuple[PBLink, ...]
+    metadata: Metadata = NO_METADATA
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +60,7 @@ class ShardNode:
     links: tuple[PBLink, ...]
     buckets: tuple[int, ...]
     names: tuple[bytes, ...]
+    metadata: Metadata = NO_METADATA
 
     @property
     def bits(self) -> int:
@@ -66,6 +71,7 @@ class ShardNode:
 @dataclass(frozen=True, slots=True)
 class SymlinkNode:
     target: bytes
+    metadata: Metadata = NO_METADATA
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,7 +146,7 @@ def _parse_file(links: tuple[PBLink, ...], meta: UnixFSData) -> FileNode:
             raise FormatError("a file node has a named link")
         if codec_of(link.cid) == RAW and size > BLOCK_BYTES_MAX:
             raise FormatError(f"a leaf of {size} bytes exceeds the limit of {BLOCK_BYTES_MAX}")
-    return FileNode(total, inline, links, sizes)
+    return FileNode(total, inline, links, sizes, meta.metadata)
 
 
 def _parse_directory(links: tuple[PBLink, ...], meta: UnixFSData) -> DirectoryNode:
@@ -150,7 +156,7 @@ def _parse_directory(links: tuple[PBLink, ...], meta: UnixFSData) -> DirectoryNo
         check_name(link.name or b"")
     if len({link.name for link in links}) != len(links):
         raise FormatError("a directory has the same name twice")
-    return DirectoryNode(links)
+    return DirectoryNode(links, meta.metadata)
 
 
 def _parse_shard(links: tuple[PBLink, ...], meta: UnixFSData) -> ShardNode:
@@ -176,7 +182,7 @@ def _parse_shard(links: tuple[PBLink, ...], meta: UnixFSData) -> ShardNode:
         elif codec_of(link.cid) != DAG_PB:
             raise FormatError("a shard's sub-shard is not a dag-pb node")
         names.append(name)
-    return ShardNode(fanout, links, buckets, tuple(names))
+    return ShardNode(fanout, links, buckets, tuple(names), meta.metadata)
 
 
 def _buckets(bitfield: bytes, fanout: int) -> tuple[int, ...]:
@@ -192,7 +198,7 @@ def _parse_symlink(links: tuple[PBLink, ...], meta: UnixFSData) -> SymlinkNode:
         raise FormatError("a symbolic link has fields of another type")
     if not 0 < len(target) <= SYMLINK_TARGET_BYTES_MAX or b"\x00" in target:
         raise FormatError("a symbolic link has an invalid target")
-    return SymlinkNode(target)
+    return SymlinkNode(target, meta.metadata)
 
 
 def bucket_of(name_hash: bytes, path: int, used_bits: int, node: ShardNode) -> int:

@@ -21,12 +21,13 @@ from typing import Final
 
 from dds.content._entry_tables import parse_for_lookup
 from dds.content.block import Ref, child_refs
+from dds.content.dagpb import is_only_data
 from dds.content.events import Data, Event
 from dds.content.expand import Child, Part, Role, SubShard, Whole, expand, unread
 from dds.content.hamt import HASH_BITS, name_hash
 from dds.content.names import name_text, spellings
 from dds.content.nodes import FileNode, Node, OtherNode, ShardNode, bucket_of
-from dds.primitives.cid import CID, RAW, cid_of, codec_of
+from dds.primitives.cid import CID, DAG_PB, RAW, cid_of, codec_of
 from dds.primitives.errors import FormatError, InputError, LimitError, NoEntryError
 from dds.primitives.foreign_cid import inline_block, why_unreadable
 from dds.primitives.units import BLOCK_BYTES_MAX, MIB
@@ -221,7 +222,10 @@ class DagReader:
     def _unfold(self, at: int, place: _Waiting, block: bytes) -> None:
         steps = expand(place.child, block)
         self._held_bytes -= place.cost
-        if codec_of(place.child.ref.cid) == RAW:  # data, not an open node: it keeps counting against the window
+        codec = codec_of(place.child.ref.cid)
+        if codec == RAW or (
+            codec == DAG_PB and is_only_data(block)
+        ):  # data, not an open node: it keeps counting against the window
             self._line[at : at + 1] = [self._ready(step) for step in steps if not isinstance(step, Child)]
             return
         self._open_bytes += len(block)

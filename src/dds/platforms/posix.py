@@ -31,8 +31,8 @@ __all__ = [
     "CONNECTING", "O_DIRECTORY", "O_NOFOLLOW", "O_NOWAIT", "access", "allocate_pages", "at_fork", "changed_ns", "entry_mode",
     "exposure", "forget_cached", "free_space", "fsdecode", "fsencode", "interrupt", "is_foreign", "link", "lock", "lstat",
     "make_private", "mkdir", "new_event_loop", "on_terminate", "open", "pread", "pread_into", "pwritev", "raise_open_files",
-    "readiness", "readlink", "replace", "rmdir", "scandir", "set_blocking", "set_direct", "socket_error", "symlink",
-    "sync_file", "unlink", "unlock", "wait_readable",
+    "readiness", "readlink", "replace", "rmdir", "scandir", "set_blocking", "set_direct", "set_mode", "set_mtime",
+    "socket_error", "symlink", "sync_file", "unlink", "unlock", "wait_readable",
 ]  # fmt: skip
 
 O_DIRECTORY: Final = os.O_DIRECTORY
@@ -63,6 +63,15 @@ def replace(
 def link(source: bytes, target: bytes, *, src_dir_fd: int, dst_dir_fd: int) -> None:
     """Make a hard link, without following a symbolic one."""
     os.link(source, target, src_dir_fd=src_dir_fd, dst_dir_fd=dst_dir_fd, follow_symlinks=False)
+
+
+def set_mode(fd: int, mode: int) -> None:
+    os.fchmod(fd, mode)
+
+
+def set_mtime(name: bytes, mtime_ns: int, *, dir_fd: int) -> None:
+    """Set an entry's modification and access time, without following a link."""
+    os.utime(name, ns=(mtime_ns, mtime_ns), dir_fd=dir_fd, follow_symlinks=False)
 
 
 def entry_mode(entry: os.DirEntry[str]) -> int:

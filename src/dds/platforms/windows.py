@@ -38,8 +38,8 @@ __all__ = [
     "CONNECTING", "O_DIRECTORY", "O_NOFOLLOW", "O_NOWAIT", "access", "allocate_pages", "at_fork", "changed_ns", "entry_mode",
     "exposure", "forget_cached", "free_space", "fsdecode", "fsencode", "interrupt", "is_foreign", "link", "lock", "lstat",
     "make_private", "mkdir", "new_event_loop", "on_terminate", "open", "pread", "pread_into", "pwritev", "raise_open_files",
-    "readiness", "readlink", "replace", "rmdir", "scandir", "set_blocking", "set_direct", "socket_error", "symlink",
-    "sync_file", "unlink", "unlock", "wait_readable",
+    "readiness", "readlink", "replace", "rmdir", "scandir", "set_blocking", "set_direct", "set_mode", "set_mtime",
+    "socket_error", "symlink", "sync_file", "unlink", "unlock", "wait_readable",
 ]  # fmt: skip
 
 O_DIRECTORY: Final = 1 << 28  # bits that the C runtime does not use
@@ -126,6 +126,15 @@ def _is_link(status: os.stat_result) -> bool:
 def lstat(name: StrOrBytesPath, *, dir_fd: int | None = None) -> os.stat_result:
     status = os.lstat(_at(name, dir_fd))
     return os.stat_result((stat.S_IFLNK | 0o777, *status[1:])) if _is_link(status) else status
+
+
+def set_mode(fd: int, mode: int) -> None:
+    """Windows has no permission bits."""
+
+
+def set_mtime(name: bytes, mtime_ns: int, *, dir_fd: int) -> None:
+    if not stat.S_ISLNK(lstat(name, dir_fd=dir_fd).st_mode):  # `utime` would follow it
+        os.utime(_at(name, dir_fd), ns=(mtime_ns, mtime_ns))
 
 
 def entry_mode(entry: os.DirEntry[str]) -> int:

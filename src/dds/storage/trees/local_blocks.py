@@ -15,18 +15,20 @@ from typing import Final
 
 from dds import platforms
 from dds.content.block import Block, Built, Ref
-from dds.content.builder import FileBuilder, PostOrder, build_directory, build_symlink
-from dds.content.chunking import CHUNKERS, make_chunker, read_chunks
+from dds.content.builder import FileBuilder, PostOrder, SizeOnly, build_directory, build_symlink, measure_fixed_file
+from dds.content.chunking import CHUNKERS, FIXED, make_chunker, read_chunks
 from dds.content.dagpb import PBNode, encode_node
 from dds.content.events import KeptFile
 from dds.content.expand import Part, Whole
+from dds.content.leaves import leaf_block, leaf_metadata
 from dds.content.reader import Request
-from dds.content.unixfs import DataType, UnixFSData, encode_unixfs
+from dds.content.unixfs import DataType, Metadata, UnixFSData, encode_unixfs
 from dds.primitives.cid import CID, DAG_PB, RAW, codec_of, matches
 from dds.primitives.errors import DDSError
-from dds.primitives.units import BLOCK_BYTES_MAX, KIB, MIB
+from dds.primitives.units import BLOCK_BYTES_MAX, CHUNK_BYTES, KIB, MIB
 from dds.storage.trees.named_path import check_local_name
 from dds.storage.trees.overlay import OPEN_DIRECTORY, DirectoryCursor, entries_of
+from dds.storage.trees.restoring import restored_forms
 
 REBUILT_BYTES_MAX: Final = 64 * MIB  # the block of a larger directory costs little to fetch, compared with its files
 REBUILT_DEPTH_MAX: Final = 8
@@ -124,6 +126,10 @@ class LocalBlocks:
             return len(data) == size_bytes and matches(ref.cid, data)
         if not size_bytes <= (ref.tsize or -1) <= size_bytes + size_bytes // KIB + KIB:  # inner blocks add less than that
             return False
+        for metadata in restored_forms(os.fstat(fd)):
+            fits = measure_fixed_file(SizeOnly(), size_bytes, metadata).tsize == ref.tsize
+            if fits and self._build_file(fd, FIXED, metadata) == (ref.cid, ref.tsize, size_bytes):
+                return True
         for chunker in self._chunkers:
             built = self._build_file(fd, chunker)
             if built.cid == ref.cid:
@@ -145,7 +151,7 @@ class LocalBlocks:
             entries = {each: self._build(each, fd, depth + 1) for each, _ in entries_of(fd)}
         return build_directory(PostOrder(self._keep), entries)
 
-    def _build_file(self, fd: int, chunker: str) -> Built:
+    def _build_file(self, fd: int, chunker: str, metadata: Metadata | None = None) -> Built:
         offset = 0
 
         def read(size_bytes: int) -> bytes:
@@ -156,9 +162,10 @@ class LocalBlocks:
             offset += len(data)
             return data
 
-        builder = FileBuilder(PostOrder(self._keep))
+        builder = FileBuilder(PostOrder(self._keep if metadata is None else lambda block, position: None), metadata)
+        of_leaves = metadata and leaf_metadata(metadata, -(-os.fstat(fd).st_size // CHUNK_BYTES))
         for chunk in read_chunks(read, make_chunker(chunker)):
-            builder.add(chunk)
+            builder.take(leaf_block(chunk, of_leaves), len(chunk))
         return builder.finish()
 
     def _keep(self, block: Block, position: int) -> None:

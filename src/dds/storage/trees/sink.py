@@ -42,6 +42,7 @@ from dds.storage.trees.overlay import (
     path_text,
     sync_replacement,
 )
+from dds.storage.trees.restoring import Restorer
 from dds.storage.trees.staging import DATA, Staging, open_staging, remove_abandoned
 
 if TYPE_CHECKING:
@@ -110,9 +111,10 @@ class TreeWriter:
         self._held = -1  # the lock that marks the temporary name as in use
         self._file: OutputFile | None = None
         self._file_name = b""
+        self._restorer = Restorer()
         self._directories: list[bytes] = []  # names of the open directories, root first
         self._conflicts: ConflictChecker | None = None
-        self._links: list[list[tuple[bytes, bytes]]] = []  # per open directory: the symbolic links still to be created
+        self._links: list[list[Symlink]] = []  # per open directory: the symbolic links still to be created
         if self._is_new_directory and os.path.lexists(self._target):
             raise InputError(f"{self._target} is not a directory", hint="remove the trailing slash to write a file")
         if not overwrite and not self._is_into and os.path.lexists(self._target):
@@ -197,21 +199,24 @@ class TreeWriter:
                     self._file = self._open_file(name, event.size)
                     self._file_name = name
                     self._hold(self._file.fd)
+                    self._restorer.opened(self._file.fd, event.metadata)
                 case OpenDirectory():
                     self._check_entry(event.name, stat.S_IFDIR)
                     self._enter(name)
+                    self._restorer.opened(self._cwd, event.metadata)
                 case KeptFile(is_staged=True):
                     self._check_entry(event.name, stat.S_IFREG)
                     if not self._claim(name, stat.S_IFREG):  # an entry with another spelling has claimed it
                         raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST))
                 case Missing() if self._file is not None:
+                    self._restorer.closing_file(self._file.fd)
                     self._close_file()
                     platforms.unlink(self._file_name, dir_fd=self._cwd)
                     self._is_skipping = True
                 case Symlink() if not self._is_in_destination(name, event.target):
                     self._claim(name, None)
                     self._check_entry(event.name, stat.S_IFLNK)
-                    self._symlink(name, event.target)
+                    self._symlink(name, event)
                 case Close():
                     self._leave() if self._file is None else self._finish_file(self._file)
                 case TreeEntry():
@@ -232,6 +237,7 @@ class TreeWriter:
             else:
                 self._merge_into_target()
             self._is_committed = True
+            self._restorer.finish(self._base_fd, () if self._is_into else (self._name,), overwrite=self._overwrite)
             if self._fsync:
                 platforms.sync_file(self._base_fd)
         except OSError as error:
@@ -277,9 +283,11 @@ class TreeWriter:
 
     def _finish_file(self, file: OutputFile) -> None:
         file.finish()
+        metadata = self._restorer.closing_file(file.fd)
         if self._fsync:
             platforms.sync_file(file.fd)
         self._close_file()
+        self._restorer.set_date(self._file_name, self._cwd, metadata)
 
     def _hold(self, descriptor: int) -> None:
         if self._held < 0 and self._staging is None:
@@ -303,11 +311,12 @@ class TreeWriter:
     def _leave(self) -> None:
         for name in self._earlier.pop():  # unverified, so they must not reach the destination
             remove_at(name, self._cwd)
-        for name, target in self._links[-1]:
+        for link in self._links[-1]:
             try:
-                platforms.symlink(target, name, dir_fd=self._cwd)
+                self._make_link(link.name, link)
             except OSError as error:
-                raise self._failed(name, error) from error
+                raise self._failed(link.name, error) from error
+        self._restorer.closing_directory(self._cwd, self._directories[1:])
         self._links.pop()
         self._directories.pop()
         if self._fsync:
@@ -316,11 +325,15 @@ class TreeWriter:
         if self._conflicts is not None and self._links:
             self._conflicts.leave()
 
-    def _symlink(self, name: bytes, target: bytes) -> None:
+    def _symlink(self, name: bytes, link: Symlink) -> None:
         if self._links:
-            self._links[-1].append((name, target))
+            self._links[-1].append(link)
         else:
-            platforms.symlink(target, name, dir_fd=self._cwd)
+            self._make_link(name, link)
+
+    def _make_link(self, name: bytes, link: Symlink) -> None:
+        platforms.symlink(link.target, name, dir_fd=self._cwd)
+        self._restorer.set_date(name, self._cwd, link.metadata)
 
     def _move(self, fd: int) -> None:
         os.close(self._cwd)

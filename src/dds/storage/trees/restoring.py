@@ -1,0 +1,90 @@
+"""Gives a get's output the dates and modes that its content states.
+
+The content is untrusted, so set-user-ID and set-group-ID bits are dropped, and no link is followed. A file system that refuses
+a date or mode does not fail the get. Source: docs/manual/storing.md, "Dates and modes".
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import stat
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from typing import Final
+
+from dds import platforms
+from dds.content.unixfs import NO_METADATA, Metadata
+from dds.runtime.logs import TOLD
+from dds.storage.trees.overlay import OPEN_DIRECTORY, DirectoryCursor
+
+RESTORED_BITS: Final = 0o777 | stat.S_ISVTX
+
+
+def restored_forms(status: os.stat_result) -> tuple[Metadata, ...]:
+    """What the content may state about a file that an earlier get has written."""
+    mode = status.st_mode & RESTORED_BITS
+    return Metadata(mode, status.st_mtime_ns), Metadata(None, status.st_mtime_ns), Metadata(mode, None)
+
+
+class Restorer:
+    """For one tree. Directories come last: moving entries changes their dates, and their modes may forbid it."""
+
+    def __init__(self) -> None:
+        self._open: list[Metadata] = []
+        self._directories: list[tuple[tuple[bytes, ...], int, Metadata]] = []  # path and inode; children first
+        self._has_warned = False
+
+    def opened(self, fd: int, metadata: Metadata) -> None:
+        """Before a file or directory is filled, keep out those whom its mode will keep out."""
+        self._open.append(metadata)
+        if metadata.mode is not None:
+            with self._trying():
+                platforms.set_mode(fd, metadata.mode & 0o055 | stat.S_IRWXU)
+
+    def closing_file(self, fd: int) -> Metadata:
+        """Returns what `set_date` needs once the file is closed, which on some file systems changes its date."""
+        metadata = self._open.pop()
+        self._set_mode(fd, metadata)
+        return metadata
+
+    def closing_directory(self, fd: int, path: list[bytes]) -> None:
+        if (metadata := self._open.pop()) != NO_METADATA:
+            self._directories.append((tuple(path), os.fstat(fd).st_ino, metadata))
+
+    def set_date(self, name: bytes, directory_fd: int, metadata: Metadata) -> None:
+        if metadata.mtime_ns is not None:
+            with self._trying():
+                platforms.set_mtime(name, metadata.mtime_ns, dir_fd=directory_fd)
+
+    def finish(self, base_fd: int, root: tuple[bytes, ...], *, overwrite: bool) -> None:
+        """The tree is now at `root`. A directory that was there before changes only with `overwrite`, and the base never."""
+        with closing(DirectoryCursor(base_fd)) as cursor:
+            for below, inode, metadata in self._directories:
+                if path := (*root, *below):
+                    with self._trying():
+                        cursor.go(path[:-1])
+                        self._finish_directory(path[-1], cursor.fd, None if overwrite else inode, metadata)
+
+    def _finish_directory(self, name: bytes, parent_fd: int, inode: int | None, metadata: Metadata) -> None:
+        fd = platforms.open(name, OPEN_DIRECTORY, dir_fd=parent_fd)
+        try:
+            if inode in (None, os.fstat(fd).st_ino):
+                self.set_date(name, parent_fd, metadata)
+                self._set_mode(fd, metadata)
+        finally:
+            os.close(fd)
+
+    def _set_mode(self, fd: int, metadata: Metadata) -> None:
+        if metadata.mode is not None:
+            with self._trying():
+                platforms.set_mode(fd, metadata.mode & RESTORED_BITS)
+
+    @contextmanager
+    def _trying(self) -> Iterator[None]:
+        try:
+            yield
+        except (OSError, OverflowError) as error:
+            if not self._has_warned:
+                logging.getLogger(TOLD).warning("some dates or modes cannot be restored: %s", error)
+            self._has_warned = True
