@@ -6,10 +6,14 @@ import pytest
 
 from dds.client.alerts.notices import read_notices
 from dds.harness.sim.tester.uploads import KEYS
-from dds.harness.sim.tester.world import DAY_S
+from dds.harness.sim.tester.world import DAY_S, HOUR_S
+from dds.ledger import machine
+from dds.ledger.machine import EPOCH_STEPS
+from dds.ledger.records import RENT
 from dds.runtime.dates import iso_text
 from dds.storage.fragments.fragment_store import FragmentStore
 from tests.integration.client.test_bucket_restore import overwrite_log
+from tests.sim.test_carrying_over import say
 from tests.sim.test_small_networks import village
 from tests.support.network.bucket_kit import everything, noise, put
 from tests.support.virtual_time import play
@@ -70,7 +74,8 @@ async def day_13(world):
     new = await it.users.restore(it.owner)
     (row,) = (await it.dds(new, "list", "--removed"))["buckets"]
     assert (row["bucket"], row["deleted"], row["overwritten"]) == ("media", 7, 1)
-    assert 0 < row["restorable_until_ms"] - world.now_ms() < 1000 * DAY_S
+    paused_s = (it.ledger._replica.epoch - 1 - it.ledger._replica.find(RENT).clock) * HOUR_S  # around each leap
+    assert 0 < row["restorable_until_ms"] - world.now_ms() - 1000 * paused_s < 1000 * DAY_S
     assert not (await world.dds(new, "restore", "--at", before)).ok  # without --yes
     await asyncio.sleep(1)
     ruin = iso_text(world.now_ms())
@@ -148,3 +153,23 @@ async def killed(world, term, days):
 @pytest.mark.parametrize(("term", "days"), [("1y", 0), ("5d", 13)])
 def test_a_killed_restore_is_repeated_also_if_the_packs_ended_during_their_notice(tmp_path, term, days):
     play(killed, tmp_path, term, days)
+
+
+async def the_rent_clock_stands(world):
+    it, before = await ruined(world, "1y")
+    await it.buckets.stop()
+    assert "did not exist at that time" in await say(it, *RESTORE, "--at", "1 hour ago")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(machine, "EPOCH_STEPS", EPOCH_STEPS)  # the tester's own steps count skipped epochs as judged
+        await world.leap(10 * DAY_S)
+    await world.pass_epochs(3)
+    await world.leap(10 * DAY_S)
+    await served(it)  # prunes the history
+    (row,) = (await it.dds(it.home, "list", "--removed"))["buckets"]
+    assert round((row["restorable_until_ms"] - world.now_ms()) / 1000 / DAY_S) == 4
+    await it.dds(it.home, *RESTORE, "--at", before)
+    assert await served(it) == FILES | {"newer": b"newer"}
+
+
+def test_a_history_does_not_age_while_the_rent_clock_stands(tmp_path):
+    play(the_rent_clock_stands, tmp_path)

@@ -3,6 +3,7 @@
 import asyncio
 import shlex
 from random import Random
+from unittest.mock import patch
 
 import pytest
 
@@ -11,8 +12,9 @@ from dds.client.objects.removal import Removal
 from dds.client.stores.posts.posts import Posts
 from dds.harness.sim.tester._erasure import KEYS, Erasures, _Erased
 from dds.harness.sim.tester.world import DAY_S
+from dds.node.keep.service import NodeService
 from dds.primitives.cid import cid_of, cid_text, parse_cid
-from dds.primitives.errors import InputError
+from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.runtime.dates import iso_text
 from dds.storage.client_state.tombstones import Tombstones
@@ -343,21 +345,46 @@ def test_packing_empties_the_log_only_of_what_it_has_stored(tmp_path):
     play(packing_misses_a_post, tmp_path)
 
 
-async def many_are_erased_before_another(world):
+async def many_are_removed_before_another(world, options):
     it, me = await begin(world)
     many = [f"{number}.txt" for number in range(9)]
     for name in many:
         await me.put(name, name.encode(), "--append-log")
     secret = await me.put("secret", data(1))
-    mistake = await me.rm(*many, "--erase")
-    await me.rm("secret", "--erase")
+    mistake = await me.rm(*many, *options)
+    await me.rm("secret", *options)
     await undo(it, mistake)
     assert await me.names() == many
-    assert not await is_readable(world, it, secret["content"])
+    assert await is_readable(world, it, secret["content"]) == (not options)
+    assert "dds restore secret" + " --erased" * len(options) + " --home" in await say(it, "get", "secret", status=2)
 
 
-def test_the_printed_undo_leaves_a_later_erasure_alone(tmp_path):
-    play(many_are_erased_before_another, tmp_path)
+@pytest.mark.parametrize("options", [(), ("--erase",)])
+def test_the_printed_undo_leaves_a_later_removal_alone(tmp_path, options):
+    play(many_are_removed_before_another, tmp_path, options)
+
+
+async def a_manifest_is_refused_during_a_restore(world):
+    def content(service, cid):
+        if cid == parse_cid(photo["content"]):
+            raise UnavailableError("not now")
+        return served(service, cid)
+
+    it, me = await begin(world)
+    photo = await me.put("photo", data(1))
+    before = await now(world)
+    await me.rm("photo")
+    served = NodeService.content
+    with patch.object(NodeService, "content", content):
+        for words in (["photo"], ["photo"], ["--at", before]):
+            assert "not readable yet" in await say(it, "restore", *words, "--yes", status=4)
+    done = await it.dds(it.home, "restore", "photo", "--yes")
+    assert (len(done["restored"]), done["cost"]) == (1, 0)
+    assert "is stored" in await say(it, "restore", "photo", "--yes")
+
+
+def test_a_repeated_restore_fails_until_the_object_is_readable(tmp_path):
+    play(a_manifest_is_refused_during_a_restore, tmp_path)
 
 
 async def a_restore_is_killed(world):

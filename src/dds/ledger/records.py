@@ -17,7 +17,7 @@ from msgspec.structs import astuple
 from dds.ledger.host_records import Ballot, Hosting, Payouts, Voters
 from dds.ledger.location_records import LocationVotes, Survey
 from dds.ledger.params import Params
-from dds.ledger.point_records import PointSeries, RestorePoint
+from dds.ledger.point_records import Pauses, PointSeries, RestorePoint
 from dds.ledger.read_records import ReadFund, ReadOffers
 from dds.ledger.segment_records import *  # noqa: F403 - one import path for all records
 from dds.ledger.segment_records import Ended, HolderAsk, Notice, Segment, segment_fields
@@ -433,6 +433,7 @@ SURVEY: Final = Table(b"L", Survey, hot=True)  # identifier: empty
 LOCATION_VOTES: Final = Table(b"S", LocationVotes)  # number_key
 POINT_SERIES: Final = Table(b"T", PointSeries)  # series_id
 RESTORE_POINTS: Final = Table(b"U", RestorePoint)  # point_id
+PAUSES: Final = Table(b"Z", Pauses, hot=True)  # identifier: empty
 READ_FUNDS: Final = Table(b"b", ReadFund)  # read_fund_id
 READ_OFFERS: Final = Table(b"j", ReadOffers)  # segment id, or edge_subject
 
@@ -442,7 +443,7 @@ TABLES: Final[tuple[Table[Any], ...]] = (
     HOSTING, HOST_CHANGES, BALLOT, VOTERS, PAYOUTS, VERDICTS,
     RENT, EARNINGS, TRAFFIC, CONVERTED, ENDED, NOTICES, SURVEY, LOCATION_VOTES,
     ROLLBACKS, MOVE_BUDGETS, RENEWAL_BUDGETS, REFUSALS, PASSED, FINES,
-    ROSTERS, SEATS, EXCUSED, READ_FUNDS, READ_OFFERS, POINT_SERIES, RESTORE_POINTS,
+    ROSTERS, SEATS, EXCUSED, READ_FUNDS, READ_OFFERS, POINT_SERIES, RESTORE_POINTS, PAUSES,
 )  # fmt: skip
 BY_PREFIX: Final[dict[bytes, Table[Any]]] = {table.prefix: table for table in TABLES}
 

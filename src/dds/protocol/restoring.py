@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
 
 from msgspec.structs import replace
 
 from dds.ledger import rent
 from dds.ledger.ended import REMEMBERED_GRACES
 from dds.ledger.notice import expired_epochs, kept_until
+from dds.ledger.point_records import Pauses
 from dds.ledger.records import Course, Ended, Segment
 from dds.ledger.versions import Rules
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.ids import SegmentID
 from dds.protocol._references import Reference, Role, needed_by, united
 from dds.protocol.catalog import references_of, with_references
-from dds.protocol.terms import LedgerSnapshot
+from dds.protocol.terms import LedgerSnapshot, epoch_begins_ms
 from dds.wire.catalog import Entry, Tombstone
 from dds.wire.site_history import History, Version
 
@@ -116,5 +118,39 @@ def _stripe_until(books: LedgerSnapshot, segment: Segment, ended: Ended | None, 
 
 
 def tombstone_life_ms(books: LedgerSnapshot) -> int:
-    """The longest that nodes keep what is removed now."""
-    return (books.notice_epochs + expired_epochs(books.params)) * books.params.epoch_ms
+    """The longest that nodes keep what was removed. Any pause of the rent clock may have fallen into its notice."""
+    paused = max(0, books.epoch - max(books.clock, books.rules_epoch)) if books.rules >= Rules.V10 else 0
+    return (books.notice_epochs + paused + expired_epochs(books.params)) * books.params.epoch_ms
+
+
+@dataclass(frozen=True, slots=True)
+class UndoPeriod:
+    """How long a removal can be undone, not counting the times in which the rent clock stood."""
+
+    length_ms: int
+    pauses_ms: Sequence[range] = ()  # oldest first
+
+    def start_ms(self, now_ms: int) -> int:
+        """The time of the oldest removal that can still be undone."""
+        start_ms = now_ms - self.length_ms
+        for pause in reversed(self.pauses_ms):
+            if pause.stop > start_ms:
+                start_ms -= max(0, min(pause.stop, now_ms) - pause.start)
+        return start_ms
+
+    def end_ms(self, removed_ms: int) -> int:
+        end_ms = removed_ms + self.length_ms
+        for pause in self.pauses_ms:
+            if pause.start < end_ms:
+                end_ms += max(0, pause.stop - max(pause.start, removed_ms))
+        return end_ms
+
+
+def notice_period(books: LedgerSnapshot, pauses: Pauses) -> UndoPeriod:
+    """Rules 10. Includes a pause that still lasts; the epoch before the present one is never judged yet."""
+    params = books.params
+    spans = pauses.until(books.epoch - 1, books.clock).spans
+    pauses_ms = [
+        range(epoch_begins_ms(params, max(first, books.rules_epoch)), epoch_begins_ms(params, end)) for first, end in spans
+    ]
+    return UndoPeriod(books.notice_epochs * params.epoch_ms, pauses_ms)

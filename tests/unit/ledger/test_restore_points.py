@@ -3,6 +3,7 @@
 from dds.ledger.point_records import point_id, series_id
 from dds.ledger.records import POINT_SERIES, RESTORE_POINTS
 from dds.ledger.rules import restore_points
+from dds.protocol.restoring import UndoPeriod
 from dds.wire.ledger import MarkRestorePoint, SetNotice
 from tests.unit.ledger.test_ledger_notice import NOTICE, stored, wait
 
@@ -48,3 +49,12 @@ def test_neither_a_flood_nor_a_stranger_pushes_a_point_out(monkeypatch):
     ledger.ok(ledger.bert, MarkRestorePoint(SCOPE, b"another account's"))
     assert [mark(ledger, note) for note in (b"good", b"flood", b"flood")] == ["", "", "too-many-points"]
     assert notes(ledger) == [b"good", b"flood"]
+
+
+def test_a_removal_ages_only_while_the_rent_clock_runs():
+    period = UndoPeriod(10, [range(5, 8), range(12, 30), range(33, 34)])
+    running = [each for each in range(60) if not any(each in pause for pause in period.pauses_ms)]
+    for removed in range(40):
+        assert period.end_ms(removed) == [each for each in running if each >= removed][9] + 1
+    for now in range(31, 60):
+        assert period.start_ms(now) == [each for each in running if each < now][-10]

@@ -13,13 +13,9 @@ from typing import Final
 from dds.client.buckets.journal import Journal
 from dds.client.buckets.layers import Layers
 from dds.client.buckets.packs import BucketPacks
-from dds.client.discovery.network import Network
-from dds.client.objects.restore_points import RestorePoints
-from dds.client.payment.books import read_books
+from dds.client.objects.restore_points import RestorePoints, undo_period
 from dds.client.session import ClientSession
-from dds.ledger.notice import NOTICE_MS
 from dds.ledger.records import CHAIN, PARAMS
-from dds.ledger.versions import Rules
 from dds.primitives.errors import FormatError, UnavailableError
 from dds.protocol.buckets.history import History
 from dds.protocol.terms import epoch_begins_ms
@@ -30,14 +26,6 @@ from dds.storage.homes.home import private_directory
 from dds.wire.buckets import FORGOTTEN, FORMER, OBJECT, TIME_BYTES, PointNote, decode, encode
 
 SCAN_ROWS_MAX: Final = 500  # between yields to the event loop
-
-
-async def restorable_ms(network: Network) -> int:
-    """How long a deletion can be undone: the account's notice period, or before rules 10 the nodes' grace."""
-    if (ledger := network.configured_ledger()) is None:
-        return NOTICE_MS
-    books = await read_books(ledger, network.key.public, [], network.now_ms)
-    return books.notice_epochs * books.params.epoch_ms if books.rules >= Rules.V10 else books.params.grace_ms
 
 
 class StorePoints:
@@ -86,7 +74,7 @@ class StorePoints:
         now_ms = self._client.network.now_ms()
         if now_ms - self._pruned_ms < DAY_MS or not self._index.scan(FORMER, FORMER + b"\xff", 1):
             return False
-        before_ms = await self._ledger_ms(now_ms) - await restorable_ms(self._client.network)
+        before_ms = (await undo_period(self._client.network)).start_ms(await self._ledger_ms(now_ms))
         history = History(self._index)
         has_objects = False
         for count, (row, ended_ms) in enumerate(history.ends(), 1):

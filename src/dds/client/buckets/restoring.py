@@ -16,9 +16,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, TypeVar
 
-from dds.client.buckets.points import restorable_ms
 from dds.client.buckets.sponsoring import Sponsoring
 from dds.client.buckets.store import ROOM_BYTES, Store, open_store
+from dds.client.objects.restore_points import undo_period
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
 from dds.erasure.geometry import ARCHIVE_CLASS, CUSTOM_CLASS, HOT_CLASS
@@ -89,10 +89,10 @@ def select(path: str, at_ms: int | None = None, *, public: bool = False) -> Sele
 async def removed_objects(client: ClientSession, selection: Selection) -> list[RemovedObject]:
     """Does not disturb a running server. Raises NoSuchBucket, and as `open_store`."""
     async with open_store(client, read_only=True) as store:
-        period_ms = await restorable_ms(client.network)
-        since_ms = client.network.now_ms() - period_ms
+        period = await undo_period(client.network)
+        since_ms = period.start_ms(client.network.now_ms())
         return [
-            RemovedObject(bucket, *found, found.removed_ms + period_ms)
+            RemovedObject(bucket, *found, period.end_ms(found.removed_ms))
             for bucket in _require_known(Planner(store.history, (), selection, since_ms, store.has_body))
             for key in store.history.changed_keys(bucket, selection.prefix)
             if (found := store.history.removed(bucket, key, since_ms))
@@ -115,7 +115,7 @@ class Restore:
 
     async def prepare(self, stack: AsyncExitStack) -> None:
         async with open_store(self._client, read_only=True, room_bytes=self._room_bytes) as store:
-            self._since_ms = self._client.network.now_ms() - await restorable_ms(self._client.network)
+            self._since_ms = (await undo_period(self._client.network)).start_ms(self._client.network.now_ms())
             if self._selection.at_ms is not None:
                 await self._open_points(store, self._selection.at_ms, stack)
             plan = self._plan(store)
@@ -144,7 +144,7 @@ class Restore:
         async with open_store(self._client, options=self._options, room_bytes=self._room_bytes, upkeep=False) as store:
             started_ms = self._client.network.now_ms() - 1
             if await store.points.is_supported():
-                store.shorten_commits(started_ms - await restorable_ms(self._client.network))
+                store.shorten_commits((await undo_period(self._client.network)).start_ms(started_ms))
             plan = self._plan(store)  # again, because a server may have written until now
             plan.packs = {content: store.own_pack(pack) for content, pack in plan.packs.items()}
             # Record the packs before paying, so that any later writer releases them if this one is killed.
@@ -176,6 +176,8 @@ class Restore:
     def _summary(self, store: Store, plan: Plan, cost: int, started_ms: int | None = None) -> BucketRestore:
         counts = dict.fromkeys(plan.buckets, 0) | Counter(each.bucket for each in plan.versions)
         notes = [f"bucket {name} comes back private; --public restores its policy and ACL" for name in plan.made_private]
+        for name, created_ms in plan.younger.items():
+            notes.append(f"bucket {name} did not exist at that time: it was created on {date_text(created_ms)}")
         if count := sum(each.loses_grant for each in plan.versions):
             notes.append(f"the ACL of {counted(count, 'object')} becomes private; --public restores it")
         for name, bucket in (store.buckets() | plan.buckets).items():

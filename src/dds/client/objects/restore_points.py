@@ -11,13 +11,15 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from dds.client.discovery.network import Network
-from dds.client.payment.books import find_all
+from dds.client.payment.books import find_all, read_books
+from dds.ledger.notice import NOTICE_MS
 from dds.ledger.params import Params
-from dds.ledger.point_records import RestorePoint, point_id, series_id
-from dds.ledger.records import PARAMS, POINT_SERIES, RESTORE_POINTS, UPGRADE
+from dds.ledger.point_records import Pauses, RestorePoint, point_id, series_id
+from dds.ledger.records import PARAMS, PAUSES, POINT_SERIES, RESTORE_POINTS, UPGRADE
 from dds.ledger.versions import Rules
 from dds.primitives.errors import InputError, LimitError
 from dds.primitives.hashing import tagged_hash
+from dds.protocol.restoring import UndoPeriod, notice_period
 from dds.protocol.terms import epoch_begins_ms
 from dds.wire.ledger import MarkRestorePoint
 
@@ -34,6 +36,16 @@ _NONCE: Final = bytes(12)  # every note has its own key
 class Point:
     time_ms: int  # the writer's, within the epoch that the ledger recorded
     note: bytes
+
+
+async def undo_period(network: Network) -> UndoPeriod:
+    """The account's notice period, or before rules 10 the nodes' grace. Raises as `RestorePoints`."""
+    if (ledger := network.configured_ledger()) is None:
+        return UndoPeriod(NOTICE_MS)
+    books = await read_books(ledger, network.key.public, [], network.now_ms)
+    if books.rules < Rules.V10:
+        return UndoPeriod(books.params.grace_ms)
+    return notice_period(books, await ledger.find(PAUSES) or Pauses())
 
 
 class RestorePoints:

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from dds.client.objects.home_terms import present_need
+from dds.client.objects.restore_points import undo_period
 from dds.client.payment.books import find_all, read_books
 from dds.client.session import ClientSession
 from dds.ledger.records import ENDED
@@ -21,8 +22,8 @@ from dds.primitives.text import valid_name
 from dds.primitives.units import CID_BYTES
 from dds.protocol._keeping import is_leaving
 from dds.protocol._references import Role
-from dds.protocol.restoring import reference_of, restorable_until, site_of, tombstones_of
-from dds.protocol.terms import LedgerSnapshot, epoch_begins_ms, is_unpaid
+from dds.protocol.restoring import is_outdated, reference_of, restorable_until, site_of, tombstones_of
+from dds.protocol.terms import epoch_begins_ms, is_unpaid
 from dds.storage.client_state._selection import Selection
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sync_state import SyncState
@@ -85,21 +86,28 @@ class Names:
         return [each for each in self._tombstones if selection.matches(each.entry.name, each.entry.kind)]
 
 
-async def find_removed(client: ClientSession) -> Removed:
-    """Raises RemoteError or UnavailableError if the ledger does not answer, or a restored home cannot read its catalog."""
+async def find_removed(client: ClientSession, *, with_unfinished: bool = False) -> Removed:
+    """`with_unfinished`: also what an earlier restore has listed and paid for, but not found readable.
+
+    Raises:
+        RemoteError, UnavailableError: the ledger does not answer, or a restored home cannot read its catalog.
+    """
     is_shared = not client.catalog.refusal and await client.catalog_sync.is_on()
     notes = await client.refresh_catalog(to_list=True)
     tombstones = await asyncio.to_thread(client.catalog.deleted.since)
-    if is_shared and (ledger := client.network.configured_ledger()) is not None:
-        books = await read_books(ledger, client.network.key.public, (), client.network.now_ms)
-        tombstones += await _in_points(client, books, tombstones, notes)
-    return await examine(client, sorted(tombstones, key=lambda each: (-each.removed_ms, each.entry.name)), notes)
+    if is_shared and client.network.configured_ledger() is not None:
+        tombstones += await _in_points(client, tombstones, notes)
+    return await examine(
+        client, sorted(tombstones, key=lambda each: (-each.removed_ms, each.entry.name)), notes, with_unfinished=with_unfinished
+    )
 
 
-async def examine(client: ClientSession, tombstones: Sequence[Tombstone], notes: Sequence[str] = ()) -> Removed:
+async def examine(
+    client: ClientSession, tombstones: Sequence[Tombstone], notes: Sequence[str] = (), *, with_unfinished: bool = False
+) -> Removed:
     """Ask the ledger which of these can come back. One whose reference is listed again, and paid, is left out."""
     network = client.network
-    tombstones, listed = await asyncio.to_thread(_with_last_copies, client.catalog, tombstones)
+    tombstones, listed = await asyncio.to_thread(_with_last_copies, client.catalog, tombstones, with_unfinished)
     if (ledger := network.configured_ledger()) is None:
         return Removed([each for each in tombstones if each.key not in listed], {}, [], [*notes])
     needs = {each.content: unpack_needs(each.entry.needs or b"") for each in tombstones}
@@ -122,7 +130,9 @@ async def examine(client: ClientSession, tombstones: Sequence[Tombstone], notes:
     return found
 
 
-def _with_last_copies(catalog: Catalog, tombstones: Sequence[Tombstone]) -> tuple[list[Tombstone], set[bytes]]:
+def _with_last_copies(
+    catalog: Catalog, tombstones: Sequence[Tombstone], with_unfinished: bool
+) -> tuple[list[Tombstone], set[bytes]]:
     """An object may have been repacked since it lost a name. Also returns the keys of the references that are listed."""
     copies = {CID(each.content): each.entry for each in sorted(tombstones, key=lambda each: each.removed_ms)}
     copies |= SyncState(catalog.database).entries(copies)
@@ -133,7 +143,10 @@ def _with_last_copies(catalog: Catalog, tombstones: Sequence[Tombstone]) -> tupl
         if any(one.key == reference_of(each).key for one in catalog.references(content)):
             if catalog.content(content) is None:
                 continue  # it is a post again
-            if not each.is_erased or copies[content].put_ms != each.entry.put_ms:  # else its manifest may still be withdrawn
+            may_be_withdrawn = each.is_erased and copies[content].put_ms == each.entry.put_ms
+            # A finished restore deletes the tombstone, unless that records a site's rollbacks.
+            is_unfinished = not (each.is_erased or each.published_ms or is_outdated(each, copies[content]))
+            if not (may_be_withdrawn or (with_unfinished and is_unfinished)):
                 listed.add(each.key)
         copy = copies[content]
         entry = replace(each.entry, needs=copy.needs, class_name=copy.class_name, tier=copy.tier, holders=copy.holders)
@@ -141,14 +154,12 @@ def _with_last_copies(catalog: Catalog, tombstones: Sequence[Tombstone]) -> tupl
     return found, listed
 
 
-async def _in_points(
-    client: ClientSession, books: LedgerSnapshot, known: Sequence[Tombstone], notes: list[str]
-) -> list[Tombstone]:
+async def _in_points(client: ClientSession, known: Sequence[Tombstone], notes: list[str]) -> list[Tombstone]:
     """What an earlier catalog had and this one has lost without a trace, as through a bug or an overwritten head."""
     sync = client.catalog_sync
     packs = dict[bytes, Changes]()
     found = dict[bytes, Tombstone]()
-    for end_ms, pointers in await sync.points.since(client.network.now_ms() - books.notice_epochs * books.params.epoch_ms):
+    for end_ms, pointers in await sync.points.since((await undo_period(client.network)).start_ms(client.network.now_ms())):
         state = Changes()
         for content, holders in pointers:
             if content not in packs:

@@ -100,7 +100,7 @@ async def restore(
     if not all(isinstance(each, str) for each in names):
         raise InputError("each name must be a string", hint="pass several as separate arguments")
     client.catalog.check_writable()
-    choice = Choice(client, await find_removed(client), at_ms, erased)
+    choice = Choice(client, await find_removed(client, with_unfinished=True), at_ms, erased)
     await choice.make(names)
     work = _Restoring(client, choice, term)
     async with AsyncExitStack() as stack:
@@ -235,6 +235,9 @@ class _Restoring:
     def _relist(self, books: LedgerSnapshot | None, erased: dict[SegmentID, int]) -> None:
         catalog = self.client.catalog
         SyncState(catalog.database).relist(self._entries())
+        # What only a restore point had needs a tombstone too, or a repetition would take it for restored.
+        recorded = {each.key for content in self._ends_ms for each in catalog.deleted.of(content)}
+        catalog.deleted.add(each for each in self._left() if each.key not in recorded)
         catalog.removed.cancel(self._ends_ms)
         if books is None:
             return

@@ -20,10 +20,12 @@ from msgspec.structs import replace
 
 from dds.ledger import money, queues
 from dds.ledger.faults import Refused, require
+from dds.ledger.point_records import Pauses
 from dds.ledger.records import (
     CONTRACTS,
     EARNINGS,
     LANES,
+    PAUSES,
     RENT,
     SEGMENTS,
     STANDINGS,
@@ -61,6 +63,13 @@ def tick(state: State) -> int:
     calm = tuple(_follow(now, lane.price * MILLION, step) for now, lane in lanes)
     state.put(RENT, b"", replace(found, clock=found.clock + 1, calm=calm))
     return found.clock + 1
+
+
+def note_pause(state: State, judged: int) -> None:
+    """Rules 10, before the tick for an epoch: record the epochs before it that had none."""
+    before = state.find(PAUSES) or Pauses()
+    if (after := before.until(judged, rent_of(state).clock)) != before:
+        state.put(PAUSES, b"", after)
 
 
 def _calm(state: State) -> tuple[int, ...]:

@@ -43,7 +43,7 @@ from dds.ledger.rules.committee import draw_committee
 from dds.ledger.rules.fines import fine
 from dds.ledger.rules.holding import end_due, release
 from dds.ledger.rules.presence import count_silence
-from dds.ledger.rules.rates import tick
+from dds.ledger.rules.rates import note_pause, tick
 from dds.ledger.rules.seats import cancel_lapse, count_absence, pay, reporters_of
 from dds.ledger.rules.serving import close_refusals
 from dds.ledger.rules.slashing import Cause, take_bond
@@ -310,6 +310,8 @@ def _close(state: State, epoch: int) -> None:
         _judge(state, epoch, record, needed, _outweighed(record, bitmaps, needed))
         if state.rules >= Rules.V9 and (verdicts := state.find(VERDICTS)) is not None:
             state.put(VERDICTS, b"", after_verdict(verdicts, epoch))
+        if state.rules >= Rules.V10:
+            note_pause(state, epoch)
         if state.rules >= Rules.V2:
             end_due(state, tick(state))
     if state.rules >= Rules.V7:

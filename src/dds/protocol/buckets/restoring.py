@@ -41,6 +41,7 @@ class Plan:
     packs: dict[bytes, Pack] = field(default_factory=dict)  # that hold the versions
     lost: list[str] = field(default_factory=list)  # BUCKET/KEY of the versions whose data is gone
     made_private: list[str] = field(default_factory=list)  # among `buckets`
+    younger: dict[str, int] = field(default_factory=dict)  # buckets that were created after the moment, and when
 
     def give_up(self, packs: set[bytes]) -> None:
         """Leave out the versions that need one of these packs."""
@@ -77,7 +78,16 @@ class Planner:
                 self._add_version(plan, name, key, found)
             if name not in existing:
                 self._add_bucket(plan, name, is_needed=len(plan.versions) > count)
+            if at_ms is not None and len(plan.versions) == count and (created_ms := self._created_ms(name)) > at_ms:
+                plan.younger[name] = created_ms
         return plan
+
+    def _created_ms(self, bucket: str) -> int:
+        """The first creation that is known: a bucket may have been deleted and created again."""
+        row = wire.bucket_key(bucket)
+        deleted = self.present.former(row)
+        earlier = [wire.decode(Bucket, deleted.value)] if deleted and deleted.value else []
+        return min((each.created_ms for each in (*earlier, *self._known(Bucket, row))), default=0)
 
     def _deleted(self, bucket: str) -> Iterator[tuple[str, Object]]:
         for key in self.present.changed_keys(bucket, self.selection.prefix):

@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from dds.apps.cli.common.session import Session, printable, run_async, with_client
+from dds.apps.cli.common.session import Session, command_hint, printable, run_async, with_client
 from dds.client.links import Link, is_plain_name, parse_link
 from dds.client.named_links import find_name
 from dds.primitives.cid import CID, cid_text
@@ -28,6 +28,7 @@ def find_link(session: Session, text: str, below: str = "") -> Link:
         link = parse_link(resolved(session, text))
     except InputError:
         if (own := _own_link(session, text)) is None:
+            _require_not_removed(session, text)
             raise
         link = own
     paths = [join_path(path, below) for path in link.paths]
@@ -79,6 +80,27 @@ def _own_link(session: Session, text: str) -> Link | None:
             raise InputError(what, hint=f"give a ContentID from 'dds list'; the newest is {cid_text(named[0])}")
         session.say(f"{what}; using the newest, {cid_text(named[0])}")
     return Link(named[0], path, filename=name if is_plain_name(name) and not join_path(path, "") else "")
+
+
+def _require_not_removed(session: Session, text: str) -> None:
+    """Raise an InputError that names the way back, if NAME or NAME/PATH has a tombstone."""
+    import shlex
+
+    from dds.protocol.restoring import site_of
+    from dds.runtime.dates import date_text
+    from dds.storage.client_state.catalog import Catalog
+
+    name = text.replace(os.sep, "/").removeprefix("./").partition("/")[0]
+    last = None
+    with suppress(DDSError):
+        if name and (path := session.open_home().catalog_file).exists():
+            with Catalog(path) as catalog:
+                last = next((each for each in catalog.deleted.since() if name in (each.entry.name, site_of(each))), None)
+    if last is not None:
+        word = name if name == printable(name) and not name.startswith("-") else cid_text(CID(last.content))
+        undo = command_hint(shlex.join(["restore", word, *["--erased"] * last.is_erased]), session)
+        message = f"{printable(name[:80])} was {'erased' if last.is_erased else 'removed'} on {date_text(last.removed_ms)}"
+        raise InputError(message, hint=f"while nodes still have it, this brings it back: {undo}") from None
 
 
 def _is_site(session: Session, name: str) -> bool:

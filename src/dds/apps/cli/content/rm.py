@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -26,8 +26,6 @@ from dds.primitives.text import counted, valid_name
 if TYPE_CHECKING:
     from dds.client.objects.removal import Erasure, RemovalPlan
     from dds.client.session import ClientSession
-
-UNDO_NAMES_MAX: Final = 8  # in the command that undoes a removal
 
 
 def register(app: typer.Typer) -> None:
@@ -134,24 +132,20 @@ def rm(
 
 
 def _undo_command(session: Session, plan: RemovalPlan, given: Sequence[str]) -> str | None:
-    """Name each object as the user did, or else by its ContentID. Many are named by the time of their removal."""
+    """Name each object as the user did, or else by its ContentID. A time would select later removals too."""
     import shlex
 
     from dds.protocol._references import Role
     from dds.protocol.restoring import reference_of, site_of
-    from dds.runtime.dates import iso_text
 
     if not plan.restorable:
         return None
     typed = {each.rstrip("/") for each in given if each == printable(each) and not each.startswith("-")}
     whole_sites = {site_of(each) for each in plan.restorable if reference_of(each).role == Role.ADDRESS}
     typed |= {each for each in whole_sites if not each.startswith("-")}
-    has_single_versions = bool({*map(site_of, plan.restorable)} - whole_sites - {""})  # a time does not select those
     names = ((site_of(each) or each.entry.name, cid_text(CID(each.content))) for each in plan.restorable)
     words = [*dict.fromkeys(name if name in typed else content for name, content in names)]
     erased = ["--erased"] * any(each.is_erased for each in plan.restorable)
-    if len(words) > UNDO_NAMES_MAX and not (has_single_versions or erased):  # a time would undo later erasures too
-        words = ["*", "--at", iso_text(min(each.removed_ms for each in plan.restorable))]
     return command_hint(shlex.join(["restore", *words, *erased]), session)
 
 
