@@ -7,14 +7,16 @@ from dataclasses import dataclass
 from typing import Final
 
 from dds.ledger_client.following import ASK_TIMEOUT_S, HostFollower, known_to
+from dds.ledger_client.roots import is_keeper
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID
+from dds.primitives.units import KIB
 from dds.protocol.host_chain import Signers
 from dds.runtime.tasks import gather_all
 from dds.transport.client import PeerClient
 from dds.wire.codec import decode
 from dds.wire.ledger_api import SIGNED_HEAD_BYTES_MAX, Head, head_signers
-from dds.wire.ledger_hosts import COPY_PATH, CopyReply
+from dds.wire.ledger_hosts import COPY_PATH, ROOTS_PATH, CopyReply
 
 NODES_ASKED_MAX: Final = 4096
 AT_ONCE: Final = 64
@@ -56,3 +58,17 @@ async def find_copies(follower: HostFollower, peers: PeerClient) -> list[NodeCop
         if len(found) >= COPIES_WANTED:
             break
     return [copy for _, copy in sorted(found, key=lambda each: (each[0], -each[1].head.time_ms, -each[1].head.height))]
+
+
+async def update_copies(follower: HostFollower, height: int, registered: int) -> None:
+    """Have the known keepers copy the blocks up to `height` now, as they do when asked for its root. `registered`: nodes."""
+    nodes = follower.nodes()
+
+    async def ask(node: NodeID) -> None:
+        with suppress(DDSError):
+            peers.learn(node, nodes[node])
+            await peers.get(node, f"{ROOTS_PATH}/{height}", max_bytes=KIB, timeout_s=ASK_TIMEOUT_S)
+
+    keepers = [node for node in nodes if is_keeper(node, registered)]
+    async with PeerClient(None, network=follower.trust.network) as peers:
+        await gather_all([ask(node) for node in keepers[:AT_ONCE]])

@@ -112,6 +112,7 @@ class LedgerHost:
         self._signed: tuple[int, bytes] = (-1, b"")  # the last head that was signed, and its height
         self._started_s = time.monotonic()
         self._ready = False
+        self._is_stopping = False
         self._pool: Executor
         self.server = PeerServer(
             key,
@@ -164,6 +165,10 @@ class LedgerHost:
         self._ready = True
         return bound
 
+    def refuse_transactions(self) -> None:
+        """For a host that is about to stop: it acknowledges nothing that the nodes may no longer copy."""
+        self._is_stopping = True
+
     async def _is_registered(self, node_id: bytes) -> bool:
         return await self._run(self.replica.find, NUMBERS, node_id) is not None
 
@@ -213,6 +218,8 @@ class LedgerHost:
     # ---- transactions
 
     async def _submit(self, request: Request, message: SubmitRequest) -> SubmitReply | SubmitAnswer:
+        if self._is_stopping:
+            raise UnavailableError("the ledger host is stopping")
         keys = keys_to_prove(request.query().get(PROVE_QUERY, ""))
         self._require_sync(request)
         outcomes = await (self._settled(message.txs) if message.again else self._first(message.txs))

@@ -173,7 +173,13 @@ class Lifecycle:
             elif config.engine == "embedded":
                 tasks.append(asyncio.create_task(self._self_repair.until_suspect(host.replica)))
             stack.push_async_callback(cancel_all, tasks)
-            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            try:
+                done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            except asyncio.CancelledError:
+                if config.engine == "embedded":
+                    host.refuse_transactions()
+                    await self._self_repair.leave_copies(host.replica)
+                raise
             for task in done:
                 task.result()
             if sidecar is not None and tasks[0] not in done:

@@ -16,13 +16,13 @@ from dds.engines.replica import Replica
 from dds.ledger.host_records import Hosting
 from dds.ledger.records import HOSTING, NUMBERS
 from dds.ledger_client._rebuilding import rebuild
-from dds.ledger_client.copies import NodeCopy, find_copies
+from dds.ledger_client.copies import NodeCopy, find_copies, update_copies
 from dds.ledger_host.roster import Roster
 from dds.ledger_host.succession.state import set_store_aside
 from dds.primitives.errors import ConfigError, DDSError, DiskFullError, InputError, StorageError, UnavailableError
 from dds.protocol.ledger_checks import is_overruled
 from dds.runtime.logs import event
-from dds.runtime.tasks import finished
+from dds.runtime.tasks import finished, within
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.disk.fileops import FileOps, disk_errors
 from dds.storage.ledger_state.checkpoint_file import CheckpointDirectory
@@ -39,6 +39,7 @@ OBJECTORS_MIN: Final = 2  # or the only node that answers could take the ledger 
 OBJECTORS_MAX: Final = 64
 OBJECTION_S: Final = 90.0  # for which one counts; a node repeats it sooner
 COUNT_PAUSE_S: Final = 10.0  # anyone may object, and each count costs a search for the copies
+LAST_COPY_S: Final = 3.0  # that a stopping host waits for the nodes
 NO_COPY_HINT: Final = (
     "the host rebuilds the ledger as soon as a node with a copy answers. To go back to a backup instead, stop it, move "
     "ledger.sqlite* aside and run 'dds ledger restore'"
@@ -174,6 +175,18 @@ class SelfRepair:
             with suppress(StorageError):
                 await self._count_objections(replica, max(began_s, loop.time() - OBJECTION_S))
         self._suspicion = replica.store.damage or "most nodes with a copy refuse this host's blocks"
+
+    async def leave_copies(self, replica: Replica) -> None:
+        """Before a clean stop: have the nodes copy the last blocks, in case the database does not come back."""
+
+        async def until_copied() -> None:
+            height = 0
+            while height < replica.height and (hosting := replica.find(HOSTING)) is not None:
+                height = replica.height
+                await update_copies(self._roster.follower, height, hosting.nodes)
+
+        with suppress(DDSError, TimeoutError):
+            await within(until_copied(), LAST_COPY_S)
 
     async def _count_objections(self, replica: Replica, since_s: float) -> None:
         objectors = {node: each.root for node, (at_s, each) in self._objections.items() if at_s >= since_s}
