@@ -22,6 +22,7 @@ from dds.storage.node_state.head_file import HeadFile
 from dds.wire.codec import decode
 from dds.wire.ledger import Transfer
 from dds.wire.ledger_hosts import LoggedBlock, LogReply
+from tests.sim.test_carrying_over import say
 from tests.sim.test_erasure import is_readable, put
 from tests.sim.test_small_networks import village
 from tests.sim.test_volunteers import listen
@@ -331,3 +332,38 @@ async def wrong_clocks(world):
 
 def test_the_ledger_follows_a_jump_of_its_clock_only_with_most_nodes(tmp_path):
     play(wrong_clocks, tmp_path)
+
+
+async def emptied_after_a_clean_stop(world):
+    it = await network(world)
+    last = await put(it, 3, size=300_000)
+    head = await next_block(it)
+    assert all(it.keeper(host).health()["ledger_copy_height"] < head.height for host in world.nodes)
+    await world.ledger.daemon.stop()
+    empty(it.files)
+    assert await world.start(world.ledger).started()
+    await next_block(it)
+    assert it.ledger._replica.block(head.height).root == head.root
+    assert (await it.dds(it.home, "stat", last))["term"] == "paid"
+
+
+def test_a_stopping_host_leaves_its_last_blocks_with_the_nodes(tmp_path):
+    play(emptied_after_a_clean_stop, tmp_path)
+
+
+async def emptied_after_a_power_cut(world):
+    it = await network(world)
+    last = await put(it, 3, size=300_000)
+    world.power_off(world.ledger)
+    empty(it.files)
+    assert await world.start(world.ledger).started()
+    for words, status in (["list"], 0), (["stat", last], 0), (["doctor"], 1), (["catalog check"], 1):
+        text = await say(it, *words, status=status)
+        assert "'dds recover'" in text and "--repair" not in text and "again later" not in text, text
+    await asyncio.sleep(400)  # for the nodes to report it
+    await it.dds(it.home, "recover", "--yes")
+    await it.dds(it.home, "catalog check")
+
+
+def test_commands_agree_on_what_to_do_after_a_rollback(tmp_path):
+    play(emptied_after_a_power_cut, tmp_path)

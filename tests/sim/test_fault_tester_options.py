@@ -32,7 +32,7 @@ LEFT_OUT = {
         "compact": "--only-home",
         "key restore": "--replace",
         "ledger appoint": "--without-majority",
-        "publish": "--allow-empty",
+        "publish": "--allow-empty --give-up-unreachable",
         "rm": "--force",
         "site revoke": "--discard",
     },

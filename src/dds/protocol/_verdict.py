@@ -13,6 +13,7 @@ from typing import Any, Final, Literal
 from dds.primitives.amounts import duration_text
 from dds.primitives.units import MIB, human_bytes
 
+AFTER_ROLLBACK: Final = "ask publishers to run 'dds recover', then clear the alarm: dds node rollback --accept"
 Grade = Literal["ok", "warn", "fail"]
 STORE, REACH, AUDITS, EARN = ASPECTS = ("store", "reach", "audits", "earn")
 STATES: Final = ("ok", "warning", "failing")

@@ -19,7 +19,9 @@ from dds.storage.client_state.sync_state import SyncState
 from dds.wire.log import LOG_PATH
 from tests.integration.client.test_bucket_repair import PHOTO, logs_of, lose, no_rounds
 from tests.integration.client.test_catalog_sync import add_rows, home_on
+from tests.integration.client.test_heads import THREE, holders
 from tests.support.network.bucket_kit import OPTIONS, ROOM_BYTES, everything, machine, put, session
+from tests.support.network.node_sites import home_of, sites
 from tests.support.network.paid_network import genesis, paid_network
 
 __all__ = ["no_rounds"]  # the fixture
@@ -131,3 +133,14 @@ def test_audits_speak_for_a_holder_that_does_not_answer():
     assert judged(epoch=100) is judged(is_audited=False) is judged(missed_in_row=long - 1) is Presence.UNKNOWN
     assert judged(missed_in_row=long, absence=Absence(10, 2 * long, 0)) is Presence.UNKNOWN
     assert judged(missed_in_row=long) is Presence.ABSENT
+
+
+@pytest.mark.parametrize("kind", ["heads", "logs"])
+async def test_without_a_ledger_no_anchor_is_stored_in_place_of_one_on_silent_nodes(tmp_path, kind):
+    async with sites(tmp_path, 7) as nodes, open_client(home_of(tmp_path / "home", nodes)) as client:
+        key = client.heads.key("notes") if kind == "heads" else client.logs.key("notes", ROOM_BYTES)
+        await getattr(client, kind).keep(key, THREE)
+        for node in holders(nodes, key):
+            await node.stop()
+        with pytest.raises(UnavailableError, match="may already hold"):
+            await getattr(client, kind).keep(key, THREE)

@@ -21,6 +21,7 @@ from dds.client.buckets.store import RANDOM_ID_BYTES, ROOM_BYTES, pack_pieces_ma
 from dds.client.buckets.terms import Terms
 from dds.client.discovery.survival import segment_survival
 from dds.client.objects.giving_up import object_presence, require_lost
+from dds.client.replicated.expired import writing_off
 from dds.client.replicated.log.keys import LogKey
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
@@ -35,6 +36,7 @@ from dds.protocol.lookup import Presence, after_failure, at_least
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.bucket_index import BucketIndex
 from dds.storage.client_state.catalog import ContentNote
+from dds.storage.client_state.term_records import unpack_needs
 from dds.storage.homes.home import private_directory
 from dds.wire.buckets import LABEL_ENDING, PACK, PIECE, Piece, Progress, Root, encode, seal
 from dds.wire.catalog import SALT_BYTES, Changes
@@ -184,7 +186,11 @@ class _Repair:
         return Presence.UNKNOWN if self._has_anchor and not left.silent else at_least(1, left.silent)
 
     async def _require_pack_lost(self, content: bytes) -> None:
-        presence = await object_presence(self._client.network, self._client.catalog, CID(content))
+        # A new home's catalog may lack the pack, and only its segments lead to the holders' audits.
+        layer = next((each for each in self._found.stretch.root.layers if each.content == content), None)
+        known = layer or self._view.pack(content)
+        needs = None if known is None else unpack_needs(known.entry.needs or b"")
+        presence = await object_presence(self._client.network, self._client.catalog, CID(content), needs)
         self._require_lost(f"the pack {cid_text(CID(content))}", presence)
 
     async def _rebuild_index(self, notes: Sequence[ContentNote]) -> int:
@@ -297,7 +303,7 @@ class _Repair:
     async def _replace_root(self, root: Root) -> None:
         logs, seen = self._client.logs, self._found.stretch
         if (now := await self._finder.look()) is None:
-            with paying():
+            with paying(), writing_off(self._key.anchor.segment):  # `examine` has read the log, or given it up
                 await logs.keep(self._key, self._packs.options, None)
         elif not self._has_anchor or now.stretch != seen:
             raise _overtaken()

@@ -164,6 +164,8 @@ class Store(View):
         if found is None and ask_ledger and partial:  # the ledger may have lost the anchor
             found = await self._finder.look(ask_ledger=False)
         if found is None:
+            if ask_ledger and await self._client.logs.has_lapsed(self._key):
+                (await self._client.logs.look_up(self._key)).certain()  # unknown must not look like empty buckets
             return
         self.missing += [*found.missing, *await self._layers.load(found.stretch.root)]
         self.missing += self._journal.follow(found.stretch, found.commits)

@@ -65,6 +65,9 @@ async def segment_survival(network: Network, segment: SegmentID, k: int = 1, rem
     for each in holders:
         if said[each.node] is None and each.if_silent is not Presence.ABSENT:
             shares.setdefault(each.place, {})[each.node] = each.if_silent
+        elif not said[each.node] and each.if_silent is Presence.PRESENT:
+            # Its word contradicts its audits. A disk may be unplugged; a real loss reaches the ledger.
+            shares.setdefault(each.place, {})[each.node] = Presence.UNKNOWN
     silent = [each.if_silent for each in holders if said[each.node] is None]
     if registered is None:  # without a ledger, repairs may have moved its shares to any node
         candidates = remembered if ledger is not None and remembered else nodes

@@ -37,7 +37,7 @@ from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import counted
 from dds.protocol._keeping import SLACK_EPOCHS, is_broken, own_sponsors, running
 from dds.protocol._references import Role
-from dds.protocol.lookup import Presence, after_failure
+from dds.protocol.lookup import Presence
 from dds.protocol.terms import LedgerSnapshot, is_unpaid, own_end, paid_until_ms
 from dds.runtime.logs import TOLD
 from dds.storage.client_state.catalog import Catalog
@@ -56,6 +56,7 @@ class Shortfall:
     name: str
     promised_ms: int
     paid_ms: int | None  # None: the ledger no longer has all of it
+    is_unregistered: bool = False  # a rollback has lost it, so only a recovery helps
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,7 +145,7 @@ class Check:
             problems = [f"{row.name}: {row.problem}; {row.hint or 'try again later'}" for row in kept.contents if row.problem]
             found = await self.run()
         if unreachable := self._unreachable.intersection(found.unknown):
-            problems.append(f"kept {counted(len(unreachable), 'segment')} whose holders do not answer; try again later")
+            problems.append(f"kept {counted(len(unreachable), 'segment')} that holders may still have; try again later")
         released = set[SegmentID]()
         if found.unused and (found.unread or any(each.content in self._copies for each in found.short)):
             problems.append("nothing was released, because one of these objects may need it; put them again, or remove them")
@@ -235,8 +236,8 @@ class Check:
                         segment = await resolver.segment(SegmentRow(at, tuple(holders)))
                         await Fetcher(network).index(segment)
                     except DDSError as error:
-                        is_unknown = not isinstance(error, FormatError) and after_failure(error) is Presence.UNKNOWN
-                        if is_unknown and (await segment_survival(network, at)).presence is not Presence.ABSENT:
+                        is_unread = not isinstance(error, FormatError)
+                        if is_unread and (await segment_survival(network, at)).presence is not Presence.ABSENT:
                             self._unreachable.add(at)
                 yield at, holders, [entry.cid for entry in (segment and segment.entries) or ()]
 
@@ -270,7 +271,6 @@ def _shortfalls(found: HomeTerms, promised: dict[CID, int]) -> list[Shortfall]:
     for note in found.notes:
         stripes, term = {at: need.stripes for at, need in found.needs.get(note.cid, {}).items()}, found.terms[note.cid]
         if stripes and is_broken(books, stripes, until_ms := promised.get(note.cid, 0)):
-            short.append(
-                Shortfall(note.cid, note.name, max(until_ms, least_ms), None if term.end_epoch is None else term.ends_ms)
-            )
+            paid_ms = None if term.end_epoch is None else term.ends_ms
+            short.append(Shortfall(note.cid, note.name, max(until_ms, least_ms), paid_ms, term.is_unregistered))
     return short

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Collection
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Final
 
 from msgspec.structs import replace
 
+from dds.client.replicated.expired import writing_off
 from dds.client.replicated.heads.keys import HeadKey, derive_key
 from dds.client.replicated.heads.names import TTL_S
 from dds.client.session import ClientSession
@@ -58,6 +60,11 @@ def build_identity(client: ClientSession, name: str, salt: bytes) -> SigningKey:
 
 def build_head_key(client: ClientSession, name: str, salt: bytes) -> HeadKey:
     return derive_key(build_identity(client, name, salt), client.network.name, label_of(name))
+
+
+def writing_off_site(client: ClientSession, name: str) -> AbstractContextManager[None]:
+    """Inside the block, an expired address whose holders do not answer starts again, without its history."""
+    return writing_off(client.heads.key(label_of(name)).anchor.segment)
 
 
 async def read_head(client: ClientSession, key: HeadKey) -> SiteHead:

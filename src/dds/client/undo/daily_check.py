@@ -56,7 +56,8 @@ class Coverage:
     ended: int = 0  # objects that are no longer paid for
     cancelled: int = 0  # segments whose release was cancelled
     unknown: int = 0  # objects, heads and indexes that could not be checked or kept
-    gaps: list[str] = field(default_factory=list)  # the first of those, each with its reason
+    unregistered: int = 0  # those of them that the ledger has lost before their dates
+    gaps: list[str] = field(default_factory=list)  # the first unknown ones, each with its reason
 
     def miss(self, why: str) -> None:
         self.unknown += 1
@@ -200,6 +201,7 @@ class _Check:
         elif live.may_be_gone or 0 < live.promised_ms <= self._network.now_ms():
             self._coverage.ended += 1
         else:
+            self._coverage.unregistered += 1
             self._coverage.miss(f"{live.name}: the ledger no longer has all of it")
         return needed or ()
 

@@ -33,6 +33,7 @@ from dds.primitives.errors import DDSError, DiskFullError, LedgerRefused, Unavai
 from dds.primitives.text import counted
 from dds.primitives.units import MIB, human_bytes
 from dds.protocol._verdict import (
+    AFTER_ROLLBACK,
     EARN,
     FULL_BYTES,
     STATES,
@@ -322,7 +323,7 @@ def _of_parts(parts: Mapping[str, Any]) -> list[Finding]:
         found.append(Finding("ledger-unverified", text, todo, EARN, unverified["is_refused"]))
     if rollback := parts.get("rollback"):
         text = f"the ledger was {rollback['kind']}, so some shares may be unpaid"
-        found.append(Finding("rollback", text, "see: dds node rollback", EARN, rollback["protected_bytes"] != 0))
+        found.append(Finding("rollback", text, AFTER_ROLLBACK, EARN, rollback["protected_bytes"] != 0))
     if shrinking := parts.get("shrinking"):
         text = f"the node is handing over {human_bytes(shrinking['left_bytes'])} to fit its new capacity"
         todo = f"the shares wait: {shrinking['waiting']}" if shrinking["waiting"] else "keep it running"

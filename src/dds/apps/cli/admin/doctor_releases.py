@@ -10,6 +10,7 @@ from typing import Final
 from dds.apps.cli.common.checks import Check, Grade
 from dds.apps.cli.common.session import printable, run_async
 from dds.client.alerts.notices import read_notices
+from dds.client.objects.expiry import UNLISTED_HINT
 from dds.client.session import open_client
 from dds.client.undo.daily_check import Coverage, check_releases
 from dds.client.undo.large_removals import note_large_removals
@@ -57,4 +58,5 @@ def _graded(coverage: Coverage | None) -> Check:
     if coverage is None:
         return Check("releases", "ok", "not checked: before ledger rules 10, a release has no notice period")
     grade: Grade = "warn" if coverage.unknown or coverage.cancelled else "ok"
-    return Check("releases", grade, printable(coverage.text()), AGAIN if coverage.unknown else "", asdict(coverage))
+    todo = UNLISTED_HINT if coverage.unregistered else AGAIN
+    return Check("releases", grade, printable(coverage.text()), todo if coverage.unknown else "", asdict(coverage))

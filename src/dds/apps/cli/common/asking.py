@@ -13,7 +13,7 @@ import typer
 from dds.apps.cli.common import exits
 
 GiveUpOption = Annotated[
-    bool, typer.Option("--give-up-unreachable", help="Also give up data whose holders neither answer nor pass audits.")
+    bool, typer.Option("--give-up-unreachable", help="Also give up data that cannot be read, but may still exist.")
 ]
 
 

@@ -45,6 +45,7 @@ def check(
     from dds.apps.cli.common.asking import ask_yes
     from dds.apps.cli.content.renew import quote_prompt
     from dds.client._catalog_check import check_catalog
+    from dds.client.objects.expiry import RECOVER
 
     def confirm_release(segments: int) -> bool:
         session.say(
@@ -69,7 +70,9 @@ def check(
     }
     mend = command_hint("catalog check --repair", session)
     session.result(data, "\n".join(map(printable, _check_lines(result, mend))))
-    if not repair and (result.short or result.unused):
+    if any(each.is_unregistered for each in result.short):
+        session.say(RECOVER)
+    if not repair and (result.unused or not all(each.is_unregistered for each in result.short)):
         session.say(f"to repair this, run: {mend}{' --only-home' * only_home}")
     if not result.is_consistent:
         raise typer.Exit(exits.FAILED)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from dds.apps.cli.common.asking import GiveUpOption
 from dds.apps.cli.common.session import Session, command, fields, progress_on, with_client
 from dds.apps.cli.content.auto_renew import is_first_put, offer_auto_renewal
 from dds.apps.cli.content.cid import ExcludeOption, FollowOption, HiddenOption, QuietOption
@@ -71,6 +73,7 @@ def publish(
     index: IndexOption = False,
     allow_empty: Annotated[bool, typer.Option("--allow-empty", help="Replace the site even if DIR is empty.")] = False,
     reread: RereadOption = False,
+    give_up_unreachable: GiveUpOption = False,
 ) -> None:
     """Publish a site at an address that never changes.
 
@@ -87,8 +90,9 @@ def publish(
     async def work(client: ClientSession) -> Publication:
         from dds.client.objects.sponsoring import sponsorship_notes
         from dds.client.sites import sites
+        from dds.client.sites.site_head import writing_off_site
 
-        with progress_on(session) as report:
+        with progress_on(session) as report, writing_off_site(client, name) if give_up_unreachable else nullcontext():
             done = await sites.publish(
                 client,
                 path,

@@ -13,8 +13,9 @@ from dds.apps.cli.common.node_home import load
 from dds.apps.cli.common.session import Session, command_hint
 from dds.primitives.errors import ConfigError
 from dds.primitives.units import human_bytes
+from dds.protocol._verdict import AFTER_ROLLBACK
 
-NEXT_STEPS: Final = "ask publishers to run 'dds recover', then clear the alarm: dds node rollback --accept"
+NEXT_STEPS: Final = AFTER_ROLLBACK
 KINDS: Final = {
     "restored": "was restored from a backup or a node's copy",
     "replaced": "was replaced by one with a different genesis",

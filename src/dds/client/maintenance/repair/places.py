@@ -13,6 +13,7 @@ from typing import Final
 
 from dds.client.discovery.network import Network
 from dds.client.maintenance.repair.holdings import Holdings
+from dds.client.objects.expiry import UNLISTED_HINT
 from dds.ledger.records import CHAIN, PARAMS, SEGMENTS, SURVEY, UPGRADE, Upgrade
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.node_entries import node_entries
@@ -75,8 +76,7 @@ async def assigned(ledger: LedgerClient, segment_id: SegmentID) -> Assigned:
         [(SEGMENTS, segment_id), (CHAIN, b""), (PARAMS, b""), (UPGRADE, b""), (SURVEY, b"")]
     )
     if entry is None or chain is None or params is None or not entry.sponsors:
-        hint = "run 'dds renew' if it has just expired, or 'dds recover' if the ledger was restored; or store it again: dds put"
-        raise UnavailableError("it is no longer paid for", hint=hint)
+        raise UnavailableError("it is no longer paid for", hint=UNLISTED_HINT)
     nodes = await node_entries(ledger, named_by(entry, chain.epoch))
     known = assigned_of(segment_id, entry, chain.epoch, params, (upgrade or Upgrade()).version, nodes)
     return replace(known, crowded=crowded_of(entry, chain.epoch, nodes, survey))

@@ -27,6 +27,7 @@ from dds.client.discovery.resolver import Found, Resolver, own_manifest
 from dds.client.discovery.segments import Segment, open_segment
 from dds.client.maintenance.tiering.holding_proof import check_new_segment
 from dds.client.maintenance.tiering.manifests import copy_manifest, names_segment, note_reencoded
+from dds.client.objects.expiry import UNLISTED_HINT
 from dds.client.objects.home_terms import contents_near, needs_of_home
 from dds.client.objects.removal import unused_rent
 from dds.client.payment.books import read_books
@@ -226,9 +227,7 @@ class Move:
         self._is_in_place = upgrade is not None and upgrade.version >= Rules.V9
         name = f"segment {id_text(segment_id)[:16]}"
         if entry is None or not entry.sponsors:
-            raise UnavailableError(
-                f"{name} is not registered on the ledger, so its storage is unpaid", hint="put the content again"
-            )
+            raise UnavailableError(f"{name} is not registered on the ledger, so its storage is unpaid", hint=UNLISTED_HINT)
         await self._check_sponsors(payment, entry, segment_id)
         payment.sealed |= any(sponsor.sealed for sponsor in entry.sponsors)
         target = contract_id(self.network.key.public, self.target.contract_name)
@@ -248,7 +247,7 @@ class Move:
                 hint="it was put again after a move; move it once that contract's term for it has ended",
             )
         if entry.released:
-            raise UnavailableError(f"stripes of {name} were released because they were unpaid", hint="put the content again")
+            raise UnavailableError(f"stripes of {name} were released because they were unpaid", hint=UNLISTED_HINT)
         if entry.registered_epoch >= chain.epoch:
             raise UnavailableError(f"{name} was stored in the current epoch", hint="move it in the next epoch")
         return entry, False

@@ -11,16 +11,19 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final, Protocol
 
 from dds.client.discovery.network import Network
+from dds.client.replicated.expired import expired_presence, unanswered
 from dds.client.replicated.heads.holders import Poll, has_lapsed, ledger_group
 from dds.client.replicated.heads.keys import HeadKey
 from dds.client.results import PutOptions, PutResult
 from dds.content.anchors import find_anchor
-from dds.erasure.geometry import CUSTOM_CLASS
+from dds.erasure.geometry import CUSTOM_CLASS, STANDARD
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import UnavailableError
+from dds.primitives.errors import NotEnoughNodes, UnavailableError
+from dds.primitives.ids import SegmentID
 from dds.protocol._references import anchor_reference
+from dds.protocol.group import Group
 from dds.protocol.log_anchor import is_anchor_size
-from dds.protocol.lookup import Presence
+from dds.protocol.lookup import Lookup, Presence, after_poll
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.wire.heads import ANCHOR_BYTES
 from dds.wire.rooms import Room
@@ -55,15 +58,23 @@ class Anchors:
         """See `Heads.keep`."""
         ledger, anchor = self._network.configured_ledger(), key.anchor
         if ledger is None:
-            poll = Poll(self._network, anchor.segment, key.signer.public)
-            await poll.search(lambda: poll.claimed is not None)
-            if poll.claimed is None:
+            if (await self.claimed(anchor.segment, like, key.signer.public)).certain() is None:
                 await self._put(key, like)
         elif await ledger_group(ledger, anchor.segment) is None:
             if not await self.revive(key.label + ANCHOR_ENDING, Room(key.signer.public), like.term, until_ms):
                 await self._put(key, like)
         else:
             await self.extend(key.label, anchor.content, like.term, until_ms)
+
+    async def claimed(self, anchor: SegmentID, like: PutOptions, key: bytes = b"") -> Lookup[Group]:
+        """Find an anchor without a ledger, before one with the geometry of `like` is stored in its place."""
+        poll = Poll(self._network, anchor, key)
+        await poll.search(lambda: poll.claimed is not None)
+        width = (like.k or 0) + (like.m or 0) if like.class_name == CUSTOM_CLASS else STANDARD.n
+        if poll.claimed is None and poll.silent and after_poll(len(poll.asked), poll.silent, width) is Presence.UNKNOWN:
+            message = f"{poll.silent} of {len(poll.asked)} nodes do not answer, and may already hold this head or log"
+            return Lookup(doubt=NotEnoughNodes(message, hint="try again when more nodes are online"))
+        return Lookup(poll.claimed)
 
     async def revive(self, name: str, room: Room, term: str, until_ms: int | None = None) -> bool:
         """Revive an expired anchor, so that its holders keep their data, and list it as `name`. Returns False if it has not
@@ -75,18 +86,26 @@ class Anchors:
         ledger, anchor = self._network.configured_ledger(), await asyncio.to_thread(find_anchor, room)
         if ledger is None or not await has_lapsed(ledger, anchor.segment):
             return False
-        from dds.client.discovery.survival import segment_survival
         from dds.client.objects.revival import Reviver
 
         if until_ms is not None and (left_ms := until_ms - self._network.now_ms()) > 0:
             term = f"{-(-left_ms // 1000)}s"
-        rows = (await Reviver(self._network, self._catalog, ledger).revive([anchor.content], term)).contents
-        if is_revived := any(row.problem is None for row in rows):
-            await asyncio.to_thread(self._catalog.add_reference, anchor.content, anchor_reference(name))
-        elif (await segment_survival(self._network, anchor.segment)).presence is Presence.UNKNOWN:
-            # The caller would store an empty one in its place.
-            raise UnavailableError(f"{name} has expired, and its holders do not answer", hint="try again when they are back")
-        return is_revived
+        failure = None
+        try:
+            rows = (await Reviver(self._network, self._catalog, ledger).revive([anchor.content], term)).contents
+        except UnavailableError as error:  # dead holders give no manifest either
+            failure = error
+        else:
+            if any(row.problem is None for row in rows):
+                await asyncio.to_thread(self._catalog.add_reference, anchor.content, anchor_reference(name))
+                return True
+        # The caller would store an empty one in its place.
+        presence = await expired_presence(self._network, anchor.segment)
+        if presence is Presence.UNKNOWN:
+            raise unanswered(name)
+        if presence is Presence.PRESENT and failure is not None:
+            raise failure
+        return False
 
     async def extend(self, label: str, content: CID, term: str, until_ms: int | None, ending: str = ANCHOR_ENDING) -> None:
         """Renew anybody's anchor, unless this home has paid for it until `until_ms`."""

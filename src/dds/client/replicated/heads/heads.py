@@ -25,6 +25,7 @@ from dds.primitives.errors import InputError, LimitError
 from dds.primitives.foreign_cid import IPNS_HINT
 from dds.primitives.ipns_names import ed25519_key, ed25519_public
 from dds.primitives.units import KIB
+from dds.protocol.lookup import Lookup
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.homes.home import Home
 from dds.storage.node_state.head_store import HeadStore
@@ -59,11 +60,16 @@ class Heads:
         Raises:
             InputError: the name is not that of an Ed25519 key. UnavailableError: too few holders answer.
         """
+        found = await self.look_up(name, allow_stale=allow_stale, thorough=thorough)
+        return found.seen or found.certain()
+
+    async def look_up(self, name: str, *, allow_stale: bool = False, thorough: bool = False) -> Lookup[Record]:
+        """As `resolve`, but too few answers make the result unknown."""
         public = ed25519_public(name)
         if public is None:
             raise InputError(f"{name[:80]!r} is not a name that DDS keeps: those begin with k51", hint=IPNS_HINT)
-        found = await self._resolver.resolve(public, allow_stale=allow_stale, thorough=thorough)
-        return None if found == NOTHING else open_record(ed25519_key(public), found.raw)
+        found = await self._resolver.look_up(public, allow_stale=allow_stale, thorough=thorough)
+        return Lookup(None if found.seen is None else open_record(ed25519_key(public), found.seen.raw), found.doubt)
 
     async def recall(self, key: HeadKey) -> Record | None:
         """Return the newest record that this home has seen, without any request."""

@@ -20,6 +20,7 @@ from dds.primitives.errors import DDSError, IntegrityError
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.protocol.group import Group, claimed_group, is_heard, is_sure, registered_group
 from dds.protocol.heads import EMPTY, Replica, is_read, merged, write_quorum
+from dds.protocol.lookup import Lookup
 from dds.runtime.tasks import gather_all
 from dds.wire.heads import (
     HEADS_PATH,
@@ -46,17 +47,20 @@ SAMPLED_FIRST: Final = 8  # known nodes to ask first, if the provider index did 
 LINGER_S: Final = 0.3  # the wait once enough have answered: fast liars must not drown out honest holders
 
 
-async def ledger_group(ledger: LedgerClient, anchor: SegmentID) -> Group | None:
-    """Return the current holders, or None if the ledger proves that it has no such anchor.
+async def look_up_group(ledger: LedgerClient, anchor: SegmentID) -> Lookup[Group]:
+    """Find the current holders. They are absent only if the ledger proves that it has no such anchor."""
+    try:
+        if (entry := await ledger.find(SEGMENTS, anchor)) is None:
+            return Lookup()
+        numbers = [each.node for each in entry.assignments if each.state == Holding.ACTIVE]
+        return Lookup(registered_group(entry, dict(zip(numbers, await ledger.node_ids(numbers), strict=True))))
+    except DDSError as error:
+        return Lookup(doubt=error)
 
-    Raises:
-        DDSError: the ledger cannot be read.
-    """
-    entry = await ledger.find(SEGMENTS, anchor)
-    if entry is None:
-        return None
-    numbers = [each.node for each in entry.assignments if each.state == Holding.ACTIVE]
-    return registered_group(entry, dict(zip(numbers, await ledger.node_ids(numbers), strict=True)))
+
+async def ledger_group(ledger: LedgerClient, anchor: SegmentID) -> Group | None:
+    """As `look_up_group`, but raises DDSError if the ledger cannot be read."""
+    return (await look_up_group(ledger, anchor)).certain()
 
 
 async def has_lapsed(ledger: LedgerClient, anchor: SegmentID) -> bool:

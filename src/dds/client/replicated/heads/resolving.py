@@ -12,11 +12,13 @@ from typing import TYPE_CHECKING, Final
 
 from dds.client.discovery.holders import LEDGER_TIMEOUT_S
 from dds.client.discovery.network import Network
+from dds.client.replicated.expired import expired_presence, is_written_off, unanswered
 from dds.client.replicated.heads.holders import Poll, has_lapsed, ledger_group
 from dds.primitives.errors import ConfigError, DDSError, StorageError, UnavailableError
 from dds.primitives.ipns_names import ed25519_key, key_text
 from dds.protocol.heads import Replica, is_read
-from dds.protocol.lookup import Presence
+from dds.protocol.lookup import SILENT_SHARE_MAX as SILENT_SHARE_MAX
+from dds.protocol.lookup import Lookup, Presence, after_poll
 from dds.storage.node_state.head_store import HeadStore
 from dds.wire.heads import NOTHING, Numbered, anchor_of, verify_record
 
@@ -26,7 +28,6 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 REMEMBERED_MAX: Final = 4096  # names; those whose record changed longest ago are forgotten
-SILENT_SHARE_MAX: Final = 8  # without a ledger, a head counts as absent only if at most one in this many nodes is unreachable
 
 
 class Resolver:
@@ -41,28 +42,30 @@ class Resolver:
         Raises:
             UnavailableError: too few holders answer; with `allow_stale` only if no record is known at all.
         """
+        found = await self.look_up(key, allow_stale=allow_stale, thorough=thorough)
+        return found.seen or found.certain() or NOTHING
+
+    async def look_up(self, key: bytes, *, allow_stale: bool = False, thorough: bool = False) -> Lookup[Numbered]:
+        """Only with `allow_stale` does an unknown result come with a record."""
         await self._network.keep_current()
         poll = Poll(self._network, anchor_of(key).segment, key)
-        is_certain = await self._find(poll)
-        if is_certain and poll.answers and (thorough or poll.newest == NOTHING):
+        doubt = await self._find(poll)
+        if doubt is None and poll.answers and (thorough or poll.newest == NOTHING):
             await poll.hear()
-        if is_certain and not poll.answers:  # never created, or expired
-            return NOTHING
+        if doubt is None and not poll.answers:  # never created, or expired
+            return Lookup()
         remembered = await self.remembered(key)
         newest = max(poll.newest, remembered)
-        if not is_certain and (newest == NOTHING or not allow_stale):
-            raise UnavailableError(
-                f"cannot resolve {key_text(ed25519_key(key))}: too few of the nodes that may hold it answer",
-                hint="check the name, or try again later; 'dds doctor' checks the connection",
-            )
+        if doubt is not None and (newest == NOTHING or not allow_stale):
+            return Lookup(doubt=doubt)
         if newest != remembered:
             await self.remember(key, newest)
         if behind := [node for node, replica in poll.answers.items() if replica.record < newest]:
             self._network.in_background(Poll(self._network, anchor_of(key).segment, key, Replica(record=newest)).tell(behind))
-        return newest
+        return Lookup(None if newest == NOTHING else newest, doubt)
 
-    async def _find(self, poll: Poll) -> bool:
-        """Ask nodes until the newest record, or its absence, is certain. Returns whether it is."""
+    async def _find(self, poll: Poll) -> UnavailableError | None:
+        """Ask nodes until the newest record, or its absence, is certain. Returns why it is not."""
 
         def seems_absent() -> bool:
             return not poll.answers and 2 * poll.silent < len(poll.asked)
@@ -70,30 +73,39 @@ class Resolver:
         ledger = self._network.configured_ledger()
         if ledger is None:
             await poll.search(poll.has_record)
-            return poll.has_quorum() or (seems_absent() and poll.silent <= len(poll.asked) // SILENT_SHARE_MAX)
+            is_absent = not poll.answers and after_poll(len(poll.asked), poll.silent) is Presence.ABSENT
+            return None if poll.has_quorum() or is_absent else _too_few(poll)
         await poll.search(lambda: poll.has_quorum() or seems_absent())
-        if poll.has_record() or await self._confirm(poll, ledger):
-            return True
+        if poll.has_record() or (doubt := await self._confirm(poll, ledger)) is None:
+            return None
         await poll.search(poll.has_record)
-        return poll.has_record()
+        return None if poll.has_record() else doubt
 
-    async def _confirm(self, poll: Poll, ledger: LedgerClient) -> bool:
-        """Ask the holders that the ledger names. Returns whether the result is certain."""
-        from dds.client.discovery.survival import segment_survival  # most reads never need the ledger's modules
-
+    async def _confirm(self, poll: Poll, ledger: LedgerClient) -> UnavailableError | None:
+        """Ask the holders that the ledger names. Returns why the result is uncertain."""
+        anchor = anchor_of(poll.key).segment
         try:
             async with asyncio.timeout(self._network.connections.wait_s(LEDGER_TIMEOUT_S)):
-                group = await ledger_group(ledger, anchor := anchor_of(poll.key).segment)
-                is_doubtful = group is None and poll.silent > 0 and not poll.answers and await has_lapsed(ledger, anchor)
-            if is_doubtful:  # the few silent nodes may be the holders of an expired head
-                return (await segment_survival(self._network, anchor)).presence is Presence.ABSENT
+                group = await ledger_group(ledger, anchor)
+                is_expired = group is None and poll.silent > 0 and await has_lapsed(ledger, anchor)
+            if is_expired:
+                return await self._confirm_expired(poll)
         except (DDSError, TimeoutError) as error:
             log.debug("the ledger names no holders of a head: %s", error)
-            return False
+            return _too_few(poll)
         if group is None:  # a restored ledger may have forgotten an anchor that nodes still have
-            return 2 * poll.silent < len(poll.asked)
+            return None if 2 * poll.silent < len(poll.asked) else _too_few(poll)
         await poll.ask_group(group, lambda: is_read(group, poll.answers))
-        return is_read(group, poll.answers)
+        return None if is_read(group, poll.answers) else _too_few(poll)
+
+    async def _confirm_expired(self, poll: Poll) -> UnavailableError | None:
+        """The silent nodes may be its holders, however few they are."""
+        anchor = anchor_of(poll.key).segment
+        has_heard_most = 2 * poll.silent < len(poll.asked) or is_written_off(anchor)
+        if has_heard_most and (poll.newest != NOTHING or poll.has_quorum()):
+            return None
+        is_gone = await expired_presence(self._network, anchor) is Presence.ABSENT
+        return None if is_gone else unanswered(key_text(ed25519_key(poll.key)))
 
     async def remembered(self, key: bytes) -> Numbered:
         """Return the newest record that the home has seen. A read-only or damaged home may have none."""
@@ -112,3 +124,10 @@ class Resolver:
             await asyncio.to_thread(write, self._network.now_ms())
         except (StorageError, ConfigError) as error:
             log.info("the newest record of a name is not remembered: %s", error.message)
+
+
+def _too_few(poll: Poll) -> UnavailableError:
+    return UnavailableError(
+        f"cannot resolve {key_text(ed25519_key(poll.key))}: too few of the nodes that may hold it answer",
+        hint="check the name, or try again later; 'dds doctor' checks the connection",
+    )

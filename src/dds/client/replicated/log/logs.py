@@ -18,6 +18,7 @@ from dataclasses import replace
 from typing import Final
 
 from dds.client.discovery.network import Network
+from dds.client.replicated.expired import expired_presence, is_written_off, unanswered
 from dds.client.replicated.heads.anchors import Anchors
 from dds.client.replicated.heads.holders import has_lapsed
 from dds.client.replicated.log.holders import Holders
@@ -27,8 +28,9 @@ from dds.client.replicated.log.writer import Log
 from dds.client.results import PutOptions, PutResult
 from dds.client.write.storing import Storing
 from dds.erasure.geometry import CUSTOM_CLASS, STANDARD
-from dds.primitives.errors import InputError, LogFenced, NotEnoughNodes, NotFoundError, RemoteError
+from dds.primitives.errors import InputError, LogFenced, NotEnoughNodes, NotFoundError, RemoteError, UnavailableError
 from dds.protocol.log import marks_of, tail_of
+from dds.protocol.lookup import Lookup, Presence
 from dds.wire.rooms import Room
 
 ANCHOR_ENDING: Final = ".log"  # follows the label in its catalog name
@@ -64,6 +66,7 @@ class Logs:
             return None
         if await self.revive(key, like.term, until_ms):
             return None
+        await self._require_gone(key, like)
         options = PutOptions(term=like.term, price_max=like.price_max, dedup="off", until_ms_min=until_ms or 0)
         if like.class_name == CUSTOM_CLASS:
             if (like.k or 0) > STANDARD.k:
@@ -73,6 +76,18 @@ class Logs:
         with suppress(NotEnoughNodes, LogFenced):  # the caller's own `open` reports it
             await self._drop_remains(key)
         return result
+
+    async def _require_gone(self, key: LogKey, like: PutOptions) -> None:
+        """A new anchor has other holders, so it would hide the records of one that was not found or not revived."""
+        anchor = key.anchor.segment
+        if is_written_off(anchor):
+            return
+        if self._network.configured_ledger() is None:
+            (await self._anchors.claimed(anchor, like)).certain()
+            return
+        is_held = await self.has_lapsed(key) and await expired_presence(self._network, anchor) is Presence.PRESENT
+        if is_held and await self._glimpse_claimed(key) and not await self.was_removed(key):
+            raise UnavailableError(f"the log {key.label} has expired, and cannot be revived yet", hint="try again later")
 
     async def revive(self, key: LogKey, term: str, until_ms: int | None = None) -> bool:
         """See `Anchors.revive`."""
@@ -144,8 +159,20 @@ class Logs:
         replicas = (await listings(holders)).values()
         return marks_of(replicas).truncation.value.start.position, tail_of(replicas).end.position
 
+    async def look_up(self, key: LogKey) -> Lookup[Holders]:
+        """Find the holders of a log that is paid for. An expired one is unknown while its holders do not answer."""
+        try:
+            holders = await self._find(key)
+            is_expired = holders is None and await self.has_lapsed(key)
+            if is_expired and await expired_presence(self._network, key.anchor.segment) is Presence.UNKNOWN:
+                return Lookup(doubt=unanswered(key.label + ANCHOR_ENDING))
+        except (UnavailableError, RemoteError) as error:
+            return Lookup(doubt=error)
+        return Lookup(holders)
+
     async def exists(self, key: LogKey) -> bool:
-        return await self._find(key) is not None
+        """Raises UnavailableError or RemoteError if that is unknown."""
+        return (await self.look_up(key)).certain() is not None
 
     async def _find(self, key: LogKey) -> Holders | None:
         network = self._network

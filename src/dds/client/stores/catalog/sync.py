@@ -11,7 +11,7 @@ import logging
 import os
 import random
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
@@ -20,10 +20,12 @@ from msgspec.structs import replace
 
 from dds.client.discovery.network import Network
 from dds.client.objects._settling import settle, settle_unshared
+from dds.client.objects.expiry import RECOVER
 from dds.client.objects.giving_up import require_lost
 from dds.client.objects.home_terms import LIST_PATIENCE_S, needs_of_home
 from dds.client.objects.segment_lock import only_sync
 from dds.client.payment.dependency_offers import CATALOG_WORK
+from dds.client.replicated.expired import unanswered, writing_off
 from dds.client.replicated.heads.heads import NOTE_BYTES_MAX, Heads
 from dds.client.replicated.heads.holders import ledger_group
 from dds.client.stores.catalog.packs import ANCHOR_REFERENCE, CatalogPacks
@@ -122,7 +124,8 @@ class CatalogSync:
         """
         async with self._locked(LOCK_WAIT_S):
             self._give_up_unreachable = give_up_unreachable
-            return await self._sync(rebuild=rebuild)
+            with writing_off(self._key.anchor.segment) if rebuild and give_up_unreachable else nullcontext():
+                return await self._sync(rebuild=rebuild)
 
     async def sync_unattended(self) -> None:
         """Synchronize after a change. A failure does not undo the change; it is reported to the user, as is any cost."""
@@ -163,7 +166,9 @@ class CatalogSync:
     async def _pull(self, *, skip_unreadable: bool = False, thorough: bool = False) -> Record | None:
         try:
             record = await self._heads.resolve(self._key.name, thorough=thorough)
-        except UnavailableError:
+        except UnavailableError as error:
+            if error.fields.get("is_expired"):
+                raise unanswered("the catalog on the network") from None
             message = "cannot read the catalog on the network: too few of its holders answer"
             raise UnavailableError(message, hint="try again later; 'dds doctor' checks the connection") from None
         # An interrupted run may have adopted it.
@@ -259,7 +264,7 @@ class CatalogSync:
                 await self._packs.revive(self._key.anchor.content, is_cancelled=True)
                 await update()
         except NotFoundError:
-            hint = "after a ledger restore run 'dds recover'; an expired catalog is stored again once nodes have deleted it"
+            hint = f"{RECOVER}; an expired catalog is stored again once nodes have deleted it"
             raise UnavailableError("the ledger does not know the catalog on the network", hint=hint) from None
         await asyncio.to_thread(self._notes.commit, root, changes)
         if unused := await asyncio.to_thread(self._unused, root):  # only now can no earlier update bring them back

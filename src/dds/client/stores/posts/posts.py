@@ -20,6 +20,7 @@ from msgspec.structs import replace as replace_fields
 
 from dds.client.discovery.network import Network
 from dds.client.objects._paid import paid_ends
+from dds.client.objects.expiry import RECOVER
 from dds.client.objects.removal import RemovalPlan, Which, every
 from dds.client.objects.segment_lock import only_packing
 from dds.client.payment.offers import accept
@@ -56,6 +57,7 @@ from dds.primitives.errors import (
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.money import AMOUNT_MAX, format_tokens
 from dds.protocol._post_terms import pack_epochs
+from dds.protocol.lookup import Presence
 from dds.protocol.quote import segments_of, segments_quote
 from dds.runtime.logs import TOLD
 from dds.runtime.tasks import gather_all
@@ -132,13 +134,12 @@ class Posts:
         """Forget the posts of a removed log; call this after reading the catalog on the network. The home that removed the
         anchor packed the log first, so a post that the catalog lacks was removed too, or never acknowledged. Returns notes for
         the user.
-
-        Raises:
-            DDSError: the ledger cannot be read.
         """
         catalog, now_ms = self._catalog, self._network.now_ms()
         rows = [row for row in await asyncio.to_thread(catalog.posts.unpacked) if row.ends_ms > now_ms]
-        if not rows or await asyncio.to_thread(noted_anchor, catalog) is not None or await self.log.logs.exists(self.log.key):
+        if not rows or await asyncio.to_thread(noted_anchor, catalog) is not None:
+            return []
+        if (await self.log.logs.look_up(self.log.key)).presence is not Presence.ABSENT:
             return []
         await asyncio.to_thread(catalog.posts.replace, 0, (), rows)
         return [f"{row.name} is no longer listed: {ABANDONED}" for row in rows]
@@ -327,9 +328,7 @@ class Posts:
                 found, is_synced = await self.log.salvage(), await self._sync.is_on()
                 begun_end = await self.log.packing_end()
             except NotFoundError:
-                hint = (
-                    "'dds renew --all' may still revive it, and 'dds rm' forgets them; after a ledger restore run 'dds recover'"
-                )
+                hint = f"'dds renew --all' may still revive it, and 'dds rm' forgets them; {RECOVER}"
                 raise NotFoundError("the log of small objects has expired", hint=hint) from None
             if is_synced:
                 await self._sync.pull(is_patient=True)  # another home may have been interrupted before it emptied the log
