@@ -168,6 +168,10 @@ class Host:
     def block_udp(self, blocked: bool = True) -> None:
         self._drop("noudp", "meta l4proto udp", blocked)
 
+    def limit_rate(self, mbit: float, device: str = "wan") -> None:
+        """Limit what leaves through this device: by default the uplink."""
+        self.edge.shell(f"tc qdisc add dev {device} root tbf rate {mbit}mbit burst {max(16, int(mbit))}k latency 200ms")
+
     def kill(self) -> None:
         """Kill every process on this host. Its kernel still refuses connections; `power_on` makes it usable again."""
         self._system.close()
@@ -229,7 +233,7 @@ class Host:
             ip route add default via {HOME_GATEWAY} congctl cubic""")
         for device, mbit in (("wan", link.up_mbit), ("lan", link.down_mbit)):
             if mbit:
-                self.edge.shell(f"tc qdisc add dev {device} root tbf rate {mbit}mbit burst {max(16, int(mbit))}k latency 200ms")
+                self.limit_rate(mbit, device)
         if link.loss_percent:
             self.edge.shell(_forward_filter("loss", f"numgen random mod 10000 lt {round(link.loss_percent * 100)} drop;"))
 

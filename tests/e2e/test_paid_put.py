@@ -196,7 +196,7 @@ def test_an_interrupted_put_goes_on_at_the_nodes_that_have_the_most_of_it(dds: P
 
     before = stored_bytes()
     running = dds.start("put", *CLASS, "--limit-rate", "6M", path)  # else it might end before the signal
-    wait_until(lambda: stored_bytes() - before > 37 * MIB)
+    wait_until(lambda: stored_bytes() - before > (37 + 12) * MIB)  # forwarders may hold three stripes that are not delivered
     running.send_signal(signal.SIGINT)
     told = running.communicate()[1].decode()
     assert running.returncode == 130 and reserved(dds) > 0, told

@@ -73,6 +73,7 @@ if TYPE_CHECKING:
     from dds.node.audit.audits import NodeAudits
     from dds.node.keep.garbage_collector import GarbageCollector
     from dds.node.log import LogKeeper
+    from dds.node.peers.address_lookup import Learn
     from dds.node.reads.meter import PaidMeter
     from dds.node.repair.service import NodeRepair
     from dds.wire.segment import EncodingRecord
@@ -189,6 +190,7 @@ class Assembly:
                 returned=context.announcer.announce_segment,
                 damaged=None if losses is None else losses.damaged,
             ),
+            self._forwarder(lookup.learn),
             self._manifests,
             self._heads,
             self._logs,
@@ -202,6 +204,25 @@ class Assembly:
             if collector is not None:
                 collector.fates.is_ledger_verified = ledger_keeper.is_verified
         return [part for part in parts if part is not None]
+
+    def _forwarder(self, learn: Learn) -> Part | None:
+        """Only for a paid storage node: without a reservation, nothing would say where it may send."""
+        if self._admission is None or not self._context.stores:
+            return None
+        from dds.node.keep.forwarder import Forwarder
+
+        node = self._context
+        return Forwarder(
+            self._node_id,
+            node.store,
+            node.pool,
+            node.client,
+            admission=self._admission,
+            staging=self.routes,
+            quota=self._quota,
+            learn=learn,
+            can_spare=self.monitor.traffic.can_spare,
+        )
 
     def _make_logs(self, audits: NodeAudits | None) -> LogKeeper | None:
         """The log keeper shares the head keeper's connections."""

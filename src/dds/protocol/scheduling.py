@@ -18,6 +18,7 @@ from typing import Final
 
 from dds.primitives.ids import NodeID
 from dds.primitives.units import KIB, MIB
+from dds.protocol.bottleneck import Bottleneck
 
 SMALL_BYTES_MAX: Final = 32 * KIB  # such requests never queue
 BURST_BYTES: Final = MIB  # may be in flight whatever the throughput, so that a page or photo costs no extra round trip
@@ -72,6 +73,7 @@ class Scheduler:
     def __init__(self) -> None:
         self.bytes_per_s = 0.0  # recent throughput; idle time does not count
         self.wants_probe = False  # a request has stalled, and nothing shows whether our own link works
+        self.bottleneck = Bottleneck()
         self._queued: dict[Request, None] = {}
         self._active: dict[Request, None] = {}
         self._samples: deque[tuple[float, int]] = deque()  # (seconds, bytes) between ticks
@@ -84,6 +86,10 @@ class Scheduler:
     def flows_max(self) -> int:
         rate = max(self.bytes_per_s, self._tick_bytes / RATE_WINDOW_S)
         return min(max(1 + int(rate / FLOW_BYTES_PER_S), FLOWS_MIN, self._trial_flows), FLOWS_MAX)
+
+    def backlog_bytes(self, owner: Hashable) -> int:
+        """What an operation's requests have yet to move."""
+        return _left_bytes(each for each in (*self._active, *self._queued) if each.owner == owner)
 
     def add(self, request: Request) -> None:
         self._queued[request] = None
@@ -198,6 +204,7 @@ class Scheduler:
         while window_s - self._samples[0][0] >= RATE_WINDOW_S:
             window_s -= self._samples.popleft()[0]
         self.bytes_per_s = sum(count for _, count in self._samples) / max(window_s, RATE_WINDOW_S_MIN)
+        self.bottleneck.sample(passed_s, moved, _left_bytes(large), self.bytes_per_s)
         self._try_one_more(now, sum(not request.is_lagging for request in large))
         is_alone = not ended and len({request.node for request in large}) == 1  # then compare with earlier requests
         for request in large:
@@ -221,6 +228,11 @@ class Scheduler:
     def _is_slow(self, request: Request) -> bool:
         is_behind = request.fair_bytes > max(SLOW_FACTOR * request.moved_bytes, COMPARED_BYTES_MIN)
         return is_behind and (request.is_lagging or self.bytes_per_s < BUSY_SHARE * request.best_bytes_per_s)
+
+
+def _left_bytes(requests: Iterable[Request]) -> int:
+    """A lagging request waits for its node, not for the link."""
+    return sum(max(each.size_bytes - each.moved_bytes, 0) for each in requests if not each.is_lagging)
 
 
 def _median(values: Iterable[float]) -> float:

@@ -20,7 +20,7 @@ numbered like its first.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 from math import inf
@@ -221,15 +221,19 @@ class SegmentUpload:
 
     # -- events ---------------------------------------------------------------------------------------------------------
 
-    def stripe_ready(self, stripe: int, width: int, now: float) -> list[Effect]:
-        """Fragments 0..width-1 of a new stripe can be sent."""
+    def stripe_ready(self, stripe: int, width: int, now: float, forwarded: Mapping[int, NodeID] | None = None) -> list[Effect]:
+        """Fragments 0..width-1 of a new stripe can be sent. `forwarded`: the nodes that have staged theirs, by index."""
         assert stripe not in self._widths, "a stripe is announced once"
         self._widths[stripe] = width
         effects: list[Effect] = []
         for lane in [lane for lane in self._lanes[:width] if not lane.given_up]:
-            lane.waiting.append(stripe)
+            if forwarded and forwarded.get(lane.index) == lane.node:  # a spare may have taken the lane meanwhile
+                lane.done.add(stripe)
+                lane.answered_sent = now
+            else:
+                lane.waiting.append(stripe)
             effects += self._advance(lane, now)
-        return effects
+        return effects + self._settle(stripe) if forwarded else effects
 
     def all_ready(self, now: float) -> list[Effect]:
         """No more stripes will come and the encoding record exists: lanes that have everything may commit."""

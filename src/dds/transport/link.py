@@ -130,6 +130,7 @@ class Link:
         if base_s is not None:
             weight = weight if self.base_round_trip_s > LOCAL_S else 1.0
             self.base_round_trip_s += weight * (min(base_s, ROUND_TRIP_S_MAX) - self.base_round_trip_s)
+            self.up.bottleneck.base_round_trip_s = self.base_round_trip_s
 
     async def close(self) -> None:
         if self._timer is not None:

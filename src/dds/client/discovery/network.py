@@ -32,6 +32,7 @@ from dds.primitives.keys import SigningKey
 from dds.primitives.units import MIB
 from dds.protocol.addresses import is_loopback, is_private_daemon
 from dds.protocol.edge_choice import EdgeChoice
+from dds.protocol.forwarding import Turns
 from dds.protocol.providers import by_turns, is_index_enough
 from dds.protocol.ranking import NodeRanking
 from dds.runtime.tasks import gather_all
@@ -126,6 +127,7 @@ class Network:
         """
         self.key, self.name, self.client = key, config.network, client
         self.ranking = NodeRanking(self.is_near)
+        self.turns = Turns()  # of the holders that forward our uploads
         self.edge_choice = EdgeChoice()
         self.connections = Connections(client, self._pings)
         self.purse = purse

@@ -94,6 +94,8 @@ class Placing:
         sender = SegmentSender(self.network, order, upload_id, path, is_resumed, self.count, contract, ticket, fast_m, there)
         if self.desk is not None and self.desk.ledger.upgrade.version >= Rules.V8:  # no node of an older release takes part
             sender.inline_bytes_max = COMMIT_INLINE_BYTES_MAX
+        if self.desk is not None and reserved is not None:
+            sender.forwarding_ticket = partial(self.desk.ticket, reserved)
         return sender, reserved
 
     def _draw(self, wanted: Wanted, note: UploadNote | None, taken: Collection[NodeID]) -> tuple[Draw, UploadNote | None]:

@@ -3,6 +3,8 @@
 Keeps a window of stripes in memory; the producer waits in `add` while it is full. A stripe leaves the window when the nodes
 have acknowledged it or, in a batch, as soon as every connection has taken its fragment. The data is also spooled, so that a
 retry or a late spare can get stripes that have left memory. The spool is always deleted when the segment ends.
+
+On a narrow link a stripe first goes to a forwarder (transfer/forwarding.py), and the lanes send only what that did not deliver.
 """
 
 from __future__ import annotations
@@ -13,9 +15,10 @@ import logging
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from dds.client.discovery.network import Network
+from dds.client.transfer.forwarding import Forwarding, may_forward
 from dds.client.transfer.share import ShareUpload, Source
 from dds.client.write.spool import Spool
 from dds.erasure.layout import SlotRange
@@ -33,6 +36,7 @@ from dds.primitives.errors import (
     UnavailableError,
 )
 from dds.primitives.ids import ID_BYTES, FragmentRoot, NodeID, SegmentID, SegmentRoot, UploadID, id_text
+from dds.protocol.forwarding import Turn
 from dds.protocol.upload import (
     BATCH_S_MAX,
     WINDOW_STRIPES_MIN,
@@ -50,6 +54,7 @@ from dds.protocol.upload import (
     stripes_in_window,
     stripes_per_batch,
 )
+from dds.runtime.tasks import wait_for_event
 from dds.transport.link import Operation
 from dds.transport.open_files import OPEN_FILES_HINT, OUT_OF_FILES
 from dds.wire.api import INLINE_BYTES_MAX, CommitAnswer, CommitRequest
@@ -102,6 +107,7 @@ class SegmentSender:
     renew_ticket: Callable[[], Awaitable[bytes]] | None = None  # a slow upload outlasts its ticket
     room: Room | None = field(default=None, kw_only=True)  # if set, the nodes reserve this room and get no stripes
     inline_bytes_max: int = field(default=INLINE_BYTES_MAX // 2, kw_only=True)  # a last fragment that goes with the commit
+    forwarding_ticket: Callable[[], Awaitable[bytes]] | None = field(default=None, kw_only=True)  # if set, holders may forward
     enough: asyncio.Event = field(default_factory=asyncio.Event)  # set when `fast_m` has enough receipts
     _regenerating: asyncio.Lock = field(default_factory=asyncio.Lock)  # one fragment is regenerated at a time
     _machine: SegmentUpload = field(init=False)
@@ -124,10 +130,12 @@ class SegmentSender:
     _ticker: asyncio.Task[None] | None = None
     _closing: _Closing | None = None
     _sent_bytes: int = 0
-    _found_bytes: int = 0  # already sent by an interrupted put
+    _found_bytes: int = 0  # already sent by an interrupted put, or by forwarders
     _held_back: dict[int, EncodedStripe] = field(default_factory=dict)
     _was_out_of_files: bool = False  # this process ran out of file descriptors while dialling
     _refusals: dict[NodeID, str] = field(default_factory=dict)  # the nodes' own messages
+    _forwarding: Forwarding | None = None
+    _turns: set[asyncio.Task[None]] = field(default_factory=set)  # each keeps its stripe in memory, outside the window
 
     def __post_init__(self) -> None:
         chosen = self.draw.chosen
@@ -152,12 +160,17 @@ class SegmentSender:
             return
         self._start_ticker()
         await asyncio.to_thread(self._spool.append, stripe)  # a busy disk must not stall the uploads
+        turn = await self._next_turn(stripe, last)
         await self._raise_if_ended()  # if stopped meanwhile, nothing more may be sent
-        self._stripes[stripe.number] = stripe
         self._shapes[stripe.number] = stripe.shape
         self._roots[stripe.number] = [record.root for record in stripe.records]
         width, slot_bytes, rate = len(stripe.fragments), stripe.shape.slot_bytes, self.network.client.link.up.bytes_per_s
         self._unsent[stripe.number] = set(range(width))
+        if turn is not None:
+            self._begin_turn(turn, stripe)
+            await self._wait_for_room(WINDOW_STRIPES_MIN)
+            return
+        self._stripes[stripe.number] = stripe
         batch_stripes = 1 if last else stripes_per_batch(width, slot_bytes, rate)
         if self._filling and len(self._roots[self._filling[0]]) != width:
             self._send_batch()
@@ -201,6 +214,9 @@ class SegmentSender:
         self._closing = _Closing(record, encoding, record.root(), manifest, inline_from)
         self._start_ticker()
         self._send_batch()
+        while self._turns and not self._outcome.done():  # a lane must know all its stripes before it commits
+            ends: list[asyncio.Future[Any]] = [*self._turns, self._outcome]
+            await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
         self._perform(self._machine.all_ready(self._now()))
         holders = await asyncio.shield(self._outcome)  # a cancelled caller must leave the future for `cancel` to settle
         keepers = tuple(node for node in holders if node not in self._without_manifest)
@@ -251,7 +267,8 @@ class SegmentSender:
 
     async def cancel(self, *, keep_spool: bool = False) -> None:
         """Cancel all requests and delete the spool. Staged fragments stay on the nodes for a resumed put."""
-        tasks = [task for group in self._tasks.values() for task in group] + list(self._already.values())
+        tasks = [task for group in self._tasks.values() for task in group] + [*self._already.values(), *self._turns]
+        self.forwarding_ticket = None  # no further turn begins
         if self._ticker is not None:
             tasks.append(self._ticker)
             self._ticker = None  # once cancelled, its traceback refers to this object: a reference cycle
@@ -265,6 +282,61 @@ class SegmentSender:
         self._stripes.clear()
         if not keep_spool:
             self._spool.close()
+        if (forwarding := self._forwarding) is not None:
+            self._forwarding = None  # it refers to this object: a reference cycle
+            await forwarding.cancel()
+
+    # -- forwarding -------------------------------------------------------------------------------------------------------
+
+    async def _next_turn(self, stripe: EncodedStripe, last: bool) -> Turn | None:
+        is_alone = last and not stripe.number  # two hops take longer than one, and no other stripe would use the time
+        if self.forwarding_ticket is None or is_alone or not may_forward(self.network, stripe, self.holders):
+            return None
+        gauge = self.network.client.link.up.bottleneck
+        # The first stripe measures the link. This wait delays nothing: no lane sends a second before some lane has an answer.
+        while gauge.is_narrow is None and self._stripes and not (last or self._filling or self._sent_bytes):
+            await self._raise_if_ended()
+            self._changed.clear()
+            await wait_for_event(self._changed, TICK_S)
+        if not (gauge.is_narrow and self._forwarders()):
+            return None
+        self._forwarding = self._forwarding or Forwarding(
+            self.network,
+            self.contract[:ID_BYTES],
+            self.upload_id,
+            self.operation,
+            self.forwarding_ticket,
+            self._has_already,
+            self._count,
+        )
+        turn = await self._forwarding.next_turn(stripe, self._forwarders)
+        return turn if self._forwarders() else None
+
+    def _forwarders(self) -> tuple[NodeID, ...]:
+        """The holders, until the upload fails or is cancelled."""
+        return () if self._outcome.done() or self.forwarding_ticket is None else self.holders
+
+    def _begin_turn(self, turn: Turn, stripe: EncodedStripe) -> None:
+        self._send_batch()
+        self.network.turns.begin(turn, self._now())
+        task = asyncio.create_task(self._forward(turn, stripe))
+        self._turns.add(task)
+        task.add_done_callback(lambda _: self.network.turns.end(turn))
+        task.add_done_callback(self._fail_on_fault)
+        task.add_done_callback(self._turns.discard)
+
+    async def _forward(self, turn: Turn, stripe: EncodedStripe) -> None:
+        assert self._forwarding is not None
+        delivered = await self._forwarding.perform(turn, stripe)
+        for index, node in delivered.items():
+            if node == self.holders[index]:  # if its commit finds the fragment gone, it is sent directly
+                self._left_out.setdefault(node, set()).add(stripe.number)
+        saved_bytes = max(0, len(delivered) - stripe.shape.k) * stripe.shape.slot_bytes
+        self._found_bytes += saved_bytes
+        self.operation.moved(saved_bytes)
+        self._stripes[stripe.number] = stripe
+        self._batches[stripe.number] = [stripe.number]
+        self._perform(self._machine.stripe_ready(stripe.number, len(stripe.fragments), self._now(), delivered))
 
     # -- effects ----------------------------------------------------------------------------------------------------------
 
@@ -448,6 +520,8 @@ class SegmentSender:
         self._perform(self._machine.failed(index, node, failure, self._now()))
 
     def _count(self, sent: int) -> None:
+        if not self._sent_bytes:
+            self._changed.set()  # see `_next_turn`
         self._sent_bytes += sent
         self.on_sent(sent)
 

@@ -22,6 +22,7 @@ from dds.protocol.traffic_reserve import Purpose, Reserves
 from dds.transport.routes import Request, Response, Route, message_response
 from dds.wire.api import CONTENT_REPLY_BYTES_MAX, FOR_REPAIR, ContentReply, TicketReply, TicketRequest, is_metadata, is_upkeep
 from dds.wire.codec import decode
+from dds.wire.forwarding import DELIVERY_PATH, JOIN_PATH
 
 UPLOADS: Final = ("/v1/uploads/{upload}", "/v1/uploads/{upload}/{root}", "/v1/commit", "/v1/commit/paid")
 READS: Final = ("/v1/fragments/{root}", "/v1/read", "/v1/blocks/{cid}", "/v1/edge/read", LEAVES_PATH)
@@ -43,6 +44,7 @@ class Capping:
         """Wrap these before the routes that recognize witnesses and repairers do."""
         guards = {
             **dict.fromkeys(UPLOADS, self._upload),
+            **dict.fromkeys((JOIN_PATH, DELIVERY_PATH), self._upload),
             **dict.fromkeys(READS, self._read),
             "/v1/tickets": self._ticket,
             "/v1/content/{cid}": self._manifests,

@@ -40,6 +40,10 @@ class Traffic:
     def reached(self) -> Cap:
         return cap_reached(self.used_bytes, self.cap_bytes)
 
+    def can_spare(self, size_bytes: int) -> bool:
+        """Whether work that nobody pays for may send this much: only within the first half of the cap."""
+        return not self.cap_bytes or self.used_bytes + size_bytes <= self.cap_bytes // 2
+
     def count_free(self, size_bytes: int) -> None:
         self._new_free_bytes += size_bytes
 

@@ -137,13 +137,21 @@ class Admission:
         """Whether `writer` may commit here under a reservation, or repair a segment. Raises as `check` does."""
         if is_for_repair(ticket):
             return await self._show_repair(writer, identifier, ticket)
+        return Admitted((await self._own_reservation(writer, identifier, ticket)).fragment_bytes_max)
+
+    async def selection(self, writer: NodeID, identifier: bytes, ticket: bytes) -> tuple[Reservation, list[NodeID]]:
+        """Return a reservation of `writer` that names this node, and all its nodes. Raises as `check` does."""
+        reservation = await self._own_reservation(writer, identifier, ticket)
+        return reservation, await self._ledger.node_ids([*reservation.chosen, *reservation.spares])
+
+    async def _own_reservation(self, writer: NodeID, identifier: bytes, ticket: bytes) -> Reservation:
         head, reservation = await self._open(identifier, ticket, writer)
         number = await self._own_number()
         if number not in reservation.chosen and number not in reservation.spares:
             raise PaymentRequired("this node was not selected for the reservation")
         if head.epoch >= reservation.expires_epoch:
             raise PaymentRequired("the reservation has expired", hint="make a new one")
-        return Admitted(reservation.fragment_bytes_max)
+        return reservation
 
     # -- repairs ----------------------------------------------------------------------------------------------------------
 

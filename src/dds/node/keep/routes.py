@@ -229,12 +229,16 @@ class NodeRoutes:
 
     async def _put_fragment(self, request: Request) -> Response:
         peer, upload = _writer(request), _upload(request)
-        root = FragmentRoot(_hex(request.params["root"], ID_BYTES, "fragment root"))
+        root = FragmentRoot(parse_hex(request.params["root"], ID_BYTES, "fragment root"))
         (fragment,) = await receive_fragment(request)
+        await self.stage(peer, upload, root, fragment)
+        return Response(201)
+
+    async def stage(self, peer: NodeID, upload: UploadID, root: FragmentRoot, fragment: Buffer | ImageBuffer) -> None:
+        """Stage one fragment as this peer's, within its quota."""
         if not fragment:
             raise InputError("a fragment must not be empty")
         await self._stage(peer, upload, [fragment], partial(self._service.stage, peer, upload, root, fragment))
-        return Response(201)
 
     async def _post_fragments(self, request: Request) -> Response:
         peer, upload = _writer(request), _upload(request)
@@ -274,7 +278,7 @@ class NodeRoutes:
             await self._note_payers({peer})
         return self._quota.is_payer(peer)
 
-    async def _discard(self, peer: NodeID, upload: UploadID) -> None:
+    async def discard(self, peer: NodeID, upload: UploadID) -> None:
         mark = self._quota.mark(peer, upload)
         left = await self._run(self._service.discard, peer, upload)
         self._quota.correct(peer, upload, left, mark)
@@ -287,7 +291,7 @@ class NodeRoutes:
                 others = self._quota.in_the_way(peer, upload, wanted, self._now(), before=before)
                 if not await self._note_payers({owner for owner, _ in others}):
                     for other in others:
-                        await self._discard(*other)
+                        await self.discard(*other)
                     return
 
     async def _note_payers(self, keys: set[NodeID]) -> bool:
@@ -310,7 +314,7 @@ class NodeRoutes:
         return message_response(StagedReply(list(roots)))
 
     async def _delete_upload(self, request: Request) -> Response:
-        await self._discard(_writer(request), _upload(request))
+        await self.discard(_writer(request), _upload(request))
         return Response(200)
 
     async def _commit(self, request: Request, message: CommitRequest) -> CommitReply | CommitAnswer:
@@ -391,7 +395,7 @@ class NodeRoutes:
         return HoldingReply(await self._run(self._service.holding, message.segments))
 
     async def _get_fragment(self, request: Request) -> Response:
-        root = FragmentRoot(_hex(request.params["root"], ID_BYTES, "fragment root"))
+        root = FragmentRoot(parse_hex(request.params["root"], ID_BYTES, "fragment root"))
         # Size and bytes in one call to the pool, since for a small fragment the calls are most of the cost.
         size, body = await self._run(self._service.read_asked, root, partial(requested_span, request.headers))
         self._count(request, root, len(body))
@@ -450,7 +454,7 @@ def _root_wanted(request: Request) -> Blocks:
 
 
 def _fragment_wanted(request: Request) -> Fragments:
-    return Fragments([(FragmentRoot(_hex(request.params["root"], ID_BYTES, "fragment root")), 1)])
+    return Fragments([(FragmentRoot(parse_hex(request.params["root"], ID_BYTES, "fragment root")), 1)])
 
 
 def _ranges_wanted(request: Request) -> Fragments:
@@ -469,10 +473,10 @@ def _writer(request: Request) -> NodeID:
 
 
 def _upload(request: Request) -> UploadID:
-    return UploadID(_hex(request.params["upload"], UPLOAD_ID_BYTES, "upload identifier"))
+    return UploadID(parse_hex(request.params["upload"], UPLOAD_ID_BYTES, "upload identifier"))
 
 
-def _hex(text: str, length: int, what: str) -> bytes:
+def parse_hex(text: str, length: int, what: str) -> bytes:
     try:
         raw = bytes.fromhex(text) if len(text) == 2 * length and text.isascii() else b""
     except ValueError:

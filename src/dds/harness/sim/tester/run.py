@@ -32,6 +32,7 @@ from dds.harness.sim.tester.deletions import Deletions
 from dds.harness.sim.tester.errands import ERRANDS, Errands
 from dds.harness.sim.tester.expiry import Expiry
 from dds.harness.sim.tester.faults import Faults
+from dds.harness.sim.tester.forwarding import FORWARDED_PUT, FORWARDED_PUT_CHANCE, forwarded_put
 from dds.harness.sim.tester.history import History
 from dds.harness.sim.tester.hosts import HostChanges
 from dds.harness.sim.tester.invariants import Invariants
@@ -276,8 +277,10 @@ class Run:
                 await disasters.blackout(may_claim=self._rules >= Rules.V9)
             elif story == PAID_READ or (self._is_unguided and users.stream(PAID_READ).random() < PAID_READ_CHANCE):
                 await paid_read(users)
-            elif random.random() < LAST_LOSSES_CHANCE:
+            elif story != FORWARDED_PUT and random.random() < LAST_LOSSES_CHANCE:
                 await disasters.stated_losses()
+            elif story == FORWARDED_PUT or (self._is_unguided and users.stream(FORWARDED_PUT).random() < FORWARDED_PUT_CHANCE):
+                await forwarded_put(users)
         invariants.check_sums()
 
     def _draw_more(self) -> None:
@@ -507,7 +510,7 @@ class Run:
         erasing = {story: getattr(self._erasures, story) for name in features for story in ERASURES.get(name, ())}
         self._alone = (*self._alone, *erasing.values())
         if story := self._options.story:
-            comes_later = self._chosen_chore or story in (PAID_READ, *ERRANDS, *PRELUDES)
+            comes_later = self._chosen_chore or story in (FORWARDED_PUT, PAID_READ, *ERRANDS, *PRELUDES)
             weights = [(erasing.get(story) or getattr(teller, "put" if comes_later else story), 1)]
             self._traffic = None
         elif not 0 < self._options.steps <= STEPS[1] and self._users.aside(ERASURES_CHANCE):

@@ -28,6 +28,7 @@ REGION_DELAY_S: Final = 0.001  # one way, within a region
 BYTES_PER_S: Final = 50e6
 JITTER: Final = 0.3  # the largest fraction of the delay
 GARBLED_BYTES_MIN: Final = 8192
+PACKET_S: Final = 0.02  # how long one connection has a limited uplink to itself
 FIRST_FREE_PORT: Final = 20_000
 _TCP_INFO: Final = struct.Struct("=68xI48xQQ12xI")
 
@@ -168,6 +169,7 @@ class Connection:
         self._network, self._process = network, process
         self._receiver: Receiver | None = None
         self._sent: deque[Callable[[], None]] = deque()
+        self._queued: deque[memoryview] = deque()  # for a limited uplink
         self._unread: deque[memoryview] = deque()
         self._is_reading = self._has_ended = False
         self._last_s = 0.0
@@ -184,9 +186,33 @@ class Connection:
 
     def write(self, data: Buffer) -> None:
         if self.is_open and len(data):
-            is_garbled = self.is_server and self._process.machine.garbles and len(data) >= GARBLED_BYTES_MIN
+            machine = self._process.machine
+            is_garbled = (machine.garbles if self.is_server else machine.garbles_requests) and len(data) >= GARBLED_BYTES_MIN
             copy = memoryview(_garbled(data) if is_garbled else bytes(data))
-            self._send(len(copy), lambda: self.peer._arrived(copy))
+            if self._queued:
+                self._queued.append(copy)
+            elif machine.up_bytes_per_s and machine is not self.peer._process.machine:
+                self._queued.append(copy)
+                self._queue_packet()
+            else:
+                self._send(len(copy), lambda: self.peer._arrived(copy))
+
+    def _queue_packet(self) -> None:
+        """Each connection has one packet in its uplink's queue, so they share it equally. Closing drops the rest."""
+        machine = self._process.machine
+        rate = machine.up_bytes_per_s or BYTES_PER_S
+        packet = self._queued[0][: max(1, int(rate * PACKET_S))]
+        machine.up_busy_until_s = max(machine.up_busy_until_s, self._network.scheduler.now_s) + len(packet) / rate
+        machine.sent_bytes += len(packet)
+
+        def leave() -> None:
+            if rest := self._queued.popleft()[len(packet) :]:
+                self._queued.appendleft(rest)
+            self._send(len(packet), lambda: self.peer._arrived(packet))
+            if self._queued and self.is_open:
+                self._queue_packet()
+
+        self._network.send(machine, machine, machine.up_busy_until_s, leave)
 
     def pause_reading(self) -> None:
         self._is_reading = False

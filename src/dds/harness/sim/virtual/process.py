@@ -108,6 +108,10 @@ class Machine:
     is_connected: bool = True
     garbles: bool = False  # it alters the larger replies that it sends
     processes: list[Process] = field(default_factory=list)
+    garbles_requests: bool = False  # it alters the larger requests that it sends
+    up_bytes_per_s: float = 0.0  # of its uplink, which its connections share; 0: unlimited
+    up_busy_until_s: float = 0.0
+    sent_bytes: int = 0  # over that uplink, while it was limited
 
 
 class _Task(asyncio.Task[T]):
