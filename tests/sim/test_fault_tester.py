@@ -16,6 +16,8 @@ from dds.harness.sim import tester
 from dds.harness.sim.tester._outcomes import check_refusal, rarely_successful
 from dds.harness.sim.tester.history import Violation
 from dds.harness.sim.tester.oracle import Object, Promises, Register, instant
+from dds.harness.sim.tester.preludes.table import PRELUDES
+from dds.harness.sim.tester.run import ERRAND_SEEDS, prelude_of
 
 ROOT = Path(__file__).parents[2]
 READ_ONLY = """
@@ -90,6 +92,18 @@ def test_what_has_expired_is_revived_when_its_owner_returns():
 def test_a_download_beyond_the_allowance_stays_within_its_quote():
     done = sim("--seed", "17", "--story", "paid_read", "--steps", "1")
     assert done.returncode == exits.OK and "exceeds today's free allowance" in done.stdout, done.stdout + done.stderr
+
+
+@pytest.mark.parametrize("name", ["stake_by_hand", "false_proofs", "one_disk_of_two", "deleted_bucket"])
+def test_a_prelude_has_its_outcome(name):
+    done = sim("--story", name, "--steps", "1")
+    assert done.returncode == exits.OK and "the prelude is over" in done.stdout, done.stdout + done.stderr
+
+
+def test_any_200_consecutive_seeds_play_each_prelude_twice():
+    for first in range(ERRAND_SEEDS):
+        played = Counter(prelude.name for seed in range(first, first + 200) if (prelude := prelude_of(seed)))
+        assert min(played[name] for name in PRELUDES) >= 2
 
 
 def test_uploads_outlast_their_gateways():

@@ -15,7 +15,8 @@ from dds.harness.sim.tester.users import Users, require
 from dds.harness.sim.tester.world import HOUR_S, PORT, Host
 from dds.ledger.versions import Rules
 
-SETTLE_S: Final = 20.0  # far longer than an approved change takes
+SETTLE_S: Final = 20.0  # longer than an approved change takes between nearby machines
+MOVED_S: Final = 60.0  # users are told to try again after this
 LAPSED_S: Final = 3 * HOUR_S
 
 Operator = tuple[Host, tuple[str, ...]]  # the home that has its key, and the options that select it
@@ -122,7 +123,10 @@ class HostChanges:
         return iter(found)
 
     async def _present(self) -> str:
-        (host,) = require(await self._world.dds(self._world.founder, "ledger hosts")).results[0]["hosts"]
+        if not (shown := await self._world.dds(self._world.founder, "ledger hosts")).ok:
+            await asyncio.sleep(MOVED_S - SETTLE_S)
+            shown = require(await self._world.dds(self._world.founder, "ledger hosts"))
+        (host,) = shown.results[0]["hosts"]
         return str(host["address"])
 
     async def _require_host(self, address: str, otherwise: str) -> None:

@@ -199,7 +199,10 @@ class Objects:
         own = [each for each in user.promises.objects.values() if each.content and each.only_listed_in in (None, home.disk)]
         if chosen is not None:
             adopted, write = self._begin(user, users.write({}, "renewed"), chosen.files)
-        what, is_valid = ("--all", bool(own)) if chosen is None else (chosen.content, _is_payable(chosen, user))
+        has_lapsed = user.promises.has_lapsed(self._world.now_ms())  # then nodes may have deleted it
+        what, is_valid = (
+            ("--all", bool(own) and not has_lapsed) if chosen is None else (chosen.content, _is_payable(chosen, user))
+        )
         answer = await users.dds(home, "renew", what, "--term", users.term(), "--yes", is_valid=is_valid)
         rows = {row["content"]: row for each in answer.results for row in each["contents"] if not row["problem"]}
         if chosen is not None and what in rows:

@@ -239,7 +239,9 @@ class Run:
         if (self._is_watched or self._prelude) and not (is_long or self._options.steps):
             steps //= 2
         steps -= THEME_STEPS * bool(self._theme)
-        if self._opening is not None:
+        if world.archives:  # the other steps take every node for a storage node
+            operations = [Objects(users).put, Objects(users).remove, Objects(users).renew]
+        elif self._opening is not None:
             await self._begin(self._opening)
         world.history.counts["long runs"] += steps >= LONG_STEPS[0]
         if {"bucket", "growth", "ledger-restore"} <= {*self._features, *self._kinds} and random.random() < 2 / 3:
@@ -366,7 +368,8 @@ class Run:
         world.operators = random.choice(OPERATORS) * ("hosts" not in self._kinds)  # there a minority tries first
         params: dict[str, int] = {}
         if (prelude := self._prelude) is not None:
-            nodes = prelude.nodes
+            nodes = prelude.nodes + prelude.archives
+            world.archives = prelude.archives
             rules = int(prelude.rules)
             params |= prelude.params
             self._rules = rules if rules >= Rules.V9 else NEWEST  # such a prelude waits for the upgrade
@@ -395,7 +398,7 @@ class Run:
             await world.dds(users.all[0].homes[0], "put", users.write({"": bytes(SAMPLE_BYTES)}, "sample"), "--explain")
         )
         users.losses_survived = min(told.results[0]["losses_survived"], STANDARD.m)  # a wide put may fall back to standard
-        users.losses_survived = min(users.losses_survived, outage_geometries(len(world.nodes))[-1].m)
+        users.losses_survived = min(users.losses_survived, outage_geometries(len(world.nodes) - world.archives)[-1].m)
         if world.founding_nodes == NODES_MIN:  # a known gap: users are told 2, but a head with 3 holders needs 2 of them
             users.losses_survived = 1
         if len(world.nodes) < STANDARD.n and "objects" in self._features and self._random.random() < 2 / 3:

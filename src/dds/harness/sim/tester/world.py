@@ -153,6 +153,7 @@ class World:
         self.nodes: list[Host] = []  # in the order of their creation
         self.founding_nodes = 0
         self.operators = 0  # that share the founding nodes; 0: each has its own
+        self.archives = 0  # of the founding nodes, the last so many are archive nodes
         self.steps: list[asyncio.Task[None]] = []  # that overlap with later ones
         self.steps_begun = self.steps_running = 0
         self.skipped_epochs: list[range] = []
@@ -206,6 +207,8 @@ class World:
         private_directory(host.home.root)
         key = load_or_create_key(private_directory(host.home.node.root) / host.home.node.key_file.name)
         roles: tuple[Role, ...] = ("ssn", "witness") if number < WITNESSES else ("ssn",)
+        if self.founding_nodes - self.archives <= number < self.founding_nodes:
+            roles = ("asn",)
         labels = host.machine.region, self.operator_of(number), f"subnet-{number}"
         return Member(host.name, id_text(key.public), *labels, roles, f"{host.machine.ip}:{PORT}")
 

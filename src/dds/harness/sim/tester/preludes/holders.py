@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import sqlite3
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -24,6 +26,7 @@ from dds.node.audit import auditor
 from dds.node.keep.service import NodeService
 from dds.primitives.errors import NotFoundError, StorageError
 from dds.primitives.money import share_ppm
+from dds.primitives.units import MIB
 from dds.storage.disk.fileops import FileOps
 from dds.storage.homes.keyfile import load_key
 from dds.wire.audit import LeafStatement
@@ -205,8 +208,10 @@ class Holders(Stage):
         await self._faults.ledger_restored()
         user = self._users.all[0]
         stored = await self._store(user, self._file(), *YEAR)
+        await self._append([b"lost", b"orphaned"])
         await asyncio.sleep(NOTICED_S)
         await self._faults.end()
+        await self._restart_log()
         for host in self._world.nodes:
             await self.dds(host, "node rollback", "--accept")
         await self._world.leap(8 * DAY_S)
@@ -219,6 +224,29 @@ class Holders(Stage):
         user, _ = await self._newcomer(is_backed_up=False)
         stored = await self._store(user, self._file(LARGE_BYTES[3]), *self._narrow(k), *YEAR)
         return stored, await self._holders(stored)
+
+    async def _append(self, records: list[bytes]) -> None:
+        """Begin the founder's log, which nobody recovers. It must then have exactly these records."""
+
+        async def append() -> None:
+            async with open_client(self._world.founder.home) as client:
+                await client.logs.keep(key := client.logs.key("events", room_bytes=MIB))
+                log = await client.logs.open(key)
+                for each in records:
+                    await log.append(each)
+                found = [each.data for each in await log.replay()]
+                expect(found == records, f"a new log has the records {found}")
+
+        await self._script(self._world.founder, append())
+
+    async def _restart_log(self) -> None:
+        self._note("all nodes lose the first batch of a log that the ledger has forgotten")
+        for host in self._world.nodes:
+            self._world.power_off(host)
+            with closing(sqlite3.connect(host.home.node.root / "logs.sqlite")) as db, db:
+                db.execute("DELETE FROM batches WHERE instr(body, ?)", (b"lost",))
+        await self._start(*self._world.nodes)
+        await self._append([b"new"])
 
     def _switch_off(self, host: Host) -> None:
         self._note(f"{host.name} is switched off")

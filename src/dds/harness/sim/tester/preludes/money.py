@@ -25,7 +25,7 @@ LARGE_DISK_TIB: Final = 11  # needs more than the least bond
 
 
 class Money(Stage):
-    async def gift(self) -> None:
+    async def _gift(self) -> None:
         """Two people use one invitation."""
         world = self._world
         tokens = self._random.randint(1, 50)
@@ -38,8 +38,9 @@ class Money(Stage):
             expect(await self._balance(home) == due, f"the {name} does not have {due} after joining")
 
     async def stake_by_hand(self) -> None:
-        """A node is registered step by step, and then gets a disk that its stake does not cover."""
+        """People join by invitation. A node is registered step by step, and gets a disk that its stake does not cover."""
         world = self._world
+        await self._gift()
         member = world.new_node()
         host = world.nodes[-1]
         world.configure_node(host, member)

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from dds.erasure.geometry import ARCHIVE_SMALL
 from dds.harness.sim.tester.preludes.holders import DOWN_EPOCHS, GONE_EPOCHS, Holders
 from dds.harness.sim.tester.preludes.money import FREE_TRAFFIC_BYTES, Money
 from dds.harness.sim.tester.preludes.stage import Stage
@@ -22,6 +23,7 @@ class Prelude:
     nodes: int = 3
     rules: int = NEWEST
     params: Mapping[str, int] = field(default_factory=dict)  # that differ from production
+    archives: int = 0  # further nodes
     excludes: str = ""  # a feature
 
     @property
@@ -31,13 +33,13 @@ class Prelude:
     @property
     def allows_faults(self) -> bool:
         """The random faults assume production's periods, and that nothing is damaged yet."""
-        return not self.params and self.stage is not Holders
+        return not (self.params or self.archives) and self.stage is not Holders
 
 
 _IMPATIENT: Final = {"down_epochs": DOWN_EPOCHS}
 _UPGRADING: Final = {"unbonding_epochs": UPGRADE_EPOCHS, "evidence_epochs": UPGRADE_EPOCHS}
 _ALL: Final = (
-    Prelude(Money, Money.gift),
+    Prelude(Terms, Terms.archived_repack, 4, Rules.V9, archives=ARCHIVE_SMALL.n),
     Prelude(Holders, Holders.dead_holder, 4, params=_IMPATIENT),
     Prelude(Terms, Terms.endow_contract),
     Prelude(Stores, Stores.deleted_bucket),

@@ -9,7 +9,8 @@ from typing import Final
 from dds.client.objects.removal import end_rent
 from dds.client.payment.books import read_books
 from dds.client.session import open_client
-from dds.harness.sim.tester.changes import EXIT_S
+from dds.erasure.geometry import ARCHIVE_SMALL
+from dds.harness.sim.tester.changes import EXIT_S, WIDENING_EPOCHS
 from dds.harness.sim.tester.errands import DAEMON_ROUND_S
 from dds.harness.sim.tester.objects import SLOW_UPLINK
 from dds.harness.sim.tester.oracle import Object, Site
@@ -17,6 +18,7 @@ from dds.harness.sim.tester.preludes.stage import YEAR, Stage, expect
 from dds.harness.sim.tester.sites import Sites
 from dds.harness.sim.tester.users import LARGE_BYTES, require
 from dds.harness.sim.tester.world import DAY_S, HOUR_S, Host
+from dds.ledger.records import Course
 from dds.node.keep.manifest_keeper import ROUND_S
 from dds.primitives.amounts import parse_duration_ms
 from dds.primitives.cid import parse_cid
@@ -116,6 +118,23 @@ class Terms(Stage):
         with self._overtaking((Reencode,), top_up):
             await self.dds(home, "tier upgrade", "--yes")
         await self.dds(home, "tier move", moving.content, "--to", "custom", "-k", 2, "-m", 2, "--term", "3y", "--yes")
+
+    async def archived_repack(self) -> None:
+        """Nodes have archived a segment, of which a part is then removed. Only the user's own contract may go on paying."""
+        user, home = await self._newcomer(is_backed_up=False)
+        write_client_config(home.home.config_file, replace(home.home.client_config(), archive=str(ARCHIVE_SMALL)))
+        files = {name: self._random.randbytes(LARGE_BYTES[1]) for name in "ab"}
+        whole = await self._store(user, files, *self._narrow(), *YEAR)
+        await self._store(user, {"a": files["a"]}, *self._narrow(), *YEAR)
+        await self.dds(home, "tier auto", "--budget", 1, "--after", 1, "--rent-limit", 300, "--yes")
+        for _ in range(WIDENING_EPOCHS):
+            await self._world.leap(HOUR_S)
+            await asyncio.sleep(EXIT_S)
+        expect(self._world.history.counts["ledger: segment-moved"] > 0, "an unread object is not archived")
+        await self._remove(user, home, whole)
+        await self.dds(home, "compact", "--purge", "--yes")
+        for segment in self._ledger.segments():
+            expect(sum(each.course != Course.LEAVING for each in segment.sponsors) <= 1, "a repacked segment is paid twice")
 
     async def first_rules(self) -> None:
         """A ledger begins under rules 1. What was promised then must hold under the newest."""
