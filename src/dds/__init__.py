@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     )
     from dds.api.sync import SyncClient, SyncFile
     from dds.api.undo import RemovedContent, Restored
-    from dds.client.results import Progress
+    from dds.client.results import Progress, UnfinishedPut
     from dds.primitives.errors import (
         ConfigError,
         CorruptError,
@@ -69,7 +69,7 @@ __all__ = [
     "LinkDown", "LocalError", "Moved", "NoEntryError", "NotEnoughFragments", "NotEnoughNodes", "NotFoundError",
     "PaymentRequired", "PrivateError", "Progress", "Published", "Quote", "RemoteError", "RemovedContent", "Renewed", "Repaired",
     "Restored", "SourceChangedError", "Sponsorship", "Stat", "StorageError", "Stored", "SyncClient", "SyncFile",
-    "UnavailableError", "UnsupportedVersion", "__version__",
+    "UnavailableError", "UnfinishedPut", "UnsupportedVersion", "__version__",
 ]  # fmt: skip
 
 # Searched in this order, the cheapest import first.

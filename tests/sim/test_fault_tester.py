@@ -26,7 +26,7 @@ READ_ONLY = """
     market price, market quote, node earnings, node status, placement explain, plan, policy check, policy explain,
     policy show, s3 key list, s3 key show, s3 list, site history, site list, stake show, stat, tier log, tier status, top,
     verify-evidence, version, wallet list, wallet show, node workers, daemon workers,
-    gateway users, ledger hosts, node page
+    job list, gateway users, ledger hosts, node page
 """
 LEFT_OUT = {
     "it starts or stops processes, which the tester does itself on the same code": """
@@ -42,6 +42,7 @@ LEFT_OUT = {
     "it gives up a promise on purpose": "catalog off, node refuse",
     "it is one transaction, which the ledger's property tests draw at random": """
         stake retire""",
+    "it needs a put of many segments, which test_put_jobs.py plays": "job abandon",
     "it adds each file with the same call as an upload": "gateway import",
     "it changes a setting of the store through the same commit as an object": "s3 key add, s3 key revoke",
 }

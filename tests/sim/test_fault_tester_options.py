@@ -54,6 +54,7 @@ LEFT_OUT = {
         "s3 run": "--read-limit",
         "sponsor": "--edge --edge-share",
     },
+    "it needs several versions of one path, which test_put_jobs.py plays": {"put": "--keep-key"},
     "it needs ledger rules 1": {"endow": "--spend"},
     "it only fills in an operator's transaction": {
         "ledger vote": "--withdraw --against",

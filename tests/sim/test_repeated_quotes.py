@@ -10,7 +10,7 @@ from dds.client.payment.put_payment import PutPayment
 from dds.client.write.dedup import Reuse
 from dds.erasure.segment_builder import SegmentBuilder
 from dds.harness.sim.tester.world import DAY_S
-from dds.primitives.errors import UnavailableError
+from dds.primitives.errors import LinkDown
 from dds.primitives.ids import id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import format_tokens
@@ -135,7 +135,7 @@ async def a_resumed_put_pays_for_the_rest(world):
     async def reserve(payment, *args):
         await asyncio.sleep(5)
         if payment.spent.segments:
-            raise UnavailableError("the ledger is gone")
+            raise LinkDown("the network is unreachable")
         return await working(payment, *args)
 
     SegmentBuilder.__init__.__kwdefaults__["stripes_max"] = 2

@@ -33,6 +33,7 @@ class Options(TypedDict, total=False):
     segment: bool
     private: bool
     key_of: str | None
+    keep_key: bool | None
     reread: bool
     preserve_mode: bool
     preserve_mtime: bool
@@ -41,6 +42,7 @@ class Options(TypedDict, total=False):
 _OPTION_TYPES: Final[dict[str, tuple[type, str]]] = {
     **dict.fromkeys(("class_name", "chunker", "ack", "dedup", "key_of"), (str, "a string")),
     **dict.fromkeys(("k", "m"), (Integral, "an integer")),
+    "keep_key": (bool, "True or False"),
     "exclude": (Iterable, "a list of patterns"),
 }
 

@@ -11,6 +11,7 @@ replace the ContentID. This module is a thin layer over client/session.py; sync.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 import warnings
@@ -59,7 +60,7 @@ from dds.client import session as core
 from dds.client.links import link_text, parse_path
 from dds.client.named_links import find_name
 from dds.client.read.opened import OpenedContent
-from dds.client.results import Progress
+from dds.client.results import Progress, UnfinishedPut
 from dds.content.names import default_name
 from dds.primitives.amounts import parse_rate
 from dds.primitives.cid import CID
@@ -217,6 +218,19 @@ class Client:
         if found.no_offer:
             raise InputError(found.no_offer)
         return quote_of(found)
+
+    async def jobs(self) -> list[UnfinishedPut]:
+        """List the puts of this home that are running, or that the same `put` would resume."""
+        from dds.client.write.unfinished import unfinished_puts
+
+        return await asyncio.to_thread(unfinished_puts, self._opened()[0].catalog)
+
+    async def abandon(self, source: str | PathLike[str]) -> None:
+        """Give up the unfinished put of a path, and stop paying for its data. Raises InputError if it has none, or it runs."""
+        from dds.client.write.unfinished import abandon_put
+
+        client = self._opened()[0]
+        await abandon_put(client.network, client.catalog, local_path(source))
 
     async def renew(self, *contents: str, term: str = "", max_cost: str | int | None = None) -> list[Renewed]:
         """Extend each object's paid term by `term` ("90d", "5y"; default 30 days). Content that others published is added to

@@ -40,6 +40,7 @@ from dds.api.results import (
 )
 from dds.api.shutdown import abandon, at_end
 from dds.api.undo import RemovedContent, Restored
+from dds.client.results import UnfinishedPut
 from dds.primitives.errors import InputError
 from dds.primitives.units import KIB
 from dds.storage.homes.home import home_path
@@ -244,6 +245,14 @@ class SyncClient:
     def quote(self, source: Source, *, name: str = "", **options: Unpack[Options]) -> Quote:
         """As `Client.quote`."""
         return self._run(self._client.quote(source, name=name, **options))
+
+    def jobs(self) -> list[UnfinishedPut]:
+        """See `Client.jobs`."""
+        return self._run(self._client.jobs())
+
+    def abandon(self, source: str | os.PathLike[str]) -> None:
+        """See `Client.abandon`."""
+        self._run(self._client.abandon(source))
 
     def renew(self, *contents: str, term: str = "", max_cost: str | int | None = None) -> list[Renewed]:
         """As `Client.renew`."""

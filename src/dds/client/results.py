@@ -59,6 +59,7 @@ class PutOptions:
     owner: str = ""  # with `role`: the site or store
     preserve_mode: bool = False  # store permission bits; like the next, it changes the ContentID
     preserve_mtime: bool = False  # store modification times
+    keep_key: bool | None = None  # whether private versions of this path share one key from now on; None: as chosen before
 
 
 def noted_class(options: PutOptions, stored_as: str) -> str:
@@ -131,6 +132,20 @@ class PutResult:
             *(f"{printable(path)} changed while it was read, so its stored copy may be inconsistent" for path in self.changed),
             *(f"{printable(path)} vanished before it was read, and is not stored" for path in self.vanished),
         ]
+
+
+@dataclass(frozen=True, slots=True)
+class UnfinishedPut:
+    """Sizes are approximate, and exclude redundancy. Times are Unix times."""
+
+    path: str
+    private: bool
+    running: bool
+    done_bytes: int
+    total_bytes: int
+    began_ms: int
+    active_ms: int
+    expires_ms: int  # it is abandoned then, unless it has run again
 
 
 @dataclass(frozen=True, slots=True)

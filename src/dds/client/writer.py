@@ -53,6 +53,17 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
+def _with_key_choice(options: PutOptions) -> PutOptions:
+    """A choice of key makes the put private."""
+    if options.keep_key is None:
+        return options
+    if options.private is False:
+        raise InputError("--keep-key and --new-key need private content", hint="omit --public (in Python: private=False)")
+    if not options.keep_key and options.key_of is not None:
+        raise InputError("--new-key cannot be combined with --key-of", hint="remove one of the two options")
+    return replace(options, private=True)
+
+
 class ContentWriter(Reader):
     """Stores content through one session's connections. Use `open_client`."""
 
@@ -212,13 +223,13 @@ class ContentWriter(Reader):
             NotEnoughNodes: too few nodes accepted their fragments. Running it again resumes.
         """
         from dds.client.stores.posts.choice import groupable_bytes
-        from dds.client.write.changing_source import again_if_changed
         from dds.client.write.class_choice import check_exclusions
+        from dds.client.write.job import Job
         from dds.client.write.slow_paths import warn_if_chunking_is_slow
         from dds.content.chunking import FASTCDC
         from dds.wire.log import LOGGED_CLASS
 
-        options = options or PutOptions()
+        options = _with_key_choice(options or PutOptions())
         await check_exclusions(source, options)
         if options.chunker == FASTCDC:
             warn_if_chunking_is_slow()
@@ -226,7 +237,7 @@ class ContentWriter(Reader):
         size = groupable_bytes(source, options) if self.network.configured_ledger() else 0
         may_post, may_pay = (False, False) if size else await self._log.may_post(options)
 
-        async def attempt() -> PutResult:
+        async def attempt(confirm: Confirm) -> PutResult:
             if size and isinstance(opened, Path):
                 return await self._groups.put(opened, size, options, progress, confirm, salt)
             if may_post:
@@ -234,10 +245,16 @@ class ContentWriter(Reader):
             return await self.storing.put(opened, options, progress, total_bytes, confirm, salt)
 
         with readable(source) as opened:
-            result = await again_if_changed(attempt, opened, options)
-        if isinstance(opened, Path) and not opened.is_relative_to(self._home.spool_dir):
+            path = opened if isinstance(opened, Path) and not opened.is_relative_to(self._home.spool_dir) else None
+            if path is None and options.keep_key:
+                raise InputError("only a file or directory can keep its key", hint="use --key-of (in Python: key_of)")
+            if path is not None:
+                result = await Job(self._catalog.jobs, path, options).run(self.keys, confirm, attempt)
+            else:
+                result = await attempt(confirm)
+        if path is not None:
             with suppress(DDSError):  # it is stored, and an unknown source is safe
-                await asyncio.to_thread(self._catalog.sources.note, result.content, opened)
+                await asyncio.to_thread(self._catalog.sources.note, result.content, path)
         if not result.on_network:
             return result
         if result.class_name != LOGGED_CLASS:
@@ -329,7 +346,7 @@ class ContentWriter(Reader):
         """
         from dds.client.write.class_choice import check_exclusions
 
-        options = options or PutOptions()
+        options = _with_key_choice(options or PutOptions())
         await check_exclusions(source, options)
         may_post, may_pay = await self._log.may_post(options)
         if may_post:

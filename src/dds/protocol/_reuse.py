@@ -20,11 +20,11 @@ def absent_max(m: int) -> int:
 def is_strong(record: EncodingRecord, wanted: Geometry, *, may_narrow: bool) -> bool:
     """Whether it survives as many losses as `wanted` and, unless wider in class wide, as large a share of its holders.
 
-    `may_narrow`: class standard will do too, and class small with as much parity. The default moves between them and others
-    with the nodes that are online.
+    `may_narrow`: the classes standard and small will do too. The default moves between them and others with the nodes that
+    are online, and widening stored data needs no upload.
     """
     m, is_wide = record.loss_tolerance, wanted == WIDE_SHORT and record.class_name == WIDE_CLASS
-    if may_narrow and record.class_name == SMALL_CLASS and m >= wanted.m:
+    if may_narrow and record.class_name == SMALL_CLASS:
         return True
     accepted = (wanted, STANDARD) if may_narrow else (wanted,)
     return any(m >= each.m and (is_wide or m * each.n >= each.m * record.width) for each in accepted)
@@ -39,5 +39,5 @@ def weakness_notes(segments: Sequence[tuple[Geometry, int]], m: int) -> list[str
             f"content survives fewer than {m} losses. '--dedup off' stores a new copy"
         )
     if narrow := [each for each, _ in segments if each.m < m]:
-        notes.append(f"reused data stays at {min(narrow, key=lambda each: each.m)}. '--dedup off' stores a wider copy")
+        notes.append(f"reused data stays at {min(narrow, key=lambda each: each.m)}. 'dds tier upgrade' widens it")
     return notes

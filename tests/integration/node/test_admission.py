@@ -81,7 +81,11 @@ def test_a_reservation_serves_one_share_at_a_node(books: LedgerDesk, second: tup
 
 
 def test_an_old_ticket_does_not_hold(books: LedgerDesk) -> None:
-    assert tried(books, (WRITER, b"stripes", 0, b"encoding"), late_epochs=1) == ["the ticket is too old"]
+    assert tried(books, (WRITER, b"stripes", 0, b"encoding"), late_epochs=2) == ["the ticket is too old"]
+
+
+def test_the_newest_head_of_an_idle_ledger_makes_a_ticket(books: LedgerDesk) -> None:
+    assert tried(books, (WRITER, b"stripes", 0, b"encoding"), late_epochs=1) == [FRAGMENT]
 
 
 def test_a_ticket_shown_before_anything_is_staged_uses_nothing_up(books: LedgerDesk) -> None:

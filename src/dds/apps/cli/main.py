@@ -34,7 +34,7 @@ _EPILOG: Final = "\n\n".join(
 DAILY: Final = ("put", "publish", "get", "list", "stat", "renew", "rm", "doctor")
 SECTIONS: Final = {  # the headings of `dds --help`
     "Transfer": ("put", "publish", "get", "ls", "cid", "import", "export", "gateway", "s3", "cache"),
-    "Your content": ("list", "stat", "renew", "rm", "restore", "compact", "index", "site", "catalog", "daemon", "key"),
+    "Your content": ("list", "stat", "renew", "rm", "restore", "compact", "job", "index", "site", "catalog", "daemon", "key"),
     "Durability": ("audit", "repair", "recover", "plan", "policy", "tier", "placement"),
     "Payments": ("wallet", "market", "contract", "endow", "sponsor", "explain", "verify-evidence"),
     "Networks": ("network", "node", "service", "stake", "ledger", "fund", "devnet"),
@@ -86,6 +86,7 @@ GROUPS: Final = {
     "market": "money.market",
     "placement": "ledgers.placement",
     "ledger": "ledgers.ledger",
+    "job": "content.job",
     "site": "content.site",
     "catalog": "content._catalog_check",
     "policy": "content.policy",

@@ -97,6 +97,7 @@ class Check:
     async def run(self) -> CheckResult:
         catalog, now_ms = self.catalog, self.network.now_ms()
         held = await asyncio.to_thread(catalog.keeping.held, now_ms)
+        held |= await asyncio.to_thread(catalog.jobs.resumable_segments, now_ms)
         found = await load_terms(self.network, catalog, self.ledger, await asyncio.to_thread(all_contents, catalog))
         needed, used = {at for each in found.needs.values() for at in each}, await asyncio.to_thread(self._used)
         books, unlocated = await self._sponsored(needed | used | held)

@@ -51,7 +51,7 @@ class Reserved:
 
     id: bytes
     ticket: bytes  # proves the reservation to the nodes
-    proven_s: float  # event loop time at which the ticket was fetched
+    proven_s: float  # Unix time at which the ticket was fetched
     price: int  # per MiB-epoch
     draw: Draw
     bends: tuple[str, ...]

@@ -87,7 +87,7 @@ from dds.wire.segment import EncodingRecord, StripeShape
 
 told = logging.getLogger(TOLD)
 
-TICKET_RENEWED_S: Final = 120.0  # nodes accept a ticket for ten minutes (node/keep/admission.py)
+TICKET_RENEWED_S: Final = 120.0  # nodes accept a ticket for at least ten minutes (node/keep/admission.py)
 SEGMENT_EXISTS: Final = "segment-exists"
 NO_RESERVATION: Final = "no-such-reservation"
 NO_NODES: Final = "not-enough-nodes"
@@ -120,6 +120,7 @@ class PutPayment:
     keeps_end: bool = field(default=False, kw_only=True)  # rules 10: a re-encoding ends exactly when the old one did
     is_dependency: bool = field(default=False, kw_only=True)  # rules 10: the contract's price limit does not apply
     find_missing: Callable[[], Awaitable[Missing | None]] | None = field(default=None, kw_only=True)  # for a repeated put
+    fixed_end: int = field(default=0, kw_only=True)  # what `fix_end` returned for an earlier attempt
     missing: Missing | None = field(default=None, init=False)  # set by `offer` and `begin`, if the quote covers only that
     _payer: Payer = field(init=False)
     _shortens_others: str = field(default="", init=False)
@@ -180,13 +181,18 @@ class PutPayment:
             InputError: it was declined, cannot be paid, or exceeds a spending limit.
         """
         price = self.terms.price + share_ppm(self.terms.price, PRICE_SLACK_PPM)  # an extension adds its own allowance
-        terms = replace(self.terms, epochs=end_epoch - self.terms.epoch, price=price)
+        terms = replace(self.terms, epochs=end_epoch - self.terms.epoch, price=price, fixed_end=0)
         account, contract = await self.ledger.find_many([(ACCOUNTS, self.key.public), (CONTRACTS, terms.contract)])
         funds = self._payer.means(contract, 0 if account is None else account.balance, UnusedReservations())
         offer = terms.offer([*segments_of(self.geometry, packed_bytes), *reused], packed_bytes, *funds, sealed=self.sealed)
         if not self.confirm(replace(offer, keeps_ms=terms.until_ms)):
             raise InputError("the quote was not accepted: the earlier copy stays as it is", hint="accept it with --yes")
         require_within(offer.total)
+
+    def fix_end(self) -> int:
+        """Return the epoch in which the term ends. However long the put takes, reused segments are not paid beyond it."""
+        self._payer.terms = replace(self.terms, fixed_end=self.terms.end_epoch)
+        return self.terms.end_epoch
 
     def add_extension(self, rent: int, fee: int, reserve: int, until_ms: int) -> None:
         """Count what the executor has paid to keep the whole object until that time."""
@@ -286,7 +292,8 @@ class PutPayment:
             price_max=price_max,
             until_ms_min=self.until_ms_min,
         )
-        self._payer.terms = replace(terms, funds=funds)
+        terms = replace(terms, funds=funds, fixed_end=0 if funds is None else self.fixed_end)
+        self._payer.terms = replace(terms, fixed_end=0) if terms.is_half_over(terms.epoch) else terms
         return contract, balance, chain.epoch
 
     # -- new segments -----------------------------------------------------------------------------------------------------
@@ -346,7 +353,7 @@ class PutPayment:
 
     async def ticket(self, reserved: Reserved) -> bytes:
         """Return a ticket that is recent enough for the nodes, however long the upload took."""
-        if _now_s() - reserved.proven_s < TICKET_RENEWED_S:
+        if abs(_now_s() - reserved.proven_s) < TICKET_RENEWED_S:
             return reserved.ticket
         return (await self._prove(reserved.id))[1]
 
@@ -533,4 +540,4 @@ def open_payment(
 
 
 def _now_s() -> float:
-    return asyncio.get_running_loop().time()
+    return wall_clock_ms() / 1000  # the event loop's clock stops while the machine sleeps

@@ -43,6 +43,7 @@ class PutTerms:
     limit: int  # the put's own price limit, or else the contract's
     is_usual_doubtful: bool = False  # the ledger's term is short, and may be left from another home's put
     funds: Funds | None = None  # None before rules 10, when a put pays through its contract's escrow
+    fixed_end: int = 0  # of a long put: the `end_epoch` that it had when it began
 
     @property
     def payers(self) -> set[bytes]:
@@ -74,7 +75,14 @@ class PutTerms:
     @property
     def end_epoch(self) -> int:
         """The first epoch that need not be paid."""
-        return self.epoch + self.epochs
+        return self.fixed_end or self.epoch + self.epochs
+
+    def is_half_over(self, epoch: int) -> bool:
+        return 2 * (self.end_epoch - epoch) < self.epochs
+
+    def epochs_from(self, epoch: int) -> int:
+        """The term of a reused segment that is paid for in `epoch`."""
+        return min(self.epochs, self.fixed_end - epoch) if self.fixed_end > epoch else self.epochs
 
     def cost(self, segments: Sequence[list[StripeShape]], price: int, data_bytes: int = 0, *, sealed: bool) -> PutQuote:
         """Return the cost of these segments for the whole term at market price `price`."""

@@ -38,7 +38,7 @@ def plan_reuse(terms: PutTerms, chain: Chain, segment: Segment | None, reused: R
     books = LedgerSnapshot(terms.params, chain, chain.epoch, payers, {at: segment}, rules=Rules.V10)
     own = [each for each in segment.sponsors if each.contract in payers and not stripes & ~each.stripes]
     ends = [each.end_epoch for each in own]
-    end = max([chain.epoch + terms.epochs + (not own), *ends])  # a new sponsorship begins with the next epoch
+    end = max([chain.epoch + terms.epochs_from(chain.epoch) + (not own), *ends])  # a new sponsorship begins with the next epoch
     wish = Wish(stripes, end, terms.contract)
     return wish, plan_segment(books, at, wish)
 

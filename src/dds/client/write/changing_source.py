@@ -1,19 +1,14 @@
-"""What a put does about a source that changes under it: when it goes on, when it starts again, and what it reports.
+"""What a put does about a source that changes under it: when it goes on, and what it reports. job.py starts it again.
 
 Source: docs/manual/storing.md, "Files that change".
 """
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Awaitable, Callable
 from dataclasses import replace
-from pathlib import Path
 
 from dds.client.results import PutOptions, PutResult
 from dds.content.names import name_text
-from dds.primitives.errors import SourceChangedError
-from dds.runtime.logs import TOLD
 from dds.storage.trees.source import BuiltTree, SourceOptions
 
 
@@ -30,14 +25,3 @@ def with_changes(result: PutResult, tree: BuiltTree) -> PutResult:
     if caveats.outdated.count:
         notes.append(f"directories changed during the put ({caveats.outdated}); put it again to store their new entries")
     return replace(result, changed=changed, vanished=vanished, notes=notes)
-
-
-async def again_if_changed(put: Callable[[], Awaitable[PutResult]], source: object, options: PutOptions) -> PutResult:
-    """Repeat a put once if it cannot go on after a change. The repetition reuses the segments that are paid for."""
-    try:
-        return await put()
-    except SourceChangedError as error:
-        if not isinstance(source, Path) or options.dedup == "off":  # it would pay for everything twice
-            raise
-        logging.getLogger(TOLD).warning("%s, so the source is read again", error.message)
-    return await put()

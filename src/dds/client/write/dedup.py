@@ -80,24 +80,32 @@ class Batch:
 
 
 @dataclass(slots=True)
-class _Known:
-    """A segment on the network that can be reused."""
+class _Usable:
+    """A segment on the network that can be reused. A put keeps thousands, so this omits the encoding record."""
 
-    segment: Segment
+    segment_id: SegmentID
+    geometry: Geometry
     stored: Stored
     is_ours: bool
     stored_sizes: Sequence[int]  # by index row; 4 bytes each
-    verified: set[CID] = field(default_factory=set)  # blocks read back; our own segments need none
-    announcer: bytes = b""
-    changed: bool = False  # not yet saved to the catalog
-    given_up: bool = False
 
     @property
     def entry_count(self) -> int:
         return len(self.stored_sizes)
 
     def place(self, entry: int) -> BlockPlace:
-        return BlockPlace(self.segment.segment_id, entry, self.stored_sizes[entry])
+        return BlockPlace(self.segment_id, entry, self.stored_sizes[entry])
+
+
+@dataclass(slots=True)
+class _Known(_Usable):
+    """One that a hook has led to."""
+
+    segment: Segment
+    verified: set[CID] = field(default_factory=set)  # blocks read back; our own segments need none
+    announcer: bytes = b""
+    changed: bool = False  # not yet saved to the catalog
+    given_up: bool = False
 
 
 class Reuse:
@@ -124,7 +132,7 @@ class Reuse:
         self._network, self._catalog, self._geometry, self._notes = network, catalog, geometry, notes
         self._stored, self._is_default = stored, is_default
         self._hooks, self._resolver, self._fetcher = Hooks(network), Resolver(network), Fetcher(network)
-        self._at_home: dict[SegmentID, asyncio.Task[_Known | None]] = {}
+        self._at_home: dict[SegmentID, asyncio.Task[_Usable | None]] = {}
         self._entry_counts: dict[SegmentID, int] = {}
         self._open: dict[SegmentID, _Known] = {}  # found through hooks, oldest first
         self._learning: dict[tuple[SegmentID, bytes], asyncio.Task[_Known | None]] = {}  # by segment and announcer
@@ -216,7 +224,8 @@ class Reuse:
         """Return the holders of these segments and of those that the put will probably reach, since a version needs most of
         what the previous one did.
         """
-        beside = [each for each in self._catalog.terms.segments_beside(new[0]) if each not in self._at_home]
+        expected = self._stored.surveyed or self._catalog.terms.segments_beside(new[0])
+        beside = [each for each in expected if each not in self._at_home]
         unasked = [each for each in beside if not self._stored.has_answer(each)]
         return self._catalog.holders(list(dict.fromkeys([*new, *unasked[:SEGMENTS_AHEAD_MAX]])))
 
@@ -280,13 +289,11 @@ class Reuse:
                 self._use(known)
                 places[block] = known.place(known.segment.by_cid[block])
 
-    def _use(self, known: _Known) -> None:
-        segment_id, width, m = known.segment.segment_id, known.segment.record.width, known.segment.record.loss_tolerance
-        self.rows[segment_id], self.geometries[segment_id] = (
-            SegmentRow(segment_id, known.stored.holders),
-            Geometry(width - m, m),
-        )
-        self._stored.relied[segment_id] = known.stored.live - (width - m), known.stored
+    def _use(self, known: _Usable) -> None:
+        segment_id = known.segment_id
+        self.rows[segment_id] = SegmentRow(segment_id, known.stored.holders)
+        self.geometries[segment_id] = known.geometry
+        self._stored.relied[segment_id] = known.stored.live - known.geometry.k, known.stored
         self._entry_counts[segment_id] = known.entry_count
         if not known.is_ours:
             self.from_others.add(segment_id)
@@ -434,7 +441,8 @@ class Reuse:
             return None
         is_ours = segment.publisher == self._network.key.public
         sizes = array("I", (entry.stored_bytes for entry in segment.entries or ()))
-        return _Known(segment, stored, is_ours, sizes, announcer=hook.publisher, changed=is_ours)
+        geometry = Geometry(segment.record.width - m, m)
+        return _Known(segment_id, geometry, stored, is_ours, sizes, segment, announcer=hook.publisher, changed=is_ours)
 
     async def _remember(self, known: _Known) -> None:
         """Save a segment to the catalog. For another publisher's segment, only blocks that were read back are saved."""
@@ -450,13 +458,13 @@ class Reuse:
 
     # -- segments ---------------------------------------------------------------------------------------------------------
 
-    async def _segment_at_home(self, segment_id: SegmentID) -> _Known | None:
+    async def _segment_at_home(self, segment_id: SegmentID) -> _Usable | None:
         task = self._at_home.get(segment_id)
         if task is None:
             task = self._at_home[segment_id] = self._spawn(self._recall(segment_id))
         return await asyncio.shield(task)
 
-    async def _recall(self, segment_id: SegmentID) -> _Known | None:
+    async def _recall(self, segment_id: SegmentID) -> _Usable | None:
         """Load a segment from the catalog, if it is still healthy and at least as redundant as requested."""
         cached = await asyncio.to_thread(self._catalog.segment, segment_id)
         segment = None if cached is None else open_segment(cached.encoding_raw, segment_id, self._network.name)
@@ -486,7 +494,8 @@ class Reuse:
         else:
             entries = await asyncio.to_thread(decode_index, cached.index_raw)
             sizes = array("I", (entry.stored_bytes for entry in entries))
-            return _Known(segment, stored, segment.publisher == self._network.key.public, sizes)
+            geometry = Geometry(segment.record.width - m, m)
+            return _Usable(segment_id, geometry, stored, segment.publisher == self._network.key.public, sizes)
         payment = self._stored.desk
         if payment is not None and not payment.sealed and stored.entry is not None and stored.entry.seals:
             self._notes.append("that segment was sealed, but this put does not request sealing: put it again with --sealed")

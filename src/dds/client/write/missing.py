@@ -6,8 +6,8 @@ payment/put_plan.py makes the quote from that. Source: docs/spec/deduplication.m
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Sequence
-from typing import Final
+from collections.abc import Collection, Iterator, Sequence
+from typing import Final, NamedTuple
 
 from dds.client.discovery.segments import Segment, stripes_of
 from dds.client.payment.put_payment import PutPayment
@@ -19,6 +19,7 @@ from dds.client.write.reuse_paid import cached_segment, choose_copies
 from dds.client.write.stored_segments import Stored, StoredSegments
 from dds.client.write.survey import Survey
 from dds.erasure.geometry import SIZED_CLASSES
+from dds.erasure.savings import rows_of
 from dds.ledger.records import Course
 from dds.primitives.ids import ID_BYTES, SegmentID
 from dds.protocol._replacement import paying
@@ -27,10 +28,23 @@ from dds.protocol.compaction import SMALL_BYTES, SMALL_SEGMENTS_MAX, WASTE_LEFT_
 from dds.protocol.quote import packed_bytes_max
 from dds.storage.client_state.catalog import Catalog
 from dds.wire.manifest import INLINE_BODY_BYTES_MAX
-from dds.wire.segment import INDEX_ROW_BYTES
+from dds.wire.segment import INDEX_ROW_BYTES, StripeShape
 
 PUT_MS_MAX: Final = 2 * 3_600_000  # a quote allows for this time until reused segments are paid: their term begins then
 SECTIONS_FACTOR: Final = 2  # the sections of a manifest repeat segment rows
+
+
+class _Shared(NamedTuple):
+    """What a quote needs of a reused segment. The records and indexes of thousands would not fit into memory."""
+
+    width: int
+    data_bytes: int
+    live_bytes: int  # as stored
+    raw_bytes: int
+    blocks: int
+    cost: int
+    cost_max: int
+    shapes: list[StripeShape]
 
 
 async def find_missing(
@@ -59,45 +73,53 @@ def _missing(
         dropped.intersection_update(catalog.compaction.forgotten())
 
     def reusable() -> Iterator[tuple[Segment, set[int]]]:
-        for segment_id, sizes in survey.known.items():
+        for segment_id, bits in survey.known.items():
             segment = None if segment_id in dropped else cached_segment(catalog, stored.network.name, segment_id)
             if segment is not None and _is_fit(segment, states[segment_id], payment, options):
-                yield segment, set(sizes)
+                yield segment, set(rows_of(bits))
 
-    def bytes_without(shared: dict[SegmentID, set[int]]) -> int:
-        sizes = [survey.known[each][row] for each, rows in shared.items() for row in rows]
-        return packed_bytes_max(payment.geometry, survey.block_bytes - sum(sizes), survey.blocks - len(sizes))
-
-    shared = {segment.segment_id: rows for segment, rows in reusable()}
-    is_replacing = options.previous is not None
-    whole_cost = payment.storing_cost(bytes_without({}))
-    copies = choose_copies(stored, reusable, bytes_without(shared), whole_cost, is_replacing=is_replacing)
-    shared = {each: rows.difference(copies.get(each, ())) for each, rows in shared.items()}
-    kept = [
-        (segment.record, stripes_of(segment, rows), _live_bytes(segment, rows))
-        for segment, _ in reusable()
-        if (rows := shared.get(segment.segment_id))
-    ]
-    if not kept:
-        return None
-    new_bytes = bytes_without(shared)
-    costs = [stored.share_cost(record, stripes) for record, stripes, _ in kept]
     ahead_epochs = -(-ahead_ms // payment.terms.params.epoch_ms)
-    widths = [record.width for record, _, _ in kept] + [payment.geometry.n] * (new_bytes // payment.geometry.segment_bytes + 2)
+    shapes = dict[StripeShape, StripeShape]()  # most are equal
+
+    def sharing(segment: Segment, rows: set[int]) -> _Shared:
+        assert segment.entries is not None
+        record = segment.record
+        stripes = stripes_of(segment, rows)
+        return _Shared(
+            record.width,
+            record.data_bytes,
+            sum(segment.entries[row].stored_bytes + INDEX_ROW_BYTES for row in rows),
+            sum(segment.entries[row].raw_bytes for row in rows),
+            len(rows),
+            stored.share_cost(record, stripes),
+            stored.share_cost(record, stripes, ahead_epochs),
+            [shapes.setdefault(each, each) for each in record.stripes],
+        )
+
+    def bytes_without(shared: Collection[_Shared]) -> int:
+        raw_bytes = survey.block_bytes - sum(each.raw_bytes for each in shared)
+        return packed_bytes_max(payment.geometry, raw_bytes, survey.blocks - sum(each.blocks for each in shared))
+
+    shared = {segment.segment_id: sharing(segment, rows) for segment, rows in reusable()}
+    is_replacing = options.previous is not None
+    whole_cost = payment.storing_cost(bytes_without(()))
+    copies = choose_copies(stored, reusable, bytes_without(shared.values()), whole_cost, is_replacing=is_replacing)
+    for segment, rows in reusable() if copies else ():
+        shared[segment.segment_id] = sharing(segment, rows.difference(copies.get(segment.segment_id, ())))
+    if not (kept := [each for each in shared.values() if each.blocks]):
+        return None
+    new_bytes = bytes_without(kept)
+    widths = [each.width for each in kept] + [payment.geometry.n] * (new_bytes // payment.geometry.segment_bytes + 2)
     # Their unrefunded rent may pay for the term, but they need renewals again.
     sponsors = ((at, each) for at in shared if (entry := states[at].entry) for each in entry.sponsors)
     released = {at for at, each in sponsors if each.contract == payment.terms.contract and each.course == Course.LEAVING}
     return Missing(
         packed_bytes=new_bytes,
         section_bytes=_section_bytes(widths, survey.runs + 2 * sum(map(len, copies.values()))),
-        repack_bytes=_repack_bytes([(each.data_bytes, live) for each, _, live in kept], new_bytes) if is_replacing else 0,
-        extended=[
-            list(record.stripes)
-            for (record, _, _), cost in zip(kept, costs, strict=True)
-            if cost or record.segment_id in released
-        ],
-        reuse_cost=sum(costs),
-        reuse_cost_max=sum(stored.share_cost(record, stripes, ahead_epochs) for record, stripes, _ in kept),
+        repack_bytes=_repack_bytes([(each.data_bytes, each.live_bytes) for each in kept], new_bytes) if is_replacing else 0,
+        extended=[each.shapes for at, each in shared.items() if each.blocks and (each.cost or at in released)],
+        reuse_cost=sum(each.cost for each in kept),
+        reuse_cost_max=sum(each.cost_max for each in kept),
         copies={each: copies.get(each, {}) for each in shared},
     )
 
@@ -110,11 +132,6 @@ def _is_fit(segment: Segment, state: Stored, payment: PutPayment, options: PutOp
     return (
         is_current and state.is_reusable(record.loss_tolerance) and is_strong(record, payment.geometry, may_narrow=may_narrow)
     )
-
-
-def _live_bytes(segment: Segment, rows: set[int]) -> int:
-    assert segment.entries is not None
-    return sum(segment.entries[row].stored_bytes + INDEX_ROW_BYTES for row in rows)
 
 
 def _section_bytes(widths: Sequence[int], runs: int) -> int:

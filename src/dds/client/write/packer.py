@@ -19,6 +19,7 @@ from dds.erasure.rooms import blank_segment
 from dds.erasure.segment_builder import ClosedSegment, SegmentBuilder
 from dds.erasure.stripes import EncodedStripe
 from dds.primitives.cid import CID
+from dds.primitives.cid_set import CIDSet
 from dds.primitives.errors import OverLimit, SourceChangedError, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.wire.rooms import Room
@@ -85,8 +86,9 @@ class Packer:
     stored_bytes: int = 0  # of new blocks, after compression
     reused_bytes: int = 0
     reused_stored_bytes: int = 0  # of reused blocks, as stored
-    quoted_bytes_left: int | None = field(default=None, kw_only=True)  # if only the missing blocks were quoted
-    _seen: set[CID] = field(default_factory=set)
+    quoted_bytes_left: int | None = field(default=None, kw_only=True)  # None: there is no limit
+    grow: Callable[[int], int] | None = field(default=None, kw_only=True)  # renews that, given the next block's size
+    _seen: CIDSet = field(default_factory=CIDSet)
     _earlier: list[PlacedRun] = field(default_factory=list)  # the runs that a second pass replaces
     _builder: SegmentBuilder | None = None
     _number: int = -1
@@ -109,7 +111,7 @@ class Packer:
         """Return a sink for a second pass over the same blocks; call before `finish`. The sink stores again the blocks that
         were reused from `copies` (stored sizes by segment and index row), and returns the segment that each no longer uses.
         """
-        self._earlier, self.runs, seen = self.runs, [], set[CID]()
+        self._earlier, self.runs, seen = self.runs, [], CIDSet()
         places = ((run.segment, run.first + at) for run in self._earlier for at in range(run.count))
 
         def take(block: Block, position: int) -> SegmentID | None:
@@ -131,7 +133,10 @@ class Packer:
 
     def _store(self, block: Block, position: int) -> None:
         if self.quoted_bytes_left is not None:  # before packing: nodes would refuse a segment that outgrows its reservation
-            self.quoted_bytes_left -= block.size_bytes + INDEX_ROW_BYTES
+            needed_bytes = block.size_bytes + INDEX_ROW_BYTES
+            if self.quoted_bytes_left < needed_bytes and self.grow is not None:
+                self.quoted_bytes_left = self.grow(needed_bytes)
+            self.quoted_bytes_left -= needed_bytes
             if self.quoted_bytes_left < 0:
                 raise OverLimit("more must be stored than was quoted", hint="run it again for a new quote")
         stored = store_block(block.cid, block.data)
@@ -168,6 +173,11 @@ class Packer:
     def has(self, cid: CID) -> bool:
         """Whether the packer has seen the block."""
         return cid in self._seen
+
+    def flush(self) -> None:
+        """Close the open segment early, if there is any."""
+        if self._builder is not None:
+            self._close(final=False)
 
     def finish(self) -> None:
         """Close the last segment, if there is any."""

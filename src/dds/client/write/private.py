@@ -1,7 +1,7 @@
 """Encrypts a source for an ordinary put. No code behind this module sees plaintext or the names inside it.
 
-A path is walked twice. The first pass derives the key from the content, so that repeating the put gives the same link, resumes,
-and costs nothing more. The second pass encrypts during the upload. Streams, and puts that the home's daemon uploads, are
+A path is walked twice. The first pass derives the key from the content, so that repeating the put gives the same link and
+costs nothing more. The second pass encrypts what it finds during the upload. Streams, and puts that the daemon uploads, are
 encrypted into the spool first. Format: content/private.py.
 """
 
@@ -21,6 +21,7 @@ from typing import BinaryIO, Final
 from dds.client.results import Progress, PutOptions
 from dds.client.write._ciphertext import Ciphertext
 from dds.client.write.changing_source import reading_options
+from dds.client.write.job_keys import JobKeys
 from dds.client.write.put import KeptSource
 from dds.client.write.put_source import file_cache
 from dds.client.write.resume_key import private_key
@@ -45,6 +46,11 @@ def name_of(source: Path | BinaryIO) -> str:
     return os.path.basename(os.path.abspath(source)) if isinstance(source, Path) else ""
 
 
+def plain_source(source: object) -> object:
+    """Return the path that a put's source is the ciphertext of, or else the source itself."""
+    return source.blocks.path if isinstance(source, KeptSource) and isinstance(source.blocks, PrivateSource) else source
+
+
 def encrypted_dag_max(tsize: int, blocks: int, name: str) -> tuple[int, int]:
     """Return the maximum bytes and blocks stored for a plaintext DAG of this size."""
     size = encrypted_bytes(tsize, blocks, os.fsencode(name))
@@ -54,16 +60,23 @@ def encrypted_dag_max(tsize: int, blocks: int, name: str) -> tuple[int, int]:
 
 class PrivateSource:
     """An encrypted source. Inside `prepared`, put the source that it yields, using `options`. `plain`: the plaintext tree.
-    `salt`: that of another object of this home whose key is to be shared.
+    `salt`: that of another object of this home whose key is to be shared. Without `job_keys`, the source must not change.
     """
 
     plain: BuiltTree
     _cache: Callable[[], FileCache]
 
     def __init__(
-        self, source: Path | BinaryIO, options: PutOptions, keys: Keys, salt: bytes, progress: Callable[[Progress], None]
+        self,
+        source: Path | BinaryIO,
+        options: PutOptions,
+        keys: Keys,
+        salt: bytes,
+        progress: Callable[[Progress], None],
+        job_keys: JobKeys | None = None,
     ) -> None:
         self.salt = salt
+        self._job_keys = job_keys
         self.unread = Unread()
         # Content-defined chunks hide file boundaries, and still deduplicate when data is inserted before them.
         self.options = replace(options, chunker=FASTCDC, exclude=(), private=False, key_of=None)
@@ -84,13 +97,16 @@ class PrivateSource:
         """
         scratch, self._cache = None, partial(file_cache, spool, self._source, self.options, self.unread)
         try:
-            what = secrets.token_bytes(32)
+            fingerprint = self._keys.salt_for(secrets.token_bytes(32))
             if isinstance(self._source, Path):
                 self.plain = await asyncio.to_thread(self._build, self._count, "reading")
-                what = self.plain.root.cid + os.fsencode(self._name)
-            self.salt = self.salt or self._keys.salt_for(what)
+                fingerprint = self._fingerprint(self.plain)
+            if self._job_keys is not None:
+                self.salt = await asyncio.to_thread(self._job_keys.choose, fingerprint, self.salt)
+                fingerprint = self._job_keys.key.fingerprint or self._keys.salt_for(os.fsencode(self.path or ""))
+            self.salt = self.salt or fingerprint
             if isinstance(self._source, Path) and self.options.ack == "all":
-                yield self._streaming_source(what)
+                yield self._streaming_source(fingerprint)
             else:
                 with disk_errors(f"writing to {spool}"):
                     scratch = await asyncio.to_thread(make_scratch, spool)
@@ -101,9 +117,12 @@ class PrivateSource:
             if scratch is not None:
                 await asyncio.to_thread(shutil.rmtree, scratch, ignore_errors=True)
 
-    def _streaming_source(self, what: bytes) -> KeptSource:
+    def _fingerprint(self, plain: BuiltTree) -> bytes:
+        return self._keys.salt_for(plain.root.cid + os.fsencode(self._name))
+
+    def _streaming_source(self, fingerprint: bytes) -> KeptSource:
         options = self.options
-        key = private_key(self.salt, self._keys.salt_for(what), options)
+        key = private_key(self.salt, fingerprint, options)
         size, blocks = encrypted_dag_max(self.plain.root.tsize, self._blocks, self._name)
         packed = packed_bytes_max(class_geometry(options.class_name, options.k, options.m), size, blocks)
         return KeptSource(self, self._name, key, packed)
@@ -133,7 +152,8 @@ class PrivateSource:
 
     def _encrypt(self, encrypting: Encrypting, phase: str) -> None:
         plain = self._build(encrypting.add, phase)
-        if isinstance(self._source, Path) and plain.root != self.plain.root:
+        has_changed = isinstance(self._source, Path) and plain.root != self.plain.root
+        if has_changed and not (self._job_keys and self._job_keys.covers(self._fingerprint(plain))):
             raise SourceChangedError(f"{self._source} changed while it was read", path=str(self._source))
         self.plain = plain
         encrypting.finish(plain.root.cid, os.fsencode(self._name))

@@ -23,6 +23,7 @@ from dds.erasure.segment_builder import ClosedSegment
 from dds.primitives.errors import NotEnoughNodes
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID, PublisherID, SegmentID
+from dds.protocol.quote import packed_bytes_max
 from dds.storage.trees.source import BuiltTree
 from dds.wire.manifest import INLINE_BODY_BYTES_MAX, Body, Manifest, Section, SegmentRow, encode_body, section_cid
 
@@ -71,10 +72,10 @@ class Publishing:
         parts = split_runs(self.packer.runs, width)
         bodies = [self._body(part, sent) for part in parts]
         self.segments.source_key = tagged_hash(b"dds/put-sections/v1", self.segments.source_key)
-        self.segments.block_bytes = None
         first = max(sent, default=-1) + 1
         packer = self.sections = Packer(self.packer.geometry, self.options.class_name, self.outlet, first_segment=first)
         raws = [encode_body(body) for body in bodies]
+        self.segments.expect(packed_bytes_max(packer.geometry, sum(map(len, raws)), len(raws)))
         await self.in_thread(lambda: _pack(packer, raws))
         named = tuple(Section(section_cid(raw), part[0].position) for part, raw in zip(parts, raws, strict=True))
         sent = await self.segments.earlier()

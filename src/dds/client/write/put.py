@@ -16,6 +16,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from contextvars import copy_context
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -33,6 +34,8 @@ from dds.client.write._earlier_copy import EarlierCopyStays, Replacement
 from dds.client.write.anchor_source import anchor_tree
 from dds.client.write.changing_source import reading_options, with_changes
 from dds.client.write.dedup import NETWORK, Reuse
+from dds.client.write.job import Job
+from dds.client.write.job_attempt import JobAttempt
 from dds.client.write.lookahead import LookAhead
 from dds.client.write.missing import find_missing
 from dds.client.write.packer import BlockPlace, Packer, Twin
@@ -51,14 +54,14 @@ from dds.client.write.renaming import renaming_notes
 from dds.client.write.reuse_cost import Copies
 from dds.client.write.reuse_paid import cheaper_to_copy, pay_for_reused
 from dds.client.write.stored_segments import RepairSegment, StoredSegments
-from dds.client.write.survey import Survey, note_begun
+from dds.client.write.survey import Survey
 from dds.content.block import Block
-from dds.erasure.geometry import SIZED_CLASSES, Geometry, class_geometry
+from dds.erasure.geometry import SIZED_CLASSES, SMALL_CLASS, SMALL_GEOMETRIES, Geometry, class_geometry
 from dds.erasure.segment_builder import ClosedSegment
 from dds.erasure.stripes import EncodedStripe
 from dds.ledger_client.outage import surviving_outages
 from dds.primitives.cid import CID
-from dds.primitives.errors import SourceChangedError, UnavailableError
+from dds.primitives.errors import DDSError, OverLimit, SourceChangedError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import valid_name
 from dds.primitives.units import MIB, human_bytes
@@ -101,6 +104,9 @@ class Put:
     mend: RepairSegment | None = None  # repairs degraded paid segments for reuse; without it, their blocks are sent again
     survey: Survey | None = field(default=None, kw_only=True)  # with it, only what is missing is quoted
     unread: Unread = field(default_factory=Unread, kw_only=True)
+    job: Job | None = field(default=None, kw_only=True)
+    _attempt: JobAttempt | None = field(default=None, init=False)
+    _is_sound: bool = field(default=True, init=False)  # the loop has taken all that the packer gave it
     _loop: asyncio.AbstractEventLoop = field(default_factory=asyncio.get_running_loop)
     _ahead: LookAhead | None = None
     _rows: dict[SegmentID, SegmentRow] = field(default_factory=dict)
@@ -175,8 +181,11 @@ class Put:
         source_key = resume_key(source, self.options, self.network.key.public)
         stored = StoredSegments(self.network, self.desk, self.packed.segments, self.mend, block_bytes or total_bytes or 0)
         packer = self._packer = Packer(geometry, self.options.class_name, self)
+        source_bytes = block_bytes or 0
         if self.desk is not None:
+            self.desk.fixed_end = 0 if self.job is None else self.job.end_epoch
             if self.survey is not None:
+                stored.surveyed = self.survey.known
                 self.desk.find_missing = partial(find_missing, self.survey, self.catalog, stored, self.options)
             uploads = await asyncio.to_thread(self.catalog.open_uploads, source_key)
             if (former := self.options.previous) is not None:
@@ -189,6 +198,10 @@ class Put:
                 block_bytes = self.desk.missing.packed_bytes
                 packer.quoted_bytes_left = block_bytes
         self._segments = self._new_segments(source_key, block_bytes, stored)
+        if self.job is not None:
+            self._attempt = JobAttempt(self.job, self._segments, self.survey, source_bytes)
+            packer.quoted_bytes_left = block_bytes
+            packer.grow = self._grow
         stored.relied |= self.packed.relied
         is_default = self.options.by_default or self.options.class_name in SIZED_CLASSES
         reuse = Reuse(self.network, self.catalog, geometry, self.options.dedup, self._notes, stored, is_default=is_default)
@@ -203,7 +216,7 @@ class Put:
         try:
             if isinstance(source, Path) and (previous := await asyncio.to_thread(self._unknown_version, source)):
                 await reuse.learn_version(previous)
-            built = await self._in_thread(lambda: self._read(source, packer, ahead, total_bytes))
+            built = await self._in_thread(lambda: self._read_or_save(source, packer, ahead, total_bytes))
             if self._segments.queued_bytes >= HEAP_TRIM_BYTES_MIN:
                 return_freed()
             await reuse.remember()
@@ -260,6 +273,8 @@ class Put:
         await asyncio.gather(*self._segments.finishing.values())
         if self._segments.short is not None:
             raise self._segments.short
+        if self._attempt is not None:
+            await self._attempt.check_term(is_last=True)
         if self.desk is not None:
             sections = self._publishing.sections  # of a large manifest: stored like the content
             runs = self._packer.runs if sections is None else [*self._packer.runs, *sections.runs]
@@ -324,6 +339,7 @@ class Put:
             notes=self._notes,
             stored=stored,
             block_bytes=block_bytes,
+            job=self.job,
             operation=Operation(self._uploaded, lambda text: self.progress(Progress("waiting", 0, detail=text))),
         )
 
@@ -335,6 +351,25 @@ class Put:
         return class_geometry(self.options.class_name, self.options.k, self.options.m)
 
     # -- in the worker thread ---------------------------------------------------------------------------------------------
+
+    def _read_or_save(self, source: Source | KeptPack, packer: Packer, ahead: LookAhead, total_bytes: int | None) -> BuiltTree:
+        """If the source or the quote fails a job, what was sent so far is stored for its next attempt."""
+        try:
+            return self._read(source, packer, ahead, total_bytes)
+        except (SourceChangedError, OverLimit):
+            if self._attempt is not None and self._attempt.is_recorded:
+                with suppress(DDSError):
+                    if self._is_sound:
+                        packer.flush()
+                    self._await(self._attempt.drain())
+            raise
+
+    def _grow(self, needed_bytes: int) -> int:
+        assert self._attempt is not None
+        if not self._attempt.is_recorded:  # little was sent: a partial quote is made again, and a full one may have room
+            return needed_bytes if self.desk is None or self.desk.missing is None else 0
+        self._packer.flush()  # it must not outgrow its reservation
+        return self._attempt.grow(needed_bytes)
 
     def _read(self, source: Source | KeptPack, packer: Packer, ahead: LookAhead, total_bytes: int | None) -> BuiltTree:
         def sink(block: Block, position: int) -> None:
@@ -380,6 +415,8 @@ class Put:
         return self._ahead.known(cid)
 
     def stripe(self, segment: int, stripe: EncodedStripe, last: bool) -> None:
+        if self._attempt is not None and self._attempt.is_worth_recording:
+            self._await(self._attempt.record(self._packer.reused_bytes))
         self._await(self._segments.add(segment, stripe, last))
 
     def room(self, segment: int, record: EncodingRecord, room: Room) -> None:
@@ -398,17 +435,25 @@ class Put:
         if final:
             self._publishing.last = (segment, closed)
         else:
-            may_be_surveyed = self.desk is not None and self.options.ack == "all" and self._segments.block_bytes
-            if may_be_surveyed and not self._segments.finishing:  # before the first segment is paid for
-                note_begun(self.spool_dir, self._segments.source_key)
-            self._await(self._segments.finish_soon(segment, closed))
+            self._await(self._finish_soon(segment, closed))
+
+    async def _finish_soon(self, segment: int, closed: ClosedSegment) -> None:
+        if self._attempt is not None:
+            await self._attempt.record(self._packer.reused_bytes)
+        await self._segments.finish_soon(segment, closed)
+        if self._attempt is not None:
+            await self._attempt.check_term(is_last=False)
 
     def _await(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the loop from the worker thread and wait for it. This applies backpressure to the worker."""
         if self._stop:
             work.close()
             raise UnavailableError("the put was stopped")
-        return asyncio.run_coroutine_threadsafe(work, self._loop).result()
+        try:
+            return asyncio.run_coroutine_threadsafe(work, self._loop).result()
+        except BaseException:
+            self._is_sound = False
+            raise
 
     async def _in_thread(self, work: Callable[[], T]) -> T:
         """Run `work` in a dedicated thread and always wait for it, because it uses our senders.
@@ -448,6 +493,11 @@ class Put:
             holders,
         )
         tier = TierNote(*noted_geometry(self.options), self.options.archive_after_days)
+        narrow = [each for key, each in self._reused.items() if key in self._rows and each.m < self._geometry().m]
+        weakest = next((each for each in SMALL_GEOMETRIES if each in narrow), None)
+        if weakest is not None and self.desk is not None and self.desk.terms.funds is not None:  # upgrades go by the class
+            note = replace(note, class_name=SMALL_CLASS)
+            tier = TierNote(*weakest, self.options.archive_after_days)
         ends_ms = None if self.desk is None else self.desk.payment().until_ms
         if any(run.segment in self.packed.paid for run in self._packer.runs):
             ends_ms = self.packed.until_ms

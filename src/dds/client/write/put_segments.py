@@ -20,6 +20,7 @@ from dds.client.results import PutOptions
 from dds.client.transfer.restripe import StoredSegment
 from dds.client.write.claims import claim_if_borrowed
 from dds.client.write.ended_segments import EndedSegment
+from dds.client.write.job import Job
 from dds.client.write.packer import Twin
 from dds.client.write.placing import Placing, Wanted
 from dds.client.write.put_origin import PutOrigin
@@ -31,7 +32,7 @@ from dds.erasure.layout import SlotRange
 from dds.erasure.segment_builder import ClosedSegment
 from dds.erasure.stripes import EncodedStripe
 from dds.placement.selection import Bend
-from dds.primitives.errors import DDSError, LinkDown, NotEnoughNodes, RemoteError, UnavailableError
+from dds.primitives.errors import DDSError, LinkDown, NotEnoughNodes, RemoteError, SourceChangedError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.units import MIB
 from dds.protocol.fingerprints import hooks_of
@@ -85,6 +86,7 @@ class NewSegments:
     short: NotEnoughNodes | None = None  # the error of a segment with enough receipts, but not all
     operation: Operation = field(default_factory=Operation)
     bends: set[Bend] = field(default_factory=set, kw_only=True)  # the spread rules that were relaxed
+    job: Job | None = field(default=None, kw_only=True)
     queued_bytes: int = 0  # fragment bytes so far
     sent_bytes: int = 0
     encoded_bytes: int = 0
@@ -92,17 +94,23 @@ class NewSegments:
     _reserved: dict[int, Reserved] = field(default_factory=dict)
     _interrupted: dict[int, int] = field(default_factory=dict)  # segment -> bytes uploaded, if `finish` was interrupted
     _twins: dict[SegmentID, tuple[NodeID, ...]] = field(default_factory=dict)  # their holders, by index
+    _unfinished: list[int] = field(default_factory=list)  # of `finishing`: those that are not known to have succeeded
+    _share_bytes_left: int = 0  # of the open segment's reservation
     _taken_bytes: int = 0  # the part of `block_bytes` in closed segments
 
     async def add(self, segment: int, stripe: EncodedStripe, last: bool) -> None:
         if segment not in self.senders:
             self.senders[segment] = await self._open(segment, stripe, last)
+        self._share_bytes_left -= stripe.shape.slot_bytes
+        if self._share_bytes_left < 0 and self.job is not None:  # the nodes would refuse it, and be blamed
+            raise SourceChangedError("the source has grown since the quote", hint="run the same put again")
         self.queued_bytes += sum(map(len, stripe.fragments))
         await self.senders[segment].add(stripe, last=last)
 
     async def _open(self, segment: int, stripe: EncodedStripe, last: bool) -> SegmentSender:
         width, m = len(stripe.fragments), stripe.shape.m
         wanted = Wanted(self.options.class_name, width, m, self._fragment_bytes_max(stripe, last))
+        self._share_bytes_left = wanted.fragment_bytes_max
         ended = next((each for each in self.ended if each.begins_with(stripe)), None)
         return await self._place(segment, wanted, ended)
 
@@ -137,24 +145,31 @@ class NewSegments:
         left = None if self.block_bytes is None else max(0, self.block_bytes - self._taken_bytes)
         return fragment_bytes_max(self._geometry, left)
 
+    def expect(self, more_bytes: int) -> None:
+        """Size the next reservations for so much beyond the closed segments."""
+        self.block_bytes = self._taken_bytes + more_bytes
+
     def _count(self, sent: int) -> None:
         self.sent_bytes += sent
+        if self.job is not None:
+            self.job.sent_bytes += sent
 
     async def finish_soon(self, segment: int, closed: ClosedSegment) -> None:
         """Commit in the background while the next segment is packed."""
         self._taken_bytes += taken_bytes(closed.entries)
         self.finishing[segment] = asyncio.create_task(self.finish(segment, closed, None))
+        self._unfinished.append(segment)
         while (under_way := self._under_way()) is not None:
             waits = [asyncio.create_task(self.held(number)) for number in under_way]
             await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
             await cancel_all(waits)
-        for task in self.finishing.values():
-            if task.done():
-                task.result()
+        for number in [each for each in self._unfinished if self.finishing[each].done()]:
+            self.finishing[number].result()
+            self._unfinished.remove(number)
 
     def _under_way(self) -> list[int] | None:
         """Return the segments to wait for before opening another, or None if there is room for one."""
-        unfinished = [number for number, task in self.finishing.items() if not task.done()]
+        unfinished = [number for number in self._unfinished if not self.finishing[number].done()]
         senders = {number: self.senders.get(number) for number in unfinished}  # None: only bookkeeping is left
         open_ones = [number for number, sender in senders.items() if sender is not None and not sender.enough.is_set()]
         if len(unfinished) < SEGMENTS_UNFINISHED_MAX and len(open_ones) < SEGMENTS_IN_FLIGHT_MAX:
@@ -220,8 +235,13 @@ class NewSegments:
         finally:
             await self._end_sender(segment, sender)
         for index, node, why in outcome.replaced:
-            self.notes.append(f"node {self.network.describe(node)} was replaced for fragment {index}: {why.value}")
+            note = f"node {self.network.describe(node)} was replaced for fragment {index}: {why.value}"
+            if note not in self.notes:
+                self.notes.append(note)
         await self._placing.remember(closed, outcome.holders, encoding, sender.upload_id)
+        self._reserved.pop(segment, None)
+        if self.job is not None:
+            await self.job.stored(closed.record.segment_id, sum(entry.raw_bytes for entry in closed.entries))
         hooks = hooks_of([(entry.cid, entry.raw_bytes) for entry in closed.entries])
         self.hooks += [NewHook(block, closed.record.segment_id, outcome.holders) for block in hooks]
         return SentSegment(closed.record.segment_id, outcome.holders, outcome.keepers)

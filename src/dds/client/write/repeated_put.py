@@ -19,14 +19,15 @@ from dds.client.results import Progress, PutResult
 from dds.client.write.dedup import OFF
 from dds.client.write.missing import PUT_MS_MAX, find_missing
 from dds.client.write.preview import SMALL_PUT_BYTES_MAX
-from dds.client.write.private import PrivateSource
+from dds.client.write.private import plain_source
 from dds.client.write.put import Put
-from dds.client.write.put_source import KeptSource, Source, listed_name, resume_key
+from dds.client.write.put_source import Source, listed_name
 from dds.client.write.stored_segments import StoredSegments
-from dds.client.write.survey import PROBE_BYTES_MAX, Survey, skips_unchanged, survey_source, was_begun, was_put
+from dds.client.write.survey import PROBE_BYTES_MAX, Survey, skips_unchanged, survey_source, was_put
 from dds.ledger_client.outage import surviving_outages
 from dds.primitives.errors import InsufficientBalance, OverLimit, UnavailableError
 from dds.runtime.logs import TOLD
+from dds.storage.client_state._sources import source_of
 
 SURVEYS_MAX: Final = 2  # then the whole source is quoted, which no loss can exceed
 
@@ -63,6 +64,7 @@ async def _survey(put: Put, source: Source, packed_bytes: int | None) -> Survey 
     if not await _is_worth_a_survey(put, source, packed_bytes or 0):
         return None
     stopped = threading.Event()
+    is_related = put.job is not None and (put.job.has_segments or put.job.keys.is_shared)
 
     def on_read(done_bytes: int) -> None:
         if stopped.is_set():
@@ -70,22 +72,26 @@ async def _survey(put: Put, source: Source, packed_bytes: int | None) -> Survey 
         put.progress(Progress("reading", done_bytes))
 
     try:
-        return await asyncio.to_thread(survey_source, put.catalog, put.spool_dir, source, put.options, put.unread, on_read)
+        return await asyncio.to_thread(
+            survey_source, put.catalog, put.spool_dir, source, put.options, put.unread, on_read, is_related=is_related
+        )
     finally:
         stopped.set()
 
 
 async def _is_worth_a_survey(put: Put, source: Source, packed_bytes: int) -> bool:
     options = put.options
-    path = source.blocks.path if isinstance(source, KeptSource) and isinstance(source.blocks, PrivateSource) else source
+    path = plain_source(source)
     if put.desk is None or not isinstance(path, Path) or packed_bytes <= SMALL_PUT_BYTES_MAX:
         return False
     if options.dedup == OFF or options.sealed or options.ack != "all":
         return False
-    key = resume_key(source, options, put.network.key.public)
+    if put.job is not None and put.job.has_segments:  # the survey finds those whose terms must be extended first
+        return True
 
     def is_repeated() -> bool:
-        if options.previous is not None or was_begun(put.spool_dir, key):
+        begun = put.catalog.jobs.resumable(put.network.now_ms())
+        if options.previous is not None or any(each.path == source_of(path) for each in begun):
             return True
         is_temporary = path.is_relative_to(put.spool_dir)  # bytes or an upload: its name says nothing
         return not is_temporary and was_put(put.catalog, listed_name(source), path)

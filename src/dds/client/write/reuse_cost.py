@@ -7,6 +7,7 @@ everything. Pure. Source: docs/spec/deduplication.md, "What reuse costs".
 
 from __future__ import annotations
 
+from array import array
 from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
@@ -47,11 +48,15 @@ class Costs:
 
 def blocks_to_copy(reused: Iterable[tuple[Segment, set[int]]], new_bytes: int, costs: Costs) -> Copies:
     """Choose the blocks to copy. `reused`: segments with the index rows that the put needs. `new_bytes`: stored in any case."""
-    keeping, cheapest, copying = dict[SegmentID, Choice](), dict[SegmentID, Choice](), dict[SegmentID, Choice]()
+    keeping = dict[SegmentID, Choice]()
+    cheapest = dict[SegmentID, Choice]()
+    packed: dict[SegmentID, tuple[array[int], array[int]]] = {}  # rows and sizes, of which there may be millions
     for segment, rows in reused:
         if share_cost := costs.share(segment, stripes_of(segment, rows)):
             key = segment.segment_id
-            keeping[key], copying[key] = Choice(share_cost, {}), Choice(0, _sizes(segment, rows))
+            sizes = _sizes(segment, rows)
+            packed[key] = array("H", sizes), array("I", sizes.values())
+            keeping[key] = Choice(share_cost, {})
             cheapest[key] = _cheapest(segment, rows, keeping[key], costs)
 
     def total(plan: dict[SegmentID, Choice]) -> int:
@@ -60,6 +65,7 @@ def blocks_to_copy(reused: Iterable[tuple[Segment, set[int]]], new_bytes: int, c
 
     best, unchanged = min(keeping, cheapest, key=total), total(keeping)
     if total(best) > costs.quote:
+        copying = {key: Choice(0, dict(zip(*each, strict=True))) for key, each in packed.items()}
         best = min(best, copying, key=total)
     if unchanged <= costs.quote and SAVING_PART_MIN * (unchanged - total(best)) < unchanged:
         return {}

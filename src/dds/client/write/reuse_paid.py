@@ -6,7 +6,8 @@ Uses the manifest's runs and the segment indexes in the catalog; reuse_cost.py c
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import islice
 
 from dds.client.discovery.segments import Segment, open_segment, stripes_of
 from dds.client.payment.put_payment import PutPayment
@@ -14,6 +15,7 @@ from dds.client.payment.reusing import Reused
 from dds.client.write.packer import Packer, PlacedRun
 from dds.client.write.reuse_cost import Choice, Copies, Costs, blocks_to_copy, sparse_blocks
 from dds.client.write.stored_segments import StoredSegments
+from dds.erasure.savings import rows_of
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.storage.client_state.catalog import Catalog
@@ -23,7 +25,12 @@ from dds.wire.segment import INDEX_ROW_BYTES, StripeShape, decode_index
 
 async def pay_for_reused(desk: PutPayment, catalog: Catalog, network: str, runs: Sequence[PlacedRun]) -> None:
     """Sponsor every stripe of earlier segments that `runs` use. Raises UnavailableError if a payment fails."""
-    wanted = list(_reused_rows(runs).items())
+    await pay_for_rows(desk, catalog, network, ((at, set(rows_of(bits))) for at, bits in _reused_rows(runs).items()))
+
+
+async def pay_for_rows(desk: PutPayment, catalog: Catalog, network: str, used: Iterable[tuple[SegmentID, set[int]]]) -> None:
+    """The same, for these index rows."""
+    wanted = iter(used)
 
     def needs(part: Sequence[tuple[SegmentID, set[int]]]) -> list[Reused]:
         found = [(each.record, stripes_of(each, rows)) for at, rows in part if (each := cached_segment(catalog, network, at))]
@@ -31,9 +38,8 @@ async def pay_for_reused(desk: PutPayment, catalog: Catalog, network: str, runs:
             raise UnavailableError("another put has found a segment unusable that this one reuses", hint="run it again")
         return found
 
-    for at in range(0, len(wanted), BATCH_MAX):
-        if reused := await asyncio.to_thread(needs, wanted[at : at + BATCH_MAX]):
-            await desk.reuse_all(reused)
+    while part := list(islice(wanted, BATCH_MAX)):
+        await desk.reuse_all(await asyncio.to_thread(needs, part))
 
 
 def cheaper_to_copy(stored: StoredSegments, catalog: Catalog, packer: Packer, *, is_replacing: bool = False) -> Copies:
@@ -47,9 +53,9 @@ def cheaper_to_copy(stored: StoredSegments, catalog: Catalog, packer: Packer, *,
     planned = {at: rows for at, rows in decided.items() if rows and at in used}
 
     def reused() -> Iterator[tuple[Segment, set[int]]]:
-        for segment_id, rows in used.items():
+        for segment_id, bits in used.items():
             if segment_id not in decided and (segment := cached_segment(catalog, stored.network.name, segment_id)):
-                yield segment, rows
+                yield segment, set(rows_of(bits))
 
     new_bytes = packed_bytes(packer) + sum(Choice(0, rows).copied_bytes for rows in planned.values())
     quote = payment.cost_max - (0 if missing is None else missing.reuse_cost)
@@ -81,11 +87,12 @@ def reused_shapes(catalog: Catalog, network: str, runs: Sequence[PlacedRun]) -> 
     return [list(each.record.stripes) for at in _reused_rows(runs) if (each := cached_segment(catalog, network, at))]
 
 
-def _reused_rows(runs: Sequence[PlacedRun]) -> dict[SegmentID, set[int]]:
-    rows: dict[SegmentID, set[int]] = {}
+def _reused_rows(runs: Sequence[PlacedRun]) -> dict[SegmentID, int]:
+    """As bit masks."""
+    rows: dict[SegmentID, int] = {}
     for run in runs:
         if isinstance(run.segment, bytes):
-            rows.setdefault(run.segment, set()).update(range(run.first, run.first + run.count))
+            rows[run.segment] = rows.get(run.segment, 0) | ((1 << run.count) - 1) << run.first
     return rows
 
 

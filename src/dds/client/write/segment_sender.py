@@ -65,6 +65,7 @@ from dds.wire.segment import EncodingRecord, StripeShape
 log = logging.getLogger(__name__)
 
 REFUSAL_CHARS_MAX: Final = 120  # of a node's refusal, quoted in a message
+SUSPENDED_MS_MIN: Final = 5 * 60_000  # a commit that took this long has slept with the machine, and its ticket has aged
 TICK_S: Final = 0.1
 LACKS_STATUS: Final = 404  # at a commit: the node lacks some fragments
 BUSY_STATUS: Final = 503  # the node is overloaded; retry later
@@ -473,9 +474,10 @@ class SegmentSender:
         slots = [memoryview(data)[at : at + shape.slot_bytes] for at in range(0, len(data), shape.slot_bytes)]
         return decode(shape.k, shape.m, dict(enumerate(slots)), [index])[index]
 
-    async def _commit(self, index: int, node: NodeID) -> None:
+    async def _commit(self, index: int, node: NodeID, *, is_repeated: bool = False) -> None:
         if self.renew_ticket is not None:  # outside the try: a ledger failure is not the node's fault
             self.ticket = await self.renew_ticket()
+        began_ms = self.network.now_ms()
         try:
             try:
                 reply = await self._commit_once(index, node)
@@ -486,7 +488,10 @@ class SegmentSender:
                     await self._stage(index, node, [stripe])
                 reply = await self._commit_once(index, node)
         except DDSError as error:
-            self._fail(index, node, error)
+            if self.network.now_ms() - began_ms > SUSPENDED_MS_MIN and not (is_repeated or isinstance(error, LinkDown)):
+                await self._commit(index, node, is_repeated=True)
+            else:
+                self._fail(index, node, error)
             return
         self._receipts[index] = node, reply.receipt
         if reply.kept is False:

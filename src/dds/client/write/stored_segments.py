@@ -46,6 +46,7 @@ from dds.runtime.tasks import cancel_all
 from dds.wire.segment import EncodingRecord
 
 ASKED_TIMES_MAX: Final = 2  # a node may just be busy, and asking again is cheaper than uploading again
+POLL_MS_MAX: Final = 60_000  # a longer poll of the holders means that this machine was suspended
 STRAGGLER_WAIT_S: Final = 1.0  # for the last holders of a segment that a fingerprint names
 PREVIEW_AGE_S_MAX: Final = 1.0  # if accepting the quote takes longer, the put asks the holders again
 REPAIR_BYTES_FREE: Final = 16 * MIB  # any put may read this much to repair a segment,
@@ -97,6 +98,7 @@ class StoredSegments:
     mend: RepairSegment | None = None
     put_bytes: int = 0  # the put's size, if known
     relied: dict[SegmentID, tuple[int, Stored]] = field(default_factory=dict)  # each with the losses that it survives
+    surveyed: Collection[SegmentID] = field(default=(), kw_only=True)  # in the order in which the put will reach them
     _optional_bytes: int = 0  # read to repair segments that were reusable anyway
     _node_ids: dict[int, NodeID] = field(default_factory=dict)  # excludes faulted nodes
     _ahead: dict[SegmentID, Stored] = field(default_factory=dict)
@@ -163,7 +165,13 @@ class StoredSegments:
             found = {each: Stored(tuple(nodes), len(nodes), len(nodes)) for each, nodes in holders.items()}
         else:
             found = await self._registered(holders)
-        live = await self._live({each: stored.holders for each, stored in found.items() if not stored.unpaid}, stragglers)
+        polled = {each: stored.holders for each, stored in found.items() if not stored.unpaid}
+        began_ms = self.network.now_ms()
+        live = await self._live(polled, stragglers)
+        if not stragglers and any(2 * len(live[each]) < len(set(nodes)) for each, nodes in polled.items()):
+            has_slept = self.network.now_ms() - began_ms > POLL_MS_MAX
+            if await self.network.client.link.wait_online() or has_slept:  # our own outage must not cost an upload
+                live = await self._live(polled, stragglers)
         return found | {each: replace(found[each], live=len(nodes), confirmed=nodes) for each, nodes in live.items()}
 
     async def _registered(self, holders: Holders) -> dict[SegmentID, Stored]:

@@ -29,10 +29,11 @@ from dds.client.write.changing_source import with_changes
 from dds.client.write.class_choice import Choice, Explanation, choose_class, explain_put, fit_network, narrow, widen
 from dds.client.write.importing import CarSources, ImportedRoot, facts_of_dag, kept_source, notes_of, read_car
 from dds.client.write.inherited_term import inherited_term_notes
+from dds.client.write.job import job_of
 from dds.client.write.origin_client import own_daemon
 from dds.client.write.partial_import import stored_already
 from dds.client.write.preview import is_small_file
-from dds.client.write.private import LINK_BYTES_MAX, PrivateSource, name_of
+from dds.client.write.private import LINK_BYTES_MAX, PrivateSource, name_of, plain_source
 from dds.client.write.put import Blocks, KeptSource, Put, Source, listed_name
 from dds.client.write.put_source import file_cache
 from dds.client.write.renaming import renaming_notes
@@ -161,6 +162,8 @@ class Storing:
         self._catalog.check_writable()
         if not isinstance(source, Path):
             return await self._put_stream(source, options, put)
+        if (job := job_of(source)) is not None and job.has_segments:  # after a sleep, the nodes that failed it are all there
+            self._counts = NodeCounts(self.network.now_ms)
         if options.ack == "all" and self.network.connections.is_distant and is_small_file(source):
             self.network.connections.keep_open()  # the nodes' handshakes overlap the exchanges with the ledger
             known = len(self.network.storing_nodes())
@@ -302,6 +305,8 @@ class Storing:
             InputError: this name was private before, and the options do not say what it is now.
         """
         options, name, care = choice.options, name_of(source), self._catalog.care
+        if (job := job_of(source)) is not None:
+            job.source_bytes = choice.facts.size_bytes or 0
         if not options.private and options.key_of is None:
             if options.private is None and name and await asyncio.to_thread(care.is_guarded, name):
                 raise InputError(
@@ -313,7 +318,7 @@ class Storing:
             yield PreparedPut(source, options, choice)
             return
         await asyncio.to_thread(care.guard, name)
-        private = PrivateSource(source, options, Keys(self.network.key.seed), salt, progress)
+        private = PrivateSource(source, options, Keys(self.network.key.seed), salt, progress, None if job is None else job.keys)
         async with private.prepared(self._home.spool_dir) as encrypted:
             yield PreparedPut(encrypted, private.options, choice, private)
 
@@ -349,12 +354,21 @@ class Storing:
         payment = self.payment(options, confirm)
         packed_bytes = None if payment is None else await dag_bytes(source, options, self._home.spool_dir)
         if options.ack == "all" or isinstance(source, KeptSource):
+            if (job := job_of(plain_source(source))) is not None and payment is not None:
+                job.payments.append(payment.spent)
             with self._watching_size(options, payment), limited(confirm, has_total=packed_bytes is not None) as limiting:
 
                 def new_put() -> Put:
                     desk = None if payment is None else payment.attempt(limiting)
                     return Put(
-                        self.network, self._catalog, self._home.spool_dir, options, progress, desk=desk, mend=self._repair
+                        self.network,
+                        self._catalog,
+                        self._home.spool_dir,
+                        options,
+                        progress,
+                        desk=desk,
+                        mend=self._repair,
+                        job=job,
                     )
 
                 result = await put_missing(new_put, source, total_bytes, packed_bytes)

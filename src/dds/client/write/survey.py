@@ -18,14 +18,14 @@ from dds.client.write.put_source import Source, SourceReader, file_cache
 from dds.content.block import Block
 from dds.platforms._mounts import file_system
 from dds.primitives.cid import CID
+from dds.primitives.cid_set import CIDSet
 from dds.primitives.ids import SegmentID
 from dds.primitives.units import MIB
 from dds.storage.client_state._sources import source_of
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.trees._file_cache import CACHE_NAME, FileCache, Unread
+from dds.storage.trees._file_cache import Unread
 
 PROBE_BYTES_MAX: Final = 16 * MIB  # a file that begins with this much unknown data counts as new
-BEGUN: Final = b"begun"
 
 
 class _Unrelated(Exception):
@@ -36,7 +36,7 @@ class _Unrelated(Exception):
 class Survey:
     """The distinct blocks of a source."""
 
-    known: dict[SegmentID, dict[int, int]] = field(default_factory=dict)  # raw sizes, by segment and index row
+    known: dict[SegmentID, int] = field(default_factory=dict)  # bit masks of index rows
     block_bytes: int = 0
     blocks: int = 0
     runs: int = 1  # of its manifest, if all known blocks are reused
@@ -46,18 +46,12 @@ class Survey:
         places = catalog.lookup(list(sizes))
         self.blocks += len(sizes)
         self.block_bytes += sum(sizes.values())
-        for cid, size_bytes in sizes.items():
+        for cid in sizes:
             at = places.get(cid)
             self.runs += self._next != (None if at is None else (at.segment_id, at.entry))
             self._next = None if at is None else (at.segment_id, at.entry + 1)
             if at is not None:
-                self.known.setdefault(at.segment_id, {})[at.entry] = size_bytes
-
-
-def note_begun(spool_dir: Path, source_key: bytes) -> None:
-    """Remember a put of several segments. If it fails between two of them, nothing else leads to those that it has stored."""
-    with FileCache(spool_dir.with_name(CACHE_NAME)) as cache:
-        cache.note(source_key, b"", BEGUN)
+                self.known[at.segment_id] = self.known.get(at.segment_id, 0) | 1 << at.entry
 
 
 def was_put(catalog: Catalog, name: str, path: Path) -> bool:
@@ -66,11 +60,6 @@ def was_put(catalog: Catalog, name: str, path: Path) -> bool:
         return False
     sources = catalog.sources.of(note.cid for note in catalog.called(name)).values()
     return source_of(path) in set[str]().union(*sources) or not all(sources)
-
-
-def was_begun(spool_dir: Path, source_key: bytes) -> bool:
-    with FileCache(spool_dir.with_name(CACHE_NAME)) as cache:
-        return cache.find(source_key, b"") == BEGUN
 
 
 def skips_unchanged(path: Path, options: PutOptions) -> bool:
@@ -82,20 +71,27 @@ def skips_unchanged(path: Path, options: PutOptions) -> bool:
 
 
 def survey_source(
-    catalog: Catalog, spool_dir: Path, source: Source, options: PutOptions, unread: Unread, on_read: Callable[[int], None]
+    catalog: Catalog,
+    spool_dir: Path,
+    source: Source,
+    options: PutOptions,
+    unread: Unread,
+    on_read: Callable[[int], None],
+    *,
+    is_related: bool = False,
 ) -> Survey | None:
     """Return None if no block is known. `on_read` gets the bytes so far, and may raise. Raises as `SourceReader.read`."""
     found = Survey()
-    seen = set[CID]()
+    seen = CIDSet()
     batch = dict[CID, int]()
-    is_one_file = not (isinstance(source, Path) and source.is_dir())
+    may_give_up = not is_related and not (isinstance(source, Path) and source.is_dir())
 
     def take(block: Block, position: int) -> None:
         on_read(position + block.size_bytes)
         if block.cid not in seen:
             seen.add(block.cid)
             batch[block.cid] = block.size_bytes
-        is_last_chance = is_one_file and not found.known and position >= PROBE_BYTES_MAX
+        is_last_chance = may_give_up and not found.known and position >= PROBE_BYTES_MAX
         if is_last_chance or len(batch) >= BATCH_BLOCKS_MAX:
             found.add(batch, catalog)
             batch.clear()

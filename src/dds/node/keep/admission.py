@@ -4,7 +4,7 @@ A commit carries a ticket: ledger entries with proofs that lead to a head signed
 ledger request during a write. This module decides whether a ticket is valid for this node, writer, size and time.
 
 - New segment: the ticket has the reservation and the paying contract. Anyone can obtain that proof, so only the contract's
-publisher may use it. It stays valid for TICKET_MS_MAX even if the reservation is used or cancelled, but admits only one share
+publisher may use it. It stays valid for over an epoch even if the reservation is used or cancelled, but admits only one share
 of one segment here.
 - Repair: the ticket has the segment's entry, which assigns the index to this node. Anyone may present it, because the entry
 names the encoding and the bytes can be verified. A few repairers get the quota of paying peers.
@@ -64,7 +64,7 @@ from dds.wire.segment import ENCODING_TAG, ENCODING_VERSION, EncodingRecord, dec
 from dds.wire.signed import Signed, open_signed
 
 TICKET_BYTES_MAX: Final = 64 * KIB
-TICKET_MS_MAX: Final = 10 * 60_000  # the maximum age of its head
+TICKET_MS_MAX: Final = 10 * 60_000  # the maximum age of its head, beyond one epoch
 RESERVATIONS_REMEMBERED_MAX: Final = 4096
 ASK_AGAIN_MS: Final = 60_000
 KEYS_REMEMBERED_MAX: Final = 16_384
@@ -248,7 +248,7 @@ class Admission:
             segment = _proven(entry, SEGMENTS, segment_id, head)
         except (FormatError, ValueError, msgspec.MsgspecError) as error:
             raise PaymentRequired(f"invalid ticket: {error}") from None
-        self._check_age(head, TICKET_MS_MAX + head.epoch_ms)  # an idle ledger has one block per epoch, and nothing is used up
+        self._check_age(head)
         return head, segment
 
     # -- parts ------------------------------------------------------------------------------------------------------------
@@ -282,7 +282,7 @@ class Admission:
             raise PaymentRequired(f"invalid ticket: {error}") from None
         if contract.publisher != writer:
             raise PaymentRequired("the reservation belongs to another publisher", hint="upload with the key that pays")
-        self._check_age(head, TICKET_MS_MAX)
+        self._check_age(head)
         self._ledger.note_shown(head)
         return head, reservation
 
@@ -299,8 +299,8 @@ class Admission:
             raise PaymentRequired("the ticket is not signed by this node's ledger", hint=hint)
         return head, reply.entries
 
-    def _check_age(self, head: Head, most_ms: int) -> None:
-        if abs(self._now_ms() - head.time_ms) > most_ms:
+    def _check_age(self, head: Head) -> None:
+        if abs(self._now_ms() - head.time_ms) > TICKET_MS_MAX + head.epoch_ms:  # an idle ledger has one block per epoch
             raise PaymentRequired("the ticket is too old", hint="request a new ticket from the ledger, and check both clocks")
 
     async def _own_number(self) -> int:

@@ -20,6 +20,7 @@ from typing import Any, Final
 from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
 from dds.storage.client_state.compaction_journal import try_lock
+from dds.storage.client_state.put_jobs import IDLE_MS_MAX, RESUMABLE_SEGMENTS
 from dds.storage.client_state.term_records import DAY_MS, TermRecords
 from dds.storage.disk.database import Database
 from dds.storage.disk.fileops import disk_errors
@@ -189,7 +190,8 @@ class KeepingRecords:
         """Return the segments, each with `is_own`: all, or those that are due."""
         query = "SELECT segment, is_own FROM unused"
         if_due = " WHERE after_ms <= ? AND NOT EXISTS (SELECT 1 FROM unchecked WHERE unchecked.cid = unused.cid)"
-        rows = self._rows(query) if now_ms is None else self._rows(query + if_due, now_ms)
+        if_due += f" AND (after_ms = 0 OR segment NOT IN ({RESUMABLE_SEGMENTS}))"  # a removal does not wait for a job
+        rows = self._rows(query) if now_ms is None else self._rows(query + if_due, now_ms, now_ms - IDLE_MS_MAX)
         return {segment: bool(is_own) for segment, is_own in rows}
 
     def replaced_elsewhere(self) -> list[tuple[CID, SegmentID]]:

@@ -200,12 +200,15 @@ def newest_private(session: Session, text: str, updated: Sequence[str] = ()) -> 
 
 
 def has_private_version(session: Session, path: str) -> bool:
+    """Whether the path has one whose key its next version does not get."""
     from dds.storage.client_state._sources import source_of
     from dds.storage.client_state.catalog import Catalog
 
     if path == STDIN or not (named := objects_named(session, valid_name(os.path.basename(os.path.abspath(path))))):
         return False
     with Catalog(session.open_home().catalog_file) as catalog:
+        if catalog.jobs.kept_salt(source_of(path)):
+            return False
         return any(source_of(path) in each for each in catalog.sources.of(catalog.care.privates(named)).values())
 
 

@@ -140,11 +140,19 @@ def put(
     reread: RereadOption = False,
     preserve_mode: ModeOption = False,
     preserve_mtime: MtimeOption = False,
+    keep_key: Annotated[
+        bool | None,
+        typer.Option(
+            "--keep-key/--new-key",
+            help="From now on, encrypt each private version of PATH with the key of the last, and store only its changes; or "
+            "give each a key of its own. Implies --private. [default: as chosen before, or --new-key]",
+        ),
+    ] = None,
 ) -> None:
     """Store files or directories and print their ContentIDs.
 
     A summary of size, durability, cost and end date goes to standard error; --verbose adds details. Run an interrupted put
-    again to resume it.
+    again to resume it; 'dds job list' shows the unfinished ones.
     """
     options = put_options(class_name, k, m, chunker, ack or "all", hidden=hidden, dedup=dedup)
     options = replace(options, follow_symlinks=follow_symlinks, exclude=tuple(exclude or ()))
@@ -156,16 +164,19 @@ def put(
         if private is False:
             raise InputError("--key-of cannot be combined with --public", hint="remove one of the two options")
         options = replace(options, key_of=newest_private(session, key_of, paths))
-    options = replace(options, private=key_of is not None or private)
+    if private is None and keep_key is not None:
+        private = True
+    options = replace(options, private=key_of is not None or private, keep_key=keep_key)
     if index and (options.private or ack not in (None, "all")):
         raise InputError("--index needs public content that is on the network", hint="omit --private, --key-of and --ack")
     asked = _with_log(options, paths, segment)
     usual = session.open_home().client_config().ack if ack is None and not index else options.ack
 
-    if private and key_of is None and len(paths) == 1 and has_private_version(session, paths[0]):
+    if private and key_of is None and keep_key is None and len(paths) == 1 and has_private_version(session, paths[0]):
         session.say(
             f"note: if {printable(paths[0])} has changed, it gets a new key and all of it is paid for again. To store only the "
-            f"changes, add --key-of {printable(shlex.quote(paths[0]))}; the earlier link's key then opens both versions"
+            f"changes, add --key-of {printable(shlex.quote(paths[0]))}, or --keep-key for all later versions too; "
+            "the earlier link's key then opens them"
         )
     if explain:
         from dds.apps.cli.content.policy import explain_puts

@@ -1,0 +1,168 @@
+"""A put of a path as a job: records it once it is worth resuming, and starts another attempt when one fails on the way.
+
+Each attempt is an ordinary put, which chooses its geometry again and reuses the segments of the earlier ones. The job carries
+the key, the accepted quote and the end of the term from one to the next. Source: docs/spec/transfers.md, "Put jobs".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import ExitStack, suppress
+from contextvars import ContextVar
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from msgspec import structs
+
+from dds.client.payment.offers import Confirm, Offer, Spent, accept
+from dds.client.results import PutOptions, PutResult
+from dds.client.write.job_keys import JobKeys
+from dds.client.write.preview import is_small_file
+from dds.content.private import Keys
+from dds.primitives.errors import DDSError, LinkDown, OverLimit, RemoteError, SourceChangedError, UnavailableError
+from dds.primitives.ids import SegmentID
+from dds.runtime.logs import TOLD
+from dds.storage.client_state._sources import source_of
+from dds.storage.client_state.compaction_journal import try_lock
+from dds.storage.client_state.put_jobs import JobKey, JobNote, PutJobs, job_id
+from dds.storage.disk.clock import wall_clock_ms
+
+STALLS_MAX: Final = 3  # attempts in a row that get no further
+SMALL_ATTEMPTS_MAX: Final = 2  # of a put that is not recorded
+LONG_ATTEMPT_MS: Final = 10 * 60_000  # the machine may have slept, and what the attempt knew of the network is stale
+
+told = logging.getLogger(TOLD)
+_running: Final[ContextVar[Job | None]] = ContextVar("put_job", default=None)
+
+
+def job_of(source: object) -> Job | None:
+    """The caller's job, unless `source` is something else that is stored along the way, such as a pack of posts."""
+    return job if (job := _running.get()) is not None and job.source == source else None
+
+
+class Job:
+    """Call `run` once."""
+
+    keys: JobKeys
+
+    def __init__(self, records: PutJobs, source: Path, options: PutOptions) -> None:
+        self.source = source
+        self.note: JobNote | None = None  # None until it is worth resuming
+        self.end_epoch = 0  # of the term that this run pays for
+        self.payments = list[Spent]()  # one for each attempt
+        self.sent_bytes = 0
+        self.source_bytes = 0  # as listed; for a network without quotes
+        self._records = records
+        self._options = options
+        self._path = source_of(source)
+        self._id = job_id(self._path, is_private=bool(options.private) or options.key_of is not None)
+        self._lock = ExitStack()
+        self._done_bytes = 0
+        self._stored_segments = 0
+        self._accepted: Offer | None = None
+        self._spent_max = 0
+
+    @property
+    def has_segments(self) -> bool:
+        return self.note is not None and self._done_bytes > 0
+
+    async def run(self, keys: Keys, confirm: Confirm, attempt: Callable[[Confirm], Awaitable[PutResult]]) -> PutResult:
+        """Raises what the last attempt has raised."""
+        if not is_small_file(self.source):
+            notes = await asyncio.to_thread(self._records.resumable, wall_clock_ms())
+            self.note = next((each for each in notes if each.id == self._id), None)
+        self.keys = JobKeys(self._records, keys, self._path, self._options, JobKey() if self.note is None else self.note.key)
+        token = _running.set(self)
+        try:
+            if self.note is not None:
+                self._done_bytes = self.note.done_bytes
+                self._mark_running()
+            result = await self._repeat(confirm if confirm is accept else lambda offer: self._confirm(confirm, offer), attempt)
+            said = await asyncio.to_thread(self._finish) if self.note or self.keys.key.salt else []
+        finally:
+            _running.reset(token)
+            self._lock.close()
+        return self._with_earlier_attempts(replace(result, notes=[*result.notes, *said]))
+
+    async def _repeat(self, confirm: Confirm, attempt: Callable[[Confirm], Awaitable[PutResult]]) -> PutResult:
+        stalls = 0
+        furthest_bytes = 0
+        while True:
+            began_ms = wall_clock_ms()
+            self._stored_segments = 0
+            try:
+                return await attempt(confirm)
+            except (SourceChangedError, OverLimit, UnavailableError, RemoteError) as error:
+                # Storing the same part again is no progress, or a network that loses data would be paid forever.
+                stalls = 0 if self._done_bytes > furthest_bytes else stalls + 1
+                furthest_bytes = max(furthest_bytes, self._done_bytes)
+                if stalls >= (STALLS_MAX if self.note else SMALL_ATTEMPTS_MAX) or not self._may_pass(
+                    error, wall_clock_ms() - began_ms
+                ):
+                    raise
+                told.warning("%s, so the source is read again and the put resumes", error.message)
+
+    def _may_pass(self, error: DDSError, lasted_ms: int) -> bool:
+        if isinstance(error, LinkDown) or (self._options.dedup == "off" and self._stored_segments):
+            return False  # the link was waited for; the segments would be paid twice
+        if isinstance(error, SourceChangedError):
+            return True
+        return self._options.ack == "all" and (self._stored_segments > 0 or lasted_ms >= LONG_ATTEMPT_MS)
+
+    def _confirm(self, confirm: Confirm, offer: Offer) -> bool:
+        """Nobody is there to answer after a night's upload, so what is left of an accepted quote is not asked for again."""
+        spent_max = sum(each.total for each in self.payments) + offer.total
+        accepted = self._accepted
+        is_same_deal = accepted is not None and not offer.keeps_ms and offer.narrowed in ("", accepted.narrowed)
+        if self.note is not None and is_same_deal and spent_max <= self._spent_max:
+            return True
+        if is_accepted := confirm(offer):
+            self._accepted = offer
+            self._spent_max = spent_max
+        return is_accepted
+
+    async def record(self, total_bytes: int, done_bytes: int) -> None:
+        """Call once in an attempt, before its first segment is paid for."""
+        now_ms = wall_clock_ms()
+        if self.note is None:
+            self._mark_running()
+        self._done_bytes = done_bytes
+        began_ms = now_ms if self.note is None else self.note.began_ms
+        self.note = JobNote(self._path, self.keys.key, total_bytes or self.source_bytes, done_bytes, began_ms, now_ms)
+        await asyncio.to_thread(self._records.save, self.note)
+        await asyncio.to_thread(self.keys.note_choice)
+
+    async def stored(self, segment: SegmentID, size_bytes: int) -> None:
+        if self.note is not None:
+            self._stored_segments += 1
+            self._done_bytes += size_bytes
+            await asyncio.to_thread(self._records.advance, self._id, segment, self._done_bytes, wall_clock_ms())
+
+    def _mark_running(self) -> None:
+        self._lock.enter_context(try_lock(self._records.lock_file(self._id), shared=True))
+
+    def _finish(self) -> list[str]:
+        notes = self.keys.finish()
+        if self.note is not None:
+            self._records.forget(self._id)
+            self._lock.close()
+            with suppress(OSError):
+                self._records.lock_file(self._id).unlink()
+        return notes
+
+    def _with_earlier_attempts(self, result: PutResult) -> PutResult:
+        paid = result.payment
+        for each in self.payments[:-1]:
+            if paid is not None and each.total:
+                paid = structs.replace(
+                    paid,
+                    rent=paid.rent + each.rent,
+                    fee=paid.fee + each.fee,
+                    reserve=paid.reserve + each.reserve,
+                    segments=paid.segments + each.segments,
+                    deposited=None if paid.deposited is None else paid.deposited + each.total,
+                )
+        return replace(result, payment=paid, sent_bytes=max(result.sent_bytes, self.sent_bytes))

@@ -1,0 +1,71 @@
+"""Lists and abandons a home's unfinished puts. Source: docs/manual/storing.md, "Long puts"."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from pathlib import Path
+
+from dds.client.discovery.network import Network
+from dds.client.objects.removal import Release
+from dds.client.objects.segment_lock import using_segments
+from dds.client.results import UnfinishedPut
+from dds.primitives.errors import InputError
+from dds.storage.client_state._sources import source_of
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.compaction_journal import try_lock
+from dds.storage.client_state.put_jobs import IDLE_MS_MAX, JobNote
+from dds.storage.disk.clock import wall_clock_ms
+
+
+def unfinished_puts(catalog: Catalog) -> list[UnfinishedPut]:
+    """The oldest first. Blocks."""
+    return [
+        UnfinishedPut(
+            note.path,
+            bool(note.key.salt),
+            _is_running(catalog, note),
+            min(note.done_bytes, note.total_bytes),
+            note.total_bytes,
+            note.began_ms,
+            note.active_ms,
+            note.active_ms + IDLE_MS_MAX,
+        )
+        for note in catalog.jobs.resumable(wall_clock_ms())
+    ]
+
+
+def stopped_puts(catalog: Catalog, path: str | Path) -> list[JobNote]:
+    """Blocks. Raises InputError if the path has no unfinished put, or a running one."""
+    notes = [each for each in catalog.jobs.resumable(wall_clock_ms()) if each.path == source_of(path)]
+    if not notes:
+        raise InputError(f"{path} has no unfinished put", hint="list them with: dds job list")
+    if any(_is_running(catalog, each) for each in notes):
+        raise InputError(f"a put of {path} is running", hint="stop it first")
+    return notes
+
+
+async def abandon_put(network: Network, catalog: Catalog, path: str | Path) -> int:
+    """Release what only this path's unfinished put needs, and return the number of those segments.
+
+    Raises:
+        InputError: as `stopped_puts`. RemoteError: the ledger is unreachable; it is safe to repeat.
+    """
+    catalog.check_writable()
+    released = 0
+    for note in await asyncio.to_thread(stopped_puts, catalog, path):
+        if (ledger := network.configured_ledger()) is not None:
+            segments = await asyncio.to_thread(catalog.jobs.segments, note.id)
+            async with using_segments(catalog):
+                released += len(await Release(ledger, network.key, catalog, network, is_asked=True).run(segments))
+        await asyncio.to_thread(catalog.jobs.forget, note.id)
+        with suppress(OSError):
+            catalog.jobs.lock_file(note.id).unlink()
+    return released
+
+
+def _is_running(catalog: Catalog, note: JobNote) -> bool:
+    if catalog.refusal:
+        return False
+    with try_lock(catalog.jobs.lock_file(note.id), shared=False) as is_free:
+        return not is_free

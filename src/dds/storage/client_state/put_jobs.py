@@ -1,0 +1,145 @@
+"""A home's unfinished puts, and the keys that its private puts have used.
+
+    put_jobs      per unfinished put of a path: its key and its size
+    job_segments  the segments that it has stored, which are not released while it may be resumed
+    used_salts    per private plaintext that was put from a path: its salt
+    kept_salts    per path whose versions share one key: its salt
+
+Part of the catalog (catalog.py), but not synchronized; older releases ignore these tables.
+Source: docs/spec/transfers.md, "Put jobs".
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from dds.primitives.hashing import tagged_hash
+from dds.primitives.ids import SegmentID
+from dds.storage.client_state.term_records import DAY_MS
+from dds.storage.disk.database import Database
+from dds.storage.disk.fileops import disk_errors
+
+IDLE_MS_MAX: Final = 30 * DAY_MS  # a job that has not run for this long is abandoned
+JOB_ID_BYTES: Final = 16
+TABLES: Final = (
+    "CREATE TABLE IF NOT EXISTS put_jobs(job BLOB PRIMARY KEY, path BLOB, salt BLOB, fingerprint BLOB, selection BLOB, "
+    "total_bytes INT, done_bytes INT, began_ms INT, active_ms INT) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS job_segments(job BLOB, segment BLOB, PRIMARY KEY(job, segment)) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS used_salts(fingerprint BLOB PRIMARY KEY, salt BLOB) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS kept_salts(path BLOB PRIMARY KEY, salt BLOB) WITHOUT ROWID",
+)
+RESUMABLE_SEGMENTS: Final = "SELECT segment FROM put_jobs JOIN job_segments USING(job) WHERE active_ms > ?"
+
+
+class JobKey(NamedTuple):
+    """All empty for a public put."""
+
+    salt: bytes = b""
+    fingerprint: bytes = b""  # of the plaintext that the salt was chosen for; empty if the user chose the key
+    selection: bytes = b""  # a digest of the options that select files
+
+
+@dataclass(frozen=True, slots=True)
+class JobNote:
+    path: str
+    key: JobKey
+    total_bytes: int
+    done_bytes: int
+    began_ms: int
+    active_ms: int
+
+    @property
+    def id(self) -> bytes:
+        return job_id(self.path, is_private=bool(self.key.salt))
+
+
+def job_id(path: str, *, is_private: bool) -> bytes:
+    return tagged_hash(b"dds/put-job/v1", bytes([is_private]), os.fsencode(path))[:JOB_ID_BYTES]
+
+
+class PutJobs:
+    """Paths are spelled by `source_of`."""
+
+    def __init__(self, db: Database) -> None:
+        self._db = db
+
+    def resumable(self, now_ms: int) -> list[JobNote]:
+        rows = self._rows("SELECT * FROM put_jobs WHERE active_ms > ? ORDER BY began_ms", now_ms - IDLE_MS_MAX)
+        return [JobNote(os.fsdecode(row[1]), JobKey(*row[2:5]), *row[5:]) for row in rows]
+
+    def save(self, note: JobNote) -> None:
+        """Also forgets the jobs that have expired, and what this one has stored under another key."""
+
+        def save() -> None:
+            stale = "SELECT job FROM put_jobs WHERE active_ms <= ? OR (job = ? AND salt != ?)"
+            for (job,) in self._rows(stale, note.active_ms - IDLE_MS_MAX, note.id, note.key.salt):
+                self.forget(job)
+            row = note.id, os.fsencode(note.path), *note.key, note.total_bytes, note.done_bytes, note.began_ms, note.active_ms
+            self._write("REPLACE INTO put_jobs VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", *row)
+
+        self._db.batch("recording a put", save)
+
+    def advance(self, job: bytes, segment: SegmentID, done_bytes: int, now_ms: int) -> None:
+        def advance() -> None:
+            self._write("REPLACE INTO job_segments SELECT job, ? FROM put_jobs WHERE job = ?", segment, job)
+            self._write("UPDATE put_jobs SET done_bytes = ?, active_ms = ? WHERE job = ?", done_bytes, now_ms, job)
+
+        self._db.batch("recording a put", advance)
+
+    def segments(self, job: bytes) -> list[SegmentID]:
+        return [segment for (segment,) in self._rows("SELECT segment FROM job_segments WHERE job = ?", job)]
+
+    def resumable_segments(self, now_ms: int) -> set[SegmentID]:
+        return {segment for (segment,) in self._rows(RESUMABLE_SEGMENTS, now_ms - IDLE_MS_MAX)}
+
+    def forget(self, job: bytes) -> None:
+        self._write("DELETE FROM job_segments WHERE job = ?", job)
+        self._write("DELETE FROM put_jobs WHERE job = ?", job)
+
+    def lock_file(self, job: bytes) -> Path:
+        """Locked, shared, while the job runs."""
+        directory = self._db.path.with_name("jobs")
+        with disk_errors(f"making {directory}"):
+            directory.mkdir(exist_ok=True)
+        return directory / job.hex()
+
+    # Keys
+
+    def used_salt(self, fingerprint: bytes) -> bytes:
+        return self._first("SELECT salt FROM used_salts WHERE fingerprint = ?", fingerprint)
+
+    def note_used(self, salts: Mapping[bytes, bytes]) -> None:
+        for row in salts.items():
+            self._write("REPLACE INTO used_salts VALUES (?, ?)", *row)
+
+    def is_disclosed(self, salt: bytes) -> bool:
+        """Whether a link with this salt's key may have been given to somebody."""
+        query = "SELECT 1 FROM used_salts WHERE salt = ?1 UNION ALL SELECT 1 FROM privates WHERE salt = ?1 LIMIT 1"
+        return bool(self._rows(query, salt))
+
+    def newest_salt(self, path: str) -> bytes:
+        """That of the newest private version of this path, if any."""
+        query = "SELECT salt FROM sources JOIN privates USING(cid) JOIN contents USING(cid) WHERE path = ? ORDER BY put_ms DESC"
+        return self._first(query, os.fsencode(path))
+
+    def kept_salt(self, path: str) -> bytes:
+        return self._first("SELECT salt FROM kept_salts WHERE path = ?", os.fsencode(path))
+
+    def keep_salt(self, path: str, salt: bytes) -> None:
+        self._write("REPLACE INTO kept_salts VALUES (?, ?)", os.fsencode(path), salt)
+
+    def drop_kept_salt(self, path: str) -> None:
+        self._write("DELETE FROM kept_salts WHERE path = ?", os.fsencode(path))
+
+    def _first(self, query: str, value: bytes) -> bytes:
+        return next((found for (found,) in self._rows(query, value)), b"")
+
+    def _rows(self, query: str, *values: object) -> list[Any]:
+        return self._db.run("looking up puts", lambda: self._db.execute(query, values).fetchall())
+
+    def _write(self, statement: str, *values: object) -> None:
+        self._db.write("recording a put", lambda: self._db.execute(statement, values))
