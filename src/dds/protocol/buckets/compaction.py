@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from dds.primitives.units import MIB
-from dds.wire.buckets import Pack
+from dds.wire.buckets import ID_BYTES, Pack
 
 DEAD_SHARE_MAX: Final = 4  # up to 1/4 of a pack's bytes may be dead
 DEAD_PERCENT_WITH_NOTICE: Final = 40  # a replaced pack stays paid; at 1 % of change a day and 14 days, this costs least
@@ -25,6 +25,7 @@ def packs_to_compact(
     used = {content: pack for content, pack in packs.items() if pack.live}
     dead_percent_max = DEAD_PERCENT_WITH_NOTICE if has_notice else 100 // DEAD_SHARE_MAX
     due = {content for content, pack in used.items() if 100 * (pack.size - pack.live) > dead_percent_max * pack.size}
+    due = {content for content in due if used[content].size - used[content].live > ID_BYTES}  # a copy has that random start too
     small = {content for content, pack in used.items() if pack.size < SMALL_PACK_BYTES and 2 * pack.pieces < pieces_max}
     if len(small) > SMALL_PACKS_MAX:
         due |= small
