@@ -183,14 +183,14 @@ class ClientSession(ContentWriter):
         noted = await asyncio.to_thread(noted_list, self._catalog, self.network.now_ms(), is_paid=True, of=own)
         return with_dates_of(stat, next((row for row in noted.contents if row.content == stat.content), None))
 
-    async def dates(self, only: Sequence[CID] | None = None) -> dict[CID, ContentRow]:
+    async def dates(self, only: Sequence[CID] | None = None, *, summed: bool = False) -> dict[CID, ContentRow]:
         """The rows of `contents` without health and sizes, for their dates; empty on a network without a ledger."""
         from dds.client.stores.posts.listing import with_posts
 
         if self._paying_ledger() is None:
             return {}
         await self.refresh_catalog()
-        found = await self.rows_of(await self.look(health=False, only=only))
+        found = await self.rows_of(await self.look(health=False, only=only, summed=summed))
         found = await asyncio.to_thread(with_posts, found, self._catalog, self.network.now_ms())
         return {row.content: row for row in found.contents}
 
@@ -245,7 +245,6 @@ class ClientSession(ContentWriter):
         """
         from dds.client.maintenance.compaction.usage import with_sizes
         from dds.client.objects.listing import narrowed
-        from dds.client.read.locations import concentration_notes
         from dds.client.stores.posts.listing import with_posts
 
         notes = await self.refresh_catalog(to_list=True)
@@ -260,11 +259,17 @@ class ClientSession(ContentWriter):
         if only is None and not seen.terms.alike:  # it reads the manifest of every object
             found = await with_sizes(self.network, self._catalog, seen.terms, found)
         found = narrowed(await asyncio.to_thread(with_posts, found, self._catalog, self.network.now_ms()), only, selection)
+        return replace(found, notes=[*notes, *await self.listing_notes(seen), *found.notes])
+
+    async def listing_notes(self, seen: Seen) -> list[str]:
+        from dds.client.read.locations import concentration_notes
+
+        notes = []
         if catalog_mode(self._home).is_on and (pending := await self.catalog_sync.pending()):
             notes.append(f"the catalog on the network lacks {counted(pending, 'change')} of this home; run: dds catalog sync")
-        if health and seen.terms.books is not None and (ledger := self._paying_ledger()) is not None:
+        if seen.live is not None and seen.terms.books is not None and (ledger := self._paying_ledger()) is not None:
             notes += await concentration_notes(ledger, seen.terms.books.segments.values())
-        return replace(found, notes=[*notes, *found.notes])
+        return notes
 
     async def look(self, *, health: bool = True, only: Sequence[CID] | None = None, summed: bool = False) -> Seen:
         """Check the terms and health of this home's content, by segment. `contents` turns the result into rows."""

@@ -11,6 +11,8 @@ import pytest
 from benchmarks.large_home import add_copies
 from dds.api.client import Client
 from dds.apps.cli.admin.doctor import check_contents
+from dds.apps.cli.content import listing
+from dds.client import streamed_list
 from dds.client.results import PutOptions
 from dds.primitives.cid import RAW, cid_of
 from dds.primitives.errors import InputError
@@ -87,6 +89,50 @@ async def test_a_summary_and_a_selection_agree_with_the_complete_listing(tmp_pat
         assert selected.stored_until_ms == row.stored_until_ms == (await client.stat(post, as_listed=True)).stored_until_ms
 
 
+async def streamed(client, *, health=False):
+    found = await streamed_list.streamed_list(client, health=health)
+    rows = [row async for row in found.expand(found.summary.contents)]
+    return replace(await found.totals(), contents=rows)
+
+
+async def test_a_streamed_listing_agrees_with_the_complete_one_and_checks_every_manifest(tmp_path, monkeypatch):
+    def without_rent(found):
+        return replace(found, rent_month=0, contents=[replace(row, rent_month=0) for row in found.contents])
+
+    monkeypatch.setattr(streamed_list, "OBJECTS_MIN", 1)
+    async with home_with_pack(tmp_path) as (_, client, _):
+        for note in client.catalog.named("notes*"):  # their copies share names
+            add_copies(client.catalog, note.cid, COPIES)
+        complete = await client.contents(health=False)
+        found = await streamed(client)
+        assert without_rent(found) == without_rent(complete) and found.paid_bytes
+        assert all(
+            abs(one.rent_month - other.rent_month) <= 2 for one, other in zip(found.contents, complete.contents, strict=True)
+        )
+        assert found.rent_month == sum(row.rent_month for row in found.contents)
+        for health in True, False:
+            rows = (await streamed(client, health=health)).contents
+            assert Counter(row.health for row in rows) == {"no-manifest": 3 * COPIES, "healthy": 3}
+
+
+async def test_the_first_streamed_rows_read_nothing_of_later_packs(tmp_path, monkeypatch):
+    monkeypatch.setattr(streamed_list, "OBJECTS_MIN", 1)
+    async with home_with_pack(tmp_path) as (_, client, post):
+        await client.renew([post], "100d")
+        add_copies(client.catalog, client.catalog.newest_named("notes[1].txt").cid, COPIES)
+        rows_read = []
+        for copies in COPIES, 10 * COPIES:
+            add_copies(client.catalog, post, copies)
+            await client.contents(summed=True)
+            with counting(client) as work:
+                found = await streamed_list.streamed_list(client, health=False)
+                rows = found.expand(found.summary.contents)
+                assert len({(await anext(rows)).content for _ in range(10)}) == 10
+            rows_read.append(work["rows"])
+            assert len([row async for row in rows]) == copies + COPIES + 3 - 10
+        assert rows_read[0] == rows_read[1]
+
+
 async def test_checking_one_post_gives_the_health_of_its_pack_and_the_latest_check_counts(tmp_path):
     async with home_with_pack(tmp_path) as (paid, client, _):
         care, sibling = client.catalog.care, client.catalog.newest_named("post-0").cid
@@ -134,6 +180,16 @@ def test_only_a_terminal_sums_up_and_a_selection_has_the_dates_of_the_whole_list
         posts = [content(desk, f"post-{number}", pack=1) for number in range(COPIES)]
         content(desk, "notes[1].txt", other=1)
         assert listed().count("\npost-") == COPIES
+        with monkeypatch.context() as patch:
+            text = listed()
+            data = json.loads(listed("--json"))
+            patch.setattr(streamed_list, "OBJECTS_MIN", 1)
+            patch.setattr(listing, "PAGE_ROWS", 7)
+            assert [each.split()[:4] for each in listed().splitlines()] == [each.split()[:4] for each in text.splitlines()]
+            again = json.loads(listed("--json"))
+            for each in data, again, *data["contents"], *again["contents"]:
+                del each["rent_month"]  # rounded for each pack
+            assert again == data
         with Catalog(desk.home.catalog_file) as catalog:
             catalog.terms.note_end(posts[0], BEGAN_MS + 1, BEGAN_MS)  # its records now differ from the others'
         monkeypatch.setattr(sys.stdout, "isatty", lambda: True)

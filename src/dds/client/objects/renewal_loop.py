@@ -114,7 +114,7 @@ class Keeper:
         """Raises InputError if the account has too little; nothing has changed then."""
         notes = [note for note in await asyncio.to_thread(lambda: [self.catalog.content(cid) for cid in cids]) if note]
         found = await load_terms(self.network, self.catalog, self.ledger, notes, wanted=cids)
-        ends, kept = await asyncio.to_thread(lambda: (self.catalog.terms.ends(cids), self.catalog.terms.kept()))
+        ends, kept = await asyncio.to_thread(lambda: (self.catalog.terms.ends(cids), self.catalog.terms.kept(cids)))
         lost = {
             note.cid: problem
             for note in notes

@@ -56,12 +56,12 @@ class RenewalJob(Part):
         await self._fund(catalog, now_ms)
         keeps = await asyncio.to_thread(catalog.care.kept)
         ends = await asyncio.to_thread(catalog.terms.ends, keeps)
-        kept = await asyncio.to_thread(catalog.terms.kept)
+        kept = await asyncio.to_thread(catalog.terms.kept, keeps)
         due = [cid for cid in keeps if is_due(ends.get(cid), now_ms, kept.get(cid))]
         lost = await asyncio.to_thread(catalog.terms.unregistered) & keeps.keys()
         if not due and not lost:
             return
-        looks = await asyncio.to_thread(catalog.care.looks)
+        looks = await asyncio.to_thread(catalog.care.looks, due)
         if any(cid not in looks or not 0 <= now_ms - looks[cid].looked_ms < FRESH_MS for cid in due):
             await self._watching.look(now_ms)
         network = await self.session.network()

@@ -142,6 +142,21 @@ def sum_up(catalog: Catalog) -> tuple[list[CID], dict[CID, Alike]]:
     return list({*contents, *(cid for each in alike.values() for cid in each.contents())}), {}
 
 
+def ambiguous_names(catalog: Catalog) -> set[str]:
+    """Return the names that several objects have."""
+    db = catalog.database
+    owners: dict[str, set[CID]] = {}
+    for note in catalog.other_names():
+        owners.setdefault(note.name, set()).add(note.cid)
+
+    def look() -> set[str]:
+        for name, cid in db.rows_of("SELECT name, cid FROM contents", "name", owners):
+            owners[name].add(cid)
+        return {name for (name,) in db.execute("SELECT name FROM contents GROUP BY name HAVING count(*) > 1")}
+
+    return db.run("listing content", look) | {name for name, contents in owners.items() if len(contents) > 1}
+
+
 def sharers(catalog: Catalog, segments: Iterable[SegmentID], but: Collection[CID]) -> list[tuple[dict[SegmentID, Need], int]]:
     """Return the needs of the other objects in these segments, with the total size of those that have the same needs."""
     db, wanted = catalog.database, set(segments)

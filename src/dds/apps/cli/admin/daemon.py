@@ -22,6 +22,7 @@ from dds.primitives.errors import InputError
 if TYPE_CHECKING:
     from psutil import Process
 
+    from dds.client.objects.home_terms import HomeTerms
     from dds.client.objects.listing import ContentRow
     from dds.client.session import ClientSession
     from dds.primitives.cid import CID
@@ -81,6 +82,7 @@ def status(session: Session) -> None:
     Does not use the network. Exits with status 4 if the daemon is not running.
     """
     from dds.client.objects.health import troubles
+    from dds.client.objects.listing import scope
     from dds.client.objects.stored_until import earliest_text
     from dds.runtime import processes
     from dds.runtime.dates import date_text
@@ -92,18 +94,23 @@ def status(session: Session) -> None:
     written = home.node.read_state()
     state = "stopped" if process is None else processes.state_of(process, None if written is None else written.pid)
     with Catalog(home.catalog_file) as catalog:
-        looks, kept = catalog.care.looks(), catalog.care.kept()
-        found = troubles(catalog, wall_clock_ms(), is_paid=is_paid)
-        renewing = _renewing(catalog, wall_clock_ms())
+        own = scope(catalog, summed=True)
+        looks, kept = catalog.care.looks(note.cid for note in own.notes), catalog.care.kept()
+        found = troubles(catalog, wall_clock_ms(), is_paid=is_paid, of=own)
+        if found and own.alike:  # each post gets its own line, and advice must not use a name that a post has too
+            found = troubles(catalog, wall_clock_ms(), is_paid=is_paid)
+        renewing = _renewing(catalog, wall_clock_ms(), own)
+    watched = sum(map(own.count, looks))
+    renewed = sum(row.count for row in renewing)
     held = held_rows(session)
     looked_ms = max((look.looked_ms for look in looks.values()), default=None)
     data: dict[str, Any] = {
         "state": state,
         "pid": None if process is None else process.pid,
         "looked_ms": looked_ms,
-        "watched": len(looks),
+        "watched": watched,
         "kept": len(kept),
-        "renewing": len(renewing),
+        "renewing": renewed,
         "renewing_until_ms": renewing[0].stored_until_ms if renewing else None,
         "notes": [fields(trouble) for trouble in found],
         "on_this_machine_only": held,
@@ -111,14 +118,14 @@ def status(session: Session) -> None:
     when = (
         "no health check yet"
         if looked_ms is None
-        else f"{contents_text(len(looks))} monitored, last checked on {date_text(looked_ms)}"
+        else f"{contents_text(watched)} monitored, last checked on {date_text(looked_ms)}"
     )
     lines = [
         f"{state}{'' if process is None else f', pid {process.pid}'}; {when}; {contents_text(len(kept))} renewed by the daemon"
     ]
     if renewing:
-        until = earliest_text(renewing[0], wall_clock_ms(), len(renewing))
-        lines.append(f"{contents_text(len(renewing))} renewed by the ledger, stored until {until}")
+        until = earliest_text(renewing[0], wall_clock_ms(), renewed)
+        lines.append(f"{contents_text(renewed)} renewed by the ledger, stored until {until}")
     for each in found:
         lines.append(f"{printable(each.name)}: {each.says}" + (f": {each.todo}" if each.todo else ""))
     session.result(data, "\n".join([*lines, *held_lines(held, session)]))
@@ -127,11 +134,11 @@ def status(session: Session) -> None:
         raise typer.Exit(exits.UNAVAILABLE)
 
 
-def _renewing(catalog: Catalog, now_ms: int) -> list[ContentRow]:
+def _renewing(catalog: Catalog, now_ms: int, own: HomeTerms) -> list[ContentRow]:
     """List the objects that the ledger renews, earliest end first."""
     from dds.client.stores.posts.listing import noted_list
 
-    rows = noted_list(catalog, now_ms, is_paid=True).contents
+    rows = noted_list(catalog, now_ms, is_paid=True, of=own).contents
     return [row for row in rows if row.renews and (row.stored_until_ms or 0) > now_ms]
 
 

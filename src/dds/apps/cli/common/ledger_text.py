@@ -47,13 +47,17 @@ def table(head: Sequence[str], rows: Sequence[Sequence[object]], right: Collecti
     """Format rows under a heading, right-aligning the columns in `right`. Fast for thousands of rows. `unit_of` is an amount
     shown with the table, such as its total, that should share its unit.
     """
+    unit_of = largest([unit_of, *(cell.amount for row in rows for cell in row if isinstance(cell, Tokens))])
+    return aligned([head, *rows], [0] * len(head), right, unit_of)
+
+
+def aligned(rows: Sequence[Sequence[object]], widths: list[int], right: Collection[int], unit_of: int) -> str:
+    """Format some rows of a table. `widths` are those of its columns so far, and grow to fit these rows."""
     from rich.cells import cell_len  # a Chinese character takes two cells
 
-    unit_of = largest([unit_of, *(cell.amount for row in rows for cell in row if isinstance(cell, Tokens))])
-    texts = ([cell.text(unit_of) if isinstance(cell, Tokens) else printable(str(cell)) for cell in row] for row in rows)
-    lines = [head, *texts]
+    lines = [[cell.text(unit_of) if isinstance(cell, Tokens) else printable(str(cell)) for cell in row] for row in rows]
     sizes = [tuple(map(cell_len, line)) for line in lines]
-    widths = [max(column) for column in zip(*sizes, strict=True)]
+    widths[:] = [max(column) for column in zip(widths, *sizes, strict=True)]
     return "\n".join(
         "  ".join(
             " " * (widths[at] - size) + cell if at in right else cell + " " * (widths[at] - size)

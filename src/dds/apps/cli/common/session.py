@@ -106,6 +106,8 @@ class Session:
 
 def plain(value: object) -> object:
     """A JSON-ready form of results: dataclasses and the wire's structs become objects, identifiers their text."""
+    if value is None or isinstance(value, (int, str)):  # most values
+        return value
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return {field.name: plain(getattr(value, field.name)) for field in dataclasses.fields(value)}
     if (names := getattr(value, "__struct_fields__", None)) and not isinstance(value, type):  # without importing msgspec

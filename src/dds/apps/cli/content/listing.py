@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import sys
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -9,7 +10,7 @@ import typer
 
 from dds.apps.cli.common.ends_notice import contents_text
 from dds.apps.cli.common.links import objects_named
-from dds.apps.cli.common.session import Session, command, command_hint, fields, printable, with_client
+from dds.apps.cli.common.session import Session, command, command_hint, fields, plain, printable, with_client
 from dds.apps.cli.content.held import held_lines, held_rows
 from dds.apps.cli.content.own_contents import BUCKETS_NAME
 from dds.apps.cli.content.restore_bucket import BucketOption, list_removed_keys
@@ -21,12 +22,15 @@ from dds.runtime.dates import date_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
+    from pathlib import Path
 
     from dds.client.objects.listing import ContentRow, HomeList
     from dds.client.session import ClientSession
     from dds.client.sites.site_parts import SitePart
+    from dds.client.streamed_list import StreamedList
     from dds.storage.client_state._selection import Selection
 
+PAGE_ROWS: Final = 500  # of a streamed table; a later page may widen a column
 HEALTH: Final = {
     "healthy": "healthy",
     "expired": "expired",
@@ -65,7 +69,6 @@ def list_contents(
     pattern or limit, the newest. Without those, a terminal shows many posts as one row. Pipes and --json get every post.
     """
     from dds.storage.client_state._selection import EVERYTHING, Selection
-    from dds.storage.client_state.catalog import LOSS_ADVICE
     from dds.storage.disk.database import damaged_copies
 
     if bucket is not None:
@@ -82,29 +85,82 @@ def list_contents(
     selection = Selection(None, name, limit) if is_pattern else Selection(name, pattern, limit)
     summed = selection == EVERYTHING and not session.json and sys.stdout.isatty()
 
+    is_streamed = False
+
     async def work(client: ClientSession) -> tuple[HomeList, list[SitePart]]:
         from dataclasses import replace
 
         from dds.client.sites.by_address import outdated_sites
         from dds.client.sites.site_parts import site_parts
+        from dds.client.streamed_list import streamed_list
 
-        found = await client.contents(selection, health=health, summed=summed)
+        nonlocal is_streamed
+        listing = await streamed_list(client, health=health) if selection == EVERYTHING and not summed else None
+        found = listing.summary if listing else await client.contents(selection, health=health, summed=summed)
         outdated = await outdated_sites(client) if health else []
-        return replace(found, notes=[*found.notes, *outdated]), await site_parts(client, ask=health)
+        parts = await site_parts(client, ask=health)
+        if listing:
+            is_streamed = True
+            found = await (_stream_json(listing) if session.json else _stream_table(listing, parts))
+        return replace(found, notes=[*found.notes, *outdated]), parts
 
     try:
         found, parts = with_client(session, work)
     except UnavailableError as error:
+        if is_streamed:
+            raise
         found, parts = _as_noted(session, error, selection, summed=summed), []
     held = [row for row in held_rows(session) if selection.matches(row["name"])][-(limit or 0) :]
+    if session.json:
+        data = {**fields(found), "on_this_machine_only": held, "site_parts": parts}
+        if is_streamed:
+            del data["contents"]
+            print("], " + json.dumps(plain(data)).removeprefix("{"), flush=True)
+        else:
+            session.result(data, "")
+        return
     damaged = damaged_copies(session.open_home().catalog_file)
     empty = "the catalog lists no objects" if damaged else "nothing has been stored from this home"
-    if session.json:
-        session.result({**fields(found), "on_this_machine_only": held, "site_parts": parts}, "")
-        return
     empty = empty if name is None and pattern is None else "no object matches"
-    lines = [describe(found, parts, summed=summed)] if found.contents else [] if held else [empty]
-    session.result(None, "\n".join([*lines, *held_lines(held, session)]))
+    lines = [] if is_streamed else [describe(found, parts, summed=summed)] if found.contents else [] if held else [empty]
+    if lines or held:
+        session.result(None, "\n".join([*lines, *held_lines(held, session)]))
+    _advise(session, found, damaged)
+
+
+async def _stream_json(listing: StreamedList) -> HomeList:
+    """Print the result up to its last row."""
+    print('{"contents": [', end="")
+    separator = ""
+    async for row in listing.expand(listing.summary.contents):
+        print(separator + json.dumps(plain(row)), end="")
+        separator = ", "
+    return await listing.totals()
+
+
+async def _stream_table(listing: StreamedList, parts: Sequence[SitePart]) -> HomeList:
+    """Print what `describe` returns. Returns the rows that the advice is about."""
+    from dataclasses import replace
+
+    shown = _without_addresses(listing.summary, parts)
+    table = _Table(shown, parts)
+    groups = {group[0].content: group for group in _grouped(shown.contents, summed=False)}
+    unfindable = []
+    async for row in listing.expand((group[0] for group in groups.values()), _group_name):
+        if len(table.rows) >= PAGE_ROWS:
+            print(table.take(), flush=True)
+        table.add(groups.get(row.content, [row]) if _group_name(row) else [row])
+        if row.health == "no-manifest":
+            unfindable = [row]
+    print(table.take(), flush=True)
+    found = await listing.totals()
+    print("\n" + printable(totals(_without_addresses(found, parts))), flush=True)
+    return replace(found, contents=[*found.contents, *unfindable])
+
+
+def _advise(session: Session, found: HomeList, damaged: Sequence[Path]) -> None:
+    from dds.storage.client_state.catalog import LOSS_ADVICE
+
     if row := next((row for row in found.contents if row.health == "healthy" and row.live != row.fragments), None):
         session.say(
             f"healthy {row.live}/{row.fragments}: {row.live} of {row.fragments} fragments are reachable, which is enough"
@@ -151,25 +207,41 @@ def _as_noted(session: Session, error: UnavailableError, selection: Selection, *
 
 def describe(found: HomeList, parts: Sequence[SitePart] = (), *, summed: bool = False) -> str:
     """The table, and the totals below it. `summed` merges the rows of posts, if there are many."""
-    from dds.apps.cli.common.ledger_text import table
-
     found = _without_addresses(found, parts)
-    is_paid = any(row.term != "none" for row in found.contents)
-    terms = ["stored until", "monthly cost"] if is_paid else []
-    marks: dict[bytes, str] = {}
-    for part in parts:
-        marks[part.content] = marks.get(part.content, "") + _site_mark(part)
-    rows = []
+    table = _Table(found, parts)
     for group in _grouped(found.contents, summed=summed):
-        cells = _cells(_merged(group), marks.get(group[0].content, ""), is_paid=is_paid)
-        see = "--json" if _group_name(group[0]) else "--limit, --pattern"
-        rows.append(cells if _count(group) == 1 else [*cells[:-1], f"{_count(group):,} objects, see {see}"])
-        if _count(group) == 1:  # its size and cost count once
-            others = [name for name in group[0].names if name != group[0].name]
-            rows += [[f"  also {printable(name)}", *[""] * (len(cells) - 2), cells[-1]] for name in others]
-    right = (1, 3 + len(terms)) if is_paid else (1,)
-    head = ["name", "size", "class", "health", *terms, "stored on", "ContentID"]
-    return "\n".join([table(head, rows, right=right, unit_of=largest([found.rent_month])), "", totals(found)])
+        table.add(group)
+    return "\n".join([table.take(), "", totals(found)])
+
+
+class _Table:
+    def __init__(self, found: HomeList, parts: Sequence[SitePart]) -> None:
+        self._is_paid = any(row.term != "none" for row in found.contents)
+        terms = ["stored until", "monthly cost"] if self._is_paid else []
+        self._right = (1, 3 + len(terms)) if self._is_paid else (1,)
+        self._unit_of = largest([found.rent_month, *(row.rent_month for row in found.contents)])
+        self.rows: list[Sequence[object]] = [["name", "size", "class", "health", *terms, "stored on", "ContentID"]]
+        self._widths = [0] * len(self.rows[0])
+        self._marks: dict[bytes, str] = {}
+        for part in parts:
+            self._marks[part.content] = self._marks.get(part.content, "") + _site_mark(part)
+
+    def add(self, group: Sequence[ContentRow]) -> None:
+        cells = _cells(_merged(group), self._marks.get(group[0].content, ""), is_paid=self._is_paid)
+        if _count(group) > 1:
+            see = "--json" if _group_name(group[0]) else "--limit, --pattern"
+            self.rows.append([*cells[:-1], f"{_count(group):,} objects, see {see}"])
+            return
+        others = [name for name in group[0].names if name != group[0].name]  # its size and cost count once
+        self.rows += [cells, *([f"  also {printable(name)}", *[""] * (len(cells) - 2), cells[-1]] for name in others)]
+
+    def take(self) -> str:
+        """Format the rows since the last call."""
+        from dds.apps.cli.common.ledger_text import aligned
+
+        text = aligned(self.rows, self._widths, self._right, self._unit_of)
+        self.rows = []
+        return text
 
 
 def _count(rows: Iterable[ContentRow]) -> int:

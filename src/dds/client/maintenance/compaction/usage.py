@@ -205,22 +205,34 @@ def _live_and_paid(books: LedgerSnapshot, seen: Survey) -> dict[SegmentID, tuple
     return sizes
 
 
+SegmentSizes = dict[SegmentID, tuple[int, int]]  # live and paid bytes
+
+
+async def segment_sizes(
+    network: Network, catalog: Catalog, found: HomeTerms, only: Collection[SegmentID] | None = None
+) -> SegmentSizes:
+    assert found.books is not None, "somebody pays"
+    return _live_and_paid(found.books, await survey(network, catalog, found, LIST_PATIENCE_S, only))
+
+
+def total_sizes(sizes: SegmentSizes, segments: Iterable[SegmentID]) -> tuple[int, int]:
+    known = [sizes[each] for each in segments if each in sizes]
+    return sum(live for live, _ in known), sum(paid for _, paid in known)
+
+
 async def with_sizes(network: Network, catalog: Catalog, found: HomeTerms, listed: HomeList) -> HomeList:
     """Add live and paid bytes to the listing, if the ledger has answered."""
     if found.books is None:
         return listed
-    sizes = _live_and_paid(found.books, await survey(network, catalog, found, LIST_PATIENCE_S))
-
-    def total(segments: Iterable[SegmentID]) -> tuple[int, int]:
-        known = [sizes[each] for each in segments if each in sizes]
-        return sum(live for live, _ in known), sum(paid for _, paid in known)
-
+    sizes = await segment_sizes(network, catalog, found)
     rows = []
     for row in listed.contents:
-        live, paid = total(found.needs[row.content]) if row.content in found.needs and not row.room else (None, None)
+        live, paid = (
+            total_sizes(sizes, found.needs[row.content]) if row.content in found.needs and not row.room else (None, None)
+        )
         rows.append(replace(row, live_bytes=live, paid_bytes=paid))
     rooms = {each for row in rows if row.room for each in found.needs.get(row.content, ())}
-    live, paid = total(sizes.keys() - rooms)
+    live, paid = total_sizes(sizes, sizes.keys() - rooms)
     return replace(listed, contents=rows, live_bytes=live, paid_bytes=paid)
 
 
