@@ -16,7 +16,7 @@ from typing import Final
 from dds.client.read.handles import ContentHandle
 from dds.client.session import ClientSession
 from dds.client.sites.site_parts import site_parts
-from dds.client.uploads.keeper import Keeper
+from dds.client.uploads.keeper import Keeper, with_rows
 from dds.content.block import Ref
 from dds.gateway.interfaces import Contents, Refused, nothing_refused
 from dds.primitives.cid import CID, RAW, cid_text, codec_of
@@ -77,6 +77,10 @@ class Admission:
             self._leases.pop(each, None)
         return ended
 
+    async def load_blob(self, content: CID) -> None:
+        """`is_upload` and `blob` need this first. Raises UnavailableError."""
+        await with_rows(self._keeper, lambda: self.blob(content))
+
     def is_upload(self, content: CID) -> bool:
         """Whether a user may have chosen these bytes, and the operator has not stored them too."""
         if roles := self._roles(content):
@@ -99,12 +103,13 @@ class Admission:
 
     async def _renew(self, held: ContentHandle) -> _Lease:
         content, now_ms, disk = held.root.cid, self._client.network.now_ms(), self._client.disk_cache
+        await self.load_blob(content)
         if not (is_own := self._is_own(held)) and self._only_own:
             await self.refresh_catalog()
             if not (is_own := self._is_own(held)):
                 raise NotFoundError("this gateway serves only its own content and its users' uploads")
         is_part = held.own is not None and held.own.is_part(content)
-        self._check_not_deleted(content, is_part)
+        await with_rows(self._keeper, lambda: self._check_not_deleted(content, is_part))
         is_cached = self.has_at_hand(content) or (disk is not None and os.path.exists(disk.files.path_of(content)))
         lease = _Lease(now_ms, now_ms + CACHE_LEASE_MS, is_own)
         try:
@@ -114,7 +119,7 @@ class Admission:
             if isinstance(error, NotFoundError) or not is_cached:
                 raise
             lease = _Lease(now_ms, now_ms + OUTAGE_LEASE_MS, is_own)
-        self._check_not_deleted(content, is_part)
+        await with_rows(self._keeper, lambda: self._check_not_deleted(content, is_part))
         self._parts |= {content} if is_part else set()
         self._leases.pop(content, None)
         self._leases[content] = lease

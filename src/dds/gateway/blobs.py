@@ -17,6 +17,7 @@ from typing import Final
 from dds.client.discovery.network import Network
 from dds.client.read.labelled import best_value
 from dds.client.read.opened import OpenedContent
+from dds.client.uploads.keeper import Keeper, with_rows
 from dds.gateway import headers
 from dds.gateway.address import Place
 from dds.gateway.errors import Refusal
@@ -50,6 +51,7 @@ class Blobs:
         self._digests: dict[CID, bytes] = {}
         self._searches: dict[tuple[bytes, bool], asyncio.Task[CID | None]] = {}  # they outlive a request that times out
         self.knows_all: Callable[[], bool] = lambda: False  # `own` has every large blob that is served
+        self.keeper: Keeper | None = None  # of the rows that `own` reads
         self._hashing = asyncio.Semaphore(HASHED_AT_ONCE)
 
     async def answer(self, digest: str, ending: str, wanted: dict[str, str], *, is_head: bool) -> Answer:
@@ -58,7 +60,7 @@ class Blobs:
         Raises:
             Refusal, DDSError
         """
-        single, blob = cid_from_digest(bytes.fromhex(digest), RAW), self._own(digest)
+        single, blob = cid_from_digest(bytes.fromhex(digest), RAW), await with_rows(self.keeper, lambda: self._own(digest))
         if (no := self._refused(single)) is not None:
             raise Refusal(*no)
         if blob is not None and not blob.owners:
@@ -86,7 +88,7 @@ class Blobs:
 
     async def open(self, digest: str) -> OpenedContent:
         """Open a blob, also one that was deleted here while the network has it. Raises as `answer`."""
-        single, blob = cid_from_digest(bytes.fromhex(digest), RAW), self._own(digest)
+        single, blob = cid_from_digest(bytes.fromhex(digest), RAW), await with_rows(self.keeper, lambda: self._own(digest))
         async with self._opened(
             await self._find(single, bytes.fromhex(digest)) if blob is None else CID(blob.content)
         ) as opened:

@@ -89,6 +89,7 @@ class Blossom:
             uploads = await self._keeper.writer()
             if "X-Content-Length" not in request.headers:
                 raise Refusal(411, "this request needs X-Content-Length")
+            await uploads.find(token.key, expected)
             uploads.check(token.key, _number(request.headers["X-Content-Length"], "X-Content-Length"), expected)
         _checked_type(uploads.policy, _media_type(request.headers.get("X-Content-Type", "")))
         return web.Response(headers=_FRESH)
@@ -141,6 +142,7 @@ class Blossom:
         with as_refusals():
             uploads = await self._keeper.writer()
             _checked_type(uploads.policy, type_)
+            await uploads.find(token.key, expected)
             with uploads.receiving(token.key, size, expected) as against_quotas, self._writes.one(token.key, 0) as against_disk:
                 async with spooled(counted(), lambda start: _checked_type(uploads.policy, type_, start), self._spool) as blob:
                     if is_announced and blob.digest != expected:
@@ -158,8 +160,9 @@ class Blossom:
         limit = min(_number(fields.get("limit", str(LISTED_MAX)), "limit"), LISTED_MAX)
         dates = {f"{name}_s": _number(fields[name], name) for name in ("since", "until") if name in fields}
         with as_refusals():
-            owners = (await self._keeper.writer()).owners
-        found = owners.listing(key, limit, fields.get("cursor", "").lower(), **dates)
+            uploads = await self._keeper.writer()
+        cursor = fields.get("cursor", "").lower()
+        found = await uploads.store.loader.lookup(lambda: uploads.owners.listing(key, limit, cursor, **dates))
         return web.json_response([_descriptor(each, origin) for each in found], headers=_FRESH)
 
     async def delete(self, request: web.BaseRequest, origin: Origin, digest: str) -> web.StreamResponse:

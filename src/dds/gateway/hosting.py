@@ -42,7 +42,7 @@ from dds.primitives.hashing import tagged_hash
 from dds.primitives.ipns_names import ed25519_key
 from dds.primitives.keys import SigningKey
 from dds.protocol._references import Role
-from dds.protocol.uploads import STORE_NAME, Blob, Policy
+from dds.protocol.uploads import REFUSED_KEYS, STORE_NAME, Blob, Policy
 from dds.runtime.http_server import SharedPort, listening
 from dds.runtime.logs import TOLD, logging_to_file
 from dds.runtime.proxies import LOOPBACK, Proxies
@@ -158,7 +158,7 @@ async def _read_takedowns(client: ClientSession, admission: Admission) -> None:
         async with asyncio.timeout(TAKEDOWNS_S):
             await admission.refresh_catalog()
             if await asyncio.to_thread(client.catalog.referred, Role.STORE_LOG, STORE_NAME):
-                async with read_owners(client, or_without_ledger=True) as owners:
+                async with read_owners(client, or_without_ledger=True, only=REFUSED_KEYS) as owners:
                     restore_takedowns(client.home, owners)
     except (DDSError, TimeoutError):
         logging.getLogger(TOLD).warning("cannot read what other homes of this key have taken down; the local denylist applies")
@@ -213,6 +213,8 @@ async def _assembled(
     blobs: Blobs = Blobs(client.network, served, refused, own_blob)
     blobs.knows_all = lambda: settings.only_own and keeper is not None and keeper.current is not None
     mirrored = Blobs(client.network, anybodys, refused, own_blob) if settings.only_own else blobs
+    blobs.keeper = keeper
+    mirrored.keeper = keeper
     names = Names(
         home.names_dir, _dns(settings.dns), heads=feeds.record, denied=lambda name: subscriptions.rules.denies_name(name)
     )

@@ -217,11 +217,15 @@ class Gateway(Front):
             if isinstance(found, Answer) and not asked.is_head:
                 await self._begin(found)
         if isinstance(found, Answer) and not (place.names or place.base):
-            self._make_upload_inert(found)
+            await self._make_upload_inert(found)
         return found
 
-    def _make_upload_inert(self, found: Answer) -> None:
-        if found.content and found.file and self._admission is not None and self._admission.is_upload(found.content):
+    async def _make_upload_inert(self, found: Answer) -> None:
+        if not found.content or not found.file or self._admission is None:
+            return
+        for each in {found.content, found.file}:
+            await self._admission.load_blob(each)
+        if self._admission.is_upload(found.content):
             found.headers |= {"Content-Security-Policy": INERT, "X-Content-Type-Options": "nosniff"}
             if (blob := self._admission.blob(found.file)) is not None and blob.type != UNKNOWN:
                 found.headers["Content-Type"] = blob.type

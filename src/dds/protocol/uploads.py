@@ -21,7 +21,9 @@ from dds.primitives.errors import InputError
 from dds.primitives.units import CHUNK_BYTES, GIB, KIB, MIB, human_bytes
 from dds.protocol._references import Role, reference_of
 from dds.protocol.buckets.changes import Transaction
+from dds.protocol.buckets.frames import KeyRange, NotLoaded, require_each, under
 from dds.protocol.buckets.view import View
+from dds.wire.buckets import SETTING
 from dds.wire.codec import decode
 from dds.wire.labels import CHECK_BYTES, blob_label, labelled_id
 
@@ -45,6 +47,17 @@ _TOTAL: Final = "total"
 _TAG: Final = "tag"  # since the last repair
 TAG_BYTES: Final = 8  # in a catalog name: of that row, or else of the store's ID
 _DIGEST_BYTES: Final = 32
+
+
+def _keys(*prefixes: str) -> list[KeyRange]:
+    return [under(SETTING + each.encode()) for each in prefixes]
+
+
+NEEDED_KEYS: Final = _keys(_BLOB, _RECORD)  # of the index: what `Owners.needed` reads
+REFUSED_KEYS: Final = _keys(_REFUSED)
+OWNED_KEYS: Final = _keys(_OWNED)
+SERVING_KEYS: Final = _keys(_DIGEST, _RECORD, _REFUSED, _TAG, _TOTAL, _USER)  # a gateway reads the others on demand
+USER_KEYS: Final = _keys(_USER, _TOTAL)
 
 
 class UploadRefused(InputError):
@@ -240,7 +253,12 @@ class Owners:
             after = max(after, _place(last.uploaded_s, cursor))
         places = self._view.settings_under(f"{_LISTED}{key}/", after)
         found = filter(None, (self.upload(key, place.partition("/")[2]) for place, _ in places))
-        return list(islice(takewhile(lambda each: each.uploaded_s >= since_s, found), limit))
+        try:
+            return list(islice(takewhile(lambda each: each.uploaded_s >= since_s, found), limit))
+        except NotLoaded:
+            places = islice(self._view.settings_under(f"{_LISTED}{key}/", after), limit)
+            require_each(lambda place: self.upload(key, place[0].partition("/")[2]), places)
+            raise
 
     def check_access(self, policy: Policy, key: str) -> None:
         """Raises NotAdmitted."""

@@ -25,6 +25,7 @@ from dds.primitives.errors import DDSError, NotFoundError, RemoteError, Unavaila
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.units import human_bytes
 from dds.protocol.buckets.errors import Damaged, Outdated
+from dds.protocol.buckets.frames import under
 from dds.runtime.http_server import listening
 from dds.runtime.logs import TOLD
 from dds.runtime.proxies import LOOPBACK, Proxies
@@ -34,6 +35,7 @@ from dds.s3.keys import Keys
 from dds.s3.server import REQUESTS_MAX, S3Server
 from dds.storage.disk.clock import wall_clock_ms
 from dds.transport.open_files import CLIENT_OPEN_FILES_WANTED, need_open_files
+from dds.wire.buckets import BUCKET, PART, SETTING, TOTALS, UPLOAD
 
 CHECK_EVERY_S: Final = 1.0  # for changed keys and new warnings
 TAKE_OVER_EVERY_S: Final = 5.0  # between the attempts of a server that is not the writer
@@ -42,6 +44,7 @@ FOLLOW_EVERY_S: Final = 2.0  # between a replica's polls of the log
 BEHIND_S_MAX: Final = 60.0  # without a successful poll; then a replica fails its health check
 EXPIRE_EVERY_S: Final = 3600.0  # between searches for abandoned uploads
 UPLOAD_IDLE_MS: Final = 7 * 24 * 3600 * 1000  # by default, before an upload counts as abandoned
+PRELOAD: Final = [under(each) for each in (BUCKET, SETTING, TOTALS, UPLOAD, PART)]  # objects and pieces are read on demand
 TRANSIENT: Final = (RemoteError, UnavailableError)
 LAST_MIRROR_S: Final = 20.0  # how long a shutdown waits for the network
 OPEN_FILES_WANTED: Final = CLIENT_OPEN_FILES_WANTED + 2 * REQUESTS_MAX  # a connection each, and a temporary file
@@ -67,7 +70,7 @@ class Stores:
 
     def __init__(self, client: ClientSession, settings: Settings) -> None:
         self._client, self._open, self.settings = client, dict[Store, AsyncExitStack](), settings
-        self._opening = partial(open_store, client, options=settings.options, room_bytes=settings.room_bytes)
+        self._opening = partial(open_store, client, options=settings.options, room_bytes=settings.room_bytes, preload=PRELOAD)
 
     async def first(self) -> tuple[Store, DDSError | None]:
         """Opens the store as its writer, or else a snapshot with the reason why that failed."""

@@ -9,6 +9,8 @@ import logging
 import secrets
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from aiohttp import web
@@ -26,7 +28,7 @@ from dds.s3.calls.handlers import HANDLERS
 from dds.s3.core import caching, cors
 from dds.s3.core.documents import error_document
 from dds.s3.core.errors import STATUS, S3Error, access_denied
-from dds.s3.core.operations import operation_of
+from dds.s3.core.operations import Operation, operation_of
 from dds.s3.core.request import Request, parse_request
 from dds.s3.core.rights import AccessKey, Rights
 from dds.s3.core.signatures import authenticate
@@ -153,8 +155,19 @@ class S3Server:
         if self._is_replica and operation.rights != Rights.READ:
             raise access_denied("This server is a read-only replica.")
         call = Call(signed.request, self.store, self._owner, exchange.caller, signed.chunks, exchange, scheme)
-        call.authorize(operation)
-        return await HANDLERS[operation.name](call)
+        if request.method in ("GET", "HEAD"):
+            return await self._read(call, operation)
+        return await _handle(call, operation)
+
+    async def _read(self, call: Call, operation: Operation) -> Reply:
+        """A read has no body and no effect, so it starts again when it lacks rows, or when its snapshot was replaced."""
+        while True:
+            try:
+                return await call.store.loader.repeat(partial(_handle, call, operation))
+            except DDSError:
+                if call.store is self.store:
+                    raise
+                call = replace(call, store=self.store)
 
     def _parse(self, http: web.BaseRequest) -> tuple[Request, str]:
         """Also the client's scheme. X-Forwarded-Host counts if the proxy has replaced Host by this server's own address."""
@@ -226,6 +239,11 @@ class S3Server:
             if http.transport is not None:
                 http.transport.abort()
         return sent
+
+
+async def _handle(call: Call, operation: Operation) -> Reply:
+    call.authorize(operation)
+    return await HANDLERS[operation.name](call)
 
 
 def _local_port(http: web.BaseRequest) -> int:

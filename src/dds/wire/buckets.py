@@ -141,6 +141,12 @@ class ShortCommit(Commit, frozen=True, array_like=True):
     restored_ms: int = 0
 
 
+class Directory(Commit, frozen=True, array_like=True):
+    """The last frame of a sorted layer. To a reader of the whole layer it is a commit without changes."""
+
+    frames: list[tuple[bytes, int, int]] = []  # the first key, the bytes and the rows of each other frame, in stored order
+
+
 class Root(msgspec.Struct, frozen=True, array_like=True):
     """The log's note. The index consists of these layers, oldest first, followed by the log's records."""
 
@@ -148,6 +154,7 @@ class Root(msgspec.Struct, frozen=True, array_like=True):
     turn: int = 0  # how many writers there have been
     layers: list[Layer] = []  # each holds length-prefixed encrypted commits
     is_narrow: bool = False  # as in Pack, of any layer
+    directories: dict[bytes, tuple[int, int]] = {}  # offset and size, by sorted layer; an older writer drops them
 
 
 class Progress(msgspec.Struct, frozen=True, array_like=True):
@@ -161,7 +168,10 @@ class Progress(msgspec.Struct, frozen=True, array_like=True):
 with building_lock:
     _DECODERS: Final[dict[type, msgspec.msgpack.Decoder[Any]]] = {
         kind: msgspec.msgpack.Decoder(kind)
-        for kind in (Bucket, Object, Upload, Part, Piece, Pack, Totals, Former, PointNote, Commit, ShortCommit, Root, Progress)
+        for kind in (
+            *(Bucket, Object, Upload, Part, Piece, Pack, Totals, Former),
+            *(PointNote, Commit, ShortCommit, Directory, Root, Progress),
+        )
     }
 
 

@@ -23,7 +23,7 @@ from dds.protocol.buckets.errors import Damaged, NoSuchKey
 from dds.protocol.buckets.view import View
 from dds.runtime.tasks import cancel_all, gather_all
 from dds.storage.client_state.bucket_index import BucketIndex
-from dds.wire.buckets import ID_BYTES, Extent, Piece, piece_cipher
+from dds.wire.buckets import ID_BYTES, PIECE, Extent, Piece, piece_cipher
 
 PIECE_BYTES_MAX: Final = 64 * MIB
 PACK_BYTES_MAX: Final = 16 * MIB  # for a pack of small pieces
@@ -97,10 +97,12 @@ class Bodies:
         affect it.
 
         Raises:
-            NoSuchKey: the pieces are gone.
+            NoSuchKey: the pieces are gone. NotLoaded.
         """
         sources: dict[bytes, Piece | bytes] = {}
-        for extent in cut(extents, start, stop):
+        needed = cut(extents, start, stop)
+        self._index.require(PIECE + extent.piece for extent in needed)
+        for extent in needed:
             if extent.piece not in sources:  # copied parts may name a piece many times
                 if (piece := self._view.piece(extent.piece)) is None:
                     raise NoSuchKey("the object was deleted or replaced")

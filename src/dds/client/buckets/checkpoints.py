@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
+from functools import partial
 from typing import TypeVar
 
 from msgspec.structs import replace
 
 from dds.client.buckets.bodies import Bodies
 from dds.client.buckets.journal import Journal, NoRoom
-from dds.client.buckets.layers import Layers
+from dds.client.buckets.layers import Layers, directories_with
 from dds.client.buckets.packs import BucketPacks
 from dds.client.buckets.terms import Terms
 from dds.primitives._forwarding import or_released
@@ -34,13 +35,14 @@ class Checkpoints:
     ) -> None:
         self._index, self._journal, self._packs, self._bodies, self._layers = index, journal, packs, bodies, layers
         self._terms = terms
+        self.loader = layers.loader
         self._task: asyncio.Task[None] | None = None
 
     async def commit(self, change: Callable[[Transaction], T]) -> T:
-        """As `Journal.commit`, but make a checkpoint if the log is full."""
+        """As `Journal.commit`, but load the rows that `change` reads, and make a checkpoint if the log is full."""
         while True:
             try:
-                return await self._journal.commit(change)
+                return await self.loader.repeat(lambda: self._journal.commit(change))
             except NoRoom:
                 await self.make()
 
@@ -66,11 +68,12 @@ class Checkpoints:
         journal, view = self._journal, History(self._index)
         cut = await journal.cut()
         root, until_ms = cut.root, await self._terms.log_end_ms()
-        logged = [each for each in self._index.logged_pieces(cut.stamp) if view.is_logged(each)]
+        logged = await self.loader.lookup(lambda: [*filter(view.is_logged, self._index.logged_pieces(cut.stamp))])
         live = [each for each in logged if view.piece(each)]
         removed = [each for each in logged if not view.piece(each)]  # their pack is released, and lasts for the notice period
         for pieces in filter(None, (live, removed)):
-            await journal.commit(await self._bodies.pack(self._read(pieces), until_ms), is_checkpoint=True)
+            move = await self._bodies.pack(self._read(pieces), until_ms)
+            await self.loader.repeat(partial(journal.commit, move, is_checkpoint=True))
         widen = root.is_narrow and await self._packs.can_widen()
         until = self._index.stamp  # includes the moves, so the next layer need not repeat them
         with self._packs.draft() as draft:
@@ -80,7 +83,9 @@ class Checkpoints:
         layers, is_narrow = [*kept, Layer(draft.content, count, pack.entry)], pack.is_narrow or (root.is_narrow and bool(kept))
         # Retire them before the root drops them. A layer that the root names is never released, even if it is retired.
         await journal.commit(lambda change: change.retire_layers(root.layers[len(kept) :]), is_checkpoint=True)
-        await journal.truncate(cut, replace(root, layers=layers, is_narrow=is_narrow))
+        await journal.truncate(
+            cut, replace(root, layers=layers, is_narrow=is_narrow, directories=directories_with(draft, root, kept))
+        )
         if not kept:
             self._index.drop_removals(until)
 

@@ -13,7 +13,7 @@ from dds.client.buckets.packs import BucketPacks, paying
 from dds.client.objects.expiry import RECOVER
 from dds.client.replicated.log.holders import Holders
 from dds.client.replicated.log.keys import LogKey
-from dds.client.replicated.log.replay import Logged, Salvage, read_chain
+from dds.client.replicated.log.replay import Fetched, Logged, Salvage, read_chain
 from dds.client.session import ClientSession
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import (
@@ -48,8 +48,8 @@ class Finder:
         self.progress = ProgressFile(client.home.buckets_dir, key.signer.public)
         self.reached, self._has_packs = Progress(), False
 
-    async def look(self, *, ask_ledger: bool = True) -> Found | None:
-        """Read the log. Returns None if it has no anchor.
+    async def look(self, *, ask_ledger: bool = True, fetched: Fetched | None = None) -> Found | None:
+        """Read the log. Returns None if it has no anchor. `fetched`: see `read_chain`.
 
         Raises:
             NotEnoughNodes, UnsupportedVersion. RemoteError: the ledger is unreachable.
@@ -57,7 +57,7 @@ class Finder:
         # Read this first, because a server in this home may be writing.
         self.reached, self._has_packs = await asyncio.to_thread(self.progress.read), bool(await self._packs.notes())
         if ask_ledger:
-            seen = await read_what_is_left(self._client, self._key)
+            seen = await read_what_is_left(self._client, self._key, fetched)
         else:
             seen = None if (holders := await self._claimants()) is None else (await read_chain(holders)).salvage
         return None if seen is None else self.examine(seen)
@@ -134,10 +134,10 @@ class Finder:
         return holders if await holders.find() else None
 
 
-async def read_what_is_left(client: ClientSession, key: LogKey) -> Salvage | None:
+async def read_what_is_left(client: ClientSession, key: LogKey, fetched: Fetched | None = None) -> Salvage | None:
     """Read the log, waiting for slow holders only if records are missing. Raises as `Logs.salvage`."""
     try:
-        seen = await client.logs.read(key)
+        seen = await client.logs.read(key, fetched)
     except LogIncomplete:
         return await client.logs.salvage(key)
     return None if seen is None else Salvage(*seen, [], 0)

@@ -4,44 +4,90 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable
-from contextlib import aclosing
+from collections.abc import Callable, Sequence
+from contextlib import aclosing, suppress
+from itertools import chain
 from typing import Final
 
-from dds.client.buckets.packs import BucketPacks, Draft
+from dds.client.buckets.loader import Loader
+from dds.client.buckets.packs import BucketPacks, Draft, Health
 from dds.client.discovery.upkeep import metadata, upkeep
 from dds.primitives.errors import FormatError, RemoteError, UnavailableError, UnsupportedVersion
+from dds.primitives.units import KIB
+from dds.protocol.buckets.errors import Damaged
+from dds.protocol.buckets.frames import ALL_KEYS, KeyRange, cut_frames
 from dds.protocol.catalog import packs_kept
 from dds.storage.client_state.bucket_index import BucketIndex
-from dds.wire.buckets import FRAME_LENGTH_BYTES, VERSION, Commit, Root, seal, unseal
+from dds.wire.buckets import FORMER, FRAME_LENGTH_BYTES, VERSION, Commit, Directory, Root, seal, unseal
 from dds.wire.catalog import SALT_BYTES, Changes
 from dds.wire.catalog import Pack as Layer
 
-FRAME_ROWS_MAX: Final = 512  # the loop serves requests between frames
+FRAME_ROWS_MAX: Final = 512  # a layer with fewer changes is one frame, and has no directory
+WHOLE_BYTES_MAX: Final = 64 * KIB  # such a layer is cheaper to read in one go
+
+
+def first_unsorted(root: Root) -> int:
+    """The position of the first large layer that an older release wrote, or else the number of layers."""
+    for at, layer in enumerate(root.layers):
+        if layer.content not in root.directories and layer.changes > FRAME_ROWS_MAX and _is_large(layer):
+            return at
+    return len(root.layers)
+
+
+def directories_with(draft: Draft, root: Root, kept: Sequence[Layer]) -> dict[bytes, tuple[int, int]]:
+    """For the root that has a stored draft above the layers `kept`."""
+    found = {layer.content: root.directories.get(layer.content) for layer in kept} | {draft.content: draft.directory}
+    return {content: place for content, place in found.items() if place is not None}
+
+
+def _is_large(layer: Layer) -> bool:
+    return layer.entry.size_bytes > WHOLE_BYTES_MAX
 
 
 class Layers:
     def __init__(self, secret: bytes, index: BucketIndex, packs: BucketPacks) -> None:
         self._secret, self._index, self._packs = secret, index, packs
         self._stamps: dict[bytes, int] = {}  # by layer: it and those below have every change up to this local stamp
+        self.loader = Loader(secret, index, packs)
 
-    async def load(self, root: Root) -> list[str]:
-        """Load these layers into the index, before any commit is applied. Returns a description of each layer that cannot be
-        read in full.
+    async def load(self, root: Root, preload: Sequence[KeyRange] | None = None) -> list[str]:
+        """Load these layers into the index, before any commit is applied. With `preload`, other keys are left to `loader`.
+        Returns a description of each layer that cannot be read in full; the index then has all that can be read.
 
         Raises:
             UnsupportedVersion, LocalError
         """
         if [layer.content for layer in root.layers] == [*self._stamps]:
             return []
+        if preload is not None:
+            with suppress(Damaged):
+                missing = await self._load(root, is_on_demand=True)
+                await self.loader.load_ranges(*([ALL_KEYS] if missing else preload))
+                return missing
+        return await self._load(root, is_on_demand=False)
+
+    async def _load(self, root: Root, *, is_on_demand: bool) -> list[str]:
         self._index.clear()
-        self._stamps, missing = {}, []
-        with self._index.applying():
-            for number, layer in enumerate(root.layers, 1):
-                if problem := await self.read(layer.content, lambda changes: self._index.apply(changes, {})):
-                    missing.append(f"layer {number} of {len(root.layers)} of the index ({problem})")
-                self._stamps[layer.content] = self._index.stamp
+        self._stamps = {}
+        missing = []
+        for number, layer in enumerate(root.layers, 1):
+            if is_on_demand and _is_large(layer) and (place := root.directories.get(layer.content)):
+                self._index.reserve(layer.content, await self.loader.directory(layer.content, *place))
+            else:
+                with self._index.applying():
+                    if problem := await self.read(layer.content, lambda changes: self._index.apply(changes, {})):
+                        missing.append(f"layer {number} of {len(root.layers)} of the index ({problem})")
+            self._stamps[layer.content] = self._index.stamp
         return missing
+
+    async def require_readable(self) -> None:
+        """Ask the holders of each layer with unread frames, and read it if they have too few fragments. Raises Damaged."""
+        unread = self._index.unread.within(*ALL_KEYS)
+        for content in dict.fromkeys(frame.layer for frame in unread):
+            with suppress(UnavailableError, RemoteError):
+                if (await self._packs.check(content))[0] is not Health.LOST:
+                    continue
+            await self.loader.load(frame for frame in unread if frame.layer == content)
 
     @upkeep
     @metadata
@@ -79,17 +125,38 @@ class Layers:
         """Fill `draft` with the changes up to the stamp `until`, merged with the smaller layers. Returns the layers that stay
         below it, and the number of its changes. A row that changes meanwhile may be missing: the log has it."""
         kept = [] if merge_all else root.layers[: packs_kept(root.layers, self._index.count_changes(self._top(root.layers)))]
-        after, count = self._top(kept), 0
-        while True:
-            rows = self._index.changes(after, until, FRAME_ROWS_MAX)
+        kept = kept[: first_unsorted(root)]
+        after = self._top(kept)
+        # The new layer replaces the merged ones, so it needs every row of theirs.
+        await self.loader.load(frame for frame in self._index.unread.within(*ALL_KEYS) if frame.stamp >= after)
+        if len(rows := self._index.changes(after, until, FRAME_ROWS_MAX)) < FRAME_ROWS_MAX:
             changes = {key: value for _, key, value in rows if kept or value is not None}
-            frame = seal(self._secret, os.urandom(SALT_BYTES), Commit(changes))
-            draft.write(len(frame).to_bytes(FRAME_LENGTH_BYTES) + frame)
-            count += len(changes)
-            if len(rows) < FRAME_ROWS_MAX:
-                return kept, count
-            after = rows[-1][0]
+            self._add_frame(draft, Commit(changes))
+            return kept, len(changes)
+        try:
+            while rows:
+                self._index.stage({key: value for _, key, value in rows if kept or value is not None})
+                await asyncio.sleep(0)
+                rows = self._index.changes(rows[-1][0], until, FRAME_ROWS_MAX)
+            return kept, await self._write_staged(draft)
+        finally:
+            self._index.drop_staged()
+
+    async def _write_staged(self, draft: Draft) -> int:
+        first, last = ALL_KEYS
+        frames = []
+        # The history comes first: a repair judges each object by the history that it has read so far.
+        for changes in cut_frames(chain(self._index.staged(FORMER, last), self._index.staged(first, FORMER))):
+            frames.append((min(changes), self._add_frame(draft, Commit(changes)), len(changes)))
             await asyncio.sleep(0)
+        offset = draft.size
+        draft.directory = offset, self._add_frame(draft, Directory({}, frames=frames))
+        return sum(rows for _, _, rows in frames)
+
+    def _add_frame(self, draft: Draft, commit: Commit) -> int:
+        sealed = seal(self._secret, os.urandom(SALT_BYTES), commit)
+        draft.add_block(len(sealed).to_bytes(FRAME_LENGTH_BYTES) + sealed)
+        return FRAME_LENGTH_BYTES + len(sealed)
 
     def note(self, root: Root, content: bytes, until: int) -> None:
         """Record a new layer. Call this before a root that names it may replace `root`."""

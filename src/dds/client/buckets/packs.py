@@ -70,6 +70,7 @@ class Draft:
         self._ends: list[int] = []  # end offsets of the blocks from `add_block`
         self.size, self.content = 0, b""
         self.places: list[tuple[bytes, int]] = []  # CID and position of each block, once it is stored
+        self.directory: tuple[int, int] | None = None  # offset and size, if it is a sorted layer
 
     def __enter__(self) -> Self:
         return self
@@ -83,7 +84,7 @@ class Draft:
         self.size += len(data)
 
     def add_block(self, data: bytes) -> None:
-        """Add 1 to CHUNK_BYTES bytes as a block that can be read alone."""
+        """Add at least one byte as a block that can be read alone. More than CHUNK_BYTES take several blocks."""
         self.write(data)
         self._ends.append(self.size)
 

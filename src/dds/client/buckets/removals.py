@@ -4,22 +4,28 @@ from __future__ import annotations
 
 import asyncio
 import shlex
+from functools import partial
 from typing import Final
 
 from dds.client.alerts.notices import is_large_removal, leave_notice
+from dds.client.buckets.loader import Loader
 from dds.client.buckets.points import SCAN_ROWS_MAX
 from dds.client.session import ClientSession
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
+from dds.protocol.buckets.errors import Damaged
+from dds.protocol.buckets.frames import under
 from dds.protocol.buckets.history import History
 from dds.storage.client_state.term_records import DAY_MS
+from dds.wire.buckets import FORMER, object_key
 
 PAUSE_S_MIN: Final = 10.0  # before a count
 PAUSE_PER_KEY_S: Final = 0.005  # of the last count, so that counting takes about 1 % of a core
 
 
 class RemovalWatch:
-    def __init__(self, client: ClientSession, history: History) -> None:
+    def __init__(self, client: ClientSession, history: History, loader: Loader) -> None:
+        self._loader = loader
         self._client = client
         self._history = history
         self._buckets: set[str] = set()  # with removals since their last count
@@ -43,7 +49,10 @@ class RemovalWatch:
         scanned = 0
         for bucket in sorted(self._buckets):
             self._buckets.discard(bucket)
-            scanned += await self._check(bucket)
+            try:
+                scanned += await self._check(bucket)
+            except Damaged:
+                self.note({bucket})
         return scanned
 
     async def _check(self, bucket: str) -> int:
@@ -51,13 +60,14 @@ class RemovalWatch:
         scanned = 0
         removed = 0
         removed_bytes = 0
+        await self._loader.load_ranges(under(FORMER + object_key(bucket, "")))
         for scanned, key in enumerate(self._history.changed_keys(bucket, ""), 1):
-            if found := self._history.removed(bucket, key, now_ms - DAY_MS):
+            if found := await self._loader.lookup(partial(self._history.removed, bucket, key, now_ms - DAY_MS)):
                 removed += 1
                 removed_bytes += found.size_bytes
             if not scanned % SCAN_ROWS_MAX:
                 await asyncio.sleep(0)
-        if await self._is_large(bucket, removed, removed_bytes):
+        if await self._loader.repeat(lambda: self._is_large(bucket, removed, removed_bytes)):
             amount = f"{counted(removed, 'object')} ({human_bytes(removed_bytes)})"
             text = f"deleted or overwritten in bucket {bucket} within a day: {amount}"
             todo = f"if that was a mistake, see what can be restored: dds list --removed --bucket {shlex.quote(bucket)}"

@@ -15,7 +15,7 @@ from typing import Final
 
 from dds.client.buckets.bodies import READS_AT_ONCE, Bodies
 from dds.client.buckets.finding import Finder, Found
-from dds.client.buckets.layers import Layers
+from dds.client.buckets.layers import Layers, directories_with
 from dds.client.buckets.packs import BucketPacks, Health, paying, writer_of
 from dds.client.buckets.store import RANDOM_ID_BYTES, ROOM_BYTES, pack_pieces_max
 from dds.client.buckets.terms import Terms
@@ -289,7 +289,8 @@ class _Repair:
             _, count = await self._layers.write(draft, Root(), index.stamp, merge_all=True)
             pack = await self._packs.store(draft, until_ms, is_urgent=True, is_layer=True)
         writer = self._packs.writer
-        await self._replace_root(Root(writer.store, writer.turn, [Layer(draft.content, count, pack.entry)], pack.is_narrow))
+        layers = [Layer(draft.content, count, pack.entry)]
+        await self._replace_root(Root(writer.store, writer.turn, layers, pack.is_narrow, directories_with(draft, before, [])))
 
     def _removed_from_log(self) -> list[tuple[bytes, Piece]]:
         """The removed pieces that only the log has. A restore needs them after the truncation."""

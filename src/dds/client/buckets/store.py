@@ -6,7 +6,8 @@
 
 Lookups are plain calls on a local copy, and show only what is durable. A change returns once it is durable; concurrent ones
 share an append. Besides a BucketError it raises OutOfMoney, or another DDSError, such as Fenced, after which it may have
-taken effect. Source: docs/spec/buckets.md.
+taken effect. In a store that was opened with `preload`, a lookup of other keys goes through `loader`.
+Source: docs/spec/buckets.md.
 """
 
 from __future__ import annotations
@@ -31,15 +32,16 @@ from dds.client.buckets.packs import BucketPacks
 from dds.client.buckets.points import StorePoints
 from dds.client.buckets.removals import RemovalWatch
 from dds.client.buckets.terms import Terms
-from dds.client.buckets.upkeep import Upkeep
+from dds.client.buckets.upkeep import LIMIT_SETTING, Upkeep
 from dds.client.replicated.log.keys import LogKey
-from dds.client.replicated.log.replay import Salvage
+from dds.client.replicated.log.replay import Fetched, Salvage
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
 from dds.primitives.errors import DDSError, InputError, LimitError, LocalError, NotEnoughNodes, UnavailableError
 from dds.primitives.units import MIB
 from dds.protocol.buckets.changes import Condition, Data, Transaction, cut
-from dds.protocol.buckets.errors import Damaged, InvalidArgument, NoSuchKey, NoSuchUpload
+from dds.protocol.buckets.errors import BucketError, Damaged, InvalidArgument, NoSuchKey, NoSuchUpload
+from dds.protocol.buckets.frames import KeyRange, under
 from dds.protocol.buckets.history import History
 from dds.protocol.buckets.salvage import lost_buckets
 from dds.protocol.buckets.view import PARTS_MAX, View
@@ -47,7 +49,26 @@ from dds.runtime.file_streams import Span
 from dds.runtime.tasks import cancel_all, finished
 from dds.storage.client_state.bucket_index import BucketIndex
 from dds.storage.homes.home import private_directory
-from dds.wire.buckets import LABEL_ENDING, SETTING, TOTALS, Bucket, Extent, Object, Pack, Part, Progress, Upload, seal
+from dds.wire.buckets import (
+    BUCKET,
+    FORGOTTEN,
+    FORMER,
+    LABEL_ENDING,
+    PACK,
+    PIECE,
+    SETTING,
+    TOTALS,
+    Bucket,
+    Extent,
+    Object,
+    Pack,
+    Part,
+    Progress,
+    ShortCommit,
+    Upload,
+    object_key,
+    seal,
+)
 from dds.wire.catalog import SALT_BYTES
 
 T = TypeVar("T")
@@ -57,6 +78,9 @@ LOGGED_SHARE: Final = 16  # a body goes into the log if this many of its size wo
 RANDOM_ID_BYTES: Final = 8
 PROGRESS_EVERY_S: Final = 2.0  # the shortest interval at which the home records the log's position
 ABORT_PARTS_MAX: Final = 100  # per commit, if an upload is too large for one
+LAST_COUNT_S: Final = 10.0  # how long closing waits for the count of removals
+# Upkeep reads these without the loader.
+WRITER_KEYS: Final = [under(each) for each in (BUCKET, FORGOTTEN, PACK, TOTALS, SETTING + LIMIT_SETTING.encode())]
 NOTHING: Final[Mapping[str, Any]] = MappingProxyType({})
 
 
@@ -102,14 +126,16 @@ class Store(View):
         self.missing: list[str] = []  # in a partial snapshot: a description of each unreadable part
         super().__init__(_CurrentRows(index, self._journal, self.missing))
         self._layers = Layers(key.signer.seed, index, packs)
+        self.loader = self._layers.loader
         self._bodies = Bodies(key.signer.seed, index, packs, room_bytes // LOGGED_SHARE)
         self._terms = terms = Terms(client, key, packs.options)
         self._checkpoints = Checkpoints(index, self._journal, packs, self._bodies, self._layers, terms)
         pieces_max = pack_pieces_max(room_bytes)
         self.history = History(index)
         self.points = StorePoints(client, index, self._journal, packs)
-        self._removals = RemovalWatch(client, self.history)
+        self._removals = RemovalWatch(client, self.history, self.loader)
         self._has_upkeep = False
+        self._fetched = Fetched()  # the log, as a snapshot last read it
         self._upkeep = Upkeep(
             self, self._journal, self._checkpoints, packs, self._bodies, terms, pieces_max=pieces_max, points=self.points
         )
@@ -154,10 +180,10 @@ class Store(View):
         """The reason why the store has stopped permanently, if it has."""
         return self._journal.failure
 
-    async def load(self, *, ask_ledger: bool, partial: bool = False) -> None:
+    async def load(self, *, ask_ledger: bool, partial: bool = False, preload: Sequence[KeyRange] | None = None) -> None:
         """Load a snapshot, for `open_store`."""
         try:
-            found = await self._finder.look(ask_ledger=ask_ledger)
+            found = await self._finder.look(ask_ledger=ask_ledger, fetched=self._fetched)
         except NotEnoughNodes:  # the log may have been rebuilt on nodes that the ledger does not name yet
             if not (ask_ledger and partial) or (found := await self._finder.look(ask_ledger=False)) is None:
                 raise
@@ -167,12 +193,18 @@ class Store(View):
             if ask_ledger and await self._client.logs.has_lapsed(self._key):
                 (await self._client.logs.look_up(self._key)).certain()  # unknown must not look like empty buckets
             return
-        self.missing += [*found.missing, *await self._layers.load(found.stretch.root)]
-        self.missing += self._journal.follow(found.stretch, found.commits)
+        self.missing += [*found.missing, *await self._layers.load(found.stretch.root, None if found.missing else preload)]
+        self.missing += await self._follow(found)
         if self.missing and not partial:
             raise Damaged(self.missing)
         if self.missing:
-            self._index.apply(lost_buckets(self._index), {})
+            self._index.apply(await self.loader.lookup(lambda: lost_buckets(self._index)), {})
+
+    async def _follow(self, found: Found) -> list[str]:
+        # First, since requests must not see the log half applied.
+        if any(isinstance(each, ShortCommit) for each in found.commits):
+            await self.loader.load_ranges(under(FORMER))
+        return self._journal.follow(found.stretch, found.commits)
 
     async def catch_up(self) -> bool:
         """Apply the commits since this snapshot was read. Returns False if a new snapshot is needed, as after a checkpoint.
@@ -181,35 +213,39 @@ class Store(View):
         journal = self._journal
         if self.missing:
             return False
-        if await self._client.logs.extent(self._key) == (journal.start, journal.end):
+        if (extent := await self._client.logs.extent(self._key)) == (journal.start, journal.end):
             return True
-        if (found := await self._finder.look()) is None or found.missing:
+        if extent is None or extent[0] != journal.start:
+            return False
+        if (found := await self._finder.look(fetched=self._fetched)) is None or found.missing:
             return False
         if found.stretch.root != journal.root or found.stretch.end < journal.end:
             return False
-        self.missing += journal.follow(found.stretch, found.commits)  # applying a commit twice changes nothing
+        self.missing += await self._follow(found)  # applying a commit twice changes nothing
         return not self.missing
 
-    async def take_over(self, *, upkeep: bool = True) -> None:
+    async def take_over(self, *, upkeep: bool = True, preload: Sequence[KeyRange] | None = None) -> None:
         """Become the writer, for `open_store`. A running writer is fenced only if the whole store is readable."""
         finder, journal = self._finder, self._journal
+        preload = None if preload is None else [*preload, *WRITER_KEYS]
         if (found := await finder.look()) is None and await finder.revive():
             found = await finder.look()
         if found is None:
             await finder.create()
         else:
-            await self._load_complete(found)
+            await self._load_complete(found, preload)
+            await self._layers.require_readable()
         journal.take(opened := await self._client.logs.open(self._key))
         found = finder.examine(Salvage(opened.start, opened.end, opened.note, [], [], 0))
-        await self._load_complete(found)  # reloads only if the last writer has just made a checkpoint
+        await self._load_complete(found, preload)  # reloads only if the last writer has just made a checkpoint
         root = found.stretch.root
         turn = max(root.turn, finder.reached.turn if finder.reached.store == root.store else 0) + 1
         self._packs.writer = replace(root, store=root.store or os.urandom(RANDOM_ID_BYTES), turn=turn)
         # Do this before reading the records: the last writer waits only briefly for it. It needs no room in the log.
         await opened.truncate(opened.start, seal(self._key.signer.seed, os.urandom(SALT_BYTES), self._packs.writer))
         found = finder.examine(await opened.salvage())
-        await self._load_complete(found)
-        if missing := journal.follow(found.stretch, found.commits):
+        await self._load_complete(found, preload)
+        if missing := await self._follow(found):
             raise Damaged(missing)
         await self._packs.adopt(self.packs())
         if upkeep:
@@ -243,8 +279,8 @@ class Store(View):
         """See `BucketPacks.as_own`."""
         return self._packs.as_own(pack)
 
-    async def _load_complete(self, found: Found) -> None:
-        if missing := found.missing or await self._layers.load(found.stretch.root):
+    async def _load_complete(self, found: Found, preload: Sequence[KeyRange] | None) -> None:
+        if missing := found.missing or await self._layers.load(found.stretch.root, preload):
             raise Damaged(missing)
 
     async def _keep_progress(self) -> None:
@@ -267,8 +303,9 @@ class Store(View):
             await asyncio.to_thread(self._save_progress)
         await self._journal.close()
         if self._has_upkeep:
-            with suppress(LocalError):  # the copy of the index has failed
-                await self._removals.check()
+            with suppress(LocalError, TimeoutError):  # the copy of the index has failed, or its holders hang
+                async with asyncio.timeout(LAST_COUNT_S if self._index.unread else None):
+                    await self._removals.check()
 
     def status(self) -> Status:
         totals = self.totals()
@@ -310,7 +347,20 @@ class Store(View):
         self, bucket: str, key: str, body: Body, meta: Mapping[str, str] = NOTHING, condition: Condition | None = None
     ) -> Object:
         received = body.take()
+        await self._load_objects(bucket, [key])
         return await self.commit(lambda change: change.put(bucket, key, received.data, body.md5.hex(), meta, condition))
+
+    async def _load_objects(self, bucket: str, keys: Sequence[str]) -> None:
+        """Load what replacing these objects reads. A commit would do so one frame at a time."""
+        self._check_writer()
+        if self._index.unread:
+            rows = [object_key(bucket, key) for key in keys]
+            await self.loader.lookup(lambda: self._index.require(rows))
+            found = filter(None, (self.history.current(bucket, key) for key in keys))
+            await self._load_pieces([extent for each in found for extent in each.extents])
+
+    async def _load_pieces(self, extents: Sequence[Extent]) -> None:
+        await self.loader.lookup(lambda: self._index.require(PIECE + each.piece for each in extents))
 
     def read(self, source: Object, start: int = 0, stop: int | None = None) -> AsyncGenerator[bytes, None]:
         """Read bytes [start, stop). If there was no `await` since `head`, an overwrite or a deletion does not affect it."""
@@ -343,6 +393,7 @@ class Store(View):
             return {piece.pack for each in extents if (piece := self.piece(each.piece)) is not None and piece.pack}
 
         self._check_writer()
+        await self._load_pieces(extents)
         if unpaid := await self._packs.unpaid(packs()) & packs():
             await self._packs.revive(unpaid)
             if await self._packs.unpaid(unpaid) & packs():
@@ -353,6 +404,7 @@ class Store(View):
 
     async def delete(self, bucket: str, keys: Sequence[str], condition: Condition | None = None) -> None:
         """Delete objects in one commit, unless they have too many pieces for one."""
+        await self._load_objects(bucket, keys)
         try:
             await self.commit(lambda change: change.delete(bucket, keys, condition))
         except LimitError:
@@ -414,6 +466,9 @@ class Store(View):
         return await self.commit(lambda change: change.complete_upload(bucket, key, upload_id, parts, meta, condition))
 
     async def abort_upload(self, bucket: str, key: str, upload_id: str) -> None:
+        with suppress(BucketError):  # the commit tells
+            parts = await self.loader.lookup(lambda: self.parts(bucket, key, upload_id, limit=PARTS_MAX))
+            await self._load_pieces([extent for part in parts.items for extent in part.extents])
         while True:
             try:
                 return await self.commit(lambda change: change.abort_upload(bucket, key, upload_id))
@@ -445,6 +500,7 @@ async def open_store(
     partial: bool = False,
     room_bytes: int = ROOM_BYTES,
     upkeep: bool = True,
+    preload: Sequence[KeyRange] | None = None,
 ) -> AsyncIterator[Store]:
     """Open a store as its writer, creating it if needed and fencing the previous writer. `read_only` opens a snapshot instead.
 
@@ -452,6 +508,7 @@ async def open_store(
     With `partial`, a snapshot of a damaged store has the readable part, and `Store.missing` says what it lacks.
     `options` gives the class, term and price limit of packs. Stores that differ in `name` or `room_bytes` are unrelated.
     Without `upkeep`, a writer releases, compacts and renews nothing, and makes a checkpoint only when the log is full.
+    With `preload`, only those keys of the index are read now. A lookup of others may raise NotLoaded: see `Store.loader`.
 
     Raises:
         InputError: the name is invalid. OutOfMoney. UnavailableError, RemoteError: the log cannot be read or opened now.
@@ -462,5 +519,8 @@ async def open_store(
         index = stack.enter_context(closing(BucketIndex(private_directory(client.home.spool_dir))))
         store = Store(client, key, index, BucketPacks(client, name, options or PutOptions()), room_bytes)
         stack.push_async_callback(store.close)
-        await (store.load(ask_ledger=ask_ledger, partial=partial) if read_only else store.take_over(upkeep=upkeep))
+        if read_only:
+            await store.load(ask_ledger=ask_ledger, partial=partial, preload=preload)
+        else:
+            await store.take_over(upkeep=upkeep, preload=preload)
         yield store

@@ -67,11 +67,13 @@ class Terms:
         if self.funded is not None and not self.funded.not_renewing:
             return
         contents, now_ms = [anchor, *map(CID, sorted(packs))], client.network.now_ms()
-        marked, ends, kept = await asyncio.to_thread(lambda: (catalog.care.kept(), catalog.terms.ends(), catalog.terms.kept()))
+        marked, ends, kept = await asyncio.to_thread(
+            lambda: (catalog.care.kept(contents), catalog.terms.ends(contents), catalog.terms.kept(contents))
+        )
         await asyncio.to_thread(catalog.care.keep, [cid for cid in contents if cid not in marked], self._term)
         due = [cid for cid in contents if is_due(ends.get(cid), now_ms, kept.get(cid))]
         await Keeper(client.network, catalog, self._ledger).renew(due, now_ms)
-        marked = await asyncio.to_thread(catalog.care.kept)
+        marked = await asyncio.to_thread(catalog.care.kept, due)
         if failed := [marked[cid] for cid in due if cid in marked and marked[cid].problem]:
             problem = f"{len(failed)} of the packs cannot be renewed: {failed[0].problem}"
             raise UnavailableError(problem, hint=failed[0].hint or REPAIR_HINT)

@@ -15,14 +15,16 @@ from dds.client.buckets.bodies import READS_AT_ONCE as READS_AT_ONCE
 from dds.client.buckets.bodies import Bodies
 from dds.client.buckets.checkpoints import Checkpoints
 from dds.client.buckets.journal import Journal
+from dds.client.buckets.layers import first_unsorted
 from dds.client.buckets.packs import BucketPacks
 from dds.client.buckets.points import StorePoints
 from dds.client.buckets.terms import Terms
 from dds.primitives.errors import DDSError, LedgerRefused
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.compaction import packs_to_compact
+from dds.protocol.buckets.frames import under
 from dds.protocol.buckets.view import View
-from dds.wire.buckets import Piece
+from dds.wire.buckets import FORMER, PIECE, Piece
 
 log = logging.getLogger(__name__)
 
@@ -135,10 +137,13 @@ class Upkeep:
         return {layer.content for layer in self._journal.root.layers}
 
     async def _checkpoint_daily(self) -> None:
-        if self._points is not None and (await self._points.prune() or await self._points.needs_checkpoint()):
+        await self._checkpoints.loader.load_ranges(under(FORMER))
+        is_due = self._points is not None and (await self._points.prune() or await self._points.needs_checkpoint())
+        if is_due or first_unsorted(self._journal.root) < len(self._journal.root.layers):
             await self._checkpoints.make()
 
     async def _release(self) -> None:
+        await self._checkpoints.loader.load_failed()  # a repair of the index may need the layers that it has replaced
         if await self._release_unused():
             await self._checkpoints.make()
             await self._release_unused()
@@ -184,8 +189,11 @@ class Upkeep:
         if widen and self._journal.root.is_narrow:
             await self._checkpoints.make()
         chosen = await self._choose_packs(widen=widen)
+        if not chosen:
+            return
+        await self._checkpoints.loader.load_ranges(under(PIECE))
         moving: list[tuple[bytes, Piece]] = []
-        for count, (piece_id, piece) in enumerate(self._view.pieces() if chosen else ()):
+        for count, (piece_id, piece) in enumerate(self._view.pieces()):
             if piece.pack in chosen:
                 moving.append((piece_id, piece))
             if not count % SCAN_PIECES_MAX:

@@ -27,13 +27,14 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol._references import ADDRESS_PREFIX, Role
+from dds.protocol.buckets.frames import under
 from dds.protocol.log_anchor import is_anchor_size
-from dds.protocol.uploads import STORE_NAME, Owners
+from dds.protocol.uploads import NEEDED_KEYS, STORE_NAME, Owners
 from dds.storage.client_state.catalog import ContentNote
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.client_state.term_records import RenewalState
 from dds.storage.homes.catalog_mode import catalog_mode
-from dds.wire.buckets import LABEL_ENDING
+from dds.wire.buckets import LABEL_ENDING, PIECE
 from dds.wire.catalog import open_root
 from dds.wire.heads import Anchor
 
@@ -169,7 +170,8 @@ class LiveObjects:
         key = self._client.logs.key(name + LABEL_ENDING, room_bytes)
         if not await self._is_kept(await asyncio.to_thread(lambda: key.anchor)):
             return
-        async with open_store(self._client, name, read_only=True, partial=True, room_bytes=room_bytes) as store:
+        keys = [under(PIECE), *NEEDED_KEYS]
+        async with open_store(self._client, name, read_only=True, partial=True, room_bytes=room_bytes, preload=keys) as store:
             self.stores += 1
             self.gaps += [f"the store {name}: {each}" for each in store.missing]
             packs = set(store.layers)

@@ -21,7 +21,7 @@ from dds.client.uploads.store import ROWS_AT_ONCE, Uploads
 from dds.primitives.cid import CID
 from dds.primitives.errors import InputError
 from dds.primitives.ipns_names import ed25519_key, ed25519_public, key_text
-from dds.protocol.uploads import Access, Changes
+from dds.protocol.uploads import OWNED_KEYS, Access, Changes
 from dds.runtime.logs import TOLD
 from dds.storage.disk.fileops import disk_errors, write_atomic
 from dds.storage.homes.home import Home, private_directory
@@ -77,6 +77,7 @@ class Decisions:
                     else:
                         await asyncio.gather(*(_apply(uploads, key, decision) for key in decision.keys))
                         for content in map(CID, decision.contents):
+                            await uploads.store.loader.load_ranges(*OWNED_KEYS)  # any key may own it
                             await uploads.commit(
                                 partial(Changes.set_refused, content=content, is_refused=decision.access is Access.BLOCKED)
                             )

@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, NoReturn
+from typing import Final, NoReturn, TypeVar
 
 from dds.client.session import ClientSession
 from dds.client.uploads.access import Decisions
@@ -14,12 +14,14 @@ from dds.client.uploads.store import RELEASED_MAX, Uploads, open_uploads
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, RemoteError, UnavailableError
 from dds.protocol.buckets.errors import Fenced, Outdated
-from dds.protocol.uploads import Owners, Policy
+from dds.protocol.buckets.frames import NotLoaded
+from dds.protocol.uploads import SERVING_KEYS, Owners, Policy
 from dds.runtime.logs import TOLD
 from dds.runtime.tasks import cancel_all, wait_for_event, within
 from dds.storage.homes.home import Home
 from dds.storage.node_state.denylist import DenylistFile
 
+T = TypeVar("T")
 CHECK_EVERY_S: Final = 1.0  # for the operator's decisions and new warnings
 OPEN_EVERY_S: Final = 5.0  # while the network does not answer
 SWEEP_EVERY_S: Final = 600.0
@@ -61,7 +63,7 @@ class Keeper:
         """
         while True:
             try:
-                async with open_uploads(self._client, self._policy) as self._uploads:
+                async with open_uploads(self._client, self._policy, SERVING_KEYS) as self._uploads:
                     await self._watch(self._uploads)
             except Fenced:
                 message = "another gateway with this identity has taken over the uploads"
@@ -103,6 +105,17 @@ class Keeper:
             if warning not in self._warnings:
                 _log.warning("%s", warning)
         self._warnings = warnings
+
+
+async def with_rows(keeper: Keeper | None, look: Callable[[], T]) -> T:
+    """Call `look`, loading the rows of the current uploads that it reads. Raises Damaged."""
+    while True:
+        try:
+            return look()
+        except NotLoaded as miss:
+            if keeper is None or keeper.current is None:
+                raise
+            await keeper.current.store.loader.load(miss.frames)
 
 
 def restore_takedowns(home: Home, owners: Owners) -> None:

@@ -14,7 +14,7 @@ import asyncio
 import os
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Hashable, Iterator
+from collections.abc import AsyncIterator, Callable, Hashable, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -46,8 +46,10 @@ from dds.primitives.units import CHUNK_BYTES, MIB, human_bytes
 from dds.protocol._erasure import BATCH_MS
 from dds.protocol._references import Role, stated
 from dds.protocol.buckets.changes import Transaction
+from dds.protocol.buckets.frames import KeyRange
 from dds.protocol.terms import MONTH_MS
 from dds.protocol.uploads import (
+    NEEDED_KEYS,
     STORE_NAME,
     TAG_BYTES,
     Blob,
@@ -136,6 +138,10 @@ class Uploads:
             self.needs_sweep = True
         return result
 
+    async def find(self, key: str, digest: str) -> Upload | None:
+        """As `Owners.upload`, but load the rows. In a store with `preload`, `check` and `receiving` need this first."""
+        return await self.store.loader.lookup(lambda: self.owners.upload(key, digest)) if digest else None
+
     def check(self, key: str, size: int, digest: str = "") -> int:
         """Check an upload before its body, and return the bytes that it would be charged. Raises UploadRefused."""
         self.owners.check_access(self.policy, key)
@@ -201,6 +207,7 @@ class Uploads:
         self, key: str, received: Received, check: Callable[[CID], object] = lambda content: None, uploaded_ms: int = 0
     ) -> tuple[Upload, bool]:
         """Store a blob for a key. Also returns whether the key did not have it. `check` may refuse its ContentID by raising."""
+        await self.find(key, received.digest)
         async with self._storing(received.digest):
             check(content := await _content_of(received))
             await self._put_blob(received, content)
@@ -209,7 +216,7 @@ class Uploads:
 
     async def delete(self, key: str, digest: str) -> None:
         """The blob stays while another key has it."""
-        if self.owners.upload(key, digest) is not None:  # strangers use up no rate, and an owner can always delete
+        if await self.find(key, digest) is not None:  # strangers use up no rate, and an owner can always delete
             self.needs_sweep = True
             return await self.commit(lambda rows: rows.delete(key, digest))
         raise NotOwned("this key has not uploaded this blob here, or has already deleted it")
@@ -301,6 +308,8 @@ class Uploads:
         self.needs_sweep, unswept_bytes = False, self._unswept_bytes
         try:
             await self._client.refresh_catalog(to_list=True)
+            await self.store.loader.load_ranges(*NEEDED_KEYS)
+            await self.store.loader.load_failed()  # a damaged store releases nothing
             deleted = await self._deletions()
             count = await self._release(await self._unused(), deleted)
             self._unswept_bytes = max(0, self._unswept_bytes - unswept_bytes)
@@ -443,7 +452,9 @@ def in_own_terms() -> Iterator[None]:
 
 
 @asynccontextmanager
-async def open_uploads(client: ClientSession, policy: Policy) -> AsyncIterator[Uploads]:
+async def open_uploads(
+    client: ClientSession, policy: Policy, preload: Sequence[KeyRange] | None = None
+) -> AsyncIterator[Uploads]:
     """Take over this identity's uploads, which stops any other gateway from changing them. Puts the home's catalog on the
     network, so that another machine can release what users delete.
 
@@ -457,16 +468,18 @@ async def open_uploads(client: ClientSession, policy: Policy) -> AsyncIterator[U
     if mode == CatalogMode.UNSET:
         await asyncio.to_thread(set_catalog_mode, client.home, CatalogMode.RESTORING)
     with in_own_terms():
-        async with open_store(client, STORE_NAME, room_bytes=ROOM_BYTES) as store:
+        async with open_store(client, STORE_NAME, room_bytes=ROOM_BYTES, preload=preload) as store:
             with suppress(DDSError):  # the first upload tries again
                 await client.posting.prepare(OPTIONS)
             yield Uploads(client, store, policy)
 
 
 @asynccontextmanager
-async def read_owners(client: ClientSession, *, or_without_ledger: bool = False) -> AsyncIterator[Owners]:
+async def read_owners(
+    client: ClientSession, *, or_without_ledger: bool = False, only: Sequence[KeyRange] | None = None
+) -> AsyncIterator[Owners]:
     """Read a snapshot, without disturbing a gateway. One read without the ledger may be outdated. Raises as `open_store`."""
-    snapshot = partial(open_store, client, STORE_NAME, read_only=True, room_bytes=ROOM_BYTES)
+    snapshot = partial(open_store, client, STORE_NAME, read_only=True, room_bytes=ROOM_BYTES, preload=only)
     with in_own_terms():
         async with AsyncExitStack() as stack:
             try:

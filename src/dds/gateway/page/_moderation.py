@@ -15,6 +15,7 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError
 from dds.primitives.text import counted
 from dds.primitives.units import CID_BYTES, human_bytes
+from dds.protocol.buckets.frames import ALL_KEYS
 from dds.protocol.uploads import Access, Owners, Policy, Upload
 from dds.storage.homes.home import Home
 from dds.storage.node_state.denylist import DenylistFile, parse_item
@@ -34,7 +35,7 @@ class Moderation:
 
     async def listing(self, query: str) -> Json:
         """The newest uploads; or those of a key, or the owners of a link. Raises InputError if `query` is neither."""
-        owners, state = (await self._keeper.writer()).owners, ""
+        owners, state = await self._all_owners(), ""
         if not (query := query.strip()):
             found = await _newest(owners)
         elif query.startswith(("npub", "nostr:")) or owners.user(query.lower()) != owners.user(""):
@@ -47,7 +48,7 @@ class Moderation:
         return {"uploads": rows, "state": state, "objects": total.objects, "used_bytes": total.used_bytes}
 
     async def take_down(self, link: str, consent: Consent) -> list[str]:
-        content, owners = _content(link), (await self._keeper.writer()).owners
+        content, owners = _content(link), await self._all_owners()
         count = blob.owners if (blob := owners.blob(owners.blob_digest(content))) else 0
         effects = [
             f"It is deleted for its {counted(count, 'owner')} and erased from the network. This cannot be undone.",
@@ -65,6 +66,11 @@ class Moderation:
         consent.require(Proposal(0, ["This key can no longer upload.", outcome], [stored]))
         await self._decide(Decision([key], Access.BLOCKED, deletes=deletes))
         return [f"The key is blocked. To undo that, run: dds gateway admit {key}"]
+
+    async def _all_owners(self) -> Owners:
+        uploads = await self._keeper.writer()
+        await uploads.store.loader.load_ranges(ALL_KEYS)
+        return uploads.owners
 
     async def _decide(self, decision: Decision) -> None:
         await asyncio.to_thread(Decisions(self._home).add, decision)

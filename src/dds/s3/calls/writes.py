@@ -34,7 +34,7 @@ async def put_object(call: Call) -> Reply:
     meta = metadata.content_of(request.headers) | metadata.options_of(request.headers) | tags.entry_of_header(request.headers)
     if condition is not None:  # checked again when the write takes effect; this saves an upload that would fail
         try:
-            condition(call.store.head(request.bucket, request.key))
+            condition(await call.store.loader.lookup(lambda: call.store.head(request.bucket, request.key)))
         except NoSuchKey:
             condition(None)
     body, checksum = await call.receive(checksums.DEFAULT)
@@ -56,7 +56,7 @@ async def with_current_source(copy: Callable[[Call], Awaitable[Reply]], call: Ca
     """A source that is overwritten before the copy takes effect has lost its pieces, but the key exists: copy the new one."""
     for _ in range(COPY_ATTEMPTS_MAX):
         try:
-            return await copy(call)
+            return await call.store.loader.repeat(lambda: copy(call))
         except NoSuchKey:
             source_of(call)  # raises if it is really missing
     raise S3Error("SlowDown", "The source keeps being overwritten.")

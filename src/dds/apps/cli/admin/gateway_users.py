@@ -176,9 +176,10 @@ def users(session: Session) -> None:
     async def work(client: ClientSession) -> None:
         from dds.client.uploads.access import Decisions
         from dds.client.uploads.store import read_owners
+        from dds.protocol.uploads import USER_KEYS
 
         waiting = len(Decisions(client.home).waiting())
-        async with read_owners(client, or_without_ledger=True) as owners:
+        async with read_owners(client, or_without_ledger=True, only=USER_KEYS) as owners:
             found, total = sorted(owners.users(), key=lambda each: -each[1].used_bytes), owners.total()
         rows, lines = [], []
         for key, user in found:

@@ -200,7 +200,7 @@ async def _first_to_end(client: ClientSession) -> ContentRow | None:
     from dds.client.objects.stored_until import first_to_end
 
     try:
-        return first_to_end(row for row in (await client.dates()).values() if row.role.is_of_buckets)
+        return first_to_end(row for row in (await client.dates(summed=True)).values() if row.role.is_of_buckets)
     except DDSError:
         return None
 
@@ -418,8 +418,10 @@ def _missing_buckets(session: Session, names: Sequence[str]) -> list[str] | None
         import asyncio
 
         from dds.client.buckets.store import open_store
+        from dds.protocol.buckets.frames import under
+        from dds.wire.buckets import BUCKET
 
-        async with asyncio.timeout(LOOKUP_S), open_store(client, read_only=True) as store:
+        async with asyncio.timeout(LOOKUP_S), open_store(client, read_only=True, preload=[under(BUCKET)]) as store:
             return sorted(set(names) - store.buckets().keys())
 
     try:

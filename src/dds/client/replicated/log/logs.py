@@ -23,7 +23,7 @@ from dds.client.replicated.heads.anchors import Anchors
 from dds.client.replicated.heads.holders import has_lapsed
 from dds.client.replicated.log.holders import Holders
 from dds.client.replicated.log.keys import LogKey, derive_log_key
-from dds.client.replicated.log.replay import Logged, Replay, Salvage, listings, read_chain, read_log, read_unconfirmed
+from dds.client.replicated.log.replay import Fetched, Logged, Replay, Salvage, listings, read_chain, read_log, read_unconfirmed
 from dds.client.replicated.log.writer import Log
 from dds.client.results import PutOptions, PutResult
 from dds.client.write.storing import Storing
@@ -134,10 +134,10 @@ class Logs:
         self._open = [*(each for each in self._open if each.is_open), log]
         return log
 
-    async def read(self, key: LogKey) -> Replay | None:
+    async def read(self, key: LogKey, fetched: Fetched | None = None) -> Replay | None:
         """Read without fencing; None if there is no anchor. The last records may be unacknowledged. Raises as `open`."""
         holders = await self._find(key)
-        return None if holders is None else await read_log(holders)
+        return None if holders is None else await read_log(holders, fetched)
 
     async def salvage(self, key: LogKey) -> Salvage | None:
         """As `read`, but wait for slow holders, and report missing batches as gaps instead of raising."""

@@ -7,9 +7,11 @@ from typing import Final, NamedTuple
 from dds.client.replicated.log.holders import Answers, Holders
 from dds.primitives.errors import LogIncomplete
 from dds.protocol.log import Tail, marks_of, outvoted, partial_chain, tail_of
-from dds.wire.log import Mark, Point, Post, Report, VerifiedBatch
+from dds.wire.log import BatchID, Mark, Point, Post, Report, VerifiedBatch
 
 ATTEMPTS_MAX: Final = 3  # a truncation may overtake a reader, and a holder may fail during a read
+
+Fetched = dict[BatchID, VerifiedBatch]
 
 
 class Logged(NamedTuple):
@@ -57,13 +59,13 @@ class Chain(NamedTuple):
         return self
 
 
-async def read_log(holders: Holders) -> Replay:
+async def read_log(holders: Holders, fetched: Fetched | None = None) -> Replay:
     """Return every acknowledged record, and perhaps a last batch that was not acknowledged.
 
     Raises:
         NotEnoughNodes: too few holders answer. LogIncomplete: none of them returns one of the batches.
     """
-    return Replay(*(await read_chain(holders)).whole().salvage[:4])
+    return Replay(*(await read_chain(holders, fetched=fetched)).whole().salvage[:4])
 
 
 async def read_batches(holders: Holders, tail: Tail, start: Point) -> list[VerifiedBatch]:
@@ -79,9 +81,11 @@ async def read_unconfirmed(holders: Holders) -> list[Logged]:
     ).salvage.records
 
 
-async def read_chain(holders: Holders, known: tuple[Tail, Mark] | None = None, *, thorough: bool = False) -> Chain:
+async def read_chain(
+    holders: Holders, known: tuple[Tail, Mark] | None = None, *, thorough: bool = False, fetched: Fetched | None = None
+) -> Chain:
     """Read the chain of batches. `known` is a writer's tail and truncation. A batch counts as missing only after every holder
-    has had time to answer.
+    has had time to answer. `fetched` keeps the chain for the next call, which then fetches only the new batches.
 
     Raises:
         NotEnoughNodes
@@ -93,8 +97,11 @@ async def read_chain(holders: Holders, known: tuple[Tail, Mark] | None = None, *
             holders.forget_lateness()
         answers = await listings(holders, thorough=thorough or known is not None or attempt > 0)
         tail, mark = known or (tail_of(answers.values()), marks_of(answers.values()).truncation.value)
-        if not (found := await _chain(holders, answers, tail, mark)).gaps:
+        if not (found := await _chain(holders, answers, tail, mark, fetched)).gaps:
             break
+    if fetched is not None:
+        fetched.clear()
+        fetched.update((each.header.id, each) for each in found.batches)
     return found
 
 
@@ -116,13 +123,16 @@ async def listings(holders: Holders, *, thorough: bool = False) -> Answers:
     return answers
 
 
-async def _chain(holders: Holders, answers: Answers, tail: Tail, mark: Mark) -> Chain:
+async def _chain(holders: Holders, answers: Answers, tail: Tail, mark: Mark, fetched: Fetched | None = None) -> Chain:
     losers = outvoted(answers)
     listed = {
         node: [each for each in replica.listing - losers.get(node, set()) if each.first < tail.end.position]
         for node, replica in answers.items()
     }
-    batches = {each.header: each async for page in holders.fetch(listed, losers) for each in page}
+    had = {at: fetched[at] for some in listed.values() for at in some if at in fetched} if fetched else {}
+    wanted = {node: [at for at in some if at not in had] for node, some in listed.items()}
+    batches = {each.header: each for each in had.values()}
+    batches |= {each.header: each async for page in holders.fetch(wanted, losers) for each in page}
     headers, gaps = partial_chain(batches, tail, mark.start)
     heard = {node: replica for node, replica in answers.items() if node not in holders.unfetched}
     silent = len(holders.group.holders) - len(holders.group.voters(heard))
