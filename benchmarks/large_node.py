@@ -1,9 +1,9 @@
-"""The cost of a paid node with very many shares: its start, its memory, and its idle CPU.
+"""The cost of a full paid node: its start, memory, audits, scrub and garbage collection.
 
-The real daemon runs against a real ledger host under production parameters. Each share belongs to a 10+6 segment on that
-ledger, among 100 nodes of which one is gone. Store and ledger are written in bulk, with fragments of 64 bytes and no manifests,
-as if the node had already checked its segments once. `python -m benchmarks large-node` uses 10^5 and 10^6 shares (5 GB of
-disk); `python -m benchmarks.large_node 10000 100000` uses other counts.
+The real daemon runs against a real ledger host under production parameters. Each share has 64 fragments of 1 MiB, and belongs
+to a 10+6 segment among 100 nodes, of which one has announced an absence. Store (full_store.py) and ledger are written in
+bulk, without manifests. `python -m benchmarks large-node` uses 0.4 and 4 TB (5 GB of disk); `python -m benchmarks.large_node
+1000` uses that many shares.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from typing import Final, NamedTuple
 import psutil
 from msgspec.structs import replace
 
+from benchmarks import full_store
 from benchmarks.rows import Row, print_head, print_rows
 from benchmarks.scale import exponent
 from dds.engines.embedded import EmbeddedEngine
@@ -31,7 +32,7 @@ from dds.engines.replica import Replica
 from dds.ledger import inventory
 from dds.ledger.genesis import Genesis, GenesisNode, GenesisOperator, new_genesis
 from dds.ledger.params import Params
-from dds.ledger.records import SEGMENTS, STANDINGS, Assignment, Holding, Segment, SponsorEntry, Standing, number_key
+from dds.ledger.records import SEGMENTS, STANDINGS, Absence, Assignment, Holding, Segment, SponsorEntry, Standing, number_key
 from dds.ledger.state import State
 from dds.ledger.tree import BucketTree
 from dds.ledger_host.host import LedgerHost
@@ -44,25 +45,22 @@ from dds.protocol.neighbours import Neighbours
 from dds.protocol.neighbours import Row as HolderRow
 from dds.protocol.repair.policy import Urgency
 from dds.protocol.repair.queue import RepairQueue
-from dds.storage.disk.checksum import crc32
 from dds.storage.disk.clock import wall_clock_ms
-from dds.storage.fragments.fragment_store import FragmentStore, StoreConfig
-from dds.storage.fragments.image import build_image
-from dds.storage.fragments.journal import Encoding, Hold
-from dds.storage.fragments.writer import Draft
+from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.homes.home import NodeConfig, NodeHome, private_directory, write_node_config
 from dds.storage.homes.keyfile import create_key
 from dds.storage.node_state.holder_files import DIRECTORY, HolderFiles
 from dds.storage.node_state.repair_state import load_repair_notes
-from dds.wire.ledger import StripeRun
+from dds.wire.segment import leaf_count_of
 
-SIZES: Final = (100_000, 1_000_000)
+SIZES: Final = (6_000, 60_000)
 NODES: Final = 100
 GONE: Final = 1  # the missing node's number; the measured node is 0
 BATCH: Final = 10_000
-RECORD_BYTES: Final = 700  # of a signed encoding record of one stripe
-SETTLE_S: Final = 125.0  # from the start until the scrub has begun too
-IDLE_S: Final = 40.0
+SETTLE_S: Final = 60.0  # from the start until the search for unlisted files is over; the scrub begins a minute later
+IDLE_S: Final = 20.0
+SCRUBBED: Final = 512  # fragments
+SAMPLED: Final = 64  # shares
 DAY_S: Final = 86_400
 READY_S_MAX: Final = 600.0
 QUEUED: Final = 100_000
@@ -75,7 +73,7 @@ class Cost(NamedTuple):
     ready_s: float  # until it serves and knows the health of every segment
     ready_cpu_s: float
     memory_mb: float  # peak resident memory
-    settled_cpu_s: float  # until it has also compared the ledger's inventory with its store
+    settled_cpu_s: float  # until it has also compared the ledger's inventory with its store, and searched its directories
     idle_percent: float  # of a core; `ready_cpu_s` counts once an epoch and `settled_cpu_s` once a day, as those checks recur
 
 
@@ -84,11 +82,12 @@ def run(sizes: Sequence[int] = SIZES) -> Iterator[Row]:
     for shares in sizes:
         with tempfile.TemporaryDirectory(prefix="dds-large-node-") as directory:
             costs.append(cost := asyncio.run(_measure(Path(directory), shares)))
-        yield Row(f"large node, {shares:,} shares: ready", cost.ready_s, "s", 60, cost.ready_s / 60, 1.0)
-        yield Row(f"large node, {shares:,} shares: CPU until then", cost.ready_cpu_s, "s")
-        yield Row(f"large node, {shares:,} shares: CPU until inventory checked", cost.settled_cpu_s, "s")
-        yield Row(f"large node, {shares:,} shares: memory", cost.memory_mb, "MB", 500, cost.memory_mb / 500, 1.0)
-        yield Row(f"large node, {shares:,} shares: idle", cost.idle_percent, "%", 2, cost.idle_percent / 2, 1.0)
+            yield Row(f"large node, {shares:,} shares: ready", cost.ready_s, "s", 60, cost.ready_s / 60, 1.0)
+            yield Row(f"large node, {shares:,} shares: CPU until then", cost.ready_cpu_s, "s")
+            yield Row(f"large node, {shares:,} shares: CPU in the first minute", cost.settled_cpu_s, "s")
+            yield Row(f"large node, {shares:,} shares: memory", cost.memory_mb, "MB", 500, cost.memory_mb / 500, 1.0)
+            yield Row(f"large node, {shares:,} shares: idle", cost.idle_percent, "%", 2, cost.idle_percent / 2, 1.0)
+            yield from _store_rows(NodeHome(Path(directory, "node")).store_dir, shares)
     for name in Cost._fields[1:] if len(sizes) > 1 else ():
         grows = exponent(sizes, [getattr(cost, name) for cost in costs])
         yield Row(f"large node: {name} grows like shares to the", grows, "", target=1.0)
@@ -97,11 +96,11 @@ def run(sizes: Sequence[int] = SIZES) -> Iterator[Row]:
 
 async def _measure(directory: Path, shares: int) -> Cost:
     files, genesis = NodeHome(private_directory(directory / "node")), _genesis()
-    segments = sorted(SegmentID(sha256(b"segment %d" % number)) for number in range(shares))
+    segments = full_store.segments_of(shares)
     replica = Replica.open(directory / "ledger.sqlite", genesis)
     create_key(files.key_file, KEY.seed)
     gc.disable()  # it would scan millions of entries repeatedly
-    _fill_store(files, segments)
+    full_store.fill(files.store_dir, segments)
     _fill_ledger(replica, Neighbours(HolderFiles(files.root / DIRECTORY)), segments)
     gc.enable()
     async with AsyncExitStack() as stack:
@@ -124,15 +123,14 @@ async def _watch(node: psutil.Process, files: NodeHome, shares: int, began_s: fl
         while (notes := load_repair_notes(files.repairs_file)) is None or files.read_state() is None:
             await asyncio.sleep(0.1)
     ready_s, ready_cpu_s = time.monotonic() - began_s, cpu_s()
-    assert sum(notes.health.values()) == shares and notes.health[Urgency.WAITING.text] > shares // 10, notes.health
+    assert notes.health[Urgency.WHOLE.text] == shares, notes.health
     async with asyncio.timeout(READY_S_MAX):
         while "inventory checked" not in files.log_file.read_text():
             await asyncio.sleep(1)
-    settled_cpu_s = cpu_s()
     await asyncio.sleep(max(0.0, began_s + SETTLE_S - time.monotonic()))
-    before_s = cpu_s()
+    settled_cpu_s = cpu_s()
     await asyncio.sleep(IDLE_S)
-    idle = (cpu_s() - before_s) / IDLE_S + ready_cpu_s * 1000 / PARAMS.epoch_ms + settled_cpu_s / DAY_S
+    idle = (cpu_s() - settled_cpu_s) / IDLE_S + ready_cpu_s * 1000 / PARAMS.epoch_ms + settled_cpu_s / DAY_S
     peak_kib = Path(f"/proc/{node.pid}/status").read_text().partition("VmHWM:")[2].split()[0]
     return Cost(ready_s, ready_cpu_s, int(peak_kib) * 1024 / 1e6, settled_cpu_s, 100 * idle)
 
@@ -158,18 +156,20 @@ def _genesis() -> Genesis:
     return new_genesis(NETWORK, replace(PARAMS, genesis_ms=wall_clock_ms()), (), bonded, nodes)
 
 
-def _fill_store(files: NodeHome, segments: Sequence[SegmentID]) -> None:
-    """Write the journal operations of commits directly, many per record."""
-    record = bytes(RECORD_BYTES)
-    with FragmentStore(files.store_dir, StoreConfig(1 << 42)) as store:
-        for at in range(0, len(segments), BATCH):
-            draft, batch = Draft(None), segments[at : at + BATCH]
-            images = [build_image(segment * 2) for segment in batch]
-            draft.add_images(images)
-            for segment, image in zip(batch, images, strict=True):
-                draft.operations.append(Encoding(segment, segment, draft.add_blob(record), len(record), crc32(record)))
-                draft.operations.append(Hold(segment, segment, 0, image.root))
-            store.writer.submit(lambda _, draft=draft: draft)  # type: ignore[misc]
+def _store_rows(path: Path, shares: int) -> Iterator[Row]:
+    """The CPU time of samples, scaled to what each row names."""
+    with FragmentStore(path, full_store.CONFIG) as store:
+        for name, prepare, count, scale, unit in (
+            ("scrub of everything", full_store.scrub, SCRUBBED, shares * full_store.FRAGMENTS, "s"),
+            ("answer to an audit", full_store.audit, PARAMS.audit_leaves, PARAMS.audit_leaves * 1000, "ms"),
+            ("looking up a share", full_store.look_up, SAMPLED, 1000, "ms"),
+            ("deleting a share", full_store.collect, SAMPLED, 1000, "ms"),
+            ("rewrite of the journal", full_store.rewrite, 10 * SAMPLED, shares, "s"),
+        ):
+            work = prepare(store, count)
+            began_s = time.process_time()
+            work()
+            yield Row(f"large node, {shares:,} shares: {name}", (time.process_time() - began_s) / count * scale, unit)
 
 
 def _fill_ledger(replica: Replica, neighbours: Neighbours, segments: Sequence[SegmentID]) -> None:
@@ -177,15 +177,16 @@ def _fill_ledger(replica: Replica, neighbours: Neighbours, segments: Sequence[Se
     store, rng, after = replica.store, Random(1), b""
     tree = BucketTree(store.bucket, store.leaves())
     state = State(tree)
-    held = [Assignment(number, int(Holding.ACTIVE), MIB, 256, 0, 0, 10**9) for number in range(NODES)]
+    leaves = full_store.FRAGMENTS * leaf_count_of(MIB)
+    held = [Assignment(number, int(Holding.ACTIVE), full_store.FRAGMENTS * MIB, leaves, 0, 0, 10**9) for number in range(NODES)]
     sponsors = (SponsorEntry(sha256(b"contract"), 1, PARAMS.price_start, 0, 8_766, 10**9, 10**8),)
-    like = Segment(b"", bytes(32), bytes(32), PARAMS.price_start, 6, (StripeRun(1, 10, 6, MIB),), 0, (), sponsors, 0)
-    state.put(STANDINGS, number_key(GONE), Standing(missed_in_row=100))
+    like = Segment(b"", bytes(32), bytes(32), PARAMS.price_start, 6, (full_store.STRIPES,), 0, (), sponsors, 0)
+    state.put(STANDINGS, number_key(GONE), Standing(missed_in_row=100, absence=Absence(0, 336, 0)))
     for at in range(0, len(segments), BATCH):
         rows = {each: HolderRow(each, 10, (0, *rng.sample(range(1, NODES), 15))) for each in segments[at : at + BATCH]}
         for segment, row in rows.items():
             state.put(SEGMENTS, segment, replace(like, segment_root=segment, assignments=tuple(held[n] for n in row.holders)))
-            inventory.set_leaves(state, 0, segment, 0, 256)
+            inventory.set_leaves(state, 0, segment, 0, leaves)
         neighbours.replace(after, max(rows), rows)
         after = max(rows)
     inventory.freeze(state, 0, 0)

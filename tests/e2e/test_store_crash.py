@@ -143,11 +143,13 @@ def test_nothing_acknowledged_is_lost_when_the_writer_is_killed_again_and_again(
             for fact in {*new, *earlier}:
                 assert observed(store, fact) == known[fact], f"round {seed}: {fact}"
             assert store.stats().used_bytes == sum(f.stat().st_size for f in path.rglob("*") if f.is_file())
+            while keep_step(store):
+                pass
         acknowledged += len(done)
     with FragmentStore(path, CONFIG) as store:
         for fact, value in known.items():
             assert observed(store, fact) == value, fact
-        while keep_step(store) or Upkeep(store).sweep_step().more:
+        while Upkeep(store).sweep_step().more:
             pass
     report = fsck(path, deep=True)
     assert report.clean, report.problems

@@ -125,13 +125,15 @@ class FragmentReader:
 
     def unsealed(self, segment_id: bytes, segment_root: bytes) -> list[FragmentRoot]:
         """List an encoding's unsealed fragments, recognized by their length: a sealed image is longer."""
-        query = (
-            "SELECT DISTINCT f.root, size, length FROM holds JOIN refs USING(hid) JOIN fragments f ON f.root = refs.root "
-            "WHERE segment = ? AND segment_root = ? AND released_ms IS NULL"
-        )
         with disk_errors("looking up segments"), self._read_lock:
-            rows = self._reader.db.execute(query, (segment_id, segment_root)).fetchall()
-        return [FragmentRoot(root) for root, size, length in rows if length == images.layout_of(size).length]
+            held = [at for root, at, released in self._reader.holds_of(segment_id) if root == segment_root and released is None]
+            places = {root: place for at in held for root, place in self._places(segment_id, segment_root, at).items()}
+        return [FragmentRoot(root) for root, place in places.items() if place.length == images.layout_of(place.size).length]
+
+    def _places(self, segment_id: bytes, segment_root: bytes, index: int) -> dict[bytes, FragmentPlace]:
+        """A share's fragments. `refs` is ordered by root, so a join by hold would read all of it. Needs `_read_lock`."""
+        hold = self._reader.hold_of(segment_id, segment_root, index)
+        return {root: place for root in split_roots(hold[1] if hold else b"") if (place := self._reader.place_of(root))}
 
     def check(self, root: FragmentRoot, *, deep: bool = False) -> None:
         """Read a whole fragment from the disk and check it; `deep` also recomputes its root. A missing one is not an error.
@@ -235,13 +237,10 @@ class FragmentReader:
 
     def share_of(self, root: FragmentRoot) -> tuple[SegmentID, int] | None:
         """Return the segment and the size of the first share that uses a fragment."""
-        query = (
-            "SELECT h.segment, (SELECT sum(size) FROM refs r JOIN fragments f ON f.root = r.root WHERE r.hid = h.hid) "
-            "FROM refs JOIN holds h USING(hid) WHERE refs.root = ? ORDER BY h.segment, h.hid LIMIT 1"
-        )
+        query = "SELECT segment, segment_root, idx FROM refs JOIN holds USING(hid) WHERE root = ? ORDER BY segment, hid LIMIT 1"
         with disk_errors("looking up a fragment"), self._read_lock:
             row = self._reader.db.execute(query, (root,)).fetchone()
-        return None if row is None else (SegmentID(row[0]), int(row[1]))
+        return None if row is None else (SegmentID(row[0]), self.share_bytes([HoldKey(*row)]))
 
     def uses_of(self, root: FragmentRoot) -> list[FragmentUse]:
         """The shares that a fragment is part of; released ones are left out."""
@@ -255,21 +254,17 @@ class FragmentReader:
 
     def share_bytes(self, holds: Sequence[HoldKey]) -> int:
         """Return the total stored size of these shares. A fragment that two of them use counts twice."""
-        query = (
-            "SELECT total(size) FROM holds JOIN refs USING(hid) JOIN fragments ON fragments.root = refs.root "
-            "WHERE segment = ? AND segment_root = ? AND idx = ?"
-        )
         with disk_errors("looking up segments"), self._read_lock:
-            return sum(int(self._reader.db.execute(query, hold).fetchone()[0]) for hold in holds)
+            return sum(place.size for hold in holds for place in self._places(*hold).values())
 
     def space_of(self, hold: HoldKey) -> tuple[int, int, int]:
         """The bytes that a share takes in files, in packs and as a room. A fragment of several shares is split among them."""
-        query = (
-            "SELECT home, place, length / (SELECT count(*) FROM refs r WHERE r.root = f.root) FROM holds JOIN refs USING(hid) "
-            "JOIN fragments f ON f.root = refs.root WHERE segment = ? AND segment_root = ? AND idx = ?"
-        )
+        query = "SELECT max(1, count(*)) FROM refs WHERE root = ?"
         with disk_errors("looking up segments"), self._read_lock:
-            rows = self._reader.db.execute(query, hold).fetchall()
+            rows = [
+                (place.home, place.place, place.length // self._reader.db.execute(query, (root,)).fetchone()[0])
+                for root, place in self._places(*hold).items()
+            ]
             room = self._reader.room_of(*hold)
         in_files = sum(size for home, place, size in rows if home == OWN_FILE and not self.files.is_away(place))
         return in_files, sum(size for home, _, size in rows if home != OWN_FILE), 0 if room is None else room.size

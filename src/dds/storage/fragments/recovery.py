@@ -20,6 +20,7 @@ from dds.storage.fragments.packs import Damage, PackLog, Torn
 from dds.storage.fragments.store_home import StoreHome
 
 _RECORDS_PER_TRANSACTION = 2000
+_RECENT_FILES = 2 * FILES_PER_DIRECTORY
 _EXAMINED_FILES_MAX = 256  # more than a crash leaves; the rest must not delay the start
 
 
@@ -138,10 +139,10 @@ def quarantine(home: StoreHome, ops: FileOps, log: PackLog, found: Recovery) -> 
 def remove_leftovers(index: Index, files: FragmentFiles, found: Recovery) -> dict[int, int]:
     """Remove the useless files of a crash, and set the next free number. Returns the bytes of the other unlisted files.
 
-    Only directories written since the last start are scanned.
+    Only the newest directories are scanned, however long the node has run. unlisted.py searches the others.
     """
     unlisted: dict[int, int] = {}
-    for first in files.directories(0 if found.rebuilt_index else index.get("file_floor")):
+    for first in files.directories(max(index.get("file_floor"), index.get("next_file") - _RECENT_FILES)):
         unlisted |= files.others_in(first, named_in(index, first))
     following = max(index.get("next_file"), max(unlisted, default=-1) + 1)
     useless = [number for number in sorted(unlisted)[-_EXAMINED_FILES_MAX:] if _is_useless(index, files, number)]
