@@ -77,6 +77,7 @@ def test_every_rule_was_carried_out_many_times(worlds: dict[int, World]) -> None
     on_money = {body.__name__ for body, rule in RULES.items() if rule.__module__ != hosts.__name__}  # see test_ledger_hosts.py
     on_money -= {"ProposePayout", "VotePayout", "WidenRoom", "ClaimShare"}  # see test_small_network_rules.py
     on_money -= {"AnnounceAbsence", "PauseIntake", "Rebalance"}  # see test_ledger_volunteers.py
+    on_money -= {"DeclareRebuild"}  # see test_long_rebuild.py
     assert set(done) == on_money == set(MOVES)
     assert {name: times for name, times in done.items() if times < 15} == {}
 

@@ -9,8 +9,9 @@ from collections.abc import Mapping
 from typing import Final
 
 from dds.ledger import rent
-from dds.ledger.records import Segment
+from dds.ledger.records import Segment, Standing
 
+REBUILD_AWAITED_EPOCHS: Final = 14 * 24  # as long as the longest announced absence
 MISSING_MIN: Final = 2  # fragments: the absence of a single node never endangers a segment, however narrow it is
 
 
@@ -32,6 +33,13 @@ def replaceable_at_once(segment: Segment, missed: Mapping[int, int]) -> set[int]
     """
     silent = {index for index, epochs in missed.items() if epochs}
     return silent if segment.room is None and is_endangered(*needed_shape(segment), len(missed) - len(silent)) else set()
+
+
+def is_awaited(standing: Standing | None) -> bool:
+    """Whether the segments that can wait do so for this holder. They do not wait for the end of a long rebuild (rules 10)."""
+    if standing is None or standing.absence is None:
+        return False
+    return not standing.absence.rebuild_limit or standing.missed_in_row < REBUILD_AWAITED_EPOCHS
 
 
 def can_await_absent(k: int, width: int, left: int) -> bool:

@@ -80,6 +80,7 @@ from dds.wire.ledger import (
     ClaimShare,
     CollectPay,
     ConvertAnchor,
+    DeclareRebuild,
     Deposit,
     DrainPool,
     Endow,
@@ -166,6 +167,7 @@ RULES: Final[dict[type, Rule]] = {
     RegisterNode: nodes.register_node,
     SetAsk: nodes.set_ask,
     AnnounceAbsence: _absence.announce_absence,
+    DeclareRebuild: _absence.declare_rebuild,
     PauseIntake: _absence.pause_intake,
     Rebalance: _rebalancing.rebalance,
     RetireNode: nodes.retire_node,
@@ -260,7 +262,7 @@ BODIES_SINCE: Final[dict[type, int]] = {  # the first rules version that has eac
     **dict.fromkeys((PinSegments, ReleaseSegments, WidenRoom, ClaimShare, OpposeHosts, ProposePayout, VotePayout), Rules.V9),
     **dict.fromkeys((AnnounceAbsence, PauseIntake, Rebalance), Rules.V9),
     Pay: Rules.V10,
-    **dict.fromkeys((SetNotice, EraseSegments), Rules.V10),
+    **dict.fromkeys((DeclareRebuild, SetNotice, EraseSegments), Rules.V10),
     MarkRestorePoint: Rules.V10,
 }
 

@@ -27,7 +27,7 @@ _FREE: Final = frozenset(
         *(tx.Unbond, tx.ReleaseBond, tx.DrainPool, tx.SetAsk, tx.RetireNode, tx.SetRoles, tx.CollectPay),
         *(tx.SetContract, tx.CancelContract, tx.SetRenewing, tx.Reserve, tx.CancelReservations, tx.AddReceipts, tx.Unsponsor),
         *(tx.PinSegments, tx.ReleaseSegments, tx.ClaimShare, tx.WidenRoom, tx.OpposeHosts, tx.ProposePayout, tx.VotePayout),
-        *(tx.AnnounceAbsence, tx.PauseIntake, tx.Rebalance, tx.SetNotice, tx.EraseSegments),
+        *(tx.AnnounceAbsence, tx.DeclareRebuild, tx.PauseIntake, tx.Rebalance, tx.SetNotice, tx.EraseSegments),
         tx.SetRenewalBudget,  # its own limit bounds what it takes later
         *(tx.Settle, tx.Redraw, tx.ReportLoss, tx.HandOver, tx.TakeUp, tx.ReportRollback, tx.ConvertAnchor),
         *(tx.RequestWithdrawal, tx.Withdraw, tx.RedeemVouchers, tx.ClaimReads, tx.StopReads, tx.RefundReads, tx.SpendEndowment),

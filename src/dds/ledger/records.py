@@ -105,6 +105,7 @@ class Absence(Message, frozen=True):
     end_epoch: int
     collateral: int  # locked when it was announced
     has_left: bool = False  # the node has counted as offline since
+    rebuild_limit: int = 0  # rules 10: the latest end of a declared rebuild; 0 for any other absence
 
 
 class Seat(Message, frozen=True):
@@ -466,6 +467,8 @@ def encoded(record: Message) -> bytes:
         return _encoder.encode((astuple(record.segment)[:-2], *astuple(record)[1:]))
     if type(record) is Standing and not (record.steady or record.is_paused or record.absence or record.past_absences):
         return _encoder.encode(astuple(record)[: -4 if record.refusing_ppm else -5 if record.silent else -6])
+    if type(record) is Standing and record.absence and not record.absence.rebuild_limit:
+        return _encoder.encode((*astuple(record)[:-2], astuple(record.absence)[:-1], record.past_absences))
     if type(record) is Reservation and not record.role:
         return _encoder.encode(astuple(record)[: -1 if record.relaxed else -2 if record.asks else -3])
     if type(record) is EpochRecord and not record.panel_weight:

@@ -106,6 +106,10 @@ def _offline(standing: Standing | None, params: Params, epoch: int) -> list[Chec
     if standing is not None and standing.absence is not None:
         if standing.absence.end_epoch <= epoch:
             return [Check("absence", "warn", "its absence is over; it gets new data after its next audits", "keep it running")]
+        if standing.absence.rebuild_limit:
+            until_ms = params.genesis_ms + standing.absence.rebuild_limit * params.epoch_ms
+            text = f"a rebuild is declared: until {date_text(until_ms)}, missing shares cost pay but no collateral"
+            return [Check("absence", "warn", text, "keep the node running until this is done", {"until_ms": until_ms})]
         until_ms = params.genesis_ms + standing.absence.end_epoch * params.epoch_ms
         text = f"an absence is announced until {date_text(until_ms)}; the node gets no new data until it is back"
         return [Check("absence", "warn", text, "if you are back early, run: dds node away --end", {"until_ms": until_ms})]

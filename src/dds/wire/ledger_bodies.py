@@ -28,6 +28,7 @@ AnyBody = (
     | SetAsk
     | AnnounceAbsence
     | PauseIntake
+    | DeclareRebuild
     | RetireNode
     | SetRoles
     | CollectPay

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from dds.erasure.geometry import is_wide_contract
 from dds.ledger import money, rent
-from dds.ledger.danger import is_endangered, needed_shape
+from dds.ledger.danger import is_awaited, is_endangered, needed_shape
 from dds.ledger.faults import Refused, require, require_ascending
 from dds.ledger.records import (
     CONTRACTS,
@@ -350,7 +350,7 @@ def _without_the_away(state: State, segment_id: bytes, segment: Segment, indices
         if is_absent(state, holder):
             if not is_excused(state, holder):
                 release(state, segment_id, index, reason=AWAY, slash_ppm=state.params.down_slash_ppm)
-            elif not can_wait(state, segment):
+            elif not (is_awaited(standing_of(state, holder.node)) and can_wait(state, segment)):
                 release(state, segment_id, index, reason=EXCUSED)
             segment = state.get(SEGMENTS, segment_id, "no-such-segment", "segment")
     return segment

@@ -70,6 +70,11 @@ def is_unavailable(standing: Standing, params: Params) -> bool:
     return is_offline(standing, params) or standing.is_paused or standing.absence is not None
 
 
+def is_rebuilding(standing: Standing) -> bool:
+    """Rules 10: whether its absence is a declared rebuild."""
+    return standing.absence is not None and standing.absence.rebuild_limit > 0
+
+
 def is_gone(standing: Standing, params: Params) -> bool:
     """Rules 7: whether it has been offline so long that its operator's bond no longer votes."""
     return standing.silent >= max(1, params.gone_epochs)
@@ -114,7 +119,7 @@ def record_miss(state: State, number: int, epoch: int) -> None:
     reason = f"audit of epoch {epoch} missed, {missed} in a row"
     state.emit("withheld", node=number, detail=reason)
     if state.rules >= Rules.V2:  # downtime costs only the lost pay and the replacement (reservations.py)
-        if missed >= params.gone_epochs and state.node(number).status != NodeStatus.FAULTED:
+        if missed >= params.gone_epochs and not is_rebuilding(before) and state.node(number).status != NodeStatus.FAULTED:
             fault_node(state, number, params.loss_slash_ppm, f"gone for {missed} epochs", since=epoch + 1)
     elif missed >= params.down_epochs and state.node(number).status != NodeStatus.FAULTED:
         fault_node(state, number, params.down_slash_ppm, f"down for {missed} epochs", since=epoch + 1)

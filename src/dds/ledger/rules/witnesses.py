@@ -47,7 +47,7 @@ from dds.ledger.rules.rates import note_pause, tick
 from dds.ledger.rules.seats import cancel_lapse, count_absence, pay, reporters_of
 from dds.ledger.rules.serving import close_refusals
 from dds.ledger.rules.slashing import Cause, take_bond
-from dds.ledger.rules.standing import record_miss, record_passes
+from dds.ledger.rules.standing import is_rebuilding, record_miss, record_passes, standing_of
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
 from dds.primitives.hashing import tagged_hash
@@ -152,7 +152,8 @@ def _count(state: State, body: WitnessReport, number: int) -> None:
     detail = f"epoch {body.epoch}: {said.bit_count()} passed, {len(body.losses)} losses"
     state.emit("witness-report", node=number, detail=detail)
     for votes in found:
-        _release_lost(state, body.epoch, record, votes)
+        if not is_rebuilding(standing_of(state, votes.node)):  # it has said so itself, and goes without the epoch's pay
+            _release_lost(state, body.epoch, record, votes)
 
 
 def _report_key(epoch: int, place: int) -> bytes:

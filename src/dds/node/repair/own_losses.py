@@ -2,7 +2,8 @@
 
 - If the ledger released an index, no other node has it yet, and the share is intact here, the node sends TakeUp.
 - If an assigned share is missing or damaged, the node rebuilds it from other holders, without penalty.
-- If that still fails an epoch later, it sends ReportLoss, which is cheaper than failing an audit.
+- A rebuild that takes long is declared to the ledger (rebuild_notice.py), so that audits do not fine it.
+- If a rebuild still fails an epoch later, it sends ReportLoss, which is cheaper than failing an audit.
 
 An unmounted disk looks like total loss. So if all shares, or more than a few, are missing, nothing is done until the operator
 confirms (storage/node_state/loss_decision.py).
@@ -16,15 +17,17 @@ import asyncio
 import logging
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import cached_property
+from itertools import takewhile
 from pathlib import Path
 from typing import Final
 
 from dds.client.maintenance.repair.segment import repair_segment
-from dds.ledger.records import CHAIN, PARAMS, SEGMENTS, Holding, Node, NodeStatus, Segment
+from dds.ledger.records import CHAIN, PARAMS, SEGMENTS, STANDINGS, Holding, Node, NodeStatus, Segment, number_key
 from dds.ledger_client.client import LedgerClient
 from dds.node.part import Part
 from dds.node.repair.inventory import assigned_here, own_entry
 from dds.node.repair.own_client import OwnClient, RepairContext
+from dds.node.repair.rebuild_notice import RebuildNotice
 from dds.node.repair.taking_back import Share as Share
 from dds.node.repair.taking_back import TakingBack
 from dds.primitives.errors import DDSError, LedgerRefused, StorageError
@@ -56,6 +59,7 @@ class OwnLosses(Part):
         self._node, self._client, self._ledger, self._root, self._is_unwanted = node, client, ledger, root, is_unwanted
         self.missing: set[Share] = set()  # assigned here, but not on this disk
         self.taking_back = TakingBack(node.store, client, ledger)
+        self._notice = RebuildNotice(node.key, ledger)
         self.is_sure = True  # that they are really lost, and the disk is not just unmounted
         self._given_up: dict[Share, None] = {}  # no longer assigned here, but perhaps still on the disk
         self._damaged: set[Share] = set()
@@ -98,9 +102,9 @@ class OwnLosses(Part):
 
         def is_due() -> bool:
             has_work = self.missing or self._damaged or self._given_up or self._unlisted_in is not None or now() >= all_at
-            return (bool(has_work or self.taking_back.unknown) and now() >= again_at) or read_loss_decision(
-                self._root
-            ) != decision
+            return (
+                bool(has_work or self.taking_back.unknown or self._notice.is_declared) and now() >= again_at
+            ) or read_loss_decision(self._root) != decision
 
         async def step() -> None:
             nonlocal all_at, again_at, decision
@@ -120,7 +124,10 @@ class OwnLosses(Part):
             DDSError: the ledger is unreachable.
         """
         node = await own_entry(self._ledger, self._node.key.public)
-        chain, params = await self._ledger.find_many([(CHAIN, b""), (PARAMS, b"")])
+        chain, params, standing = await self._ledger.find_many(
+            [(CHAIN, b""), (PARAMS, b""), (STANDINGS, number_key(node.number))]
+        )
+        self._notice.see(standing, chain.epoch)
         self._number = node.number
         if node.status == NodeStatus.FAULTED and node.fault_ppm == params.loss_slash_ppm:  # it was only offline for too long
             node = await self._return(node)
@@ -135,12 +142,18 @@ class OwnLosses(Part):
             elif not self._has_checked and self._listed < node.assignments:
                 self._unlisted_in = chain.epoch
             self._has_checked = True
-        await self._take_back(self.missing | self._damaged, is_all=is_all)
-        if is_all and self._unlisted_in is None:
-            await self.taking_back.expire(self.is_ledger_verified)
-        self.missing = await self._still_missing(node, self.missing | self._damaged)
-        await self._handle_losses(node, chain.epoch)
+        async with self._notice.during(node.number, self._is_rebuilding_much):
+            await self._take_back(self.missing | self._damaged, is_all=is_all)
+            if is_all and self._unlisted_in is None:
+                await self.taking_back.expire(self.is_ledger_verified)
+            self.missing = await self._still_missing(node, self.missing | self._damaged)
+            await self._handle_losses(node, chain.epoch)
+        if self._notice.is_declared and self.is_sure:
+            await (self._notice.declare if self.missing else self._notice.finish)(node.number)
         return float(params.epoch_ms / 1000)
+
+    def _is_rebuilding_much(self) -> bool:
+        return self.is_sure and len(self.missing) > FEW and read_loss_decision(self._root) != LossDecision.REPORT
 
     # -- assignments that were released too early -------------------------------------------------------------------------
 
@@ -230,6 +243,8 @@ class OwnLosses(Part):
                 share for share in sorted(self.missing) if not self._is_unwanted(share[0])
             ]  # the rest is being handed over
             failed = await self._rebuild_all(wanted)
+            if self._notice.is_declared and len(self.missing) > FEW:
+                failed = []  # in weeks the line fails at times, and reporting would cost what the declaration spares
             self._failed = {share: self._failed.get(share, epoch) for share in failed}
             await self._report([share for share, since in self._failed.items() if epoch >= since + REPORTED_AFTER])
         if word is not None and not self.missing and self._unlisted_in is None:
@@ -260,14 +275,20 @@ class OwnLosses(Part):
     async def _still_missing(self, node: Node, shares: Collection[Share]) -> set[Share]:
         """Drop the shares that are back, or that the ledger has reassigned."""
         there = sorted({*await self._not_here(sorted(shares)), *self._damaged})
-        entries = await self._ledger.find_many([(SEGMENTS, segment_id) for segment_id, _ in there]) if there else []
-        found = {share for share, entry in zip(there, entries, strict=True) if _holds(entry, share[1], node.number)}
+        found = set[Share]()
+        for at in range(0, len(there), LOOKED_UP_AT_ONCE):
+            batch = there[at : at + LOOKED_UP_AT_ONCE]
+            entries = await self._ledger.find_many([(SEGMENTS, segment_id) for segment_id, _ in batch])
+            found |= {share for share, entry in zip(batch, entries, strict=True) if _holds(entry, share[1], node.number)}
         self._damaged -= set(there) - found  # more may have been found meanwhile
         return found
 
     async def _rebuild_all(self, shares: Sequence[Share]) -> list[Share]:
-        """Rebuild several at a time. Returns those that failed."""
-        waiting, failed = iter(shares), list[Share]()
+        """Rebuild several at a time, until the next full check is due. Returns those that failed."""
+        now = asyncio.get_running_loop().time
+        until_s = now() + ALL_S
+        waiting = takewhile(lambda _: now() < until_s, shares)
+        failed: list[Share] = []
 
         async def work() -> None:
             failed.extend([share for share in waiting if not await self._rebuilt(share)])

@@ -17,6 +17,7 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from typing import Final
 
+from dds.ledger.danger import is_awaited
 from dds.ledger.params import Params
 from dds.ledger.quorums import are_quorum, quorum
 from dds.ledger.records import EpochRecord, Node, NodeStatus, Standing
@@ -84,7 +85,7 @@ class Absences:
         self.gone = {number: missed[number] for number in nodes if self.members[number].is_gone}
 
         active = (number for number in self.silent if nodes[number].status != NodeStatus.FAULTED)
-        self.excused = {number for number in active if (standings[number] or Standing()).absence is not None}
+        self.excused = {number for number in active if is_awaited(standings[number])}
         silent = {number for number in nodes if missed[number]}
         if self._wants_all:  # without votes, the holders are the sample of the network
             self._wants_all, self._failed, self._live = False, set(silent), len(nodes) - len(silent)

@@ -17,7 +17,7 @@ from msgspec import structs
 
 from dds.ledger import rent
 from dds.ledger.awaited import awaited
-from dds.ledger.danger import can_await_absent, is_endangered, needed_shape, replaceable_at_once
+from dds.ledger.danger import can_await_absent, is_awaited, is_endangered, needed_shape, replaceable_at_once
 from dds.ledger.location_records import Survey
 from dds.ledger.locations import crowding
 from dds.ledger.params import Params
@@ -52,6 +52,12 @@ class Assigned:
     waits_ms: dict[int, int]  # time until the holder can be replaced if it stays offline; absent: unknown
     urgent: frozenset[int] = frozenset()  # active indices for which anybody may request a successor
     crowded: frozenset[int] = frozenset()  # the same, because too many holders share their subnet
+
+    def kept_by(self, node: bytes) -> Assigned:
+        """As that repairer sees it: it is not away, however many audits it has missed, and gets its own share back."""
+        own = {index: each for index, each in self.away.items() if each == node}
+        away = {index: each for index, each in self.away.items() if index not in own}
+        return replace(self, active=self.active | own, away=away, free=self.free.difference(own))
 
     def missing(self, holdings: Claims) -> list[int]:
         """Indices that no assigned node holds, or that are to be handed over."""
@@ -94,7 +100,7 @@ def assigned_of(segment_id: SegmentID, entry: Segment, epoch: int, params: Param
         away = {index: node for index, node in there.items() if missed[held[index].node] >= params.down_epochs}
         left |= {index: params.down_epochs - missed[each.node] for index, each in held.items() if index not in waits}
     if can_await_absent(*needed_shape(entry), sum(not missed[held[index].node] for index in there)):
-        excused = {number for number, (_, standing) in nodes.items() if standing and standing.absence}
+        excused = {number for number, (_, standing) in nodes.items() if is_awaited(standing)}
         away = {index: node for index, node in away.items() if held[index].node not in excused}
     active = {index: node for index, node in there.items() if index not in away}
     waits_ms = {index: epochs * params.epoch_ms for index, epochs in left.items()}

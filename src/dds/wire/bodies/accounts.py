@@ -95,6 +95,13 @@ class AnnounceAbsence(Body, frozen=True, tag=25):
     epochs: Epoch  # after the present one; 0: the absence ends now
 
 
+class DeclareRebuild(Body, frozen=True, tag=27):
+    """Rules 10: a node is rebuilding lost shares. Sent by its operator or the node, and repeated while it lasts."""
+
+    node: NodeNumber
+    is_finished: bool
+
+
 class PauseIntake(Body, frozen=True, tag=26):
     """Rules 9: stop or resume a node's selection for new shares. Its offer stays. Sent by its operator or the node."""
 

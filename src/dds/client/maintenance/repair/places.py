@@ -66,7 +66,7 @@ def draw_places(network: Network, holdings: Holdings, count: int, avoid: Collect
 # -- paid networks ----------------------------------------------------------------------------------------------------------
 
 
-async def assigned(ledger: LedgerClient, segment_id: SegmentID) -> Assigned:
+async def assigned(ledger: LedgerClient, segment_id: SegmentID, repairer: bytes = b"") -> Assigned:
     """Read a segment's assignments from the ledger.
 
     Raises:
@@ -78,7 +78,7 @@ async def assigned(ledger: LedgerClient, segment_id: SegmentID) -> Assigned:
     if entry is None or chain is None or params is None or not entry.sponsors:
         raise UnavailableError("it is no longer paid for", hint=UNLISTED_HINT)
     nodes = await node_entries(ledger, named_by(entry, chain.epoch))
-    known = assigned_of(segment_id, entry, chain.epoch, params, (upgrade or Upgrade()).version, nodes)
+    known = assigned_of(segment_id, entry, chain.epoch, params, (upgrade or Upgrade()).version, nodes).kept_by(repairer)
     return replace(known, crowded=crowded_of(entry, chain.epoch, nodes, survey))
 
 
@@ -93,10 +93,10 @@ async def paid_places(
     places = Places()
     if wanted := known.to_draw(holdings):
         places.why = await _select(network, ledger, Redraw, known.segment_id, sorted(wanted))
-        known = await assigned(ledger, known.segment_id)
+        known = await assigned(ledger, known.segment_id, network.key.public)
     if wanted := known.to_hand_over(holdings):
         places.why = await _select(network, ledger, HandOver, known.segment_id, sorted(wanted)) or places.why
-        known = await assigned(ledger, known.segment_id)
+        known = await assigned(ledger, known.segment_id, network.key.public)
     _, ticket = await ledger.proven([(SEGMENTS, known.segment_id)])
     waiting: list[int] = []
     for index in known.missing(holdings):

@@ -207,13 +207,13 @@ class _SegmentRepair:
         """Rebuild the fragments that crowd a subnet on successors. Their holders keep them until then."""
         assert self.ledger is not None and self._assigned is not None, "only the ledger calls fragments crowded"
         await request_spread(self.network, self.ledger, await assigned(self.ledger, self.segment_id))
-        self._assigned = await assigned(self.ledger, self.segment_id)
+        self._assigned = await assigned(self.ledger, self.segment_id, self.network.key.public)
         return await self.repair()
 
     async def look(self, damaged: int | None = None) -> None:
         named = list(self.named)
         if self.ledger is not None:
-            known = self._assigned = await assigned(self.ledger, self.segment_id)
+            known = self._assigned = await assigned(self.ledger, self.segment_id, self.network.key.public)
             named = [*known.active.values(), *known.pending.values(), *named]
         self._avoid.update(self.unassigned.unfit if self.unassigned else ())
         payload = terms.entry.encoding_hash if (terms := self._assigned or self.unassigned) else None
@@ -307,7 +307,7 @@ class _SegmentRepair:
         if self.ledger is None or self._assigned is None:
             return await self._open_drawn(missing)
         if self._made or self._avoid:  # an earlier round changed the ledger entry
-            self._assigned = await assigned(self.ledger, self.segment_id)
+            self._assigned = await assigned(self.ledger, self.segment_id, self.network.key.public)
         places = await paid_places(self.network, self.ledger, self._assigned, self._holdings, self._avoid)
         self._problem = places.why
         shares = [self._share(place) for place in places.found if place.index not in self._made]
