@@ -19,14 +19,14 @@ def counts(path, shares, monkeypatch):
         db.set_progress_handler(lambda: found.update([task]), 10)
         return db
 
-    def scandir(directory, real=os.scandir):
+    def listdir(directory, real=os.listdir):
         entries = list(real(directory))
         found[task] += len(entries)
         return entries
 
     with monkeypatch.context() as patch:
         patch.setattr(index, "connect", connect)
-        patch.setattr(os, "scandir", scandir)
+        patch.setattr(os, "listdir", listdir)
         with FragmentStore(path, full_store.CONFIG) as store:
             for name, count in ("scrub", 8), ("audit", 2), ("look_up", 2), ("collect", 2), ("rewrite", 16):
                 task = "commits and preparation"

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import re
 import threading
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
@@ -149,25 +149,28 @@ class FragmentFiles:
     def listing(self, first: int = 0) -> Iterator[tuple[int, int]]:
         """List (number, bytes) of every file, starting with the directory that holds number `first`."""
         for start in self.directories(first):
-            yield from ((number, entry.stat().st_size) for number, entry in self._entries(start))
+            yield from ((number, self.path(number).stat().st_size) for number in self._numbers(start))
 
     def directories(self, first: int = 0) -> list[int]:
         """The first number of each directory, starting with the one that holds number `first`."""
         slots = (int(name) for name in os.listdir(self.directory) if _DIRECTORY.fullmatch(name))
         return sorted(slot * FILES_PER_DIRECTORY for slot in slots if slot >= first // FILES_PER_DIRECTORY)
 
-    def others_in(self, first: int, named: Container[int]) -> dict[int, int]:
+    def others_in(self, first: int, named: Iterable[str]) -> dict[int, int]:
         """The bytes of a directory's files that are not `named`. Those written since the start may be about to be."""
         others = {}
-        for number, entry in self._entries(first):
-            if number not in named and number < self._first_written.get(first // FILES_PER_DIRECTORY, number + 1):
+        for number in self._numbers(first, named):
+            if number < self._first_written.get(first // FILES_PER_DIRECTORY, number + 1):
                 with suppress(FileNotFoundError):
-                    others[number] = entry.stat().st_size
+                    others[number] = self.path(number).stat().st_size
         return others
 
-    def _entries(self, first: int) -> Iterator[tuple[int, os.DirEntry[str]]]:
-        if os.path.isdir(directory := self.directory_of(first)):
-            yield from ((int(match[1]), entry) for entry in os.scandir(directory) if (match := _FILE.fullmatch(entry.name)))
+    def _numbers(self, first: int, without: Iterable[str] = ()) -> list[int]:
+        """Names are compared before they are parsed: a full store has millions."""
+        directory = self.directory_of(first)
+        names = set(os.listdir(directory)).difference(without) if os.path.isdir(directory) else ()
+        numbers = (int(match[1]) for match in map(_FILE.fullmatch, names) if match)
+        return sorted(number for number in numbers if self.directory_of(number) == directory)
 
     def identify(self, number: int) -> PutFile | None:
         """Read a file, and return the operation that names it; None if it is no intact image. Raises OSError."""

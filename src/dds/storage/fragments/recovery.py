@@ -171,10 +171,11 @@ def _is_useless(index: Index, files: FragmentFiles, number: int) -> bool:
     return False
 
 
-def named_in(index: Index, first: int) -> set[int]:
+def named_in(index: Index, first: int) -> list[str]:
     """The files that the journal names in the directory that begins with number `first`."""
-    query = "SELECT id FROM files WHERE id >= ? AND id < ?"
-    return {number for (number,) in index.db.execute(query, (first, first + FILES_PER_DIRECTORY))}
+    query = "SELECT group_concat(printf('%010d.frag', id)) FROM files WHERE id >= ? AND id < ?"
+    (names,) = index.db.execute(query, (first, first + FILES_PER_DIRECTORY)).fetchone()
+    return str(names).split(",") if names else []
 
 
 def is_named(index: Index, number: int) -> bool:
