@@ -9,7 +9,6 @@ from typing import Final
 from dds.client.objects.removal import end_rent
 from dds.client.payment.books import read_books
 from dds.client.session import open_client
-from dds.erasure.geometry import ARCHIVE_SMALL
 from dds.harness.sim.tester.changes import EXIT_S, WIDENING_EPOCHS
 from dds.harness.sim.tester.errands import DAEMON_ROUND_S
 from dds.harness.sim.tester.objects import SLOW_UPLINK
@@ -122,7 +121,7 @@ class Terms(Stage):
     async def archived_repack(self) -> None:
         """Nodes have archived a segment, of which a part is then removed. Only the user's own contract may go on paying."""
         user, home = await self._newcomer(is_backed_up=False)
-        write_client_config(home.home.config_file, replace(home.home.client_config(), archive=str(ARCHIVE_SMALL)))
+        write_client_config(home.home.config_file, replace(home.home.client_config(), archive="6+6"))
         files = {name: self._random.randbytes(LARGE_BYTES[1]) for name in "ab"}
         whole = await self._store(user, files, *self._narrow(), *YEAR)
         await self._store(user, {"a": files["a"]}, *self._narrow(), *YEAR)
