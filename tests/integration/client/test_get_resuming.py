@@ -8,11 +8,12 @@ from dataclasses import replace
 
 import pytest
 
+from dds.content.events import CLOSE, Missing, OpenDirectory
 from dds.primitives.errors import DiskFullError, InputError
 from dds.primitives.units import KIB, MIB
 from dds.storage.trees.sink import Room, TreeWriter
 from dds.storage.trees.staging import open_staging
-from tests.integration.client.test_get_output import OPTIONS, client, work
+from tests.integration.client.test_get_output import OPTIONS, REF, client, work
 from tests.support.archives import files_in, photos, write_files
 
 __all__ = ["client", "work"]
@@ -97,6 +98,17 @@ async def test_a_link_to_the_right_data_does_not_stand_for_it(client, work, tmp_
     (work / name).symlink_to(tmp_path / "in" / name)
     with pytest.raises(InputError, match="is a symbolic link"):
         await client.get(content, work, overwrite=True)
+
+
+def test_earlier_output_below_a_lost_directory_is_neither_deleted_nor_committed(work):
+    staging = open_staging(work, b"key/out")
+    write_files(staging.path, {"data/lost/photo": b"the last copy"})
+    staging.close(keep=True)
+    with TreeWriter(work / "out", resume_key=b"key") as writer:
+        for event in OpenDirectory(b"", REF), Missing((b"lost",), "", is_part=False), CLOSE:
+            writer.write(event)
+        writer.commit()
+    assert not os.listdir(work / "out") and list(files_in(staging.path).values()) == [b"the last copy"]
 
 
 async def test_two_gets_to_one_place_do_not_share_their_output(client, work, tmp_path):

@@ -46,7 +46,7 @@ class Supply:
             except asyncio.CancelledError:
                 for each in self._local:
                     each.stop()
-                await finished(finding)  # it uses descriptors that the writer is about to close
+                await finished(asyncio.wait([finding]))  # it uses descriptors that the writer is about to close
                 raise
 
     def _find(self, requests: Sequence[Request]) -> dict[Request, Answer]:

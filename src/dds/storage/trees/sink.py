@@ -104,6 +104,7 @@ class TreeWriter:
         self._resume_key = resume_key
         self._staging: Staging | None = None
         self._earlier: list[dict[bytes, int]] = [{}]  # above the root, then per open directory: modes of unclaimed entries
+        self._incomplete: set[int] = set()  # depths of the open directories that lack an entry
         self._written_bytes = 0
         self._is_committed = False
         self._is_skipping = False  # until the open file's Close
@@ -208,6 +209,8 @@ class TreeWriter:
                     self._check_entry(event.name, stat.S_IFREG)
                     if not self._claim(name, stat.S_IFREG):  # an entry with another spelling has claimed it
                         raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST))
+                case Missing(is_part=False):
+                    self._incomplete.add(len(self._links))
                 case Missing() if self._file is not None:
                     self._restorer.closing_file(self._file.fd)
                     self._close_file()
@@ -271,6 +274,16 @@ class TreeWriter:
         remove_at(name, self._cwd)
         return False
 
+    def _drop_unclaimed(self) -> None:
+        """What is left of an earlier run in this directory is unverified, so it must not reach the destination."""
+        names = self._earlier.pop()
+        if names and self._staging is not None and len(self._links) in self._incomplete:
+            self._staging.set_aside(names, self._cwd)
+        else:
+            for name in names:
+                remove_at(name, self._cwd)
+        self._incomplete.discard(len(self._links))
+
     def _open_file(self, name: bytes, size_bytes: int) -> OutputFile:
         if self._claim(name, stat.S_IFREG):
             status = platforms.lstat(name, dir_fd=self._cwd)
@@ -309,8 +322,7 @@ class TreeWriter:
         self._directories.append(name)
 
     def _leave(self) -> None:
-        for name in self._earlier.pop():  # unverified, so they must not reach the destination
-            remove_at(name, self._cwd)
+        self._drop_unclaimed()
         for link in self._links[-1]:
             try:
                 self._make_link(link.name, link)

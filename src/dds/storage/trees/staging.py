@@ -2,6 +2,7 @@
 
     .dds-KEY.part/lock    locked while a get uses it
     .dds-KEY.part/data    the output, which is finally renamed
+    .dds-KEY.part/unverified-*    earlier output whose directory block is unavailable now; never removed
 
 KEY follows from what is fetched, so the same command finds it again. Nothing in it is trusted: local_blocks.py verifies it.
 Source: docs/spec/transfers.md, "Resuming a get".
@@ -12,6 +13,7 @@ from __future__ import annotations
 import os
 import re
 import time
+from collections.abc import Iterable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
@@ -51,6 +53,17 @@ class Staging:
                 raise FileNotFoundError(f"another get has just removed {path}")
             self.has_data = mode_at(DATA, self.fd) is not None
             self._opened = opened.pop_all()
+
+    def set_aside(self, names: Iterable[bytes], directory_fd: int) -> None:
+        """Keep entries that can be neither verified nor fetched: they may be the last copy."""
+        aside = f"unverified-{os.urandom(4).hex()}"
+        platforms.mkdir(aside, dir_fd=self.fd)
+        fd = platforms.open(aside, OPEN_DIRECTORY, dir_fd=self.fd)
+        try:
+            for name in names:
+                platforms.replace(name, name, src_dir_fd=directory_fd, dst_dir_fd=fd)
+        finally:
+            os.close(fd)
 
     def close(self, *, keep: bool) -> None:
         with self._opened:
