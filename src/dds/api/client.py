@@ -579,11 +579,16 @@ class Client:
         client, _ = self._opened()
         return await client.block(content_id(cid), within=None if within is None else content_id(within))
 
-    async def stat(self, content: str) -> Stat:
-        """Size and redundancy of the content, and until when it is stored."""
+    async def stat(self, content: str, *, measure: bool = False) -> Stat:
+        """Size and redundancy of the content, and until when it is stored.
+
+        For large content that another home stored, `stored_bytes` counts whole segments unless `measure` is set.
+        """
         client, _ = self._opened()
         address = named.name if (named := find_name(content)) else ""
-        return stat_of(await client.stat(content_id(await self._follow(content)), as_listed=True, address=address))
+        return stat_of(
+            await client.stat(content_id(await self._follow(content)), as_listed=True, address=address, measure=measure)
+        )
 
     async def link(self, content: str) -> str:
         """The link, including the key, of private content stored with this home's identity."""

@@ -422,9 +422,9 @@ class SyncClient:
         """As `Client.block`."""
         return self._run(self._client.block(cid, within=within))
 
-    def stat(self, content: str) -> Stat:
+    def stat(self, content: str, *, measure: bool = False) -> Stat:
         """As `Client.stat`."""
-        return self._run(self._client.stat(content))
+        return self._run(self._client.stat(content, measure=measure))
 
     def link(self, content: str) -> str:
         """As `Client.link`."""

@@ -209,12 +209,16 @@ class Reader:
         raise refused
 
     @upkeep
-    async def stat(self, content: CID) -> ContentStat:
-        """Report sizes, savings, segments and live fragments and, on a paid network, the data that others also pay for."""
+    async def stat(self, content: CID, *, measure: bool = False) -> ContentStat:
+        """Report sizes, savings, segments and live fragments and, on a paid network, the data that others also pay for.
+
+        `measure`: fetch the indexes even of a large object.
+        """
         from dds.client.objects.home_stat import index_from
 
         async with self.telling_its_end(content):
-            found = await self._reading(content, silent).stat(index_from(self._catalog), self._payers())
+            cached = None if measure else self._catalog.segment
+            found = await self._reading(content, silent).stat(index_from(self._catalog), self._payers(), cached)
         if found.partial and found.publisher == self.network.key.public and not self._catalog.refusal:
             note = await asyncio.to_thread(self._catalog.content, content)  # older releases did not record it
             await asyncio.to_thread(self._catalog.care.note_partial, content, None if note is None else note.put_ms)

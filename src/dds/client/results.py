@@ -250,7 +250,7 @@ class ContentStat:
     operators: int
     losses_survived: int  # further node failures that the weakest segment tolerates
     segments: list[SegmentStat] = field(default_factory=list)
-    is_measured: bool = True  # sizes come from the segments' indexes; False: those are unreadable, so from the manifest
+    is_measured: bool = True  # sizes come from the segments' indexes; False: those were not read, so from the manifest
     attributed_bytes: int = 0  # this object's share of encoded_bytes, including its manifest's sections
     stored_again_bytes: int = 0  # blocks that are also stored in a second segment
     shared_bytes: int | None = None  # the part of attributed_bytes that several contracts pay for; None: unknown

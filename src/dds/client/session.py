@@ -130,11 +130,11 @@ class ClientSession(ContentWriter):
                 moved.notes.extend(await needed.extend(moved.payment.until_ms))
         return self._changed(moved)
 
-    async def stat(self, content: CID, *, as_listed: bool = False, address: str = "") -> ContentStat:
+    async def stat(self, content: CID, *, as_listed: bool = False, address: str = "", measure: bool = False) -> ContentStat:
         """With `as_listed`, this home's objects get the dates that `contents` shows, and the nines cover all that they need.
         `address`: the name that led to the content.
         """
-        found = await self._log.with_term(await super().stat(content))
+        found = await self._log.with_term(await super().stat(content, measure=measure))
         return await self.with_listed_dates(await self._with_links(found, address)) if as_listed else found
 
     async def _with_links(self, stat: ContentStat, address: str) -> ContentStat:

@@ -15,7 +15,9 @@ from dds.content.events import CLOSE, Data, Event, OpenDirectory, OpenFile, Syml
 from dds.content.hamt import HASH_BITS, name_hash
 from dds.content.nodes import DirectoryNode, FileNode, Node, OtherNode, ShardNode, SymlinkNode, bucket_of, parse_node
 from dds.content.unixfs import NO_METADATA
+from dds.primitives.cid import RAW, codec_of
 from dds.primitives.errors import FormatError, InputError
+from dds.primitives.units import BLOCK_BYTES_MAX
 
 FILE_DEPTH_MAX: Final = 32  # 1024 links per node reach 10 TB at depth 3; other layouts are deeper
 DIRECTORY_DEPTH_MAX: Final = 4096
@@ -77,6 +79,10 @@ def expand(child: Child, block: bytes) -> Iterator[Event | Child]:
         FormatError: malformed, of the wrong kind, or too deep.
         InputError: a file was requested and the root is not one.
     """
+    role = child.role
+    is_raw = codec_of(child.ref.cid) == RAW and 0 < len(block) <= BLOCK_BYTES_MAX
+    if is_raw and isinstance(role, Whole) and not role.start and role.stop is None:  # a shortcut for most entries of a tree
+        return iter((OpenFile(role.name, len(block), child.ref), Data(block), CLOSE))
     node = parse_node(child.ref.cid, block)
     match child.role:
         case Part() as part:

@@ -82,7 +82,7 @@ class _Unfolding:
     cost: int
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class _Ready:
     event: Event
     cost: int = field(default=0)
@@ -102,6 +102,7 @@ class DagReader:
         self._line: list[_Waiting | _Unfolding | _Ready] = []  # the pending output, in order
         self._places: dict[Request, _Waiting] = {}
         self._fresh: list[Request] = []
+        self._last_index = 0
         self._held_bytes = self._open_bytes = self._entries = 0
         self._place(0, Child(root, role))
 
@@ -135,7 +136,7 @@ class DagReader:
     def receive(self, request: Request, block: bytes) -> None:
         """Supply a requested block, which must match its CID."""
         place = self._places.pop(request)
-        self._unfold(self._line.index(place), place, block)
+        self._unfold(self._index(place), place, block)
 
     def awaits(self, request: Request) -> bool:
         return request in self._places
@@ -144,7 +145,7 @@ class DagReader:
         """Emit `event` in place of a requested block and everything below it."""
         place = self._places.pop(request)
         self._held_bytes -= place.cost
-        self._line[self._line.index(place)] = _Ready(event)
+        self._line[self._index(place)] = _Ready(event)
 
     def put_off(self, request: Request) -> None:
         """Report that a block is longer than `bytes_max`. It is requested again when there is room for it.
@@ -160,19 +161,29 @@ class DagReader:
         self._held_bytes -= place.cost
         place.cost, place.is_put_off = 0, True
 
+    def _index(self, place: _Waiting) -> int:
+        """The blocks of a batch arrive in order, so the search starts at the one before."""
+        try:
+            self._last_index = self._line.index(place, self._last_index)
+        except ValueError:
+            self._last_index = self._line.index(place)
+        return self._last_index
+
     def _advance(self) -> None:
         """Expand from the front until the window is full."""
         at = 0
         coming_bytes = 0  # without this room, later files would fill the window for as long as a large directory takes
         while at < len(self._line):
             place = self._line[at]
-            if isinstance(place, _Waiting) and place.is_put_off:
+            if isinstance(place, _Ready):
+                at += 1
+            elif isinstance(place, _Waiting) and place.is_put_off:
                 if at and self._held_bytes + BLOCK_BYTES_MAX > self._window.bytes_max:
                     return
                 place.is_put_off = False
                 self._request(place, BLOCK_BYTES_MAX)
-            elif not isinstance(place, _Unfolding):
-                coming_bytes += place.below_bytes if isinstance(place, _Waiting) else 0
+            elif isinstance(place, _Waiting):
+                coming_bytes += place.below_bytes
                 at += 1
             elif at and (self._held_bytes + coming_bytes >= self._window.bytes_max or at >= self._window.requests_max):
                 return

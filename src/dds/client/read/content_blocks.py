@@ -1,8 +1,8 @@
 """Reads an object's blocks by reference: finds the segment and entry that hold a block, then fetches its bytes.
 
 A manifest lists runs of entries by their position in the DAG's post-order walk, so the run that should hold a block is found by
-bisection and only that segment's index is loaded. A repeated block is stored once, at its first position. A block that is not
-at its expected position is searched for in the other segments, loaded ones first.
+bisection and only that segment's index is loaded. A block that is not at its expected position, as repeats are in the manifests
+of earlier releases, is searched for in the other segments, loaded ones first.
 """
 
 from __future__ import annotations
@@ -10,7 +10,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from bisect import bisect_right
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from contextlib import aclosing
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
@@ -34,6 +35,7 @@ log = logging.getLogger(__name__)
 RECORDS_TRIED_MAX: Final = 8  # per segment; more nodes than any class tolerates would have to lie at once
 SECTIONS_CACHED_MAX: Final = 64  # 16 MiB of manifest sections
 INDEXES_AT_ONCE: Final = 4  # this many full indexes fit the smallest cache
+LEAD_BYTES: Final = 64 << 10  # a compressed section
 SEGMENTS_CACHED_MAX: Final = 512
 ENTRIES_CACHED_MAX: Final = 200_000  # in all loaded indexes; about 400 bytes each
 
@@ -58,12 +60,15 @@ class ContentBlocks:
         self._rows: dict[SegmentID, SegmentRow] = {}  # the segments in use
         self._replacing = asyncio.Lock()
         self._sections: dict[CID, Body] = {}
+        self._reading_section = asyncio.Lock()
         self._root_block: bytes | DDSError | None = None
         manifest = found.manifest
         self.root = Ref(manifest.content, 0, manifest.dag_bytes)
         self.kind = manifest.kind
         self.content_bytes: int | None = manifest.content_bytes
         self._section_starts = [section.position for section in manifest.sections]
+        # The last section and the root block lie just before the first two indexes that are read.
+        self._leads_left = 2 if len(manifest.sections) > 1 else 0
 
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
         """Return the verified blocks, in order. Blocks of one segment are fetched together.
@@ -74,7 +79,10 @@ class ContentBlocks:
             NotEnoughFragments, IntegrityError: see Fetcher.
         """
         await self._load_ahead(refs)
-        places = [await self._locate(ref) for ref in refs]
+        places: list[tuple[Segment, IndexEntry]] = []
+        for ref in refs:
+            near = places[-1][0].entry_of(ref.cid) if places else None  # most blocks lie beside the one before
+            places.append(await self._locate(ref) if near is None else (places[-1][0], near))
         too_long = [ref.cid for ref, (_, entry) in zip(refs, places, strict=True) if entry.raw_bytes > ref.bytes_max]
         if too_long:
             raise LongBlockError(too_long)
@@ -105,7 +113,7 @@ class ContentBlocks:
         """Whether a segment that the manifest names lists the block. Only indexes are fetched."""
         return await self._place_of(ref) is not None
 
-    async def bodies(self) -> AsyncIterator[Body]:
+    async def bodies(self) -> AsyncGenerator[Body, None]:
         """Yield the manifest's bodies, section by section."""
         if not self._section_starts:
             yield self.found.manifest.body
@@ -193,11 +201,16 @@ class ContentBlocks:
 
     async def _place_of(self, ref: Ref) -> tuple[Segment, IndexEntry] | None:
         for body, run in await self._likely(ref):
-            segment = await self._loaded(body.segments[run.segment])
+            try:
+                segment = await self._loaded(body.segments[run.segment])
+            except (NotFoundError, NotEnoughFragments):
+                if (place := self._among_loaded(ref.cid)) is None:
+                    raise
+                return place
             entry = segment.entry_of(ref.cid)
             if entry is not None:
                 return segment, entry
-        return await self._search(ref.cid)
+        return self._among_loaded(ref.cid) or await self._search(ref.cid)
 
     async def _likely(self, ref: Ref) -> list[tuple[Body, Run]]:
         """Return the run that the block's position points to. A block is the last of its subtree in post-order."""
@@ -210,20 +223,31 @@ class ContentBlocks:
         at = bisect_right(body.runs, last, key=lambda run: run.position) - 1
         return [(body, body.runs[at])] if at >= 0 else []
 
-    async def _search(self, cid: CID) -> tuple[Segment, IndexEntry] | None:
-        """Search all the manifest's segments: loaded indexes first, then the others one by one."""
+    def _among_loaded(self, cid: CID) -> tuple[Segment, IndexEntry] | None:
         for task in list(self._segments.values()):
             if task.done() and not _has_failed(task):
                 entry = task.result().entry_of(cid)
                 if entry is not None:
                     return task.result(), entry
-        for at in range(max(1, len(self._section_starts))):
-            body = await self._body(at) if self._section_starts else self.found.manifest.body
-            for row in body.segments:
-                segment = await self._loaded(row)
-                entry = segment.entry_of(cid)
-                if entry is not None:
-                    return segment, entry
+        return None
+
+    async def _search(self, cid: CID) -> tuple[Segment, IndexEntry] | None:
+        """Search all the manifest's segments, one by one. A get that keeps going also looks beyond the lost ones."""
+        failure: DDSError | None = None
+        async with aclosing(self.bodies()) as bodies:
+            async for body in bodies:
+                for row in body.segments:
+                    try:
+                        segment = await self._loaded(row)
+                    except (NotFoundError, NotEnoughFragments) as error:
+                        if self._fetcher.failures is None:
+                            raise
+                        failure = error
+                        continue
+                    if (entry := segment.entry_of(cid)) is not None:
+                        return segment, entry
+        if failure is not None:
+            raise failure
         return None
 
     # -- cached loads -----------------------------------------------------------------------------------------------------
@@ -256,7 +280,10 @@ class ContentBlocks:
     async def _load_index(self, segment: Segment) -> Segment:
         for _ in range(RECORDS_TRIED_MAX):
             try:
-                if self._kept.packs is None:
+                if self._leads_left:
+                    self._leads_left -= 1
+                    await self._fetcher.index(segment, LEAD_BYTES)
+                elif self._kept.packs is None:
                     await self._fetcher.index(segment)
                 else:
                     await self._kept.packs.load_index(self.found.manifest, segment, self._fetcher)
@@ -287,16 +314,16 @@ class ContentBlocks:
     async def _body(self, at: int) -> Body:
         """Read a section's body from the meta segments, like any block."""
         section = self.found.manifest.sections[at]
-        body = self._sections.get(section.cid)
-        if body is None:
-            raw = await self._section_bytes(section.cid)
-            if not matches(section.cid, raw):
-                raise FormatError("a manifest section does not match the manifest's root")
-            body = decode_section(raw)
-            if len(self._sections) >= SECTIONS_CACHED_MAX:
-                self._sections.pop(next(iter(self._sections)))
-            self._sections[section.cid] = body
-        return body
+        if section.cid not in self._sections:
+            async with self._reading_section:  # the entries of a listing all want the same one
+                if section.cid not in self._sections:
+                    raw = await self._section_bytes(section.cid)
+                    if not matches(section.cid, raw):
+                        raise FormatError("a manifest section does not match the manifest's root")
+                    if len(self._sections) >= SECTIONS_CACHED_MAX:
+                        self._sections.pop(next(iter(self._sections)))
+                    self._sections[section.cid] = decode_section(raw)
+        return self._sections[section.cid]
 
     async def _section_bytes(self, cid: CID) -> bytes:
         for row in self.found.manifest.meta.segments:

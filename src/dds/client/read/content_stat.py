@@ -6,7 +6,8 @@ findings.
 
     logical = unique + saved by deduplication        unique = stored + saved by compression
 
-Segments are processed a few at a time, so memory grows by only half a kilobyte per segment.
+Segments are processed a few at a time, so memory grows by only a few kilobytes per segment. The indexes of a large object are
+fetched only on request: it is measured if the home has them, and its holders are asked in bulk (segment_census.py).
 Source: docs/spec/deduplication.md, "Statistics".
 """
 
@@ -22,9 +23,10 @@ from typing import Final
 from dds.client.discovery.holders import ASKED_AT_ONCE, NODES_ASKED_MAX, indices_held, search_holders
 from dds.client.discovery.manifest_search import ASK_TIMEOUT_S
 from dds.client.discovery.network import Network
-from dds.client.discovery.segments import Segment, stripes_of
+from dds.client.discovery.segments import Segment, open_segment, stripes_of
 from dds.client.discovery.upkeep import marked
 from dds.client.read.content_blocks import ContentBlocks
+from dds.client.read.segment_census import is_paid_alike, take_census
 from dds.client.results import ContentStat, HolderStat, SegmentStat
 from dds.content.dagpb import decode_node
 from dds.erasure.savings import rows_of, stripe_shares
@@ -35,6 +37,7 @@ from dds.primitives.errors import DDSError, FormatError, IntegrityError, NotEnou
 from dds.primitives.ids import FragmentRoot, NodeID, SegmentID, id_text
 from dds.protocol.repair.policy import live_count
 from dds.runtime.tasks import gather_all
+from dds.storage.client_state.catalog import CachedSegment
 from dds.storage.disk.distinct import DistinctBlocks
 from dds.wire.api import CONTENT_REPLY_BYTES_MAX, ContentReply
 from dds.wire.log import LOGGED_CLASS
@@ -42,8 +45,10 @@ from dds.wire.manifest import Body, Manifest, SegmentRow
 from dds.wire.segment import IndexEntry
 
 SEGMENTS_AT_ONCE: Final = 8
+FETCHED_INDEXES_MAX: Final = 16  # an object with more segments is large
 
 KnownIndex = Callable[[SegmentID], Awaitable[bytes | None]]
+KnownSegment = Callable[[SegmentID], CachedSegment | None]  # blocks on the disk
 Payers = Callable[[Sequence[SegmentID]], Awaitable[Sequence[LedgerSegment | None]]]  # returns the segments' ledger entries
 
 
@@ -128,6 +133,9 @@ class ContentStatistics:
     shares: dict[SegmentID, list[int]] = field(default_factory=dict)  # by stripe
     stripes: dict[SegmentID, list[int]] = field(default_factory=dict)  # the stripes that the object uses
     _is_repeated: bool = False
+    cached: KnownSegment | None = field(default=None, kw_only=True)  # None: fetch every index, however many
+    _entries: dict[SegmentID, LedgerSegment] = field(default_factory=dict, init=False)  # of a large object
+    _census: dict[SegmentID, SegmentStat] = field(default_factory=dict, init=False)
 
     async def run(self) -> ContentStat:
         """Raises NotFoundError, NotEnoughFragments or FormatError if this manifest is unusable."""
@@ -135,13 +143,18 @@ class ContentStatistics:
         usage, findings = await self._usage()
         meta = Usage()
         meta.add(manifest.meta)
+        await self._take_census(list(usage.rows | meta.rows))
         with DistinctBlocks() as distinct:
             tally = Tally(distinct)
             stats: list[SegmentStat] = []
             is_measured = usage.logical_bytes > 0 or not findings
             for part in _batches([*usage.rows.values(), *(row for at, row in meta.rows.items() if at not in usage.rows)]):
                 for row, (segment, stat) in zip(part, await gather_all([self._segment(row) for row in part]), strict=True):
-                    if segment.entries is None:
+                    if segment is None:
+                        is_measured = False
+                        self.shares[row.segment_id] = [stat.encoded_bytes]
+                        self.stripes[row.segment_id] = list(range(stat.stripes))
+                    elif segment.entries is None:
                         is_measured = False
                         findings.append(f"the index of segment {id_text(row.segment_id)} cannot be read")
                     else:
@@ -156,6 +169,23 @@ class ContentStatistics:
         result = self._result(usage, tally if is_measured else None, stats, findings)
         return await self._with_payers(result, usage.rows | meta.rows)
 
+    async def _take_census(self, segments: Sequence[SegmentID]) -> None:
+        if self.cached is None or self.payers is None or len(segments) <= FETCHED_INDEXES_MAX:
+            return
+        if (ledger := self.network.configured_ledger()) is not None:
+            with suppress(DDSError):  # then each segment is examined by itself
+                paid = zip(segments, await self.payers(segments), strict=True)
+                self._entries = {each: entry for each, entry in paid if entry is not None}
+                self._census = await take_census(self.network, ledger, self._entries)
+
+    def _from_home(self, segment_id: SegmentID) -> Segment | None:
+        """The segment with its index, if the home has the encoding that is registered now."""
+        cached = None if self.cached is None else self.cached(segment_id)
+        if cached is None or (segment := open_segment(cached.encoding_raw, segment_id, self.network.name)) is None:
+            return None
+        is_current = segment.record.root() == self._entries[segment_id].segment_root
+        return segment if is_current and segment.accepts_index(cached.index_raw) else None
+
     async def _with_payers(self, stat: ContentStat, rows: Mapping[SegmentID, SegmentRow]) -> ContentStat:
         """Add the bytes that others also pay for, if the ledger is available. Just after a move, nodes still offer the former
         encoding; the statistics are then computed again without it.
@@ -163,7 +193,8 @@ class ContentStatistics:
         if self.payers is None or not stat.is_measured:
             return stat
         try:
-            paid = await self.payers([segment.segment for segment in stat.segments])
+            named = [segment.segment for segment in stat.segments]
+            paid = list(map(self._entries.get, named)) if self._entries else await self.payers(named)
         except DDSError as error:
             return replace(stat, findings=[*stat.findings, f"cannot determine who pays for it: {error.message}"])
         pairs = () if self._is_repeated or stat.class_name == LOGGED_CLASS else zip(stat.segments, paid, strict=True)
@@ -200,8 +231,14 @@ class ContentStatistics:
                 usage.add(body)
             return usage, [f"the root block cannot be read: {error.message}"]
 
-    async def _segment(self, row: SegmentRow) -> tuple[Segment, SegmentStat]:
-        """Load the segment, with its index if that is readable, and its statistics."""
+    async def _segment(self, row: SegmentRow) -> tuple[Segment | None, SegmentStat]:
+        """Load the segment, with its index if that is readable, and its statistics. None if the census is enough."""
+        counted = self._census.get(row.segment_id)
+        if counted is not None:
+            if (own := await asyncio.to_thread(self._from_home, row.segment_id)) is not None:
+                return own, replace(counted, class_name=own.record.class_name)
+            if is_paid_alike(self._entries[row.segment_id]):
+                return None, counted
         segment = await self.blocks.segment(row)
         index = await self.known(row.segment_id)
         if index is None or not segment.accepts_index(index):
@@ -211,6 +248,8 @@ class ContentStatistics:
                 segment.entries = None
         if (manifest := self.blocks.found.manifest).class_name == LOGGED_CLASS:
             return segment, await _post_stat(self.network, manifest.content, segment)
+        if counted is not None and segment.record.root() == self._entries[row.segment_id].segment_root:
+            return segment, replace(counted, class_name=segment.record.class_name)
         return segment, await segment_stat(self.network, segment)
 
     def _result(self, usage: Usage, tally: Tally | None, segments: list[SegmentStat], findings: list[str]) -> ContentStat:

@@ -21,6 +21,7 @@ from dds.content.dag_links import block_links, is_json, optional_links
 from dds.content.dagpb import decode_node
 from dds.content.reader import EMPTY_BLOCK
 from dds.primitives.cid import CID, DAG_CBOR, DAG_PB, RAW, codec_of
+from dds.primitives.cid_set import CIDSet
 from dds.primitives.errors import FormatError
 from dds.primitives.foreign_cid import as_dag_json, cid_in_text, inline_block, kept_cid, why_unkept
 from dds.primitives.units import BLOCK_BYTES_MAX, KIB, MIB
@@ -86,7 +87,7 @@ class _Export:
     def __init__(self, fetch: Fetch, below: Below, *, repeats: bool, window_bytes: int) -> None:
         self._fetch, self._below, self._repeats, self._window_bytes = fetch, below, repeats, window_bytes
         self._queue: deque[Wanted] = deque()
-        self._written: set[bytes] = set()
+        self._written = CIDSet()
         self._in_flight: dict[CID, tuple[asyncio.Task[list[bytes]], int, int]] = {}  # (batch, position in it, estimated size)
         self._in_flight_bytes = 0
 
@@ -97,10 +98,10 @@ class _Export:
         self._queue.append(root)
         while self._queue:
             wanted = self._queue.popleft()
-            if wanted.cid in self._written:
+            if CID(wanted.cid) in self._written:
                 continue
             if not self._repeats:
-                self._written.add(wanted.cid)
+                self._written.add(CID(wanted.cid))
             block = await self._block(wanted)
             yield wanted.cid, block
             below = [link for link in self._below(wanted, block) if skip is None or not await skip(link)]
@@ -124,7 +125,7 @@ class _Export:
         sizes: list[int] = []
         for wanted in (first, *islice(self._queue, AHEAD_BLOCKS_MAX)):
             cid = wanted.ref.cid
-            if cid in self._in_flight or cid in batch or (wanted.cid in self._written and wanted is not first):
+            if cid in self._in_flight or cid in batch or (CID(wanted.cid) in self._written and wanted is not first):
                 continue
             if _at_hand(wanted) is not None:
                 continue

@@ -194,17 +194,20 @@ class Fetcher:
         raise IntegrityError(f"segment {id_text(segment.segment_id)} returned corrupt data {_reads_max(segment)} times")
 
     @metadata
-    async def index(self, segment: Segment) -> bytes:
-        """Load the segment's index, verified against its ID, and return its bytes."""
-        raw = await self._read_or_derive(segment, lambda: self._read_index(segment), lambda room: find_anchor(room).index_raw)
+    async def index(self, segment: Segment, lead_bytes: int = 0) -> bytes:
+        """Load the segment's index, verified against its ID, and return its bytes. The `lead_bytes` before it are cached."""
+        raw = await self._read_or_derive(
+            segment, lambda: self._read_index(segment, lead_bytes), lambda room: find_anchor(room).index_raw
+        )
         if segment.room is not None:
             segment.accepts_index(raw)
         return raw
 
-    async def _read_index(self, segment: Segment) -> bytes:
-        record, lead = segment.record, 0
-        if self.network.connections.is_distant:  # within the same slot, so that no other node is asked
-            lead = min(INDEX_LEAD_BYTES, Layout.of(record).locate(record.index_offset, record.data_bytes)[0].lo)
+    async def _read_index(self, segment: Segment, lead_bytes: int) -> bytes:
+        record = segment.record
+        lead = lead_bytes or (INDEX_LEAD_BYTES if self.network.connections.is_distant else 0)
+        if lead:  # within the same slot, so that no other node is asked
+            lead = min(lead, Layout.of(record).locate(record.index_offset, record.data_bytes)[0].lo)
         plan = Layout.of(record).locate(record.index_offset - lead, record.data_bytes)
         for _ in range(_reads_max(segment)):
             stripes = await self._stripes(segment, [plan])

@@ -53,7 +53,7 @@ from dds.storage.trees.sink import Room, StreamWriter, TreeWriter
 from dds.wire.manifest import SegmentRow
 
 if TYPE_CHECKING:
-    from dds.client.read.content_stat import KnownIndex, Payers, Usage
+    from dds.client.read.content_stat import KnownIndex, KnownSegment, Payers, Usage
     from dds.storage.trees.local_blocks import LocalBlocks
 
 T = TypeVar("T")
@@ -208,15 +208,18 @@ class Reading:
         await self._each_source(path, attempt)
         return found
 
-    async def stat(self, known: KnownIndex | None = None, payers: Payers | None = None) -> ContentStat:
+    async def stat(
+        self, known: KnownIndex | None = None, payers: Payers | None = None, cached: KnownSegment | None = None
+    ) -> ContentStat:
         """Compute sizes and savings from the segments' indexes, and count each segment's live fragments.
 
-        `known` returns indexes that need not be fetched, and `payers` the segments' ledger entries.
+        `known` returns indexes that need not be fetched, and `payers` the segments' ledger entries. With `cached`, a large
+        object is measured only if that has its segments.
         """
         from dds.client.read.content_stat import ContentStatistics, no_index
 
         stat, is_partial = await self._best_manifest(
-            lambda blocks: ContentStatistics(self.network, blocks, known or no_index, payers).run()
+            lambda blocks: ContentStatistics(self.network, blocks, known or no_index, payers, cached=cached).run()
         )
         return replace(stat, partial=is_partial)
 

@@ -15,6 +15,7 @@ from dds.client.payment.put_plan import Missing
 from dds.client.results import PutOptions
 from dds.client.write.dedup import SEGMENTS_AHEAD_MAX
 from dds.client.write.manifest_bodies import ROW_BYTES_MAX, RUN_BYTES_MAX
+from dds.client.write.repeats import ADDED_BYTES_MAX
 from dds.client.write.reuse_paid import cached_segment, choose_copies
 from dds.client.write.stored_segments import Stored, StoredSegments
 from dds.client.write.survey import Survey
@@ -115,7 +116,7 @@ def _missing(
     released = {at for at, each in sponsors if each.contract == payment.terms.contract and each.course == Course.LEAVING}
     return Missing(
         packed_bytes=new_bytes,
-        section_bytes=_section_bytes(widths, survey.runs + 2 * sum(map(len, copies.values()))),
+        section_bytes=_section_bytes(widths, survey.runs + 2 * sum(map(len, copies.values())), survey.repeats),
         repack_bytes=_repack_bytes([(each.data_bytes, each.live_bytes) for each in kept], new_bytes) if is_replacing else 0,
         extended=[each.shapes for at, each in shared.items() if each.blocks and (each.cost or at in released)],
         reuse_cost=sum(each.cost for each in kept),
@@ -134,10 +135,13 @@ def _is_fit(segment: Segment, state: Stored, payment: PutPayment, options: PutOp
     )
 
 
-def _section_bytes(widths: Sequence[int], runs: int) -> int:
+def _section_bytes(widths: Sequence[int], runs: int, repeats: int = 0) -> int:
     """The size of a manifest's sections, given the width of each segment; 0 if it needs none."""
     body_bytes = RUN_BYTES_MAX * (runs + len(widths)) + sum(ROW_BYTES_MAX + width * ID_BYTES for width in widths)
-    return SECTIONS_FACTOR * body_bytes if body_bytes > INLINE_BODY_BYTES_MAX else 0
+    if body_bytes + 2 * RUN_BYTES_MAX * repeats <= INLINE_BODY_BYTES_MAX:
+        return 0
+    repeat_bytes = 2 * RUN_BYTES_MAX + ROW_BYTES_MAX + max(widths) * ID_BYTES  # it splits a run, and may add a row to a section
+    return SECTIONS_FACTOR * body_bytes + min(repeats * repeat_bytes, ADDED_BYTES_MAX)
 
 
 def _repack_bytes(reused: Sequence[tuple[int, int]], new_bytes: int) -> int:

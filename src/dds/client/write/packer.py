@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Protocol
 
+from dds.client.write.repeats import Repeats
 from dds.content.anchors import find_anchor
 from dds.content.block import Block
 from dds.erasure.compression import store_block
@@ -92,11 +93,14 @@ class Packer:
     _earlier: list[PlacedRun] = field(default_factory=list)  # the runs that a second pass replaces
     _builder: SegmentBuilder | None = None
     _number: int = -1
+    repeats: Repeats = field(default_factory=Repeats, init=False)
 
     def block(self, block: Block, position: int) -> None:
         """Take the next block of the post-order walk. A repeat within the object costs nothing."""
         if block.cid in self._seen:
+            self.repeats.repeated(block, position)
             return
+        self.repeats.distinct(block)
         self._seen.add(block.cid)
         self.unique_bytes += block.size_bytes
         place = self.outlet.known(block.cid)

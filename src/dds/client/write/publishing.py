@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Final, Protocol
 
 from dds.client.discovery.network import Network
 from dds.client.results import PutOptions
@@ -17,6 +17,7 @@ from dds.client.transfer.manifest import takes_manifest
 from dds.client.write.manifest_bodies import body_of, split_runs
 from dds.client.write.packer import Outlet, Packer, PlacedRun
 from dds.client.write.put_segments import NewSegments, SentSegment
+from dds.client.write.repeats import ADDED_BYTES_MAX
 from dds.content.block import Block
 from dds.erasure.geometry import class_geometry
 from dds.erasure.segment_builder import ClosedSegment
@@ -26,6 +27,8 @@ from dds.primitives.ids import NodeID, PublisherID, SegmentID
 from dds.protocol.quote import packed_bytes_max
 from dds.storage.trees.source import BuiltTree
 from dds.wire.manifest import INLINE_BODY_BYTES_MAX, Body, Manifest, Section, SegmentRow, encode_body, section_cid
+
+QUOTED_SPARE_BYTES: Final = 64  # by which quotes overestimate a segment's row and run
 
 
 class InThread(Protocol):
@@ -58,18 +61,36 @@ class Publishing:
             NotEnoughNodes: too few nodes keep the manifest for the content to be found.
         """
         sent = await self.segments.earlier()
-        body = self._body(self.packer.runs, sent)
-        if len(encode_body(body)) > self.inline_body_bytes_max:
-            return await self._publish_sections(built, sent)
-        return await self._place(sent, lambda: self._manifest(built, body=self._body(self.packer.runs, sent)))
+        runs = self._with_repeats(sent)
+        if len(encode_body(self._body(runs, sent))) > self.inline_body_bytes_max:
+            return await self._publish_sections(built, runs, sent)
+        return await self._place(sent, lambda: self._manifest(built, body=self._body(runs, sent)))
 
-    async def _publish_sections(self, built: BuiltTree, sent: dict[int, SentSegment]) -> tuple[Manifest, list[NodeID]]:
+    def _with_repeats(self, sent: dict[int, SentSegment]) -> list[PlacedRun]:
+        """The packer's runs, with as many for repeated blocks as the quote covers. It counts those blocks as if stored."""
+        runs = self.packer.runs
+        repeats = self.packer.repeats
+        if not repeats.size_bytes or len(runs) == 1:
+            return runs
+
+        def section_bytes(runs: list[PlacedRun]) -> int:
+            return sum(len(encode_body(self._body(part, sent))) for part in split_runs(runs, self.packer.geometry.n))
+
+        plain_bytes = section_bytes(runs)
+        bytes_max = min(repeats.size_bytes // 2, ADDED_BYTES_MAX)
+        if plain_bytes > self.inline_body_bytes_max:  # it has sections in any case
+            bytes_max += plain_bytes + QUOTED_SPARE_BYTES * len({run.segment for run in runs})
+        return repeats.add_to(runs, lambda merged: section_bytes(merged) <= max(bytes_max, self.inline_body_bytes_max))
+
+    async def _publish_sections(
+        self, built: BuiltTree, runs: list[PlacedRun], sent: dict[int, SentSegment]
+    ) -> tuple[Manifest, list[NodeID]]:
         if self.last is not None:
             (number, closed), self.last = self.last, None
             await self.segments.finish_soon(number, closed)
             sent = await self.segments.earlier()
         width = max(self.packer.geometry.n, *(len(row.holders) for row in self.rows.values()))
-        parts = split_runs(self.packer.runs, width)
+        parts = split_runs(runs, width)
         bodies = [self._body(part, sent) for part in parts]
         self.segments.source_key = tagged_hash(b"dds/put-sections/v1", self.segments.source_key)
         first = max(sent, default=-1) + 1

@@ -41,6 +41,7 @@ class Survey:
     blocks: int = 0
     runs: int = 1  # of its manifest, if all known blocks are reused
     _next: tuple[SegmentID, int] | None = None  # the place that continues the last run
+    repeats: int = field(default=0, init=False)  # further occurrences of these blocks
 
     def add(self, sizes: dict[CID, int], catalog: Catalog) -> None:
         places = catalog.lookup(list(sizes))
@@ -91,6 +92,8 @@ def survey_source(
         if block.cid not in seen:
             seen.add(block.cid)
             batch[block.cid] = block.size_bytes
+        elif block.size_bytes:
+            found.repeats += 1
         is_last_chance = may_give_up and not found.known and position >= PROBE_BYTES_MAX
         if is_last_chance or len(batch) >= BATCH_BLOCKS_MAX:
             found.add(batch, catalog)

@@ -29,6 +29,9 @@ def stat(
     content: Annotated[
         str, typer.Argument(metavar="CONTENTID|NAME", help="The object to inspect. Omit it for this home's totals.")
     ] = "",
+    measure: Annotated[
+        bool, typer.Option("--measure", help="Fetch every index of a large object, instead of showing its manifest's sizes.")
+    ] = False,
 ) -> None:
     """Show how an object is stored and how safe it is.
 
@@ -43,7 +46,9 @@ def stat(
         raise InputError("stat takes a ContentID without a path", hint=f"to list its entries, run: dds ls {cid_text(root)}")
 
     async def work(client: ClientSession) -> ContentStat:
-        return await client.stat(root, as_listed=True, address=named.name if (named := find_name(content)) else "")
+        return await client.stat(
+            root, as_listed=True, address=named.name if (named := find_name(content)) else "", measure=measure
+        )
 
     result = with_client(session, work)
     session.result(result, describe(result, verbose=session.verbose))
