@@ -5,15 +5,15 @@ from unittest.mock import patch
 import pytest
 
 from dds import Client
+from dds.client.buckets.store import DEFAULT_STORE, ROOM_BYTES, open_store
 from dds.client.discovery.survival import segment_survival
 from dds.client.objects.recovery import Recovering
-from dds.client.replicated.expired import writing_off
 from dds.client.results import PutOptions
 from dds.ledger.records import SEGMENTS
 from dds.primitives.errors import UnavailableError
-from dds.primitives.units import KIB
 from dds.protocol.lookup import Presence
 from dds.storage.fragments.fragment_store import FragmentStore
+from dds.wire.buckets import LABEL_ENDING
 from tests.sim.test_carrying_over import begin, say
 from tests.sim.test_own_terms import publish
 from tests.sim.test_restore import data, page_of, wait_days
@@ -78,11 +78,11 @@ async def an_expired_site_has_dead_holders(world):
 
 async def an_expired_log_cannot_be_revived(world):
     def key(client):
-        return client.logs.key("events", 256 * KIB)
+        return client.logs.key(DEFAULT_STORE + LABEL_ENDING, ROOM_BYTES)
 
     async def write(client):
-        await client.logs.keep(key(client), BRIEF)
-        await (await client.logs.open(key(client))).append(b"record")
+        async with open_store(client, options=BRIEF, upkeep=False) as store:
+            await store.create_bucket("media")
         return await holders_of(client, key(client))
 
     async def no_receipts(*_):
@@ -96,8 +96,6 @@ async def an_expired_log_cannot_be_revived(world):
         assert (await client.logs.look_up(key(client))).presence is Presence.UNKNOWN
         with pytest.raises(UnavailableError, match="holders do not answer"):
             await client.logs.keep(key(client), BRIEF)
-        with writing_off(key(client).anchor.segment):
-            await write(client)
 
     it, _ = await begin(world, 7)
     await it.dds(it.home, "catalog off")
@@ -108,6 +106,10 @@ async def an_expired_log_cannot_be_revived(world):
     for number in holders:
         world.power_off(it.ledger.host(number))
     await in_session(it, unanswered)
+    for words in (["s3 list"], ["s3 repair", *NARROW, "--yes"]):
+        assert "--give-up-unreachable" in await say(it, *words, status=4)
+    await say(it, "s3 repair", *NARROW, "--yes", "--give-up-unreachable")
+    await in_session(it, write)
 
 
 @pytest.mark.parametrize(

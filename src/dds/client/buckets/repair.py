@@ -158,7 +158,7 @@ class _Repair:
             self._has_anchor = True
         elif (found := await finder.look(ask_ledger=False)) is not None:
             self._missing.append("the ledger's entry for the log")
-        elif not notes:
+        elif not notes and (await self._client.logs.look_up(self._key)).presence is Presence.ABSENT:
             raise NotFoundError("nothing is left of any buckets of this identity", hint="'dds s3 run' creates empty ones")
         self._found = found or NO_LOG
         self._missing += self._found.missing
