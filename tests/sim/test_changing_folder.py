@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+import dds
 from dds import platforms
 from dds.primitives.units import MIB
 from dds.storage.trees.source import compute_cid
@@ -24,8 +25,14 @@ async def in_use(world, option):
             (folder / "z.tmp").unlink(missing_ok=True)
         return rewrite(fd, size, offset)
 
+    async def in_python():
+        async with dds.Client(it.home.home.root) as client:
+            with pytest.warns(UserWarning, match="mail changed"):
+                return await client.put(folder, private=option == "--private", max_cost="1")
+
     platforms.pread = read
     answer = await world.dds(it.home, "put", folder, option, "--yes")
+    assert (await world.embed(it.home, "python").call(in_python())).changed == ["mail"]
     platforms.pread = pread
     (put,) = answer.results
     assert (answer.status, put["changed"], put["vanished"]) == (1, ["mail"], ["z.tmp"])
@@ -37,6 +44,6 @@ async def in_use(world, option):
     assert compute_cid(world.root / "second") == compute_cid(folder)
 
 
-@pytest.mark.parametrize("option", ["--public"])
+@pytest.mark.parametrize("option", ["--public", "--private"])
 def test_a_put_stores_the_rest_names_what_changed_and_exits_with_1(tmp_path, option):
     play(in_use, tmp_path, option)

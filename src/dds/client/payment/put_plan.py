@@ -32,6 +32,7 @@ class Missing:
     reuse_cost: int  # if they were paid now
     reuse_cost_max: int  # if the put takes long
     copies: dict[SegmentID, dict[int, int]]  # for every segment priced here: the index rows to store again, with their sizes
+    folded: tuple[SegmentID, ...] = ()  # those of `copies` whose copy later versions should use
 
 
 class PutPlan(NamedTuple):

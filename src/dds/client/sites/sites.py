@@ -413,7 +413,7 @@ def _small_tree(source: Path, options: SourceOptions) -> BuiltTree | None:
             raise LimitError("this is no post")
 
     with suppress(LimitError):
-        return build_dag(source, options, check)
+        return build_dag(source, replace(options, file_bytes_max=POST_BYTES_MAX), check)
     return None
 
 

@@ -5,7 +5,9 @@ Source: docs/manual/storing.md, "Files that change".
 
 from __future__ import annotations
 
+import os
 from dataclasses import replace
+from pathlib import Path
 
 from dds.client.results import PutOptions, PutResult
 from dds.content.names import name_text
@@ -15,6 +17,12 @@ from dds.storage.trees.source import BuiltTree, SourceOptions
 def reading_options(options: PutOptions) -> SourceOptions:
     """For a reading whose tree goes to `with_changes`. A site's version would go live unseen, so it tolerates no change."""
     return replace(SourceOptions.of(options), may_change=options.role is None and not options.version_name)
+
+
+def carry_vanished(source: Path, earlier: BuiltTree, tree: BuiltTree) -> None:
+    """A later reading no longer lists what vanished during an earlier one, but the user is told all the same."""
+    gone = [each for each in earlier.not_kept.caveats.vanished if not os.path.lexists(source / os.fsdecode(each))]
+    tree.not_kept.caveats.vanished = list(dict.fromkeys([*gone, *tree.not_kept.caveats.vanished]))
 
 
 def with_changes(result: PutResult, tree: BuiltTree) -> PutResult:

@@ -38,8 +38,8 @@ from dds.protocol.nines import stated_nines
 from dds.protocol.quote import packed_bytes_max, segments_of, sizes_by_index
 from dds.runtime.logs import TOLD
 from dds.storage.homes.policy_file import is_built_in
-from dds.storage.trees.source import SourceOptions, measure_dag
-from dds.storage.trees.source_facts import STREAM, check_patterns, look_at, may_have_patterns
+from dds.storage.trees.source import MeasuredTree, SourceOptions, measure_dag
+from dds.storage.trees.source_facts import STREAM, check_patterns, may_have_patterns, measure_source, notes_on
 
 NODE_LOSSES: Final = (0.01, 0.05, 0.10)  # node failure rates for which `--explain` shows the chance of data loss
 ASSUMPTION: Final = "nodes fail independently with this probability, and nothing is repaired"
@@ -58,6 +58,12 @@ class Choice:
     is_narrowed: bool = False  # below the network's default
     has_narrower: bool = False  # a smaller network's default that may still give way to another
     lacks_nodes: bool = False  # a survey found too few even for this geometry
+    tree: MeasuredTree | None = None  # a path's sizes under the fixed chunker
+
+    @property
+    def measured(self) -> MeasuredTree | None:
+        """The sizes of the plaintext, if they are known without another walk."""
+        return self.tree if self.options.chunker == FIXED else None
 
     @property
     def geometry(self) -> Geometry:
@@ -148,10 +154,12 @@ async def choose_class(source: Path | BinaryIO | Facts, options: PutOptions, pol
         InputError: the source cannot be read.
     """
     facts, said = source if isinstance(source, Facts) else STREAM, list[str]()
+    tree = None
     if isinstance(source, Path):
-        facts, said = await asyncio.to_thread(look_at, source, SourceOptions.of(options))
+        facts, tree = await asyncio.to_thread(measure_source, source, SourceOptions.of(options))
+        said = notes_on(tree)
     if options.class_name != AUTO:
-        return Choice(options, facts, None, "", tuple(said))
+        return Choice(options, facts, None, "", tuple(said), tree=tree)
     decision = where_archive_fits(decide(facts, policy.rules), has_archive=has_archive)
     chosen = replace(
         options,
@@ -162,7 +170,7 @@ async def choose_class(source: Path | BinaryIO | Facts, options: PutOptions, pol
         term=options.term or decision.term,
         archive_after_days=decision.archive_after_days,
     )
-    choice = Choice(chosen, facts, decision, policy.where, tuple(said))
+    choice = Choice(chosen, facts, decision, policy.where, tuple(said), tree=tree)
     return replace(choice, options=replace(chosen, by_default=choice.is_default))
 
 
@@ -257,7 +265,7 @@ async def explain_put(source: Path | BinaryIO, choice: Choice) -> Explanation:
     if not isinstance(source, Path):
         raise InputError("cannot explain a put from standard input: its size is unknown", hint="write it to a file first")
     options = choice.options
-    tree = await asyncio.to_thread(measure_dag, source, SourceOptions.of(options))
+    tree = choice.measured or await asyncio.to_thread(measure_dag, source, SourceOptions.of(options))
     geometry = class_geometry(options.class_name, options.k, options.m)
     block_bytes, blocks = tree.root.tsize, tree.blocks
     if options.private or options.key_of is not None:

@@ -14,6 +14,7 @@ from dds.client.payment.put_payment import PutPayment
 from dds.client.payment.put_plan import Missing
 from dds.client.results import PutOptions
 from dds.client.write.dedup import SEGMENTS_AHEAD_MAX
+from dds.client.write.folding import ends_earlier_version, segments_to_fold
 from dds.client.write.manifest_bodies import ROW_BYTES_MAX, RUN_BYTES_MAX
 from dds.client.write.repeats import ADDED_BYTES_MAX
 from dds.client.write.reuse_paid import cached_segment, choose_copies
@@ -46,6 +47,7 @@ class _Shared(NamedTuple):
     cost: int
     cost_max: int
     shapes: list[StripeShape]
+    ends_version: bool
 
 
 async def find_missing(
@@ -95,6 +97,7 @@ def _missing(
             stored.share_cost(record, stripes),
             stored.share_cost(record, stripes, ahead_epochs),
             [shapes.setdefault(each, each) for each in record.stripes],
+            ends_earlier_version(segment, rows),
         )
 
     def bytes_without(shared: Collection[_Shared]) -> int:
@@ -105,7 +108,13 @@ def _missing(
     is_replacing = options.previous is not None
     whole_cost = payment.storing_cost(bytes_without(()))
     copies = choose_copies(stored, reusable, bytes_without(shared.values()), whole_cost, is_replacing=is_replacing)
-    for segment, rows in reusable() if copies else ():
+    is_new_version = survey.blocks > sum(each.blocks for each in shared.values())
+    pieces = {at: each.live_bytes for at, each in shared.items() if each.ends_version}
+    folded = segments_to_fold(pieces) if is_new_version and not options.version_name else []  # sites are compacted instead
+    for segment, rows in reusable() if copies or folded else ():
+        if segment.segment_id in folded:
+            assert segment.entries is not None
+            copies[segment.segment_id] = {row: segment.entries[row].stored_bytes for row in rows}
         shared[segment.segment_id] = sharing(segment, rows.difference(copies.get(segment.segment_id, ())))
     if not (kept := [each for each in shared.values() if each.blocks]):
         return None
@@ -122,6 +131,7 @@ def _missing(
         reuse_cost=sum(each.cost for each in kept),
         reuse_cost_max=sum(each.cost_max for each in kept),
         copies={each: copies.get(each, {}) for each in shared},
+        folded=tuple(folded),
     )
 
 

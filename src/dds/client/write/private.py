@@ -20,7 +20,7 @@ from typing import BinaryIO, Final
 
 from dds.client.results import Progress, PutOptions
 from dds.client.write._ciphertext import Ciphertext
-from dds.client.write.changing_source import reading_options
+from dds.client.write.changing_source import carry_vanished, reading_options
 from dds.client.write.job_keys import JobKeys
 from dds.client.write.put import KeptSource
 from dds.client.write.put_source import file_cache
@@ -155,6 +155,8 @@ class PrivateSource:
         has_changed = isinstance(self._source, Path) and plain.root != self.plain.root
         if has_changed and not (self._job_keys and self._job_keys.covers(self._fingerprint(plain))):
             raise SourceChangedError(f"{self._source} changed while it was read", path=str(self._source))
+        if isinstance(self._source, Path):
+            carry_vanished(self._source, self.plain, plain)
         self.plain = plain
         encrypting.finish(plain.root.cid, os.fsencode(self._name))
 

@@ -197,6 +197,8 @@ class Put:
             if self.desk.missing is not None:
                 block_bytes = self.desk.missing.packed_bytes
                 packer.quoted_bytes_left = block_bytes
+                for at in self.desk.missing.folded:  # their blocks now count as new
+                    await asyncio.to_thread(self.catalog.forget_chunks, at, self.desk.missing.copies[at])
         self._segments = self._new_segments(source_key, block_bytes, stored)
         if self.job is not None:
             self._attempt = JobAttempt(self.job, self._segments, self.survey, source_bytes)

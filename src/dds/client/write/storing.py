@@ -116,6 +116,10 @@ class PreparedPut:
     private: PrivateSource | None = None
 
     @property
+    def measured(self) -> MeasuredTree | None:
+        return self.choice.measured if self.private is None else None
+
+    @property
     def private_note(self) -> Private | None:
         private = self.private
         return None if private is None else Private(private.salt, private.plain.kind, private.plain.content_bytes)
@@ -150,7 +154,7 @@ class Storing:
 
         async def attempt(source: Path | BinaryIO, choice: Choice) -> PutResult:
             async with self.prepared(source, choice, salt, progress) as put:
-                result = await self.store(put.source, put.options, progress, total_bytes, choice.warning(confirm))
+                result = await self.store(put.source, put.options, progress, total_bytes, choice.warning(confirm), put.measured)
             return await self.finish(put, result)
 
         return await self.with_class(source, options, attempt)
@@ -339,9 +343,10 @@ class Storing:
         progress: Callable[[Progress], None],
         total_bytes: int | None,
         confirm: Confirm,
+        measured: MeasuredTree | None = None,
     ) -> PutResult:
         async with quoting_catalog(self.network, self._catalog, confirm) as asking:
-            return await self._store(source, options, progress, total_bytes, asking)
+            return await self._store(source, options, progress, total_bytes, asking, measured)
 
     async def _store(
         self,
@@ -350,9 +355,10 @@ class Storing:
         progress: Callable[[Progress], None],
         total_bytes: int | None,
         confirm: Confirm,
+        measured: MeasuredTree | None = None,
     ) -> PutResult:
         payment = self.payment(options, confirm)
-        packed_bytes = None if payment is None else await dag_bytes(source, options, self._home.spool_dir)
+        packed_bytes = None if payment is None else await dag_bytes(source, options, self._home.spool_dir, measured)
         if options.ack == "all" or isinstance(source, KeptSource):
             if (job := job_of(plain_source(source))) is not None and payment is not None:
                 job.payments.append(payment.spent)
@@ -558,7 +564,9 @@ def limited(confirm: Confirm, *, has_total: bool = True) -> AbstractContextManag
     return quoted(confirm) if has_total and confirm is not accept else nullcontext(confirm)
 
 
-async def dag_bytes(source: Source, options: PutOptions, spool_dir: Path | None = None) -> int | None:
+async def dag_bytes(
+    source: Source, options: PutOptions, spool_dir: Path | None = None, measured: MeasuredTree | None = None
+) -> int | None:
     """Return the maximum size of a source's blocks and index rows, from its metadata; None for a stream."""
     if not isinstance(source, Path):
         return source.packed_bytes if isinstance(source, KeptSource) else None
@@ -567,5 +575,5 @@ async def dag_bytes(source: Source, options: PutOptions, spool_dir: Path | None 
         with nullcontext() if spool_dir is None else file_cache(spool_dir, source, options) as cache:
             return measure_dag(source, SourceOptions.of(options), cache=cache)
 
-    tree = await asyncio.to_thread(measure)
+    tree = measured or await asyncio.to_thread(measure)
     return packed_bytes_max(class_geometry(options.class_name, options.k, options.m), tree.root.tsize, tree.blocks)

@@ -124,6 +124,12 @@ class UploadCache:
 
         self._db.write("deleting a segment record", forget)
 
+    def forget_chunks(self, segment_id: SegmentID, rows: Collection[int]) -> None:
+        """Let the next segment that has the chunks of these index rows become their location."""
+        cached = self.segment(segment_id)
+        cids = [] if cached is None else [(each.cid,) for row, each in enumerate(decode_index(cached.index_raw)) if row in rows]
+        self._db.write("deleting chunk records", lambda: self._db.executemany("DELETE FROM chunks WHERE cid = ?", cids))
+
     # Unfinished uploads
 
     def open_upload(self, source_key: bytes, segment_number: int) -> UploadNote | None:

@@ -39,7 +39,7 @@ from dds.content.expand import DIRECTORY_DEPTH_MAX
 from dds.content.redirect_rules import RULES_BYTES_MAX, RULES_NAME, parse_rules
 from dds.content.unixfs import NO_METADATA, Metadata
 from dds.primitives.cid import CID
-from dds.primitives.errors import DDSError, InputError, SourceChangedError
+from dds.primitives.errors import DDSError, InputError, LimitError, SourceChangedError
 from dds.primitives.units import CHUNK_BYTES
 from dds.storage.homes.keyfile import KEY_SUFFIX, is_key
 from dds.storage.trees._file_cache import PATH_BYTES_MAX, FileCache
@@ -72,6 +72,7 @@ class SourceOptions:
     preserve_mode: bool = False
     preserve_mtime: bool = False
     may_change: bool = False  # changes inside a directory become caveats, which the caller must report
+    file_bytes_max: int | None = None  # a larger file raises LimitError instead of being read
 
     @classmethod
     def of(cls, chosen: Chosen) -> SourceOptions:
@@ -385,6 +386,8 @@ class _Walk:
                 self._inspect(fd, name, status.st_size)
             if may_skip and (built := self._reader.without_reading(path, status, self._exists, fd)):
                 return built, status
+            if (limit := self._options.file_bytes_max) is not None and status.st_size > limit:
+                raise LimitError(f"{self._where(name)} has more than {limit} bytes")
             built, is_intact = self._reader.read(fd, status, path, lambda: self._where(name), waits=bool(self._frames))
         finally:
             os.close(fd)

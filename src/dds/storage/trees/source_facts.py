@@ -18,7 +18,7 @@ from dds.primitives.errors import InputError
 from dds.storage.trees._pattern_check import IGNORE_NAME, PatternUse
 from dds.storage.trees.caveats import EXAMPLES_MAX
 from dds.storage.trees.named_path import is_stream
-from dds.storage.trees.source import BuiltTree, SourceOptions, list_tree, measure_dag
+from dds.storage.trees.source import BuiltTree, MeasuredTree, SourceOptions, list_tree, measure_dag
 
 STREAM = Facts("-", "stream", UNKNOWN, None)
 
@@ -34,6 +34,12 @@ def facts_of(path: Path, options: SourceOptions) -> Facts:
 
 def look_at(path: Path, options: SourceOptions) -> tuple[Facts, list[str]]:
     """Like `facts_of`, and also return the warnings, one line each."""
+    facts, tree = measure_source(path, options)
+    return facts, notes_on(tree)
+
+
+def measure_source(path: Path, options: SourceOptions) -> tuple[Facts, MeasuredTree]:
+    """Like `facts_of`, and also return the sizes under the fixed chunker."""
     name = os.path.basename(os.path.abspath(path))
     sizes: Counter[str] = Counter()
 
@@ -42,8 +48,8 @@ def look_at(path: Path, options: SourceOptions) -> tuple[Facts, list[str]]:
 
     tree = measure_dag(path, replace(options, chunker=FIXED), add)  # with another chunker files would be read
     if tree.directories:
-        return Facts(name, "directory", dominant_type(sizes), tree.content_bytes), notes_on(tree)
-    return Facts(name, "file", content_type(name), tree.content_bytes), notes_on(tree)
+        return Facts(name, "directory", dominant_type(sizes), tree.content_bytes), tree
+    return Facts(name, "file", content_type(name), tree.content_bytes), tree
 
 
 def check_patterns(path: Path, options: SourceOptions, *, is_public: bool) -> list[str]:

@@ -6,7 +6,7 @@ never registered. Source: docs/spec/log.md, "Posts".
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
@@ -49,8 +49,9 @@ def make_post(source: Path | KeptSource, options: PutOptions, key: SigningKey, n
             sizes.append(len(block.data))
             builder.add(block.cid, block.data)
 
+    how = replace(SourceOptions.of(options), file_bytes_max=POST_BYTES_MAX)
     try:
-        built = build_dag(source, SourceOptions.of(options), add) if isinstance(source, Path) else source.blocks.replay(add)
+        built = build_dag(source, how, add) if isinstance(source, Path) else source.blocks.replay(add)
     except (LimitError, SourceChangedError):  # an ordinary put can report the change
         return None
     closed = builder.close_beside(builder.close().record.segment_id)  # so that a pack of this post alone is a different segment

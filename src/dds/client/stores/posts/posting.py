@@ -109,7 +109,7 @@ class Posting:
                     if small is not None:
                         with limited(asking) as limiting:
                             result = await self._post(small, put.options, desk, limiting, put.private_note, may_pay=may_pay)
-                result = result or await storing.store(put.source, put.options, progress, total_bytes, asking)
+                result = result or await storing.store(put.source, put.options, progress, total_bytes, asking, put.measured)
             return await storing.finish(put, result)
 
         return await storing.with_class(source, options, attempt)
