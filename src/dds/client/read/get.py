@@ -8,6 +8,7 @@ none yields the blocks. Every byte returned is verified against the ContentID.
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
 import os
 import sys
@@ -46,6 +47,7 @@ from dds.primitives.errors import DDSError, FormatError, InputError, NotEnoughFr
 from dds.primitives.foreign_cid import inline_block
 from dds.primitives.ids import NodeID
 from dds.primitives.units import KIB
+from dds.runtime.logs import TOLD
 from dds.runtime.tasks import finished
 from dds.storage.disk.removal import remove
 from dds.storage.trees.named_path import open_output, takes_stream
@@ -139,6 +141,8 @@ class Reading:
                 await self._count_local(blocks, root, guard)
                 await self._write(blocks, root, reader, writer, guard, Supply(blocks.fetch, self._local, keep_going=keep_going))
                 await finished(asyncio.to_thread(writer.commit))
+                if writer.restorer.problem:
+                    logging.getLogger(TOLD).warning("%s", writer.restorer.problem)
             latest = self._result()
             if result is not None:
                 best = max(result, latest, key=lambda each: each.files)

@@ -265,7 +265,9 @@ async def explain_put(source: Path | BinaryIO, choice: Choice) -> Explanation:
     if not isinstance(source, Path):
         raise InputError("cannot explain a put from standard input: its size is unknown", hint="write it to a file first")
     options = choice.options
-    tree = choice.measured or await asyncio.to_thread(measure_dag, source, SourceOptions.of(options))
+    tree = choice.measured
+    if tree is None:
+        tree = await asyncio.to_thread(measure_dag, source, SourceOptions.of(options))
     geometry = class_geometry(options.class_name, options.k, options.m)
     block_bytes, blocks = tree.root.tsize, tree.blocks
     if options.private or options.key_of is not None:

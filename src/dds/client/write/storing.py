@@ -575,5 +575,7 @@ async def dag_bytes(
         with nullcontext() if spool_dir is None else file_cache(spool_dir, source, options) as cache:
             return measure_dag(source, SourceOptions.of(options), cache=cache)
 
-    tree = measured or await asyncio.to_thread(measure)
+    tree = measured
+    if tree is None:
+        tree = await asyncio.to_thread(measure)
     return packed_bytes_max(class_geometry(options.class_name, options.k, options.m), tree.root.tsize, tree.blocks)

@@ -6,7 +6,6 @@ a date or mode does not fail the get. Source: docs/manual/storing.md, "Dates and
 
 from __future__ import annotations
 
-import logging
 import os
 import stat
 from collections.abc import Iterator
@@ -15,7 +14,6 @@ from typing import Final
 
 from dds import platforms
 from dds.content.unixfs import NO_METADATA, Metadata
-from dds.runtime.logs import TOLD
 from dds.storage.trees.overlay import OPEN_DIRECTORY, DirectoryCursor
 
 RESTORED_BITS: Final = 0o777 | stat.S_ISVTX
@@ -33,7 +31,7 @@ class Restorer:
     def __init__(self) -> None:
         self._open: list[Metadata] = []
         self._directories: list[tuple[tuple[bytes, ...], int, Metadata]] = []  # path and inode; children first
-        self._has_warned = False
+        self.problem = ""  # the first refusal, for the user
 
     def opened(self, fd: int, metadata: Metadata) -> None:
         """Before a file or directory is filled, keep out those whom its mode will keep out."""
@@ -85,6 +83,4 @@ class Restorer:
         try:
             yield
         except (OSError, OverflowError) as error:
-            if not self._has_warned:
-                logging.getLogger(TOLD).warning("some dates or modes cannot be restored: %s", error)
-            self._has_warned = True
+            self.problem = self.problem or f"some dates or modes cannot be restored: {error}"

@@ -112,7 +112,7 @@ class TreeWriter:
         self._held = -1  # the lock that marks the temporary name as in use
         self._file: OutputFile | None = None
         self._file_name = b""
-        self._restorer = Restorer()
+        self.restorer = Restorer()
         self._directories: list[bytes] = []  # names of the open directories, root first
         self._conflicts: ConflictChecker | None = None
         self._links: list[list[Symlink]] = []  # per open directory: the symbolic links still to be created
@@ -200,11 +200,11 @@ class TreeWriter:
                     self._file = self._open_file(name, event.size)
                     self._file_name = name
                     self._hold(self._file.fd)
-                    self._restorer.opened(self._file.fd, event.metadata)
+                    self.restorer.opened(self._file.fd, event.metadata)
                 case OpenDirectory():
                     self._check_entry(event.name, stat.S_IFDIR)
                     self._enter(name)
-                    self._restorer.opened(self._cwd, event.metadata)
+                    self.restorer.opened(self._cwd, event.metadata)
                 case KeptFile(is_staged=True):
                     self._check_entry(event.name, stat.S_IFREG)
                     if not self._claim(name, stat.S_IFREG):  # an entry with another spelling has claimed it
@@ -212,7 +212,7 @@ class TreeWriter:
                 case Missing(is_part=False):
                     self._incomplete.add(len(self._links))
                 case Missing() if self._file is not None:
-                    self._restorer.closing_file(self._file.fd)
+                    self.restorer.closing_file(self._file.fd)
                     self._close_file()
                     platforms.unlink(self._file_name, dir_fd=self._cwd)
                     self._is_skipping = True
@@ -240,7 +240,7 @@ class TreeWriter:
             else:
                 self._merge_into_target()
             self._is_committed = True
-            self._restorer.finish(self._base_fd, () if self._is_into else (self._name,), overwrite=self._overwrite)
+            self.restorer.finish(self._base_fd, () if self._is_into else (self._name,), overwrite=self._overwrite)
             if self._fsync:
                 platforms.sync_file(self._base_fd)
         except OSError as error:
@@ -296,11 +296,11 @@ class TreeWriter:
 
     def _finish_file(self, file: OutputFile) -> None:
         file.finish()
-        metadata = self._restorer.closing_file(file.fd)
+        metadata = self.restorer.closing_file(file.fd)
         if self._fsync:
             platforms.sync_file(file.fd)
         self._close_file()
-        self._restorer.set_date(self._file_name, self._cwd, metadata)
+        self.restorer.set_date(self._file_name, self._cwd, metadata)
 
     def _hold(self, descriptor: int) -> None:
         if self._held < 0 and self._staging is None:
@@ -328,7 +328,7 @@ class TreeWriter:
                 self._make_link(link.name, link)
             except OSError as error:
                 raise self._failed(link.name, error) from error
-        self._restorer.closing_directory(self._cwd, self._directories[1:])
+        self.restorer.closing_directory(self._cwd, self._directories[1:])
         self._links.pop()
         self._directories.pop()
         if self._fsync:
@@ -345,7 +345,7 @@ class TreeWriter:
 
     def _make_link(self, name: bytes, link: Symlink) -> None:
         platforms.symlink(link.target, name, dir_fd=self._cwd)
-        self._restorer.set_date(name, self._cwd, link.metadata)
+        self.restorer.set_date(name, self._cwd, link.metadata)
 
     def _move(self, fd: int) -> None:
         os.close(self._cwd)
