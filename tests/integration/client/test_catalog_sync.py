@@ -216,6 +216,8 @@ async def test_uploads_follow_the_change_and_old_packs_stop_costing(tmp_path: Pa
         assert sum(entry.size_bytes for entry in own(a).values() if entry.name == "catalog/pack") < 1.5 * small.size_bytes
         for segment in (segment for entry in packs for segment in unpack_needs(entry.needs)):
             assert [each.course for each in paid.segment(segment).sponsors] == [Course.LEAVING]
+        await b.catalog_sync.pull()
+        assert own(b).keys() == own(a).keys()  # a released pack would shorten every date that `b` lists
         await b.catalog_sync.sync()
         assert b.catalog.contents() == a.catalog.contents() and len(b.catalog.contents()) == 200
         assert own(b).keys() == own(a).keys() and await a.catalog_sync.pending() == await b.catalog_sync.pending() == 0

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
@@ -16,6 +17,7 @@ from dds.client.lifecycle import Lifecycle
 from dds.client.objects.dependencies import CATALOG_HEAD
 from dds.client.objects.giving_up import object_presence
 from dds.client.objects.renewal import RenewalResult
+from dds.client.payment.books import read_books
 from dds.client.payment.dependency_offers import CATALOG_AHEAD_MS
 from dds.client.replicated.heads.anchors import Anchors
 from dds.client.replicated.heads.keys import HeadKey
@@ -24,7 +26,9 @@ from dds.client.stores.packs import InternalPacks, anchor_ends_ms
 from dds.client.write.storing import BytesSource, Storing
 from dds.erasure.geometry import CUSTOM_CLASS, STANDARD
 from dds.primitives.cid import CID
+from dds.primitives.errors import DDSError
 from dds.primitives.ids import ID_BYTES, NodeID
+from dds.protocol._keeping import running
 from dds.protocol._references import Role, stated
 from dds.protocol.lookup import Presence
 from dds.protocol.terms import MONTH_MS
@@ -91,6 +95,18 @@ class CatalogPacks:
         """A pack is random bytes, so it shares no segment with other objects."""
         own = await asyncio.to_thread(self._notes.own)
         await self.internal.release(packs, {segment for cid in packs for segment in unpack_needs(own[cid].needs or b"")})
+
+    async def forget_released(self, replaced: Collection[CID]) -> None:
+        """Forget those that another home has released, or every object would seem to end with their notice."""
+        network = self._network
+        if (ledger := network.configured_ledger()) is None:
+            return
+        needs = await asyncio.to_thread(self._catalog.terms.needs, [*replaced])
+        with suppress(DDSError):  # they stay until the next synchronization, as do those that are still paid for
+            books = await read_books(ledger, network.key.public, {at for each in needs.values() for at in each}, network.now_ms)
+            for cid, segments in needs.items():
+                if not any(running(books, at) for at in segments):
+                    await asyncio.to_thread(self._catalog.forget_content, cid)
 
     async def revive(self, *also: CID, is_cancelled: bool = False) -> None:
         """Revive the catalog's objects that have ended. `also`: objects that this home may not list."""

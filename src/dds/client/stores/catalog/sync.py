@@ -106,7 +106,8 @@ class CatalogSync:
             UnavailableError: it cannot be read now, or the home is busy. FormatError. ConfigError: the home is read-only.
         """
         async with self._locked(LOCK_WAIT_S if is_patient else READ_LOCK_WAIT_S):
-            await self._pull()
+            if await self._pull() is not None and (unused := await asyncio.to_thread(lambda: self._unused(self._notes.root()))):
+                await self._packs.forget_released(unused)
 
     async def glimpse(self) -> None:
         """For a restored home that cannot `pull`: merge the newest catalog that any holder shows. It may be out of date, so the
