@@ -27,6 +27,7 @@ from random import Random
 from typing import Any, Final, NamedTuple
 
 from dds.client.read import dag_host, get, write_behind
+from dds.client.read.fetcher import Fetcher
 from dds.client.transfer.share import ShareUpload
 from dds.client.write import _ciphertext, lookahead, private
 from dds.content import chunking
@@ -60,7 +61,8 @@ POLL_S: Final = 0.005
 class Figures(NamedTuple):
     segments: int
     sent_twice: float
-    fetched_twice: float  # includes indexes and the manifest
+    fetched_twice: float  # blocks that were requested again
+    fetched_extra: float  # all fragment bytes beyond the files: also indexes, and what decoding without a holder takes
     photo_requests: int
     failed_puts: int  # other than by a kill
     failed_gets: int
@@ -77,6 +79,7 @@ class Laptop:
         self.moved = Counter[str]()  # data bytes, by machine
         self.requests = Counter[str]()
         self.failures = Counter[str]()
+        self.blocks = Counter[tuple[str, bytes, int]]()  # requests, by machine, CID and size
         self.photos = 0
         self._dead = set[str]()
         self._addresses = 0
@@ -176,6 +179,7 @@ class Laptop:
     def _count_traffic(self) -> None:
         commit = ShareUpload.commit
         attempt = PeerClient._attempt
+        blocks = Fetcher.blocks
         scheduler = self.world.scheduler
 
         def committing(share: ShareUpload, request: Any, ticket: bytes, record: Any, root: Any) -> Any:
@@ -191,6 +195,11 @@ class Laptop:
                 self.moved[name] += len(answer.body)
             return answer
 
+        def fetching(fetcher: Fetcher, segment: Any, entries: Any, *rest: Any, **more: Any) -> Any:
+            self.blocks.update((scheduler.current.machine.name, each.cid, each.stored_bytes) for each in entries)
+            return blocks(fetcher, segment, entries, *rest, **more)
+
+        patch(Fetcher, blocks=fetching)
         patch(ShareUpload, commit=committing)
         patch(PeerClient, _attempt=attempting)
 
@@ -233,9 +242,13 @@ async def story(world: World, segments: int, days: int, say: Callable[[str], Non
             each.unlink()
     if {*_files(back)} != {*_files(laptop.folder)}:
         raise Violation("the new machine has other files than the laptop")
-    fetched_twice = laptop.moved["new"] / put["content_bytes"] - 1
+    fetched = [(size, times) for (name, _, size), times in laptop.blocks.items() if name == "new"]
+    fetched_twice = sum(size * times for size, times in fetched) / sum(size for size, _ in fetched) - 1
+    extra = laptop.moved["new"] / put["content_bytes"] - 1
     failures = laptop.failures
-    return Figures(put["segments"], sent_twice, fetched_twice, laptop.requests["friend"], failures["put"], failures["get"])
+    return Figures(
+        put["segments"], sent_twice, fetched_twice, extra, laptop.requests["friend"], failures["put"], failures["get"]
+    )
 
 
 def _files(folder: Path) -> list[tuple[Path, bytes]]:
@@ -254,6 +267,7 @@ def main(segments: int = 7500, days: int = 14) -> None:
         found = await story(self._world, segments, days, say)
         say(
             f"{found.segments:,} segments: {found.sent_twice:.1%} sent twice, {found.fetched_twice:.1%} fetched twice, "
+            f"{found.fetched_extra:.1%} more fragment bytes fetched than the files have, "
             f"{found.photo_requests} requests for one photo; {found.failed_puts} puts and {found.failed_gets} gets failed"
         )
         if max(found.sent_twice, found.fetched_twice) > TWICE_MAX:
