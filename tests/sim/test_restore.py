@@ -215,6 +215,27 @@ def test_an_erasure_keeps_its_date_when_its_segment_is_taken_back(tmp_path, comm
     play(a_neighbour_of_erased_data_is_restored, tmp_path, command)
 
 
+async def a_renewed_neighbour_is_removed_before_its_repack(world):
+    it, me = await begin(world)
+    await me.put("secret", data(1, 2000), "--append-log")
+    note = (await me.put("note", data(2, 2000), "--append-log"))["content"]
+    await it.dds(it.home, "compact", "--yes")
+    await me.rm("note")
+    await me.rm("secret", "--erase")
+    await it.dds(it.home, "renew", note, "--term", "1y", "--yes")
+    await wait_days(world, 20)
+    await me.rm(note)
+    assert await Erasures(it.users, it.faults, None).start_daemon(it.home)
+    await asyncio.sleep(40)
+    await wait_days(world, 13)
+    await it.dds(it.home, "restore", note, "--yes")
+    assert await me.get(note) == data(2, 2000)
+
+
+def test_an_earlier_erasure_does_not_cut_the_notice_of_a_later_removal(tmp_path):
+    play(a_renewed_neighbour_is_removed_before_its_repack, tmp_path)
+
+
 async def a_segment_from_before_a_repack_is_restored(world):
     it, me = await begin(world)
     secret = await me.put("secret", data(1, 2000), "--append-log")

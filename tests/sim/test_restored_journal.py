@@ -3,6 +3,8 @@
 import asyncio
 import shutil
 
+from dds.node.repair import taking_back
+from dds.primitives.errors import UnavailableError
 from dds.storage.fragments import storetime
 from tests.sim.test_erasure import is_readable, put
 from tests.sim.test_retention import COPIES, LARGE, disks_with, pass_days
@@ -40,3 +42,33 @@ async def restored_journal(world):
 
 def test_a_node_takes_newer_shares_back_unasked_and_keeps_an_erasures_date(tmp_path):
     play(restored_journal, tmp_path)
+
+
+async def nobody_tells_the_encoding(world):
+    async def unanswered(*args, **options):
+        raise UnavailableError("no holder answers")
+
+    def expire(store):
+        expiries.append(store)
+
+    expiries = []
+    it = await village(world, 3, with_content=False)
+    store = (node := world.nodes[-1]).home.node.store_dir
+    backup = shutil.copytree(store, store.with_name("backup"))
+    await put(it, 1, *COPIES, "--term", "1y", size=LARGE)
+    await world.pass_epochs(1)
+    world.power_off(node)
+    for path in (*store.glob("packs/*"), *store.glob("index.db*")):
+        path.unlink()
+    shutil.copytree(backup, store, dirs_exist_ok=True)
+    taking_back.look_at = unanswered
+    taking_back.unlisted.expire_step = expire
+    taking_back.unlisted.has_unlisted = lambda each: each.home.path == store
+    await world.start(node).started()
+    await asyncio.sleep(70)
+    await pass_days(world, 1.1, 1.1)
+    assert not expiries
+
+
+def test_unlisted_files_stay_while_a_paid_share_may_be_among_them(tmp_path):
+    play(nobody_tells_the_encoding, tmp_path)

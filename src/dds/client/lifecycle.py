@@ -12,7 +12,7 @@ from dds.client.maintenance.compaction.compaction import AFTER_REMOVAL_BYTES_MAX
 from dds.client.objects._settling import relying
 from dds.client.objects.adoption import Adoption, find_adopted
 from dds.client.objects.dependencies import Dependencies
-from dds.client.objects.erased_segments import find_erased
+from dds.client.objects.erased_segments import note_taking_back
 from dds.client.objects.home_terms import all_contents, count_sharing, load_terms
 from dds.client.objects.recovery import Recovering, RecoveryResult, find_unpaid
 from dds.client.objects.removal import Removal, RemovalPlan, Which, every
@@ -81,11 +81,15 @@ class Lifecycle:
             return await one.run()
         adoption = Adoption(self.network, self._catalog, ledger, others)
         one.found = await adoption.beside(found)
-        one.contracts, one.begin = adoption.contracts, adoption.begin
-        erased = await find_erased(ledger, self.network.key.public, one.found.books)
+
+        async def begin() -> None:
+            await adoption.begin()
+            await note_taking_back(self.network, self._catalog, ledger, one.found.books)
+
+        one.contracts = adoption.contracts
+        one.begin = begin
         result = await one.run()
         await adoption.end(result)
-        await asyncio.to_thread(self._catalog.removed.note_interrupted, erased, self.network.now_ms())
         return result
 
     async def recover(self, contents: Sequence[CID], term: str, confirm: Callable[[RenewalOffer], bool]) -> RecoveryResult:

@@ -118,9 +118,14 @@ def _stripe_until(books: LedgerSnapshot, segment: Segment, ended: Ended | None, 
 
 
 def tombstone_life_ms(books: LedgerSnapshot) -> int:
-    """The longest that nodes keep what was removed. Any pause of the rent clock may have fallen into its notice."""
+    """The longest that nodes keep what was removed."""
+    return (books.notice_epochs + expired_epochs(books.params)) * books.params.epoch_ms + paused_ms_max(books)
+
+
+def paused_ms_max(books: LedgerSnapshot) -> int:
+    """Any pause of the rent clock may have fallen into a notice, and made it longer."""
     paused = max(0, books.epoch - max(books.clock, books.rules_epoch)) if books.rules >= Rules.V10 else 0
-    return (books.notice_epochs + paused + expired_epochs(books.params)) * books.params.epoch_ms
+    return paused * books.params.epoch_ms
 
 
 @dataclass(frozen=True, slots=True)

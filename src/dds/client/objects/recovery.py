@@ -16,7 +16,7 @@ from typing import Final
 
 from dds.client.discovery.network import Network
 from dds.client.objects.adoption import Adopted, find_foreign, take_over
-from dds.client.objects.erased_segments import find_erased
+from dds.client.objects.erased_segments import note_taking_back
 from dds.client.objects.expiry import STORE_AGAIN
 from dds.client.objects.home_terms import HomeTerms, load_terms, present_need
 from dds.client.objects.receipts import HeldReceipts
@@ -141,9 +141,9 @@ class Recovering:
         if lost:
             if any(each.missing.keys() - self._ended.keys() for each in lost):
                 await self._require_open(books)
-            erased = await find_erased(self.ledger, self.network.key.public, books) if others else {}
+            if others:
+                await note_taking_back(self.network, self.catalog, self.ledger, books)
             await self._recover(books, lost)
-            await asyncio.to_thread(self.catalog.removed.note_interrupted, erased, self.network.now_ms())
         return await self._result(notes, [each for each in lost if each.note.cid not in self._problems])
 
     def _lost(

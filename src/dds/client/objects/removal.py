@@ -37,7 +37,7 @@ from dds.protocol._references import Reference
 from dds.protocol._replacement import paying
 from dds.protocol._reuse import absent_max
 from dds.protocol.compaction import CompactionResult
-from dds.protocol.restoring import tombstone_life_ms, tombstones_of
+from dds.protocol.restoring import paused_ms_max, tombstone_life_ms, tombstones_of
 from dds.protocol.terms import LedgerSnapshot, epoch_begins_ms, last_epoch_end, refund
 from dds.runtime.dates import iso_text
 from dds.storage.client_state.catalog import Catalog, ContentNote
@@ -146,7 +146,7 @@ class Release:
                 for segment in ending:
                     catalog.forget_segment(segment)  # so that a later put does not reuse it
                 kept_ms = {at: epoch_begins_ms(books.params, released_end(books, at)) for at in ending}
-                catalog.removed.note_released(kept_ms, self._now_ms())
+                catalog.removed.note_released(kept_ms, self._now_ms() - paused_ms_max(books))
                 keeping.forget_pins({at: pins.get(at, ()) for at in ending})
                 keeping.unqueue(ending | catalog.terms.needed(segments))
 

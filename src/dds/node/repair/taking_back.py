@@ -13,6 +13,7 @@ from typing import Final
 
 from dds.client.maintenance.repair.holdings import look_at
 from dds.client.maintenance.repair.places import assigned
+from dds.ledger.records import SEGMENTS
 from dds.ledger_client.client import LedgerClient
 from dds.node.repair.own_client import OwnClient
 from dds.primitives.errors import DDSError
@@ -37,6 +38,7 @@ class TakingBack:
         self.is_rolled_back: Callable[[], bool] = lambda: False  # the ledger may then have forgotten the same shares
         self.unknown: set[Share] = set()  # tried again even if an audit has cost the assignment: it may be the last copy
         self._absent: set[Share] = set()
+        self._partial: set[Share] = set()
 
     async def run(self, missing: Collection[Share], *, is_all: bool) -> list[Share]:
         """Take back what is complete. Returns the shares of which only a part is here. Raises StorageError."""
@@ -47,6 +49,7 @@ class TakingBack:
             continue
         if is_all:
             self._absent.clear()
+            self._partial.clear()
         self.unknown |= set(missing) - self._absent
         waiting = iter(sorted(self.unknown))
         partial: list[Share] = []
@@ -55,12 +58,16 @@ class TakingBack:
             partial.extend([share for share in waiting if await self._take(share)])
 
         await gather_all([work() for _ in range(SHARES_AT_ONCE)])
+        self._partial.update(partial)
         return partial
 
     async def _take(self, share: Share) -> bool:
         """Returns whether only a part of it is here."""
         segment_id, index = share
         try:
+            if await self._ledger.find(SEGMENTS, segment_id) is None:
+                self.unknown.discard(share)
+                return False
             known = await assigned(self._ledger, segment_id)
             holders = [*known.active.values(), *known.away.values()]
             network = await self._client.network()
@@ -79,6 +86,8 @@ class TakingBack:
 
     async def expire(self, is_ledger_verified: Callable[[], Awaitable[bool]]) -> None:
         """Delete the files whose time is over. Call it only after `run` has had all missing shares. Raises StorageError."""
+        if self.unknown or self._partial:  # any of the files may belong to these paid shares
+            return
         if (
             await asyncio.to_thread(unlisted.has_unlisted, self._store)
             and not self.is_rolled_back()
