@@ -111,6 +111,37 @@ def test_earlier_output_below_a_lost_directory_is_neither_deleted_nor_committed(
     assert not os.listdir(work / "out") and list(files_in(staging.path).values()) == [b"the last copy"]
 
 
+def test_other_users_cannot_read_unfinished_output(work):
+    staging = open_staging(work, b"key")
+    staging.close(keep=True)
+    assert not staging.path.stat().st_mode & 0o077
+
+
+async def test_a_get_leaves_the_users_files_beside_old_journals(client, tmp_path):
+    mine = {"photo": b"mine", "album/photo": b"mine too"}
+    downloads = write_files(client.home.downloads_dir, {**mine, bytes(32).hex(): b"a journal"})
+    await client.get(await stored(client, tmp_path), downloads, path="empty")
+    assert files_in(downloads) == {**mine, "empty": b""}
+
+
+async def test_a_read_only_directory_is_in_the_way_only_if_it_lacks_a_file(client, tmp_path, monkeypatch):
+    def owner_may(name, needed, *, dir_fd):
+        return os.stat(name, dir_fd=dir_fd).st_mode >> 6 & needed == needed
+
+    content = await stored(client, tmp_path)
+    if os.geteuid() == 0:  # root may write anywhere
+        monkeypatch.setattr("dds.platforms.access", owner_may)
+    out = tmp_path / "in"
+    (out / "001").chmod(0o555)
+    (out / "002/00045.jpg").unlink()
+    await client.get(content, out)
+    assert files_in(out) == FILES
+    (out / "002/00045.jpg").unlink()
+    (out / "002").chmod(0o555)
+    with pytest.raises(InputError, match="002: Permission denied"):
+        await client.get(content, out)
+
+
 async def test_two_gets_to_one_place_do_not_share_their_output(client, work, tmp_path):
     content = await stored(client, tmp_path)
     await asyncio.gather(*(client.get(content, work / "film", path="film", overwrite=True) for _ in range(2)))

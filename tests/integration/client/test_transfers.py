@@ -128,7 +128,8 @@ async def test_an_interrupted_get_resumes_and_leaves_nothing_behind(tmp_path, so
         assert sum(node._server.counters.sent_bytes for node in nodes) < network.received_bytes() + MIB / 2, (
             "the limit holds on the wire"
         )
-        (tmp_path / "downloads").mkdir()  # of an earlier release
+        (tmp_path / "downloads").mkdir()
+        (tmp_path / "downloads" / bytes(32).hex()).touch()  # a journal of an earlier release
         result = await get(later)
     assert (tmp_path / "out").read_bytes() == DATA and not (tmp_path / "downloads").exists()
     assert result.resumed_bytes > MIB and not list(tmp_path.glob(".dds-*"))

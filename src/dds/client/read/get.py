@@ -49,9 +49,9 @@ from dds.primitives.ids import NodeID
 from dds.primitives.units import KIB
 from dds.runtime.logs import TOLD
 from dds.runtime.tasks import finished
-from dds.storage.disk.removal import remove
 from dds.storage.trees.named_path import open_output, takes_stream
 from dds.storage.trees.sink import Room, StreamWriter, TreeWriter
+from dds.storage.trees.staging import remove_journals
 from dds.wire.manifest import SegmentRow
 
 if TYPE_CHECKING:
@@ -124,7 +124,7 @@ class Reading:
                 return await self.to_stream(stream, path, byte_range)
         name = name or default_name(self.content, path)
         if self.journals is not None:
-            remove(self.journals)
+            remove_journals(self.journals)
         if keep_going:
             self.fetcher.failures = {}
         writer: TreeWriter | None = None

@@ -139,6 +139,8 @@ class ConflictChecker:
         if not self._new:
             there = mode_at(name, self._steps.fd)
             check_place(path_text(self._where, *self._steps.names, name), there, mode, overwrite=self._overwrite)
+            if self._steps.names and (there is None or not stat.S_ISDIR(there)):
+                self._check_access(os.W_OK)
 
     def has(self, name: bytes, target: bytes | None) -> bool:
         """Whether the destination has a link to `target` or, for None, an empty file."""
@@ -156,10 +158,14 @@ class ConflictChecker:
         mount = self._mount()
         self._steps.down(name)
         where = path_text(self._where, *self._steps.names)
-        if not platforms.access(".", os.W_OK | os.X_OK, dir_fd=self._steps.fd):
-            raise InputError(f"cannot write to {where}: Permission denied", path=where)
+        self._check_access(os.X_OK)  # a get restores read-only directories, and the next may have nothing to add to them
         if self._mount() != mount:
             raise InputError(f"{where} is on a different file system", hint="get that part separately with --path", path=where)
+
+    def _check_access(self, needed: int) -> None:
+        if not platforms.access(".", needed, dir_fd=self._steps.fd):
+            where = path_text(self._where, *self._steps.names)
+            raise InputError(f"cannot write to {where}: Permission denied", path=where)
 
     def _mount(self) -> tuple[int, str]:
         """A rename crosses neither into a subvolume, which has its own device, nor into a bind mount, which has not."""
