@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Protocol
 
+from dds.client.write.repeats import PlacedRun as PlacedRun
 from dds.client.write.repeats import Repeats
 from dds.content.anchors import find_anchor
 from dds.content.block import Block
@@ -61,16 +62,6 @@ class Outlet(Protocol):
         """The segment has a healthy twin, so anything already sent of it is not needed."""
 
     def closed(self, segment: int, closed: ClosedSegment, final: bool) -> None: ...
-
-
-@dataclass(slots=True)
-class PlacedRun:
-    """A run of the manifest under construction; `segment` is the number of a new segment or the id of an old one."""
-
-    segment: int | SegmentID
-    first: int
-    count: int
-    position: int
 
 
 @dataclass(slots=True)

@@ -10,17 +10,25 @@ from array import array
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from itertools import accumulate
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from dds.content.block import Block
+from dds.primitives.ids import SegmentID
 from dds.primitives.units import MIB
 
-if TYPE_CHECKING:
-    from dds.client.write.packer import PlacedRun
-
 ADDED_BYTES_MAX: Final = 32 * MIB  # to a manifest
+
+
+@dataclass(slots=True)
+class PlacedRun:
+    """A run of the manifest under construction; `segment` is the number of a new segment or the id of an old one."""
+
+    segment: int | SegmentID
+    first: int
+    count: int
+    position: int
 
 
 class _Stretch(NamedTuple):
