@@ -10,7 +10,7 @@ from dds.client.buckets.journal import ATTEMPTS_MAX, Journal
 from dds.client.buckets.store import ROOM_BYTES, Store
 from dds.client.stores.catalog.schedule import BATCH_S
 from dds.client.uploads.store import Uploads
-from dds.harness.sim.tester.buckets import BUCKET
+from dds.harness.sim.tester.buckets import BUCKET, _chunks
 from dds.harness.sim.tester.preludes.stage import Stage, expect
 from dds.harness.sim.tester.undoing import LATE_DAYS, moment_of
 from dds.harness.sim.tester.uploads import KEYS
@@ -75,11 +75,17 @@ class Stores(Stage):
                 await (await journal._client.logs.open(journal.key)).close()
             await truncate(journal, *arguments)
 
+        await self._buckets.start(home := self._users.all[0].homes[0])
         await self._buckets.put_small()
         patch(Journal, _truncate=contested)
         await self._buckets.maintain()
         patch(Journal, _truncate=truncate)
         await self._buckets.put_small()
+        # An upload breaks off. The next server may release its pack only after a checkpoint of its own.
+        await self._buckets._request("receive", lambda store: store.receive(_chunks(self._random.randbytes(ROOM_BYTES // 4))))
+        await self._buckets.stop()
+        await self._buckets.start(home)
+        await self._buckets._request("upkeep", lambda store: store._upkeep.round())
 
     async def lost_log(self) -> None:
         """Every holder loses the bucket's log after a checkpoint. A repair finds the index in the catalog."""
@@ -99,7 +105,7 @@ class Stores(Stage):
         await self.dds(home, "s3 repair", "--term", self._buckets.term, "--yes")
 
     async def lost_owners(self) -> None:
-        """A faulty program with the key empties a gateway's records."""
+        """A faulty program with the key empties a gateway's records. After their restore, one user's blobs are deleted."""
         owner = self._users.all[0]
 
         async def overwrite(uploads: Uploads) -> None:
@@ -119,5 +125,10 @@ class Stores(Stage):
         owner.lose_records()
         owner.homes.append(home := await self._users.restore(owner))
         await self.dds(home, "restore", "--uploads", "--at", moment, "--yes")
+        await self.dds(home, "gateway block", KEYS[0], "--delete")
+        await self.dds(home, "gateway admit", KEYS[0])
+        await self._uploads._start(home)
+        await self._uploads.sweep()
+        next(iter(owner.promises.uploads.owners.values())).begin(False).acknowledge()
         problem = await self._uploads.check(home)
         expect(not problem, problem)
