@@ -76,6 +76,7 @@ class Settings:
     request_log: Path | None = None
     workers: int = 1  # processes
     port: SharedPort | None = None
+    reads_on_demand: bool = False  # the owners of uploads; lookups through `Hosted.keeper` then need `with_rows`
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +115,7 @@ async def host_gateway(client: ClientSession, home: Home, settings: Settings) ->
         client.use_disk_cache()
     subscriptions = Subscriptions(settings.denylists, home.root / DENYLISTS_DIRECTORY)
     await subscriptions.refresh()
-    keeper = None if settings.uploads is None else Keeper(client, settings.uploads)
+    keeper = None if settings.uploads is None else Keeper(client, settings.uploads, reads_on_demand=settings.reads_on_demand)
     background = [asyncio.create_task(subscriptions.keep_current()), asyncio.create_task(_keep_tidy(client))]
     async with AsyncExitStack() as stack:
         stack.push_async_callback(_stop, keeper, background)

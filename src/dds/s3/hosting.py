@@ -63,6 +63,7 @@ class Settings:
     drain_s: float = 0  # how long shutdown waits for requests in progress
     is_replica: bool = False  # it serves reads, and never takes over
     upload_idle_ms: int | None = UPLOAD_IDLE_MS  # idle time before a multipart upload is aborted; None: never
+    reads_on_demand: bool = False  # the index; lookups in `Hosted.store` then need its `loader`
 
 
 class Stores:
@@ -70,7 +71,8 @@ class Stores:
 
     def __init__(self, client: ClientSession, settings: Settings) -> None:
         self._client, self._open, self.settings = client, dict[Store, AsyncExitStack](), settings
-        self._opening = partial(open_store, client, options=settings.options, room_bytes=settings.room_bytes, preload=PRELOAD)
+        preload = PRELOAD if settings.reads_on_demand else None
+        self._opening = partial(open_store, client, options=settings.options, room_bytes=settings.room_bytes, preload=preload)
 
     async def first(self) -> tuple[Store, DDSError | None]:
         """Opens the store as its writer, or else a snapshot with the reason why that failed."""

@@ -41,14 +41,14 @@ async def test_a_start_and_a_read_load_no_more_frames_with_ten_times_the_uploads
                 assert (await one.upload(FIRST, data)).status == 201
             await one.uploads.commit(partial(add_rows, 0))
             await merged(one.uploads.store)
-        async with gateway(paid, "second", OPEN) as one:
+        async with gateway(paid, "second", OPEN, reads_on_demand=True) as one:
             assert (await one.get(f"/{digest(b'by hash')}")).body == b"by hash"
             few = loaded[-1]
             await one.uploads.store.loader.load_ranges(frames.ALL_KEYS)
             for start in range(N, 10 * N, N):
                 await one.uploads.commit(partial(add_rows, start))
             await merged(one.uploads.store)
-        async with gateway(paid, "third", OPEN) as one:
+        async with gateway(paid, "third", OPEN, reads_on_demand=True) as one:
             assert (await one.get(f"/{digest(b'by hash')}")).body == b"by hash"
             assert 0 < loaded[-1] <= few + 2
             assert "Content-Security-Policy" in (got := await one.get(f"/ipfs/{cid_text(cid_of(b'by CID'))}")).headers
@@ -58,3 +58,5 @@ async def test_a_start_and_a_read_load_no_more_frames_with_ten_times_the_uploads
             assert len(await one.listed(SECOND, "?limit=20")) == 20
             assert await one.uploads.sweep() == 1
             assert len(await one.listed(FIRST)) == 4
+        async with gateway(paid, "embedded", OPEN) as one:  # as released, lookups need no loader
+            assert len(one.uploads.owners.listing(SECOND.key, N)) == N

@@ -62,8 +62,8 @@ async def filled(directory, count):
 
 
 @asynccontextmanager
-async def restarted(paid):
-    async with session(paid, "filler") as client, hosting(client, Settings(options=OPTIONS, room_bytes=MIB)) as hosted:
+async def restarted(paid, **how):
+    async with session(paid, "filler") as client, hosting(client, Settings(options=OPTIONS, room_bytes=MIB, **how)) as hosted:
         yield hosted
 
 
@@ -81,7 +81,7 @@ async def costs(directory, count):
 
     found = {}
     directory.mkdir()
-    async with filled(directory, count) as paid, restarted(paid) as writer:
+    async with filled(directory, count) as paid, restarted(paid, reads_on_demand=True) as writer:
         found["start"] = traffic(writer)
         with measuring("upkeep", writer):
             await writer.store._upkeep.round()
@@ -114,6 +114,11 @@ async def test_ten_times_the_objects_cost_about_the_same_requests_and_bytes(tmp_
     for what, (requests, received_bytes) in few.items():
         assert many[what][0] <= requests + 20, what  # more packs, and hedged requests
         assert many[what][1] <= received_bytes + 9 * N * 6, what  # the index has about 100 bytes an object
+
+
+async def test_a_program_that_embeds_a_server_needs_no_loader(tmp_path):
+    async with filled(tmp_path, N) as paid, restarted(paid) as hosted:
+        assert await get(hosted.store, name(1)) == b"1"
 
 
 async def test_a_new_writer_changes_and_merges_rows_that_it_has_not_read(tmp_path):

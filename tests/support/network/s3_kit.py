@@ -38,7 +38,8 @@ async def machine(
     async with open_client(home) as client:
         client.network.now_ms = lambda: paid.desk.now_ms[0]
         async with hosting(
-            client, Settings(ports=(port,), options=replace(OPTIONS, term=term), room_bytes=MIB, **settings)
+            client,
+            Settings(ports=(port,), options=replace(OPTIONS, term=term), room_bytes=MIB, reads_on_demand=True, **settings),
         ) as hosted:
             yield hosted
 

@@ -32,8 +32,9 @@ _log: Final = logging.getLogger(TOLD)
 class Keeper:
     """Keep `run` running."""
 
-    def __init__(self, client: ClientSession, policy: Policy) -> None:
+    def __init__(self, client: ClientSession, policy: Policy, *, reads_on_demand: bool = False) -> None:
         self._client, self._policy, self._decisions = client, policy, Decisions(client.home)
+        self._preload = SERVING_KEYS if reads_on_demand else None
         self._uploads: Uploads | None = None
         self._obstacle, self._warnings = "it is starting", list[str]()
         self.tried = asyncio.Event()  # set after the first attempt to take over
@@ -63,7 +64,7 @@ class Keeper:
         """
         while True:
             try:
-                async with open_uploads(self._client, self._policy, SERVING_KEYS) as self._uploads:
+                async with open_uploads(self._client, self._policy, self._preload) as self._uploads:
                     await self._watch(self._uploads)
             except Fenced:
                 message = "another gateway with this identity has taken over the uploads"

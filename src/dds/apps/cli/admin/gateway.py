@@ -145,6 +145,7 @@ def run(
             request_log=request_log,
             workers=min(workers or os.cpu_count() or 1, WORKERS_MAX),
             port=shared,
+            reads_on_demand=True,
         )
         if client.network.purse is not None and config.ledger and (read_limit or not config.reading_deposit):
             client.network.purse.pay_up_to(read_units, client.network.now_ms)

@@ -159,7 +159,9 @@ def run(
             except (RemoteError, UnavailableError) as error:  # reads are served without the ledger
                 warn(f"--renew-limit may not be in effect: {error.message}; run 'dds renew --auto {renew_limit}'")
         settings = Settings(host, (port,), domain or (), options, trusted_proxies=trusted_proxy or LOOPBACK, drain_s=DRAIN_S)
-        async with hosting(client, replace(settings, is_replica=read_only, upload_idle_ms=idle_ms)) as hosted:
+        async with hosting(
+            client, replace(settings, is_replica=read_only, upload_idle_ms=idle_ms, reads_on_demand=True)
+        ) as hosted:
             endpoint, key = f"http://{browser_name(host)}:{hosted.port}", None if hide_keys else hosted.default_key
             data = {"endpoint": endpoint, "host": host, "port": hosted.port, "region": REGION}
             data |= {"access_key_id": key and key.id, "secret_access_key": key and key.secret, "read_limit": read_units}
