@@ -76,6 +76,16 @@ def test_a_rebuild_of_five_weeks_costs_only_pay_and_segments_wait_for_two(arena)
     arena.assert_sound()
 
 
+def test_a_node_that_passes_audits_keeps_no_lost_share_from_repair(arena):
+    lost, *held = shares(arena)
+    assert declare(arena).ok
+    arena.turn(2 * DAY)
+    audit(arena, [lost])
+    assert arena.do(HONEST, Redraw(lost[0], [lost[1]])).ok
+    assert shares(arena) == held and not fines(arena)
+    arena.assert_sound()
+
+
 def test_a_node_that_declares_and_vanishes_pays_as_without(arena):
     due = arena.state.node(MINE).pool_locked // 4
     assert declare(arena).ok

@@ -202,6 +202,17 @@ def is_excused(state: State, holder: Assignment) -> bool:
     return standing_of(state, holder.node).absence is not None
 
 
+def release_unrebuilt(state: State, number: int, segment_id: bytes, index: int) -> None:
+    """Rules 10: free a share that a rebuilding node lacks, if it has passed other audits since its declaration.
+
+    Such a node never counts as away, so no repairer could replace it.
+    """
+    absence = standing_of(state, number).absence
+    assert absence is not None
+    if closed_before(state) > absence.first_epoch + state.params.down_epochs and not is_away(state, number):
+        release(state, segment_id, index, reason=EXCUSED)
+
+
 def can_wait(state: State, segment: Segment) -> bool:
     """Whether enough holders pass their audits for the excused ones to keep their shares."""
     held = (each.node for each in segment.assignments if each.state == Holding.ACTIVE)

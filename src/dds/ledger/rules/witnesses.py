@@ -41,7 +41,7 @@ from dds.ledger.records import (
 from dds.ledger.rules._absence import review_returns
 from dds.ledger.rules.committee import draw_committee
 from dds.ledger.rules.fines import fine
-from dds.ledger.rules.holding import end_due, release
+from dds.ledger.rules.holding import end_due, release, release_unrebuilt
 from dds.ledger.rules.presence import count_silence
 from dds.ledger.rules.rates import note_pause, tick
 from dds.ledger.rules.seats import cancel_lapse, count_absence, pay, reporters_of
@@ -154,6 +154,8 @@ def _count(state: State, body: WitnessReport, number: int) -> None:
     for votes in found:
         if not is_rebuilding(standing_of(state, votes.node)):  # it has said so itself, and goes without the epoch's pay
             _release_lost(state, body.epoch, record, votes)
+        else:
+            release_unrebuilt(state, votes.node, votes.segment_id, votes.index)
 
 
 def _report_key(epoch: int, place: int) -> bytes:
