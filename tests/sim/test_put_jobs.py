@@ -110,6 +110,16 @@ async def a_job_is_listed_and_abandoned(world):
     await owner.dds("renew", first["content"], "--yes")
 
 
+async def abandoning_a_former_path_keeps_what_the_new_one_reuses(world):
+    owner = await Owner.create(world)
+    (await owner.running(0.5)).process.end()
+    former = owner.folder
+    owner.folder = former.rename(world.root / "renamed")
+    (await owner.running(0.8)).process.end()
+    assert (await owner.dds("job abandon", former, "--yes"))["released"] == 0
+    assert (await owner.dds("job abandon", owner.folder, "--yes"))["released"] >= 10
+
+
 async def versions_share_a_key_after_one_choice(world):
     owner = await Owner.create(world, 2)
     keys = []
@@ -140,6 +150,7 @@ async def files_come_change_and_vanish_while_they_are_encrypted(world):
         weeks_other_commands_and_a_wider_default_cost_no_upload,
         a_put_outlasts_its_own_term,
         a_job_is_listed_and_abandoned,
+        abandoning_a_former_path_keeps_what_the_new_one_reuses,
         versions_share_a_key_after_one_choice,
         files_come_change_and_vanish_while_they_are_encrypted,
     ],

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import ExitStack, suppress
 from contextvars import ContextVar
 from dataclasses import replace
@@ -62,6 +62,7 @@ class Job:
         self._lock = ExitStack()
         self._done_bytes = 0
         self._stored_segments = 0
+        self._reused = set[SegmentID]()
         self._accepted: Offer | None = None
         self._spent_max = 0
 
@@ -106,7 +107,9 @@ class Job:
                 told.warning("%s, so the source is read again and the put resumes", error.message)
 
     def _may_pass(self, error: DDSError, lasted_ms: int) -> bool:
-        if isinstance(error, LinkDown) or (self._options.dedup == "off" and self._stored_segments):
+        is_by_daemon = self._options.ack != "all"  # which does not say what it has paid for
+        may_have_paid = is_by_daemon or self._stored_segments or any(each.segments for each in self.payments)
+        if isinstance(error, LinkDown) or (self._options.dedup == "off" and may_have_paid):
             return False  # the link was waited for; the segments would be paid twice
         if isinstance(error, SourceChangedError):
             return True
@@ -140,6 +143,12 @@ class Job:
             self._stored_segments += 1
             self._done_bytes += size_bytes
             await asyncio.to_thread(self._records.advance, self._id, segment, self._done_bytes, wall_clock_ms())
+
+    async def reused(self, segments: Collection[SegmentID]) -> None:
+        """Call after `record`. Those that another job has stored then outlast it."""
+        if new := set(segments) - self._reused:
+            self._reused |= new
+            await asyncio.to_thread(self._records.share, self._id, new)
 
     def _mark_running(self) -> None:
         self._lock.enter_context(try_lock(self._records.lock_file(self._id), shared=True))

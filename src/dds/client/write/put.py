@@ -419,6 +419,7 @@ class Put:
     def stripe(self, segment: int, stripe: EncodedStripe, last: bool) -> None:
         if self._attempt is not None and self._attempt.is_worth_recording:
             self._await(self._attempt.record(self._packer.reused_bytes))
+            self._await(self._attempt.job.reused(self._rows))
         self._await(self._segments.add(segment, stripe, last))
 
     def room(self, segment: int, record: EncodingRecord, room: Room) -> None:
@@ -442,6 +443,7 @@ class Put:
     async def _finish_soon(self, segment: int, closed: ClosedSegment) -> None:
         if self._attempt is not None:
             await self._attempt.record(self._packer.reused_bytes)
+            await self._attempt.job.reused(self._rows)
         await self._segments.finish_soon(segment, closed)
         if self._attempt is not None:
             await self._attempt.check_term(is_last=False)

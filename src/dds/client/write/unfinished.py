@@ -55,7 +55,7 @@ async def abandon_put(network: Network, catalog: Catalog, path: str | Path) -> i
     released = 0
     for note in await asyncio.to_thread(stopped_puts, catalog, path):
         if (ledger := network.configured_ledger()) is not None:
-            segments = await asyncio.to_thread(catalog.jobs.segments, note.id)
+            segments = await asyncio.to_thread(catalog.jobs.unshared_segments, note.id)
             async with using_segments(catalog):
                 released += len(await Release(ledger, network.key, catalog, network, is_asked=True).run(segments))
         await asyncio.to_thread(catalog.jobs.forget, note.id)

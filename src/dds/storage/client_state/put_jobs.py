@@ -1,7 +1,7 @@
 """A home's unfinished puts, and the keys that its private puts have used.
 
     put_jobs      per unfinished put of a path: its key and its size
-    job_segments  the segments that it has stored, which are not released while it may be resumed
+    job_segments  the segments that it has stored or shares with another job, which are not released while it may be resumed
     used_salts    per private plaintext that was put from a path: its salt
     kept_salts    per path whose versions share one key: its salt
 
@@ -12,7 +12,7 @@ Source: docs/spec/transfers.md, "Put jobs".
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -90,8 +90,19 @@ class PutJobs:
 
         self._db.batch("recording a put", advance)
 
-    def segments(self, job: bytes) -> list[SegmentID]:
-        return [segment for (segment,) in self._rows("SELECT segment FROM job_segments WHERE job = ?", job)]
+    def share(self, job: bytes, segments: Collection[SegmentID]) -> None:
+        """Add those that another job has."""
+
+        def share() -> None:
+            for (segment,) in self._rows("SELECT segment FROM job_segments WHERE job != ?", job):
+                if segment in segments:
+                    self._write("REPLACE INTO job_segments SELECT job, ? FROM put_jobs WHERE job = ?", segment, job)
+
+        self._db.batch("recording a put", share)
+
+    def unshared_segments(self, job: bytes) -> list[SegmentID]:
+        query = "SELECT segment FROM job_segments WHERE job = ?1 EXCEPT SELECT segment FROM job_segments WHERE job != ?1"
+        return [segment for (segment,) in self._rows(query, job)]
 
     def resumable_segments(self, now_ms: int) -> set[SegmentID]:
         return {segment for (segment,) in self._rows(RESUMABLE_SEGMENTS, now_ms - IDLE_MS_MAX)}

@@ -30,7 +30,7 @@ from dds.protocol.terms import LedgerSnapshot
 from dds.storage.client_state.catalog import ContentNote
 
 NODES_ENOUGH: Final = nodes_to_move(WIDE_LADDER[-2].n, WIDE_LADDER[-1].n)  # enough for any upgrade
-PUT_AGAIN: Final = "put it again to store it in the current default class"
+PUT_AGAIN: Final = "put it again with --dedup off to store it in the current default class"
 TOO_LARGE: Final = f"its segments are too large for the default geometry: {PUT_AGAIN}"
 NEEDS_RULES: Final = "it can be upgraded on its present nodes once the ledger follows rules 9"
 
