@@ -25,6 +25,7 @@ if TYPE_CHECKING:
         Erased,
         HomeContent,
         Moved,
+        PartlyStoredError,
         Published,
         Quote,
         Renewed,
@@ -67,9 +68,9 @@ __all__ = [
     "AuditProblem", "Audited", "Client", "Compacted", "ConfigError", "CorruptError", "DDSError", "DiskFullError", "Endowed",
     "Entry", "Erased", "File", "FormatError", "HomeContent", "InputError", "IntegrityError", "LedgerRefused", "LimitError",
     "LinkDown", "LocalError", "Moved", "NoEntryError", "NotEnoughFragments", "NotEnoughNodes", "NotFoundError",
-    "PaymentRequired", "PrivateError", "Progress", "Published", "Quote", "RemoteError", "RemovedContent", "Renewed", "Repaired",
-    "Restored", "SourceChangedError", "Sponsorship", "Stat", "StorageError", "Stored", "SyncClient", "SyncFile",
-    "UnavailableError", "UnfinishedPut", "UnsupportedVersion", "__version__",
+    "PartlyStoredError", "PaymentRequired", "PrivateError", "Progress", "Published", "Quote", "RemoteError", "RemovedContent",
+    "Renewed", "Repaired", "Restored", "SourceChangedError", "Sponsorship", "Stat", "StorageError", "Stored", "SyncClient",
+    "SyncFile", "UnavailableError", "UnfinishedPut", "UnsupportedVersion", "__version__",
 ]  # fmt: skip
 
 # Searched in this order, the cheapest import first.

@@ -1,5 +1,6 @@
 """Puts of a folder that is in use, on the real programs in virtual time."""
 
+import pickle
 from random import Random
 
 import pytest
@@ -27,8 +28,10 @@ async def in_use(world, option):
 
     async def in_python():
         async with dds.Client(it.home.home.root) as client:
-            with pytest.warns(UserWarning, match="mail changed"):
-                return await client.put(folder, private=option == "--private", max_cost="1")
+            with pytest.raises(dds.SourceChangedError, match="mail changed") as raised:
+                await client.put(folder, private=option == "--private", max_cost="1")
+        assert (raised.type, raised.value.code) == (dds.PartlyStoredError, "source-changed")
+        return pickle.loads(pickle.dumps(raised.value)).stored
 
     platforms.pread = read
     answer = await world.dds(it.home, "put", folder, option, "--yes")

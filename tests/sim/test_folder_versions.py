@@ -78,6 +78,7 @@ async def dates_and_modes(world):
     it = await village(world, 4, with_content=False)
     tree = make_tree(world.root / "tree")
     (tree / "set-id").chmod(0o755)
+    (tree / "sticky").chmod(0o1775)  # the write bit of others depends on the umask
     options = "--preserve-mode", "--preserve-mtime"
     for kind in "private", "public":
         put = await it.dds(it.home, "put", tree, f"--{kind}", *options, "--yes")

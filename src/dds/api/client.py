@@ -14,7 +14,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import warnings
 from collections.abc import AsyncGenerator, Callable, Generator, Sequence
 from contextlib import AsyncExitStack, aclosing, suppress
 from datetime import datetime
@@ -36,6 +35,7 @@ from dds.api.results import (
     Erased,
     HomeContent,
     Moved,
+    PartlyStoredError,
     Published,
     Quote,
     Renewed,
@@ -154,6 +154,7 @@ class Client:
         Raises:
             InputError: the source or an option is invalid, or the price is not accepted.
             NotEnoughNodes: too few nodes accepted their fragments. Repeat the put to resume it.
+            PartlyStoredError: files of a folder changed or vanished. The rest is stored, and the error has the result.
         """
         client, home = self._opened()
         if isinstance(source, str | PathLike):  # other sources are temporary, so they wait for the network
@@ -168,8 +169,9 @@ class Client:
                 return stored_of(posted)
             async with as_path(source, home.spool_dir, name) as path:
                 result = await client.put(path, chosen, progress, confirm=confirm)
-        for line in result.warnings:
-            warnings.warn(line, stacklevel=2)
+        if result.changed or result.vanished:  # a caller may delete its source once this returns
+            first, *others = result.warnings
+            raise PartlyStoredError(first + (f" (and {len(others):,} more)" if others else ""), stored_of(result))
         return stored_of(result)
 
     async def publish(

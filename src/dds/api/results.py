@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from dds.primitives.cid import cid_text
+from dds.primitives.errors import SourceChangedError
 from dds.primitives.ids import id_text
 from dds.primitives.money import format_tokens
 from dds.primitives.units import human_bytes
@@ -58,6 +59,14 @@ class Stored:
     unread_files: int = 0  # taken as unchanged since an earlier put; reread=True reads them
     changed: list[str] = field(default_factory=list)  # files that changed while they were read: their copies may be torn
     vanished: list[str] = field(default_factory=list)  # entries that were gone when their turn came, and are not stored
+
+
+class PartlyStoredError(SourceChangedError):
+    """A folder is stored, but the entries in `stored.changed` may be torn, and those in `stored.vanished` are left out."""
+
+    def __init__(self, message: str, stored: Stored) -> None:
+        super().__init__(message, hint="the rest is stored (see this error's `stored`); keep the source and put it again")
+        self.stored = stored  # not among the fields, which may be logged: its link has the key
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,11 +7,14 @@ Source: docs/spec/content-id.md, "Dates and modes".
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 
 from dds.content.block import Block
-from dds.content.dagpb import PBNode, encode_node, varint_bytes
-from dds.content.unixfs import NO_METADATA, DataType, Metadata, UnixFSData, encode_metadata, encode_unixfs
-from dds.primitives.cid import DAG_PB, RAW, cid_of, cids_of
+from dds.content.dagpb import PBNode, decode_node, encode_node, varint_bytes
+from dds.content.unixfs import NO_METADATA, DataType, Metadata, UnixFSData, decode_unixfs, encode_metadata, encode_unixfs
+from dds.primitives.cid import CID, DAG_PB, RAW, cid_of, cids_of, codec_of
+from dds.primitives.errors import FormatError
+from dds.primitives.units import CHUNK_BYTES
 
 
 def leaf_metadata(file: Metadata | None, chunks: int) -> Metadata | None:
@@ -46,3 +49,16 @@ def leaf_blocks(chunks: Sequence[bytes], metadata: Metadata | None) -> list[Bloc
     """Like `leaf_block`, hashed in parallel."""
     leaves = [encode_leaf(chunk, metadata) for chunk in chunks]
     return list(map(Block, cids_of(leaves, leaf_codec(metadata)), leaves))
+
+
+def wrapped_leaves(cid: CID, block: bytes) -> set[CID]:
+    """The dag-pb chunks of a file node: children whose stated sizes leave no room for links. Other blocks have none."""
+    if codec_of(cid) == DAG_PB:
+        with suppress(FormatError):
+            node = decode_node(block)
+            return {
+                link.cid
+                for link, size in zip(node.links, decode_unixfs(node.data or b"").blocksizes, strict=False)
+                if codec_of(link.cid) == DAG_PB and size <= CHUNK_BYTES and link.tsize == leaf_bytes(size, NO_METADATA)
+            }
+    return set()

@@ -4,12 +4,18 @@ import asyncio
 import os
 import random
 import shutil
+from contextlib import aclosing
 from dataclasses import replace
 
 import pytest
 
-from dds.content.events import CLOSE, Missing, OpenDirectory
-from dds.primitives.errors import DiskFullError, InputError
+from dds.client.read.content_blocks import ContentBlocks
+from dds.client.read.sources import Sources
+from dds.content.block import Ref
+from dds.content.events import CLOSE, Data, KeptFile, Missing, OpenDirectory, OpenFile, Symlink
+from dds.content.reader import EMPTY_BLOCK
+from dds.primitives.cid import cid_of
+from dds.primitives.errors import DiskFullError, FormatError, InputError, NotFoundError, UnavailableError
 from dds.primitives.units import KIB, MIB
 from dds.storage.trees.sink import Room, TreeWriter
 from dds.storage.trees.staging import open_staging
@@ -109,6 +115,82 @@ def test_earlier_output_below_a_lost_directory_is_neither_deleted_nor_committed(
             writer.write(event)
         writer.commit()
     assert not os.listdir(work / "out") and list(files_in(staging.path).values()) == [b"the last copy"]
+
+
+def written(name):
+    return [OpenFile(name, 3, Ref(cid_of(b"new"))), Data(b"new"), CLOSE]
+
+
+def write_directory(out, events):
+    with TreeWriter(out, resume_key=b"key", overwrite=True) as writer:
+        for event in OpenDirectory(b"", REF), *events, CLOSE:
+            writer.write(event)
+        writer.commit()
+
+
+def test_an_earlier_part_of_a_file_with_a_lost_chunk_is_neither_deleted_nor_committed(work):
+    staging = open_staging(work, b"key/out")
+    write_files(staging.path, {"data/film": b"the last copy"})
+    staging.close(keep=True)
+    write_directory(work / "out", [OpenFile(b"film", 99, REF), Data(b"the"), Missing((b"film",), "", is_part=True), CLOSE])
+    assert not os.listdir(work / "out") and list(files_in(staging.path).values()) == [b"the last copy"]
+
+
+@pytest.mark.parametrize(
+    "kept", [[KeptFile(b"file", 3, False)], [OpenFile(b"empty", 0, Ref(EMPTY_BLOCK)), CLOSE], [Symlink(b"link", b"nowhere")]]
+)
+def test_an_entry_that_the_destination_has_collides_like_any_other(work, kept):
+    """One name twice stands for two that the file system cannot tell apart."""
+    (write_files(work, files := {"file": b"old", "empty": b""}) / "link").symlink_to("nowhere")
+    other = [Symlink(b"link", b"elsewhere")] if kept[0].name == b"link" else written(kept[0].name)
+    for events in kept + other, other + kept, kept + kept:
+        with pytest.raises(FormatError, match="exists twice"):
+            write_directory(work, events)
+    assert files_in(work) == files and os.readlink(work / "link") == "nowhere"
+
+
+def test_similar_names_are_kept_where_the_file_system_tells_them_apart(work):
+    files = files_in(write_files(work, {"README": b"one", "readme": b"two"}))
+    write_directory(work, [KeptFile(name.encode(), 3, False) for name in files])
+    assert files_in(work) == files
+
+
+async def test_a_failing_second_source_leaves_the_list_of_missing_files(client, work, tmp_path, monkeypatch):
+    content = (await client.put(write_files(tmp_path / "in", {"here": b"here", "lost": b"lost"}), OPTIONS)).content
+    sources = Sources.all
+    fetch = ContentBlocks.fetch
+
+    async def twice(self, own):
+        async with aclosing(sources(self, own)) as found:
+            yield (source := await anext(found))
+            yield source
+
+    async def failing(self, refs):
+        if (work / "out").exists():
+            raise UnavailableError("the link is down")
+        if any(ref.cid == cid_of(b"lost") for ref in refs):
+            raise NotFoundError("lost")
+        return await fetch(self, refs)
+
+    monkeypatch.setattr(Sources, "all", twice)
+    monkeypatch.setattr(ContentBlocks, "fetch", failing)
+    result = await client.get(content, work / "out", keep_going=True)
+    assert [each.path for each in result.missing] == ["lost"] and files_in(work / "out") == {"here": b"here"}
+
+
+@pytest.mark.parametrize(("chunker", "has_dates"), [("fixed", True), ("fastcdc", True), ("fastcdc", False)])
+async def test_files_with_dates_and_modes_match_their_restored_copies(client, work, tmp_path, chunker, has_dates):
+    sizes = {0o4755: 120, 0o666: 0, 0o644: MIB, 0o6777: 2 * MIB + 5}
+    source = write_files(tmp_path / "in", {oct(mode): FILES["film"][:size] for mode, size in sizes.items()})
+    for mode in sizes:
+        (source / oct(mode)).chmod(mode)
+    options = replace(OPTIONS, chunker=chunker, preserve_mode=True, preserve_mtime=has_dates)
+    content = (await client.put(source, options)).content
+    await client.get(content, work)
+    assert (await client.get(content, work)).present_bytes == sum(sizes.values())
+    damage(work / "0o6777", MIB)
+    with pytest.raises(InputError, match="0o6777 already exists"):
+        await client.get(content, work)
 
 
 def test_other_users_cannot_read_unfinished_output(work):

@@ -4,6 +4,7 @@ import io
 import json
 import random
 from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -15,6 +16,8 @@ from dds.client.discovery.pointers import is_indexed
 from dds.client.read.indexed_part import segments_of_part
 from dds.client.results import PutOptions
 from dds.client.session import open_client
+from dds.content.leaves import leaf_block
+from dds.content.unixfs import NO_METADATA
 from dds.erasure import segment_builder
 from dds.gateway.served import ServedContents
 from dds.node.keep.manifest_exchange import file_all
@@ -99,6 +102,25 @@ async def test_another_publisher_reuses_content_after_twelve_days_and_pointers_m
         moved = [node for node in nodes if node not in before]
         assert listers(nodes, Purpose.HOOKS, HEAD) == listers(nodes, Purpose.BLOCKS, TAIL) == moved
         assert await read(second, TAIL) == FILM[MIB:]
+
+
+async def test_walks_of_denied_content_with_dates_fetch_no_chunks(tmp_path):
+    (tmp_path / "film").write_bytes(FILM)
+    async with indexed_sites(tmp_path, 2) as nodes:
+        async with open_client(home_of(tmp_path / "own", nodes)) as client:
+            content = (await client.put(tmp_path / "film", replace(OPTIONS, preserve_mtime=True))).content
+            await client.index(content)
+            segments = set(client.catalog.segment_ids())
+        await send_lists(nodes, 0)
+        denylist = DenylistFile(tmp_path / "denied")
+        denylist.add([cid_text(content)])
+        async with open_client(home_of(tmp_path / "other", nodes, None)) as client:
+            assert await segments_of_part(client.network, content) == segments
+            served = ServedContents(client, denylist, partial(is_indexed, client.network))
+            with pytest.raises(ContentRefused):
+                async with served.reading(leaf_block(FILM[MIB:], NO_METADATA).cid):
+                    pass
+            assert client.network.received_bytes() < MIB // 2
 
 
 def test_parts_of_indexed_content_are_read_by_their_own_cids_unless_they_are_denied(tmp_path, capsys, monkeypatch):

@@ -20,6 +20,13 @@ clock = test_file_cache.clock
 BOTH = SourceOptions(preserve_mode=True, preserve_mtime=True)
 
 
+@pytest.fixture(autouse=True)
+def no_umask():
+    before = os.umask(0)
+    yield
+    os.umask(before)
+
+
 def build(source, options=BOTH, cache=None):
     blocks = {}
     root = build_dag(source, options, lambda block, position: blocks.update({block.cid: block}), cache).root
@@ -48,12 +55,28 @@ def test_everything_comes_back_but_set_id_bits(tmp_path):
 
 
 @pytest.mark.parametrize("overwrite", [False, True])
-def test_an_existing_directory_changes_only_by_force_and_the_destination_never(tmp_path, overwrite):
+def test_an_existing_directory_is_narrowed_only_by_force_and_the_destination_never(tmp_path, overwrite):
     out = tmp_path / "out"
     out.mkdir(0o700)
     (out / "sticky").mkdir(0o700)
-    copy(make_tree(tmp_path / "tree"), out, overwrite=overwrite)
-    assert (mode(out), mode(out / "sticky"), mode(out / "empty")) == (0o700, 0o1777 if overwrite else 0o700, 0o600)
+    (out / "shared").mkdir()
+    (out / "shared").chmod(0o1775)
+    tree = make_tree(tmp_path / "tree")
+    (tree / "shared").mkdir(0o757)
+    copy(tree, out, overwrite=overwrite)
+    assert mode(out / "shared") == (0o1755 if overwrite else 0o1775)
+    assert (mode(out), mode(out / "sticky"), mode(out / "empty")) == (0o700, 0o700, 0o600)
+
+
+@pytest.mark.parametrize("umask", [0o022, 0o077])
+def test_the_umask_limits_only_the_write_bit_of_others(tmp_path, umask):
+    expected = {0o755: 0o755, 0o664: 0o664, 0o600: 0o600, 0o444: 0o444, 0o666: 0o664}
+    (tree := tmp_path / "tree").mkdir(0o777)
+    for each in expected:
+        (tree / oct(each)).touch(each)
+    os.umask(umask)
+    copy(tree, out := tmp_path / "out")
+    assert {each: mode(out / oct(each)) for each in expected} == expected and mode(out) == 0o775
 
 
 def test_the_file_cache_follows_options_modes_and_dates(tmp_path, clock):

@@ -154,7 +154,7 @@ class Reading:
         try:
             await self._each_source(path, attempt)
         except DDSError as error:
-            if result is None or not isinstance(error, NotEnoughFragments):
+            if result is None:
                 hints = [error.hint]
                 if isinstance(error, NotEnoughFragments | NotFoundError) and self._kind == "directory":
                     hints.append("to get all other files, add --keep-going (in Python: keep_going=True)")
@@ -162,6 +162,9 @@ class Reading:
                     hints.append(f"what has arrived is kept in {writer.kept_path}")
                 error.hint = "; ".join(filter(None, hints)) or None
                 raise
+            if not isinstance(error, NotEnoughFragments):  # the output is written, so the caller must learn what it lacks
+                why = "; ".join(filter(None, [error.message, error.hint]))
+                logging.getLogger(TOLD).warning("cannot add the missing entries from another source: %s", why)
         assert result is not None
         return result
 

@@ -17,6 +17,7 @@ from dds.client.discovery.segments import Segment
 from dds.client.read.fetcher import Fetcher
 from dds.content.block import Ref
 from dds.content.dag_links import block_links
+from dds.content.leaves import wrapped_leaves
 from dds.primitives.cid import CID, RAW, cid_text, codec_of
 from dds.primitives.errors import DDSError, FormatError, LimitError, LongBlockError, NotFoundError, UnavailableError
 from dds.primitives.foreign_cid import kept_cid
@@ -56,16 +57,18 @@ class IndexedPart:
             As `fetch`. LimitError: it has more than BLOCKS_WALKED_MAX blocks.
         """
         found, seen, waiting = set[SegmentID](), {self.root.cid}, [self.root.cid]
+        leaves: set[CID] = set()
         while waiting:
             cid = waiting.pop()
             async with aclosing(self._listing(cid)) as segments:
                 if (segment := await anext(segments, None)) is None:
                     raise _unknown(cid)
             found.add(segment.segment_id)
-            if codec_of(cid) != RAW:
+            if codec_of(cid) != RAW and cid not in leaves:
                 (block,) = await self.fetch([Ref(cid)])
                 waiting += (new := {each for each in map(kept_cid, block_links(cid, block)) if each is not None} - seen)
                 seen |= new
+                leaves |= wrapped_leaves(cid, block)
             if len(seen) > BLOCKS_WALKED_MAX:
                 raise LimitError(f"{cid_text(self.root.cid)} has more than {BLOCKS_WALKED_MAX:,} blocks")
         return found

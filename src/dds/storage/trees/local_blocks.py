@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import stat
+from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from typing import Final
@@ -17,15 +18,15 @@ from dds import platforms
 from dds.content.block import Block, Built, Ref
 from dds.content.builder import FileBuilder, PostOrder, SizeOnly, build_directory, build_symlink, measure_fixed_file
 from dds.content.chunking import CHUNKERS, FIXED, make_chunker, read_chunks
-from dds.content.dagpb import PBNode, encode_node
+from dds.content.dagpb import PBNode, decode_node, encode_node
 from dds.content.events import KeptFile
 from dds.content.expand import Part, Whole
-from dds.content.leaves import leaf_block, leaf_metadata
+from dds.content.leaves import leaf_block
 from dds.content.reader import Request
-from dds.content.unixfs import DataType, Metadata, UnixFSData, encode_unixfs
+from dds.content.unixfs import NO_METADATA, DataType, Metadata, UnixFSData, encode_metadata, encode_unixfs
 from dds.primitives.cid import CID, DAG_PB, RAW, codec_of, matches
 from dds.primitives.errors import DDSError
-from dds.primitives.units import BLOCK_BYTES_MAX, CHUNK_BYTES, KIB, MIB
+from dds.primitives.units import BLOCK_BYTES_MAX, KIB, MIB
 from dds.storage.trees.named_path import check_local_name
 from dds.storage.trees.overlay import OPEN_DIRECTORY, DirectoryCursor, entries_of
 from dds.storage.trees.restoring import restored_forms
@@ -49,7 +50,8 @@ class LocalBlocks:
         self.found_bytes = 0
         self._directory_fd = directory_fd
         self._root = root
-        self._chunkers = list(CHUNKERS)  # the last one that matched comes first
+        # A chunker, and whether dates or modes are stored. The last one that matched comes first.
+        self._layouts = [(chunker, has_metadata) for chunker in CHUNKERS for has_metadata in (True, False)]
         self._nodes: dict[CID, bytes] = {}  # built from local files
         self._nodes_bytes = 0
         self._budget_bytes = 0  # left for the directory that is being built
@@ -126,16 +128,30 @@ class LocalBlocks:
             return len(data) == size_bytes and matches(ref.cid, data)
         if not size_bytes <= (ref.tsize or -1) <= size_bytes + size_bytes // KIB + KIB:  # inner blocks add less than that
             return False
-        for metadata in restored_forms(os.fstat(fd)):
-            fits = measure_fixed_file(SizeOnly(), size_bytes, metadata).tsize == ref.tsize
-            if fits and self._build_file(fd, FIXED, metadata) == (ref.cid, ref.tsize, size_bytes):
+        for layout in self._layouts:
+            chunker, has_metadata = layout
+            if (self._is_restored_file if has_metadata else self._is_plain_file)(ref, fd, size_bytes, chunker):
+                self._layouts.sort(key=layout.__ne__)
                 return True
-        for chunker in self._chunkers:
-            built = self._build_file(fd, chunker)
-            if built.cid == ref.cid:
-                self._chunkers.sort(key=chunker.__ne__)
-                return built.filesize == size_bytes
         return False
+
+    def _is_plain_file(self, ref: Ref, fd: int, size_bytes: int, chunker: str) -> bool:
+        built = self._build_file(fd, chunker, PostOrder(self._keep))
+        return built.cid == ref.cid and built.filesize == size_bytes
+
+    def _is_restored_file(self, ref: Ref, fd: int, size_bytes: int, chunker: str) -> bool:
+        """Only a root has the date and mode, so one reading serves for all that the content may state."""
+        endings = list(map(encode_metadata, restored_forms(os.fstat(fd))))
+        extra_bytes = (ref.tsize or 0) - measure_fixed_file(SizeOnly(), size_bytes, NO_METADATA).tsize
+        # No chunker makes fewer chunks than the fixed one. An ending may add a byte to the length before it.
+        if extra_bytes < 0 or (chunker == FIXED and extra_bytes > max(map(len, endings)) + 1):
+            return False
+        last: deque[Block] = deque(maxlen=1)
+        built = self._build_file(fd, chunker, PostOrder(lambda block, position: last.append(block)), NO_METADATA)
+        bare = decode_node(last[0].data)
+        root_bytes = (ref.tsize or 0) - built.tsize + last[0].size_bytes
+        roots = (encode_node(PBNode(bare.links, (bare.data or b"") + ending)) for ending in endings)
+        return built.filesize == size_bytes and any(len(root) == root_bytes and matches(ref.cid, root) for root in roots)
 
     def _build(self, name: bytes, directory_fd: int, depth: int) -> Built:
         status = platforms.lstat(name, dir_fd=directory_fd)
@@ -147,11 +163,12 @@ class LocalBlocks:
             return build_symlink(PostOrder(self._keep), platforms.readlink(name, dir_fd=directory_fd))
         with _opened(name, _READ if is_file else OPEN_DIRECTORY, directory_fd) as fd:
             if is_file:
-                return self._build_file(fd, self._chunkers[0])
+                chunker, _ = self._layouts[0]
+                return self._build_file(fd, chunker, PostOrder(self._keep))
             entries = {each: self._build(each, fd, depth + 1) for each, _ in entries_of(fd)}
         return build_directory(PostOrder(self._keep), entries)
 
-    def _build_file(self, fd: int, chunker: str, metadata: Metadata | None = None) -> Built:
+    def _build_file(self, fd: int, chunker: str, out: PostOrder, of_leaves: Metadata | None = None) -> Built:
         offset = 0
 
         def read(size_bytes: int) -> bytes:
@@ -162,8 +179,7 @@ class LocalBlocks:
             offset += len(data)
             return data
 
-        builder = FileBuilder(PostOrder(self._keep if metadata is None else lambda block, position: None), metadata)
-        of_leaves = metadata and leaf_metadata(metadata, -(-os.fstat(fd).st_size // CHUNK_BYTES))
+        builder = FileBuilder(out, of_leaves)
         for chunk in read_chunks(read, make_chunker(chunker)):
             builder.take(leaf_block(chunk, of_leaves), len(chunk))
         return builder.finish()

@@ -26,7 +26,7 @@ class OutputFile:
 
     def __init__(self, ops: FileOps, fd: int, size_bytes: int, earlier_bytes: int = 0) -> None:
         """`size_bytes` only chooses how it is written. The file has `earlier_bytes` already, which are corrected in place."""
-        self._earlier_bytes = earlier_bytes
+        self.earlier_bytes = earlier_bytes
         self.fd, self._ops = fd, ops
         self._buffer = _large_buffer() if size_bytes > CACHED_FILE_BYTES_MAX else None
         self._at = 0  # the offset of the buffer's first byte, or of the next byte if the buffer is empty
@@ -35,8 +35,8 @@ class OutputFile:
 
     def write(self, data: bytes) -> None:
         at = 0
-        if self._at < self._earlier_bytes:
-            overlap = data[: self._earlier_bytes - self._at]
+        if self._at < self.earlier_bytes:
+            overlap = data[: self.earlier_bytes - self._at]
             at = len(overlap)
             if platforms.pread(self.fd, at, self._at) != overlap:
                 self._ops.write(self.fd, [overlap], self._at)
@@ -53,7 +53,7 @@ class OutputFile:
 
     def finish(self) -> None:
         self._flush()
-        if self._at < self._earlier_bytes:
+        if self._at < self.earlier_bytes:
             os.ftruncate(self.fd, self._at)
         if self._ends_in_hole:  # a trailing hole does not extend the file by itself
             self._ops.write(self.fd, [b"\0"], self._at - 1)

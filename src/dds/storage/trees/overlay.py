@@ -10,8 +10,10 @@ from __future__ import annotations
 import errno
 import os
 import stat
-from collections.abc import Iterator
-from contextlib import closing, suppress
+import unicodedata
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from typing import Final
 
@@ -51,6 +53,20 @@ def mode_at(name: bytes, directory_fd: int) -> int | None:
         return platforms.lstat(name, dir_fd=directory_fd).st_mode
     except FileNotFoundError:
         return None
+
+
+def colliding_name(names: Sequence[bytes], directory_fd: int) -> bytes | None:
+    """Return one of `names` that the file system cannot tell from another, or from an entry of this temporary directory."""
+    folded = [unicodedata.normalize("NFD", name.decode(errors="replace")).casefold() for name in names]
+    counts = Counter(folded)
+    with ExitStack() as probes:
+        for name, form in zip(names, folded, strict=True):
+            if mode_at(name, directory_fd) is not None:
+                return name
+            if counts[form] > 1:  # only similar names are worth a write
+                platforms.mkdir(name, dir_fd=directory_fd)
+                probes.callback(platforms.rmdir, name, dir_fd=directory_fd)
+    return None
 
 
 def appear(source: bytes, source_fd: int, name: bytes, directory_fd: int) -> None:

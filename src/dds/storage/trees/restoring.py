@@ -1,7 +1,8 @@
 """Gives a get's output the dates and modes that its content states.
 
-The content is untrusted, so set-user-ID and set-group-ID bits are dropped, and no link is followed. A file system that refuses
-a date or mode does not fail the get. Source: docs/manual/storing.md, "Dates and modes".
+The content is untrusted: set-user-ID and set-group-ID bits are dropped, others may write only if the umask allows it, an
+existing directory gains no permission, and no link is followed. A file system that refuses a date or mode does not fail the
+get. Source: docs/manual/storing.md, "Dates and modes".
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import os
 import stat
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from itertools import product
 from typing import Final
 
 from dds import platforms
@@ -17,12 +19,13 @@ from dds.content.unixfs import NO_METADATA, Metadata
 from dds.storage.trees.overlay import OPEN_DIRECTORY, DirectoryCursor
 
 RESTORED_BITS: Final = 0o777 | stat.S_ISVTX
+_DROPPED_BITS: Final = tuple(map(sum, product((0, stat.S_ISUID), (0, stat.S_ISGID), (0, stat.S_IWOTH))))  # each combination
 
 
 def restored_forms(status: os.stat_result) -> tuple[Metadata, ...]:
     """What the content may state about a file that an earlier get has written."""
-    mode = status.st_mode & RESTORED_BITS
-    return Metadata(mode, status.st_mtime_ns), Metadata(None, status.st_mtime_ns), Metadata(mode, None)
+    modes = dict.fromkeys(status.st_mode & RESTORED_BITS | dropped for dropped in _DROPPED_BITS)
+    return tuple(Metadata(mode, mtime_ns) for mode in (None, *modes) for mtime_ns in (status.st_mtime_ns, None))
 
 
 class Restorer:
@@ -38,7 +41,7 @@ class Restorer:
         self._open.append(metadata)
         if metadata.mode is not None:
             with self._trying():
-                platforms.set_mode(fd, metadata.mode & 0o055 | stat.S_IRWXU)
+                platforms.set_mode(fd, _within_umask(fd, metadata.mode & 0o057) | stat.S_IRWXU)
 
     def closing_file(self, fd: int) -> Metadata:
         """Returns what `set_date` needs once the file is closed, which on some file systems changes its date."""
@@ -62,21 +65,26 @@ class Restorer:
                 if path := (*root, *below):
                     with self._trying():
                         cursor.go(path[:-1])
-                        self._finish_directory(path[-1], cursor.fd, None if overwrite else inode, metadata)
+                        self._finish_directory(path[-1], cursor.fd, inode, metadata, overwrite=overwrite)
 
-    def _finish_directory(self, name: bytes, parent_fd: int, inode: int | None, metadata: Metadata) -> None:
+    def _finish_directory(self, name: bytes, parent_fd: int, inode: int, metadata: Metadata, *, overwrite: bool) -> None:
         fd = platforms.open(name, OPEN_DIRECTORY, dir_fd=parent_fd)
         try:
-            if inode in (None, os.fstat(fd).st_ino):
+            status = os.fstat(fd)
+            if status.st_ino == inode:
                 self.set_date(name, parent_fd, metadata)
                 self._set_mode(fd, metadata)
+            elif overwrite:
+                self.set_date(name, parent_fd, metadata)
+                if metadata.mode is not None:  # its special bits stay: without the sticky bit, others could delete more
+                    platforms.set_mode(fd, stat.S_IMODE(status.st_mode) & (metadata.mode | ~0o777))
         finally:
             os.close(fd)
 
     def _set_mode(self, fd: int, metadata: Metadata) -> None:
         if metadata.mode is not None:
             with self._trying():
-                platforms.set_mode(fd, metadata.mode & RESTORED_BITS)
+                platforms.set_mode(fd, _within_umask(fd, metadata.mode & RESTORED_BITS))
 
     @contextmanager
     def _trying(self) -> Iterator[None]:
@@ -84,3 +92,10 @@ class Restorer:
             yield
         except (OSError, OverflowError) as error:
             self.problem = self.problem or f"some dates or modes cannot be restored: {error}"
+
+
+def _within_umask(fd: int, mode: int) -> int:
+    """Let others write only if the entry was created so. Reading the umask itself would change it for all threads."""
+    if mode & stat.S_IWOTH and not os.fstat(fd).st_mode & stat.S_IWOTH:
+        return mode & ~stat.S_IWOTH
+    return mode

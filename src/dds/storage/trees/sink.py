@@ -37,6 +37,7 @@ from dds.storage.trees.overlay import (
     Overlay,
     appear,
     check_place,
+    colliding_name,
     entries_of,
     mode_at,
     path_text,
@@ -116,6 +117,7 @@ class TreeWriter:
         self._directories: list[bytes] = []  # names of the open directories, root first
         self._conflicts: ConflictChecker | None = None
         self._links: list[list[Symlink]] = []  # per open directory: the symbolic links still to be created
+        self._kept: list[list[bytes]] = []  # per open directory: the entries that the destination has already
         if self._is_new_directory and os.path.lexists(self._target):
             raise InputError(f"{self._target} is not a directory", hint="remove the trailing slash to write a file")
         if not overwrite and not self._is_into and os.path.lexists(self._target):
@@ -194,6 +196,7 @@ class TreeWriter:
                     self._file.write(event.data)
                     self._written_bytes += len(event.data)
                 case OpenFile() if event.ref.cid == EMPTY_BLOCK and self._is_in_destination(name, None):
+                    self._kept[-1].append(name)
                     self._is_skipping = True
                 case OpenFile():
                     self._check_entry(event.name, stat.S_IFREG)
@@ -209,14 +212,15 @@ class TreeWriter:
                     self._check_entry(event.name, stat.S_IFREG)
                     if not self._claim(name, stat.S_IFREG):  # an entry with another spelling has claimed it
                         raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST))
+                case KeptFile():
+                    self._kept[-1].append(name)
                 case Missing(is_part=False):
                     self._incomplete.add(len(self._links))
                 case Missing() if self._file is not None:
-                    self.restorer.closing_file(self._file.fd)
-                    self._close_file()
-                    platforms.unlink(self._file_name, dir_fd=self._cwd)
-                    self._is_skipping = True
-                case Symlink() if not self._is_in_destination(name, event.target):
+                    self._give_up_file(self._file)
+                case Symlink() if self._is_in_destination(name, event.target):
+                    self._kept[-1].append(name)
+                case Symlink():
                     self._claim(name, None)
                     self._check_entry(event.name, stat.S_IFLNK)
                     self._symlink(name, event)
@@ -302,6 +306,15 @@ class TreeWriter:
         self._close_file()
         self.restorer.set_date(self._file_name, self._cwd, metadata)
 
+    def _give_up_file(self, file: OutputFile) -> None:
+        self.restorer.closing_file(file.fd)
+        self._close_file()
+        if file.earlier_bytes and self._staging is not None:  # the network may have lost those bytes since
+            self._staging.set_aside([self._file_name], self._cwd)
+        else:
+            platforms.unlink(self._file_name, dir_fd=self._cwd)
+        self._is_skipping = True
+
     def _hold(self, descriptor: int) -> None:
         if self._held < 0 and self._staging is None:
             self._held = hold(descriptor)
@@ -319,6 +332,7 @@ class TreeWriter:
         self._hold(self._cwd)
         self._earlier.append(dict(entries_of(self._cwd)) if is_earlier else {})
         self._links.append([])
+        self._kept.append([])
         self._directories.append(name)
 
     def _leave(self) -> None:
@@ -328,6 +342,8 @@ class TreeWriter:
                 self._make_link(link.name, link)
             except OSError as error:
                 raise self._failed(link.name, error) from error
+        if (twice := colliding_name(self._kept.pop(), self._cwd)) is not None:
+            raise self._failed(twice, FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST)))
         self.restorer.closing_directory(self._cwd, self._directories[1:])
         self._links.pop()
         self._directories.pop()

@@ -2,7 +2,7 @@
 
     .dds-KEY.part/lock    locked while a get uses it
     .dds-KEY.part/data    the output, which is finally renamed
-    .dds-KEY.part/unverified-*    earlier output whose directory block is unavailable now; never removed
+    .dds-KEY.part/unverified-*    earlier output of which a block is unavailable now; never removed
 
 KEY follows from what is fetched, so the same command finds it again. Nothing in it is trusted: local_blocks.py verifies it.
 Source: docs/spec/transfers.md, "Resuming a get".
