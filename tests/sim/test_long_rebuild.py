@@ -5,6 +5,7 @@ import pytest
 from dds.ledger.params import Params
 from dds.ledger.records import NodeStatus
 from dds.ledger.rules.holding import promise
+from dds.ledger.rules.rates import earned
 from dds.ledger.rules.standing import standing_of
 from dds.primitives.units import MIB
 from dds.wire.ledger import DeclareRebuild, LossFound, Redraw, StripeRun, WitnessReport
@@ -83,6 +84,17 @@ def test_a_node_that_passes_audits_keeps_no_lost_share_from_repair(arena):
     audit(arena, [lost])
     assert arena.do(HONEST, Redraw(lost[0], [lost[1]])).ok
     assert shares(arena) == held and not fines(arena)
+    arena.assert_sound()
+
+
+def test_a_healthy_node_earns_nothing_until_it_ends_its_declaration(arena):
+    assert declare(arena).ok
+    arena.turn(3)
+    before = earned(arena.state, MINE)
+    arena.turn(DAY)
+    assert earned(arena.state, MINE) == before and declare(arena, is_finished=True).ok
+    arena.turn(3)
+    assert earned(arena.state, MINE) > before
     arena.assert_sound()
 
 

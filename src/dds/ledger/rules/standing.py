@@ -106,7 +106,11 @@ def record_passes(state: State, numbers: Sequence[int], epoch: int, scale_ppm: i
     for key, found in zip(keys, state.find_all(STANDINGS, keys), strict=True):
         before = found or Standing()
         runs = _with_pass(before.runs, epoch, scale_ppm)
-        state.put(STANDINGS, key, _judged(before, params, epoch, runs, missed_in_row=0))
+        after = _judged(before, params, epoch, runs, missed_in_row=0)
+        absence = before.absence
+        if absence is not None and absence.rebuild_limit and absence.first_epoch < epoch < absence.end_epoch:
+            after = replace(after, passed=before.passed, judged=before.judged)  # unpaid, or declaring would be free insurance
+        state.put(STANDINGS, key, after)
 
 
 def record_miss(state: State, number: int, epoch: int) -> None:
