@@ -17,7 +17,6 @@ from dds.client.read.dag_export import Wanted, all_links, walk_dag
 from dds.client.read.handles import ContentHandle
 from dds.client.read.own_parts import OwnParts
 from dds.content.block import Ref
-from dds.content.leaves import wrapped_leaves
 from dds.gateway.interfaces import Contents
 from dds.primitives.cid import CID, RAW, cid_text, codec_of
 from dds.primitives.errors import ContentRefused, DDSError, UnavailableError
@@ -107,8 +106,7 @@ class ServedContents:
         def inner(at: Wanted, block: bytes) -> list[Wanted]:
             links = list(all_links(at, block))
             self._parts.update(link.ref.cid for link in links)
-            leaves = wrapped_leaves(at.ref.cid, block)
-            return [link for link in links if codec_of(link.ref.cid) != RAW and link.ref.cid not in leaves]
+            return [link for link in links if codec_of(link.ref.cid) != RAW]
 
         async with (
             self._contents.reading(root) as (held, ref),

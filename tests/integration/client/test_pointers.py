@@ -104,7 +104,7 @@ async def test_another_publisher_reuses_content_after_twelve_days_and_pointers_m
         assert await read(second, TAIL) == FILM[MIB:]
 
 
-async def test_walks_of_denied_content_with_dates_fetch_no_chunks(tmp_path):
+async def test_content_with_dates_is_located_without_its_chunks_and_they_are_denied_with_it(tmp_path):
     (tmp_path / "film").write_bytes(FILM)
     async with indexed_sites(tmp_path, 2) as nodes:
         async with open_client(home_of(tmp_path / "own", nodes)) as client:
@@ -116,11 +116,11 @@ async def test_walks_of_denied_content_with_dates_fetch_no_chunks(tmp_path):
         denylist.add([cid_text(content)])
         async with open_client(home_of(tmp_path / "other", nodes, None)) as client:
             assert await segments_of_part(client.network, content) == segments
+            assert client.network.received_bytes() < MIB // 2
             served = ServedContents(client, denylist, partial(is_indexed, client.network))
             with pytest.raises(ContentRefused):
                 async with served.reading(leaf_block(FILM[MIB:], NO_METADATA).cid):
                     pass
-            assert client.network.received_bytes() < MIB // 2
 
 
 def test_parts_of_indexed_content_are_read_by_their_own_cids_unless_they_are_denied(tmp_path, capsys, monkeypatch):

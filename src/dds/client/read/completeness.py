@@ -18,7 +18,6 @@ from dds.client.read.dag_export import Wanted, all_links
 from dds.client.read.fetcher import Fetcher
 from dds.client.read.sources import MANIFESTS_TRIED_MAX
 from dds.content.dagpb import decode_node
-from dds.content.leaves import wrapped_leaves
 from dds.content.reader import EMPTY_BLOCK
 from dds.primitives.cid import CID, DAG_PB, RAW, codec_of
 from dds.primitives.errors import DDSError, FormatError, NotEnoughFragments, NotFoundError, UnavailableError
@@ -55,9 +54,7 @@ def _declared_bytes(cid: CID, root: bytes) -> int | None:
 
 async def _has_gap(blocks: ContentBlocks) -> bool | None:
     """Whether a block is missing, or None if a limit was reached first. Leaves are looked up, not fetched."""
-    root = await blocks.root_block()
-    stack = list(all_links(Wanted(blocks.root.cid, blocks.root), root))[::-1]
-    leaves = wrapped_leaves(blocks.root.cid, root)
+    stack = list(all_links(Wanted(blocks.root.cid, blocks.root), await blocks.root_block()))[::-1]
     seen, fetched = set[bytes](), 0
     while stack:
         link = stack.pop()
@@ -66,11 +63,9 @@ async def _has_gap(blocks: ContentBlocks) -> bool | None:
         seen.add(link.cid)
         if kept_cid(link.cid) is None or not await blocks.has(link.ref):
             return True
-        if codec_of(link.ref.cid) != RAW and link.ref.cid not in leaves:
+        if codec_of(link.ref.cid) != RAW:
             fetched += 1
-            (block,) = await blocks.fetch([link.ref])
-            stack += list(all_links(link, block))[::-1]
-            leaves |= wrapped_leaves(link.ref.cid, block)
+            stack += list(all_links(link, (await blocks.fetch([link.ref]))[0]))[::-1]
         if fetched > WALKED_NODES_MAX or len(seen) + len(stack) > WALKED_LINKS_MAX:
             return None
     return False
