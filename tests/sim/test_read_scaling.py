@@ -1,7 +1,7 @@
 """What one read costs a new machine, in an archive of N segments and in one of 10 N."""
 
 from dds.client.write import manifest_bodies, publishing
-from tests.support.archives import Traffic, archive_network, photos
+from tests.support.photo_archives import Traffic, archive_network, photos
 from tests.support.virtual_time import play
 
 PATHS = "000/00003.jpg", "best/copy.jpg", "best/renamed.jpg", "best/new.jpg"

@@ -20,7 +20,7 @@ from dds.primitives.units import KIB, MIB
 from dds.storage.trees.sink import Room, TreeWriter
 from dds.storage.trees.staging import open_staging
 from tests.integration.client.test_get_output import OPTIONS, REF, client, work
-from tests.support.archives import files_in, photos, write_files
+from tests.support.photo_archives import files_in, photos, write_files
 
 __all__ = ["client", "work"]
 
