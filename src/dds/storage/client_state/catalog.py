@@ -64,6 +64,7 @@ _INDEXES = (
     "CREATE INDEX IF NOT EXISTS aheads_state ON aheads(state)",
     "CREATE INDEX IF NOT EXISTS contents_class ON contents(class)",
     "CREATE INDEX IF NOT EXISTS keeps_problem ON keeps(problem)",
+    "CREATE INDEX IF NOT EXISTS put_jobs_active ON put_jobs(active_ms)",
 )
 _MOVES = "CREATE TABLE IF NOT EXISTS moves(cid BLOB PRIMARY KEY, class TEXT, moved_ms INT) WITHOUT ROWID"
 _TIERS = """

@@ -32,7 +32,7 @@ TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS used_salts(fingerprint BLOB PRIMARY KEY, salt BLOB) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS kept_salts(path BLOB PRIMARY KEY, salt BLOB) WITHOUT ROWID",
 )
-RESUMABLE_SEGMENTS: Final = "SELECT segment FROM put_jobs JOIN job_segments USING(job) WHERE active_ms > ?"
+RESUMABLE_SEGMENTS: Final = "SELECT segment FROM put_jobs CROSS JOIN job_segments USING(job) WHERE active_ms > ?"
 
 
 class JobKey(NamedTuple):
