@@ -191,6 +191,8 @@ class Link:
             return
         if transfer.first_byte_s is None:
             transfer.first_byte_s = _now() - request.started_s
+        if transfer.paying_s and transfer.reported_bytes < request.size_bytes <= moved:
+            self._restart_payment_waits(request.node)
         self._presence.heard(request.node)
         self._scheduler(transfer).moved(request, moved, _now())
         new, transfer.reported_bytes = min(moved, request.size_bytes) - transfer.reported_bytes, moved
@@ -199,6 +201,12 @@ class Link:
                 transfer.operation.moved(new)
             except Exception as error:  # the caller's code: it fails its own operation, not the link
                 transfer.failure = error
+
+    def _restart_payment_waits(self, node: bytes) -> None:
+        """The node has delivered for a payment. Its other requests have only lost the race for that credit."""
+        for transfer in self._transfers.values():
+            if transfer.request.node == node:
+                transfer.paying_s = 0.0
 
     def _tick(self) -> None:
         self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick) if self._transfers else None
