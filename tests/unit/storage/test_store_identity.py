@@ -73,7 +73,7 @@ def test_commands_suggest_mounting_a_missing_store_or_home(files: NodeHome, caps
     unmount(files)
     for command in ("node status", "node fsck", "doctor"):
         said = told(files.root, command)  # a node's own directory, as in a devnet
-        assert "mount the disk" in said and "config.toml" not in said
+        assert "mount the disk" in said.lower() and "config.toml" not in said
     for home in (files.store_dir, files.store_dir / "home"):  # an empty mount point, and a directory on its disk
         for command in ("service start", "node status", "doctor", "list"):
             assert "check that it is mounted" in told(home, command)
