@@ -2,14 +2,21 @@
 
 import http.client
 import json
+import os
 import signal
+import socket
+import subprocess
+import tempfile
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 
 import psutil
 import pytest
 
-from tests.e2e.devnet_cli import running_devnet, wait_until
+from dds.gateway.page.token import make_token
+from dds.runtime.processes import wait_until_paused
+from dds.storage.homes.home import Home
+from tests.e2e.devnet_cli import COMMAND, running_devnet, wait_until
 from tests.integration.gateway.test_public_gateway import photo
 from tests.integration.gateway.test_uploads import FIRST, SECOND, digest
 from tests.support.patience import HANG_S
@@ -51,6 +58,124 @@ def at_the_worker(port, process):
         wait_until(lambda: any(each.raddr == connection.sock.getsockname() for each in worker.net_connections()))
         process.send_signal(signal.SIGCONT)
         yield connection, worker
+
+
+@contextmanager
+def activated(dds, *options):
+    """A gateway that gets a TCP socket and a Unix socket, as from systemd."""
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        socket.create_server(("127.0.0.1", 0)) as tcp,
+        socket.create_server(f"{directory}/s", family=socket.AF_UNIX) as unix,
+    ):
+        fds = tcp.fileno(), unix.fileno()
+        script = f'LISTEN_PID=$$ LISTEN_FDS=2 exec "$@" 3<&{fds[0]} 4<&{fds[1]}'
+        command = ["bash", "-c", script, "-", *COMMAND, "gateway", "run", *map(str, options)]
+        with subprocess.Popen(command, env=dds.environment, stdout=subprocess.PIPE, pass_fds=fds) as process:
+            try:
+                assert process.stdout.readline()
+                yield psutil.Process(process.pid), tcp, unix
+            finally:
+                process.kill()
+
+
+@contextmanager
+def accepted_by(process, other, listener, count):
+    def accepted():
+        """The kernel lists a Unix connection under its listener's path."""
+        if listener.family == socket.AF_UNIX:
+            found = [each.fd for each in process.net_connections("unix") if each.laddr == listener.getsockname()]
+            return sum(os.stat(f"/proc/{process.pid}/fd/{fd}").st_ino != os.fstat(listener.fileno()).st_ino for fd in found)
+        return len({each.raddr for each in process.net_connections()} & {each.getsockname() for each in connections})
+
+    with ExitStack() as stack:
+        connections = [stack.enter_context(socket.socket(listener.family)) for _ in range(count)]
+        other.suspend()
+        try:
+            wait_until_paused([other])
+            for each in connections:
+                each.settimeout(HANG_S)
+                each.connect(listener.getsockname())
+            wait_until(lambda: accepted() == count)
+        finally:
+            other.resume()
+        yield connections
+
+
+def exchange(connection, line, headers, body=b""):
+    """The statuses, headers and body of the answer."""
+    line += "" if "HTTP/" in line else " HTTP/1.1"
+    fields = [f"{name}: {value}" for name, value in ({"Host": "127.0.0.1"} | headers).items() if value is not None]
+    connection.sendall("\r\n".join([line, *fields, "", ""]).encode("latin-1") + (b"" if "Expect" in headers else body))
+    statuses = []
+    if connection.recv(12, socket.MSG_PEEK) == b"HTTP/1.1 100":
+        statuses.append(100)
+        connection.sendall(body)
+    with http.client.HTTPResponse(connection, method=line.split()[0]) as response:
+        response.begin()
+        is_counter = line.startswith("GET /metrics")
+        varying = ("Date", "Retry-After", "Content-Length" if is_counter else "")
+        told = {name: "" if name in varying else value for name, value in response.getheaders()}
+        return [*statuses, response.status], told, b"" if is_counter else response.read()
+
+
+def test_answers_are_the_same_from_a_worker_and_on_a_unix_socket(dds, tmp_path):
+    small, large = photo(20, 100), photo(21, 300_000)
+    (tmp_path / "sub").mkdir()
+    (tmp_path / "sub" / "index.html").write_text("<p>page</p>" * 500)
+    (tmp_path / "empty").touch()
+    (tmp_path / "film").write_bytes(photo(22, 1_200_000))
+    site = "/ipfs/" + dds.run("put", tmp_path, "--yes", "--quiet").stdout.decode().strip()
+    operator = {"Authorization": f"Bearer {make_token(Home.open(dds.home))}"}
+    signed = FIRST.token("upload", digest(small))
+    waits = {"Expect": "100-continue", "Content-Length": len(small)}
+    proxied = {"X-Forwarded-Proto": "https", "X-Forwarded-Host": "example.net"}
+    table = [
+        *[([200], f"{method} {path}", {})
+          for path in ("/", f"/{digest(small)}", f"/{digest(large)}", f"{site}/", f"{site}/sub/", f"{site}/empty",
+                       f"{site}/film", f"{site}?format=car", "/open/x")
+          for method in ("GET", "GET", "HEAD")],
+        *[([200], f"GET {path}", {"Origin": "https://other.example"}) for path in ("/metrics", "/healthz", "/page/about")],
+        *[([204], f"OPTIONS {path}", {}) for path in ("/upload", site, "*")],
+        *[([200], f"GET {site}/sub/", {"Accept-Encoding": each}) for each in ("gzip", "gzip", "identity")],
+        ([301], f"GET {site}/sub?a=%2f&b", {}),
+        ([301], f"GET {site}/sub/", {"Host": "localhost", "X-Forwarded-Proto": "https"}),
+        ([304], f"GET {site}/film", {"If-None-Match": "*"}),
+        ([206], f"GET {site}/film", {"Range": "bytes=5-9"}),
+        ([416], f"GET {site}/film", {"Range": "bytes=9999999-"}),
+        ([404], f"GET {site}/%C3%A9", {"Accept": "text/html"}),
+        ([404], f"HEAD {site}/none", {}),
+        ([405], f"POST {site}", {}),
+        ([200], f"GET http://127.0.0.1{site}/empty", {}),
+        ([200], f"GET {site}?format=tar HTTP/1.0", {"Host": None}),
+        ([200], f"GET {site}/empty?1", {"User-Agent": "\xff", "Connection": "close"}),
+        ([200], f"GET {site}/empty?2", {"Connection": "upgrade", "Upgrade": "h2c"}),
+        ([200], f"GET {site}/empty?3", {f"X-{at}": "" for at in range(99)}),
+        ([401], "GET /page/home/uploads", {}),
+        ([200], "GET /page/home/uploads", operator),
+        ([411], "PUT /page/home/uploads/x/files/y", operator),
+        ([100, 400], "POST /api/v0/dag/import", operator | waits | {"Content-Type": "multipart/form-data; boundary=b"}, small),
+        ([401], "PUT /upload", waits, small),
+        ([413], "PUT /upload", FIRST.token("upload", "0" * 64) | waits | {"Content-Length": 10**12}),
+        ([100, 200], "PUT /upload", signed | waits | proxied, small),
+        ([200], "PUT /upload", signed | {"Transfer-Encoding": "chunked"}, b"%x\r\n%b\r\n0\r\n\r\n" % (len(small), small)),
+        ([200], f"GET /list/{FIRST.key}", proxied | {"X-Dds-Peer": "192.0.2.200"}),
+    ]  # fmt: skip
+    answers = []
+    with activated(dds, "--workers", 2, "--uploads", "anyone", "--visitor-rate", 1) as (main, tcp, unix):
+        with connect(tcp.getsockname()[1]) as connection:
+            for data in small, large:
+                assert ask(connection, "PUT", "/upload", data, **FIRST.token("upload", digest(data)))[0] == 201
+        (worker,) = main.children()
+        for form in (main, worker, tcp), (worker, main, tcp), (main, worker, unix), (worker, main, unix):
+            with accepted_by(*form, len(table) + 1) as (last, *connections):
+                answers.append([exchange(each, *row[1:]) for each, row in zip(connections, table, strict=True)])
+                visitor = {"X-Forwarded-For": f"192.0.2.{len(answers)}"}
+                assert [exchange(last, "GET /page/about", visitor)[0] for _ in range(2)] == [[200], [429]]
+    assert [(row[1], got[0]) for row, got in zip(table, answers[0], strict=True) if got[0] != row[0]] == []
+    for row, first, *others in zip(table, *answers, strict=True):
+        assert others == [first] * 3, row[1]
+    assert b"https://example.net/" in answers[0][-1][2]
 
 
 def test_workers_serve_uploads_and_deletions_through_a_restart_and_a_stop(dds):

@@ -15,6 +15,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, Self
 
+import msgspec
 from aiohttp import web
 
 from dds.gateway import headers
@@ -25,11 +26,12 @@ from dds.gateway.ranges import RangeNotSatisfiable
 from dds.gateway.reply import Answer
 from dds.gateway.response_cache import SMALL_BYTES_MAX, Request, ResponseCache, Terms
 from dds.primitives.cid import CID
-from dds.primitives.errors import DDSError
+from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.units import KIB
 from dds.runtime.file_streams import FileStreams
 from dds.runtime.logs import event
 from dds.runtime.proxies import Proxies
+from dds.runtime.relay import Relay
 from dds.storage.disk.clock import wall_clock_ms
 
 REQUESTS_MAX: Final = 3072  # concurrent requests; more get a 503
@@ -41,6 +43,7 @@ STALLED_S: Final = 60.0  # before a client that reads nothing is disconnected
 REASON_CHARS_MAX: Final = 300  # in the header X-Reason, which Blossom clients show
 SPECIAL: Final = ("Range", "If-Match", "If-None-Match", "Cache-Control", "Service-Worker")  # these bypass the response cache
 WHOLE_MAX: Final = 64  # bodies of up to one block that wait in memory for slow readers; further ones are streamed
+TERMS_HEADER: Final = "X-Dds-Terms"  # only between the processes
 REQUESTS_LOG: Final = "dds-gateway-requests"
 
 _log: Final = logging.getLogger(__name__)
@@ -53,6 +56,10 @@ class Times:
 
     answer_s: float = ANSWER_S
     stalled_s: float = STALLED_S
+
+
+class _Relayed(Answer):
+    """Its headers are complete."""
 
 
 class Front:
@@ -118,11 +125,29 @@ class Front:
             self.on_hit(answer.file)
         return Answer(200, answer.headers, body), terms
 
+    async def _relay(self, relay: Relay, request: web.BaseRequest, key: Request | None) -> web.StreamResponse:
+        """Send another process's response as it is."""
+        try:
+            async with relay.ask(request) as got:
+                terms = got.headers.pop(TERMS_HEADER, "")
+                found = _Relayed(got.status, got.headers, got.pieces(), got.size)
+                is_small = got.size is not None and got.size <= SMALL_BYTES_MAX
+                if got.is_read or is_small or (terms and self._whole < WHOLE_MAX):
+                    found.body = b"".join([piece async for piece in got.pieces()])
+                if key is not None and terms:
+                    self._kept.keep(key, found, msgspec.msgpack.decode(bytes.fromhex(terms), type=Terms))
+                response = await self._send(request, found)
+        except UnavailableError:
+            return error_response(request, overloaded())
+        if got.is_last:
+            response.force_close()
+        return response
+
     async def _send(self, request: web.BaseRequest, found: Answer, terms: Terms | None = None) -> web.StreamResponse:
         """`terms`: on which it is cached."""
         if not isinstance(found.body, bytes) or request.method == "HEAD":
             return await self._stream(request, found)
-        response = web.Response(status=found.status, headers={**headers.COMMON, **found.headers}, body=found.body)
+        response = web.Response(status=found.status, headers=_headers_of(found), body=found.body)
         if len(found.body) > SMALL_BYTES_MAX:
             self._whole += 1
             try:
@@ -134,7 +159,7 @@ class Front:
         return response
 
     async def _stream(self, request: web.BaseRequest, found: Answer) -> web.StreamResponse:
-        response = web.StreamResponse(status=found.status, headers={**headers.COMMON, **found.headers})
+        response = web.StreamResponse(status=found.status, headers=_headers_of(found))
         response.content_length = found.size
         if isinstance(found.body, bytes) or request.method == "HEAD":
             await response.prepare(request)
@@ -199,6 +224,10 @@ class _StallTimer:
     def __exit__(self, *_: object) -> None:
         if self._timer is not None:
             self._timer.cancel()
+
+
+def _headers_of(found: Answer) -> dict[str, str]:
+    return found.headers if isinstance(found, _Relayed) else {**headers.COMMON, **found.headers}
 
 
 def header_of(request: web.BaseRequest, name: str) -> str:

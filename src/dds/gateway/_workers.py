@@ -12,37 +12,27 @@ import os
 import signal
 import socket
 import sys
-import tempfile
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Final, NoReturn
 
-import aiohttp
 import msgspec
 from aiohttp import web
-from multidict import CIMultiDict
-from yarl import URL
 
 from dds import platforms
 from dds.gateway._board import Board
-from dds.gateway._front import REQUESTS_LOG, WHOLE_MAX, Front, Times, error_response, overloaded
-from dds.gateway.reply import Answer, Pieces
-from dds.gateway.response_cache import Request, Terms
-from dds.primitives.errors import UnavailableError
-from dds.primitives.units import KIB
-from dds.runtime.http_server import IDLE_S, Handler, SharedPort, listening
+from dds.gateway._front import REQUESTS_LOG, Front, Times
+from dds.gateway.response_cache import Request
+from dds.runtime.http_server import Handler, SharedPort, listening
 from dds.runtime.logs import TOLD, logging_to_file
 from dds.runtime.processes import python_command
 from dds.runtime.proxies import Proxies
+from dds.runtime.relay import Relay, receiving
 from dds.storage.node_state.denylist import DenylistFile
 
-PEER_HEADER: Final = "X-Dds-Peer"  # only between the processes
-TERMS_HEADER: Final = "X-Dds-Terms"
-HEADER_BYTES_MAX: Final = 64 * KIB  # in a response: X-Ipfs-Roots grows with the path
 RESPAWN_S: Final = 1.0
 FIRST_FD: Final = 3  # of the sockets that systemd passes on
-_HOP_BY_HOP: Final = frozenset(("connection", "keep-alive", "transfer-encoding", "expect", "upgrade", "te"))
 
 
 class Orders(msgspec.Struct):
@@ -99,66 +89,29 @@ class Workers:
 @asynccontextmanager
 async def working(handle: Handler, orders: Orders) -> AsyncIterator[Workers]:
     """Serve the workers' requests until they have exited."""
-    with tempfile.TemporaryDirectory(prefix="dds-") as directory, socket.socket(socket.AF_UNIX) as inner:
-        orders.main = f"{directory}/main"
-        inner.bind(orders.main)
-        async with listening(handle, "", (), 0, SharedPort([inner])):
-            workers = Workers(orders)
-            try:
-                yield workers
-            finally:
-                workers.stop()
-                await asyncio.gather(*workers.tasks)
+    async with receiving(handle) as orders.main:
+        workers = Workers(orders)
+        try:
+            yield workers
+        finally:
+            workers.stop()
+            await asyncio.gather(*workers.tasks)
 
 
 class _Worker(Front):
-    def __init__(self, orders: Orders, main: aiohttp.ClientSession) -> None:
+    def __init__(self, orders: Orders) -> None:
         board, denylist = Board(orders.board_fd, orders.number), DenylistFile(Path(orders.denylist))
         super().__init__(denylist.revision, Proxies(orders.trusted_proxies), board, Times())
-        self._main, self._held_max = main, self._streams_max  # its streams hold only a buffer
+        self._main = Relay(orders.main)
+        self._held_max = self._streams_max  # its streams hold only a buffer
 
     async def respond(self, request: web.BaseRequest, key: Request | None) -> web.StreamResponse:
-        sent = CIMultiDict(each for each in request.headers.items() if each[0].lower() not in _HOP_BY_HOP)
-        sent[PEER_HEADER], url = request.remote or "", URL(f"http://main{request.rel_url.raw_path_qs}", encoded=True)
-        if request.version >= aiohttp.HttpVersion11 and "Expect" in request.headers:
-            await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
-            request.writer.output_size = 0
-        body = request.content if request.body_exists else None
-        try:
-            async with self._main.request(request.method, url, headers=sent, data=body, allow_redirects=False) as got:
-                made = {str(name): value for name, value in got.headers.items() if name.lower() not in {*_HOP_BY_HOP, "date"}}
-                terms, found = made.pop(TERMS_HEADER, ""), Answer(got.status, made, _pieces(got), got.content_length)
-                if got.status >= 400 or (terms and self._whole < WHOLE_MAX):
-                    found.body = await got.read()
-                if key is not None and terms:
-                    self._kept.keep(key, found, msgspec.msgpack.decode(bytes.fromhex(terms), type=Terms))
-                response = await self._send(request, found)
-        except (aiohttp.ClientError, ValueError):
-            return error_response(request, overloaded())
-        if not request.content.is_eof():
-            response.force_close()
-        return response
-
-
-async def _pieces(response: aiohttp.ClientResponse) -> Pieces:
-    try:
-        async for piece in response.content.iter_any():
-            yield piece
-    except aiohttp.ClientError:
-        raise UnavailableError("the main process has aborted the response") from None
+        return await self._relay(self._main, request, key)
 
 
 async def _work(orders: Orders) -> None:
     port = SharedPort([socket.socket(fileno=fd) for fd in orders.port_fds], stays_open=True)
-    main = aiohttp.ClientSession(
-        connector=aiohttp.UnixConnector(orders.main, limit=0, keepalive_timeout=IDLE_S / 2),
-        timeout=aiohttp.ClientTimeout(),
-        auto_decompress=False,
-        skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
-        cookie_jar=aiohttp.DummyCookieJar(),
-        max_field_size=HEADER_BYTES_MAX,
-    )
-    async with main, listening(_Worker(orders, main).handle, "", (), orders.drain_s, port):
+    async with listening(_Worker(orders).handle, "", (), orders.drain_s, port):
         for each in port.sockets:
             each.close()
         await asyncio.to_thread(sys.stdin.buffer.read)

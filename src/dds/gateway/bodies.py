@@ -96,6 +96,13 @@ def declared_bytes(request: web.BaseRequest) -> int:  # released name
     return request.content_length
 
 
+async def invite_body(request: web.BaseRequest) -> None:
+    """Call it before reading, once everything has been checked that needs no body."""
+    if request.version >= HttpVersion11 and request.headers.get("Expect", "").lower() == "100-continue":
+        await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+        request.writer.output_size = 0
+
+
 async def read_body(request: web.BaseRequest, bytes_max: int = POST_BYTES_MAX) -> bytes:
     """Raises Refusal if it is too large, too slow or cut off."""
     body, pieces = b"", body_pieces(request)
@@ -139,9 +146,7 @@ async def body_pieces(request: web.BaseRequest) -> AsyncIterator[bytes]:
     now_s = asyncio.get_running_loop().time
     credit_s = PAUSE_S_MAX  # only the time spent waiting for the client counts
     try:
-        if request.version >= HttpVersion11 and request.headers.get("Expect", "").lower() == "100-continue":
-            await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
-            request.writer.output_size = 0
+        await invite_body(request)
         while True:
             began_s = now_s()
             async with asyncio.timeout(credit_s):

@@ -21,6 +21,7 @@ from aiohttp.http_exceptions import HttpProcessingError
 
 from dds import __version__
 from dds.client.session import ClientSession
+from dds.gateway.bodies import invite_body
 from dds.gateway.errors import Refusal
 from dds.gateway.page.routes import PATIENCE_S
 from dds.gateway.page.token import check_token
@@ -120,6 +121,7 @@ async def _receive(request: web.BaseRequest, scratch: Path) -> list[Path]:
         raise Refusal(400, "CAR files must be sent as multipart/form-data", "with curl: -F file=@site.car")
     files: list[Path] = []
     try:
+        await invite_body(request)
         parts = await request.multipart()
         while (part := await within(parts.next(), PATIENCE_S)) is not None:
             if len(files) == FILES_MAX or not isinstance(part, BodyPartReader):

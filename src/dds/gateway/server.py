@@ -26,11 +26,10 @@ from dds.gateway._front import REQUESTS_MAX as REQUESTS_MAX
 from dds.gateway._front import SPECIAL as SPECIAL
 from dds.gateway._front import STALLED_S as STALLED_S
 from dds.gateway._front import STREAMS_MAX as STREAMS_MAX
+from dds.gateway._front import TERMS_HEADER, WHOLE_MAX, Front, error_response, header_of
 from dds.gateway._front import UNSENT_BYTES_MAX as UNSENT_BYTES_MAX
-from dds.gateway._front import WHOLE_MAX, Front, error_response, header_of
 from dds.gateway._front import Times as Times
 from dds.gateway._visitors import Visitors
-from dds.gateway._workers import PEER_HEADER, TERMS_HEADER
 from dds.gateway.address import (
     FrontPage,
     Named,
@@ -108,7 +107,6 @@ class Gateway(Front):
 
     async def handle_forwarded(self, request: web.BaseRequest) -> web.StreamResponse:
         """For requests from the other workers, which count and log them."""
-        request = request.clone(remote=request.headers[PEER_HEADER])
         _is_forwarded.set(True)
         return (await self._answer(request))[0]
 

@@ -42,7 +42,12 @@ class SharedPort:
 
 @asynccontextmanager
 async def listening(
-    handle: Handler, host: str, ports: Sequence[int], drain_s: float = 0, shared: SharedPort | None = None
+    handle: Handler,
+    host: str,
+    ports: Sequence[int],
+    drain_s: float = 0,
+    shared: SharedPort | None = None,
+    headers_max: int = HEADERS_MAX,
 ) -> AsyncIterator[int]:
     """Serve on the first free port, and yield it. On exit, release the port and then wait up to `drain_s` for requests in
     progress; cancellation ends that wait.
@@ -58,7 +63,7 @@ async def listening(
         keepalive_timeout=IDLE_S,
         max_line_size=LINE_BYTES_MAX,
         max_field_size=LINE_BYTES_MAX,
-        max_headers=HEADERS_MAX,
+        max_headers=headers_max,
         logger=_QUIET_LOG,
     )
     runner = web.ServerRunner(server, shutdown_timeout=1.0)

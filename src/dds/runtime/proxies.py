@@ -18,6 +18,8 @@ from dds.primitives.errors import ConfigError
 from dds.runtime.logs import TOLD
 
 LOOPBACK: Final = ("127.0.0.0/8", "::1")
+UNIX_PEER: Final = "unix:"  # always trusted: the socket's permissions say who may connect
+UNKNOWN_PEER: Final = "::"  # it disconnected before its address was read
 PEERS_CACHED_MAX: Final = 256
 
 
@@ -42,14 +44,14 @@ class Proxies:
         hosts, schemes = _values(request, "X-Forwarded-Host"), _values(request, "X-Forwarded-Proto")
         if not (hosts or schemes):
             return Origin("http", host)
-        if not _is_within(request.remote or "", self._networks):
-            self._warn_once(request.remote or "")
+        if not _is_within(peer := peer_of(request), self._networks):
+            self._warn_once(peer)
             return Origin("http", host)
         return Origin("https" if "https" in map(str.lower, schemes) else "http", hosts[-1] if hosts else host)
 
     def client(self, request: web.BaseRequest) -> str:
         """The visitor's address, as the trusted proxy saw it."""
-        peer, forwarded = request.remote or "", _values(request, "X-Forwarded-For")
+        peer, forwarded = peer_of(request), _values(request, "X-Forwarded-For")
         return forwarded[-1] if forwarded and _is_within(peer, self._networks) else peer
 
     def visitor(self, request: web.BaseRequest) -> str:
@@ -64,6 +66,20 @@ class Proxies:
                 "list it with --trusted-proxy (for a node's gateway, gateway_trusted_proxies in node.toml)",
                 peer,
             )
+
+
+def peer_of(request: web.BaseRequest) -> str:
+    """The IP address at the other end of the connection, or UNIX_PEER."""
+    return UNKNOWN_PEER if request.remote is None else _address_or_unix(request.remote)
+
+
+@lru_cache(PEERS_CACHED_MAX)
+def _address_or_unix(name: str) -> str:
+    try:
+        ip_address(name)
+    except ValueError:
+        return UNIX_PEER
+    return name
 
 
 def _values(request: web.BaseRequest, name: str) -> list[str]:
@@ -83,6 +99,6 @@ def _is_within(peer: str, networks: tuple[IPv4Network | IPv6Network, ...]) -> bo
     try:
         address = ip_address(peer)
     except ValueError:
-        return False
+        return peer == UNIX_PEER
     address = getattr(address, "ipv4_mapped", None) or address
     return any(address in network for network in networks)

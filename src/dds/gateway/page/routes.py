@@ -25,6 +25,7 @@ from dds.client.session import ClientSession
 from dds.content.block import Ref
 from dds.gateway import headers
 from dds.gateway.address import names_of
+from dds.gateway.bodies import invite_body
 from dds.gateway.errors import Refusal
 from dds.gateway.interfaces import Contents, Refused, RouteHandler
 from dds.gateway.page import actions, assets
@@ -245,5 +246,6 @@ def _decimal(text: str) -> int | None:
 
 
 async def _body(request: web.BaseRequest) -> AsyncIterator[bytes]:
+    await invite_body(request)
     while piece := await within(request.content.read(MIB), PATIENCE_S):
         yield piece
