@@ -34,7 +34,7 @@ LEFT_OUT = {
         devnet outage, devnet pause, devnet resume, devnet start, devnet up""",
     "it writes settings and keys on its own machine only": """
         cache clear, gateway reader, gateway token, ledger init, ledger invite, node alerts, node init,
-        network gateways, policy init, wallet grant, wallet new""",
+        gateway setup, s3 setup, network gateways, policy init, wallet grant, wallet new""",
     "it needs real sockets; the tester founds its network from a genesis, and nodes stake with `node join`": """
         network create""",
     "it needs a replicated ledger or an archive host, and the tester has one embedded ledger": """

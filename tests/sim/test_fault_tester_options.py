@@ -37,7 +37,8 @@ LEFT_OUT = {
         "site revoke": "--discard",
     },
     "it concerns sockets, HTTP or a replicated ledger, which the tester replaces": {
-        "gateway run": "--host --port --domain --dns --trusted-proxy --denylist --only-own --visitor-rate --workers",
+        "gateway run": "--host --port --domain --dns --trusted-proxy --denylist --only-own --visitor-rate --workers"
+        " --publisher",
         "ledger appoint": "--host",
         "ledger prepare": "--host --port --engine",
         "ledger propose": "--engine",

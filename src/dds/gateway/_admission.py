@@ -19,6 +19,7 @@ from dds.client.sites.site_parts import site_parts
 from dds.client.uploads.keeper import Keeper, with_rows
 from dds.content.block import Ref
 from dds.gateway.interfaces import Contents, Refused, nothing_refused
+from dds.gateway.publishers import Publishers
 from dds.primitives.cid import CID, RAW, cid_text, codec_of
 from dds.primitives.errors import ContentRefused, DDSError, NotFoundError, UnavailableError
 from dds.protocol._erasure import CACHE_LEASE_MS
@@ -50,6 +51,7 @@ class Admission:
         self._parts: set[CID] = set()  # those of them that were found inside the home's objects
         self._versions: set[CID] = set()  # of the home's sites; it does not list those of a build key
         self.refused: Refused = nothing_refused
+        self.publishers: Publishers | None = None  # their content counts as the home's own
         self._renewing: dict[CID, asyncio.Task[_Lease]] = {}
         self._refreshing, self._refreshed_s = asyncio.Lock(), float("-inf")
 
@@ -105,9 +107,8 @@ class Admission:
         content, now_ms, disk = held.root.cid, self._client.network.now_ms(), self._client.disk_cache
         await self.load_blob(content)
         if not (is_own := self._is_own(held)) and self._only_own:
-            await self.refresh_catalog()
-            if not (is_own := self._is_own(held)):
-                raise NotFoundError("this gateway serves only its own content and its users' uploads")
+            await self._require_listed(held)
+            is_own = True
         is_part = held.own is not None and held.own.is_part(content)
         await with_rows(self._keeper, lambda: self._check_not_deleted(content, is_part))
         is_cached = self.has_at_hand(content) or (disk is not None and os.path.exists(disk.files.path_of(content)))
@@ -127,6 +128,23 @@ class Admission:
             del self._leases[oldest := next(iter(self._leases))]
             self._parts.discard(oldest)
         return lease
+
+    async def _require_listed(self, held: ContentHandle) -> None:
+        """For an object that the catalog does not have yet. Raises NotFoundError, or UnavailableError in an outage."""
+        outage = None
+        try:
+            if self.publishers is not None and await self.publishers.have(held.root.cid):
+                return
+        except UnavailableError as error:
+            if held.root.cid in self._leases:
+                return
+            outage = error
+        await self.refresh_catalog()
+        if not self._is_own(held):
+            self._leases.pop(held.root.cid, None)  # or the next outage would bring it back
+            raise outage or NotFoundError(
+                "this gateway serves only its own content and that of the publishers that its operator lists"
+            )
 
     def _is_own(self, held: ContentHandle) -> bool:
         blob = self.blob(content := held.root.cid)

@@ -57,6 +57,13 @@ class DnsLinks:
                 del self._kept[next(iter(self._kept))]
         return Pointer(path, until_s - now_s) if path else None
 
+    async def addresses(self, name: str) -> list[str]:
+        """Return the name's IP addresses. Raises DNSException."""
+        found = [
+            await self._resolver.resolve(f"{name}.", kind, lifetime=ASK_S, raise_on_no_answer=False) for kind in ("A", "AAAA")
+        ]
+        return [str(record) for answer in found for record in answer]
+
     async def _ask(self, name: str) -> tuple[str, int]:
         try:
             answer = await self._resolver.resolve(f"_dnslink.{name}.", "TXT", lifetime=ASK_S)

@@ -7,7 +7,7 @@ import logging
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Final, NoReturn
@@ -26,12 +26,14 @@ from dds.gateway._workers import Orders, working
 from dds.gateway.blobs import Blobs
 from dds.gateway.blossom import Blossom, no_media, read_only
 from dds.gateway.bodies import Writes
+from dds.gateway.certificates import certificate_route
 from dds.gateway.feeds import Feeds
 from dds.gateway.interfaces import RouteHandler, refused_by
 from dds.gateway.kubo_rpc import KuboRpc
 from dds.gateway.names import Names, Pointer
 from dds.gateway.page._moderation import Moderation, about
 from dds.gateway.page.routes import page_routes
+from dds.gateway.publishers import Publishers
 from dds.gateway.routing import Routing
 from dds.gateway.served import ServedContents
 from dds.gateway.server import DOMAINS, REQUESTS_MAX, STREAMS_MAX, Gateway
@@ -77,6 +79,7 @@ class Settings:
     workers: int = 1  # processes
     port: SharedPort | None = None
     reads_on_demand: bool = False  # the owners of uploads; lookups through `Hosted.keeper` then need `with_rows`
+    publishers: Sequence[str] = ()  # accounts and sites' addresses that are served in spite of `only_own`
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,6 +95,18 @@ class Hosted:
         for task in (await asyncio.wait(self.background, return_when=asyncio.FIRST_COMPLETED))[0]:
             task.result()
         raise AssertionError("the background work has no end")
+
+    async def supervise_unattended(self) -> NoReturn:
+        """As `supervise`, but go on serving reads once another gateway has taken the uploads. If this one were restarted, the
+        two would take them from each other for ever.
+        """
+        try:
+            await self.supervise()
+        except DDSError as error:
+            if not error.fields.get("taken_over"):
+                raise
+            logging.getLogger(TOLD).warning("%s; this one now serves only reads", error.message)
+        await replace(self, background=[each for each in self.background if not each.done()]).supervise()
 
 
 @asynccontextmanager
@@ -211,13 +226,17 @@ async def _assembled(
 
     served.refused, writes = refused, Writes()
     feeds = Feeds(client.heads.names, keeper, writes, now_ms)
+    publishers = Publishers(client.network, settings.publishers, feeds.record)
+    served.publishers = publishers if settings.publishers else None
     blobs: Blobs = Blobs(client.network, served, refused, own_blob)
-    blobs.knows_all = lambda: settings.only_own and keeper is not None and keeper.current is not None
+    blobs.knows_all = lambda: (
+        settings.only_own and not settings.publishers and keeper is not None and keeper.current is not None
+    )
     mirrored = Blobs(client.network, anybodys, refused, own_blob) if settings.only_own else blobs
     blobs.keeper = keeper
     mirrored.keeper = keeper
     names = Names(
-        home.names_dir, _dns(settings.dns), heads=feeds.record, denied=lambda name: subscriptions.rules.denies_name(name)
+        home.names_dir, _dns(settings.dns), heads=publishers.record, denied=lambda name: subscriptions.rules.denies_name(name)
     )
     blossom = None if keeper is None else Blossom(keeper, writes, refused, home.spool_dir, now_ms, mirrored)
     routes: dict[str, RouteHandler] = {
@@ -227,6 +246,7 @@ async def _assembled(
         "list": read_only if blossom is None else blossom.listing,
         "mirror": read_only if blossom is None else blossom.mirror,
         "media": no_media,
+        "tls-check": certificate_route(domains[: len(settings.domains)], names, served, refused, _peer(client.network.key)),
         **status_routes(client, keeper, board),
     }
     moderation = None if keeper is None else Moderation(home, keeper, refused)

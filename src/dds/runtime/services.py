@@ -15,14 +15,17 @@ import psutil
 
 from dds.primitives.errors import InputError, UnavailableError
 from dds.runtime import processes
-from dds.storage.homes.home import Home
+from dds.storage.homes.home import Home, NodeConfig, load_node_config
+from dds.storage.homes.server_config import server_file
 
 READY_TIMEOUT_S: Final = 120.0
 STOP_GRACE_S: Final = 30  # requests in progress get 8 s
 S3_STOP_GRACE_S: Final = 60  # it saves its keys for up to 20 s, and requests in progress get 25 s
+GATEWAY_STOP_GRACE_S: Final = 60  # requests in progress get 25 s, and then it saves its uploads' records
 TERMINATED: Final = 143  # the exit status of a command after SIGTERM
 RESTART_PAUSE_S: Final = 10
 OPEN_FILES_MAX: Final = 16_384
+RELOADING: Final = ("gateway", "node")  # these read their settings again on SIGHUP
 UNIT_VARIABLE: Final = "DDS_UNIT"  # set in a process that systemd runs
 
 
@@ -88,6 +91,23 @@ def s3_service(home: Home, options: Sequence[str]) -> Service:
     return Service("s3", "", home, ("--hide-keys", *options), S3_STOP_GRACE_S)
 
 
+def gateway_service(home: Home) -> Service:
+    """Only systemd runs it. Its options are in gateway.toml."""
+    return Service("gateway", "", home, (), GATEWAY_STOP_GRACE_S)
+
+
+def gateway_node(home: Home) -> NodeConfig | None:
+    """The home's node, if that runs its gateway."""
+    node = load_node_config(home.node.config_file) if home.node.config_file.exists() else None
+    return node if node is not None and "gateway" in node.roles else None
+
+
+def servers_of(home: Home) -> list[Service]:
+    """The HTTP servers that are set up and need a unit of their own."""
+    found = [each for each in (gateway_service(home), s3_service(home, ())) if server_file(home, each.name).exists()]
+    return [each for each in found if each.name != "gateway" or gateway_node(home) is None]
+
+
 def services_of(home: Home) -> list[Service]:
     """Return the home's services in starting order."""
     return [service for service in (ledger_service(home), node_service(home)) if service.exists]
@@ -114,6 +134,7 @@ def unit_text(service: Service, unit: str, *, user: str | None, after: Sequence[
         "[Service]",
         *([f"User={user}"] if user else []),
         exec_start(service),
+        *(["ExecReload=/bin/kill -HUP $MAINPID"] if service.name in RELOADING else []),
         f"Environment={UNIT_VARIABLE}={unit}",
         "Restart=on-failure",
         f"RestartSec={RESTART_PAUSE_S}",

@@ -68,7 +68,9 @@ class Keeper:
                     await self._watch(self._uploads)
             except Fenced:
                 message = "another gateway with this identity has taken over the uploads"
-                raise UnavailableError(message, hint="run only one with --uploads; any number can serve reads") from None
+                raise UnavailableError(
+                    message, hint="run only one with --uploads; any number can serve reads", taken_over=True
+                ) from None
             except (Outdated, RemoteError, UnavailableError) as error:
                 self._obstacle = "it cannot reach its records"
                 self._warn([f"cannot accept uploads yet: {error.message}" + (f"; {error.hint}" if error.hint else "")])

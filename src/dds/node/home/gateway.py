@@ -7,17 +7,19 @@ Source: docs/manual/node.md.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Mapping
 from typing import Final
 
-from dds.gateway.hosting import Settings, hosting
+from dds.client.session import open_client
+from dds.gateway.configured import limit_reads, settings_of
+from dds.gateway.hosting import host_gateway
 from dds.node.home.session import HomeSession
 from dds.node.part import Part
 from dds.runtime.logs import event
 from dds.runtime.workers import Worker
 from dds.storage.homes.home import NodeConfig, NodeHome
+from dds.storage.homes.server_config import gateway_config, gateway_of_node
 
 _log: Final = logging.getLogger("dds.node")
 
@@ -25,13 +27,7 @@ _log: Final = logging.getLogger("dds.node")
 class GatewayPart(Part):
     def __init__(self, config: NodeConfig, files: NodeHome, session: HomeSession | None = None) -> None:
         """`session` is None for a node outside a home, which cannot have a gateway."""
-        self._settings = Settings(
-            config.gateway_host,
-            (config.gateway_port,),
-            config.gateway_domains,
-            config.gateway_dns,
-            config.gateway_trusted_proxies,
-        )
+        self._config = config
         self._files, self._session, self._port = files, session, 0
 
     def jobs(self) -> Mapping[str, Worker]:
@@ -44,10 +40,17 @@ class GatewayPart(Part):
         if self._session is None:
             event(_log, logging.WARNING, "no gateway: this is not the node of a home", node=self._files.root)
             return
-        async with self._session.client() as client, hosting(client, self._session.home, self._settings) as port:
-            event(_log, logging.INFO, "gateway serves", host=self._settings.host, port=port)
-            self._port = port
-            try:
-                await asyncio.Event().wait()
-            finally:
-                self._port = 0
+        home = self._session.home
+        saved = gateway_config(home)
+        settings = settings_of(saved or gateway_of_node(self._config), home)
+        # The file's read limit needs a client of its own: visitors must not use up what the daemon's repairs may pay.
+        async with self._session.client() if saved is None else open_client(home) as client:
+            if saved is not None:
+                limit_reads(client, saved)
+            async with host_gateway(client, home, settings) as hosted:
+                event(_log, logging.INFO, "gateway serves", host=settings.host, port=hosted.port)
+                self._port = hosted.port
+                try:
+                    await hosted.supervise_unattended()
+                finally:
+                    self._port = 0

@@ -50,14 +50,19 @@ def doctor(
         str | None,
         typer.Option("--node", metavar="DIR", help="Check only the node in DIR, or a devnet node such as node-03."),
     ] = None,
+    site: Annotated[
+        list[str] | None,
+        typer.Option("--site", metavar="DOMAIN", help="Also check this site, or /ipns/ address, through the home's gateway."),
+    ] = None,
 ) -> None:
     """Diagnose problems with this machine, home, node and network.
 
+    A public server is checked from its DNS record to its page.
     Also runs the daily check, which cancels the release of data that is still needed.
     Exits with status 1 if a check fails, or with status 4 if the only failure is that the node is unreachable.
     """
     checks: list[Check] = []
-    for check in examine(session) if node is None else examine_one(session, node):
+    for check in examine(session, site or ()) if node is None else examine_one(session, node):
         if check.name in ("witnesses", "key") and any(check.found == each.found for each in checks):
             continue  # the node's checks repeat these
         checks.append(check)
@@ -72,11 +77,12 @@ def doctor(
         raise typer.Exit(code)
 
 
-def examine(session: Session) -> Iterator[Check]:
+def examine(session: Session, sites: Sequence[str] = ()) -> Iterator[Check]:
     """Run all checks, cheap ones first, skipping those that depend on a failed one."""
     from dds.apps.cli.admin.doctor_node import examine_node
     from dds.apps.cli.admin.doctor_releases import examine_releases
     from dds.storage.homes.home import NodeHome
+    from dds.storage.homes.server_config import server_file
 
     yield check_python()
     yield check_libraries()
@@ -96,6 +102,10 @@ def examine(session: Session) -> Iterator[Check]:
     yield from check_contents(home)
     yield from check_node(session, home)
     yield from check_network(home)
+    if sites or any(server_file(home, each).exists() for each in ("gateway", "s3")):
+        from dds.apps.cli.admin.doctor_servers import examine_servers
+
+        yield from examine_servers(home, sites)
 
 
 def examine_one(session: Session, node: str) -> Iterator[Check]:

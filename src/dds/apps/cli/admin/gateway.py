@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -23,16 +25,18 @@ from dds.apps.cli.admin.gateway_users import (
     import_blobs,
     refuse,
     repair,
-    upload_policy,
     users,
 )
+from dds.apps.cli.admin.server_setup import gateway_setup, with_options_of
 from dds.apps.cli.common.session import Session, command, group, with_client
 from dds.primitives.errors import InputError
-from dds.primitives.money import format_tokens, parse_tokens
+from dds.primitives.money import format_tokens
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
     from dds.client.session import ClientSession
+    from dds.gateway.hosting import Settings
+    from dds.storage.homes.server_config import GatewayConfig
 
 PORT: Final = 8080
 READ_LIMIT: Final = "2"  # tokens in 30 days: about 1 TiB at the nodes' default price
@@ -71,6 +75,7 @@ def app() -> typer.Typer:
     """The `gateway` group."""
     made = group("gateway", "Serve content to browsers and IPFS tools.")
     command(made)(run)
+    command(made, "setup")(with_options_of(run, gateway_setup))
     command(made)(token)
     command(made)(reader)
     command(made)(refuse)
@@ -112,52 +117,48 @@ def run(
     contact: Annotated[str, typer.Option("--contact", metavar="TEXT", help="Where visitors report abuse.")] = "",
     request_log: RequestLogOption = None,
     workers: Annotated[int, typer.Option(metavar="N", min=0, help="Processes that serve; 0: one for each core.")] = 1,
+    publisher: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--publisher", metavar="WHO", help="Serve only this home and these: an account, a site's address or 'anyone'."
+        ),
+    ] = None,
 ) -> None:
     """Serve content over HTTP until interrupted.
 
+    Options that are left out come from gateway.toml, which 'dds gateway setup' writes.
     The gateway is read-only unless 'dds gateway token' has created a token for its web page, or --uploads lets users
     publish under their own keys, with Blossom and IPNS. Their storage is paid from the home's wallet without asking.
     SIGUSR2 restarts it without refusing a connection.
     """
+    options = {key: value for key, value in locals().items() if key != "session"}  # first, while only parameters are defined
+
     import asyncio
 
-    from dds.gateway._board import WORKERS_MAX
-    from dds.gateway._visitors import REQUESTS_PER_MINUTE
     from dds.gateway._workers import inherited_port, on_restart_signal, restart
+    from dds.gateway.configured import limit_reads
+    from dds.gateway.hosting import host_gateway
+    from dds.runtime.services import UNIT_VARIABLE
 
-    policy = upload_policy(uploads, max_upload, key_quota, total_quota, key_rate, total_rate, allow_type or ())
-    read_units, shared = parse_tokens(read_limit or READ_LIMIT), None if platforms.IS_WINDOWS else inherited_port()
-    if shared is None and workers != 1:
+    config, settings = _load(session, options)
+    shared = None if platforms.IS_WINDOWS else inherited_port()
+    if shared is None and config.workers != 1:
         raise InputError("on Windows a gateway has one process", hint="leave out --workers")
+    settings = replace(settings, port=shared)
+    host = settings.host
+    policy = settings.uploads
 
     async def work(client: ClientSession) -> None:
-        from dds.gateway.hosting import Settings, host_gateway
-        from dds.runtime.http_server import DRAIN_S
-        from dds.runtime.proxies import LOOPBACK
-
-        ports, config = (PORT, 0) if port is None else (port,), client.home.client_config()
-        settings = Settings(
-            *(host, ports, domain or (), dns, trusted_proxy or LOOPBACK, DRAIN_S, policy, denylist or ()),
-            only_own=only_own,
-            name=name,
-            contact=contact,
-            visitor_rate=REQUESTS_PER_MINUTE if visitor_rate is None else visitor_rate,
-            request_log=request_log,
-            workers=min(workers or os.cpu_count() or 1, WORKERS_MAX),
-            port=shared,
-            reads_on_demand=True,
-        )
-        if client.network.purse is not None and config.ledger and (read_limit or not config.reading_deposit):
-            client.network.purse.pay_up_to(read_units, client.network.now_ms)
+        if (read_units := limit_reads(client, config)) is not None:
             session.say(f"paying at most {format_tokens(read_units)} in any 30 days for reads beyond the free allowance")
         async with host_gateway(client, session.open_home(), settings) as hosted:
-            serving = asyncio.create_task(hosted.supervise())
+            serving = asyncio.create_task(hosted.supervise_unattended() if UNIT_VARIABLE in os.environ else hosted.supervise())
             if shared is not None:
                 on_restart_signal(serving.cancel)
             address = f"http://{browser_name(host)}:{hosted.port}"
             session.result({"address": address, "host": host, "port": hosted.port}, address)
             session.say(f"open this address or {address}/ipfs/CONTENTID in a browser; press Ctrl-C to stop")
-            if not is_loopback(host) and not only_own:
+            if not is_loopback(host) and not settings.only_own:
                 session.say("anyone who can reach this machine can read through the gateway, at this home's expense")
             if policy is not None:
                 who, most = "anyone" if policy.is_open else "admitted keys", human_bytes(policy.total_bytes_max)
@@ -173,6 +174,23 @@ def run(
     with_client(session, work)
     assert shared is not None
     restart(shared)
+
+
+def _load(session: Session, options: Mapping[str, object]) -> tuple[GatewayConfig, Settings]:
+    """Read gateway.toml, and apply the command's options to it. Raises ConfigError or InputError."""
+    from dds.gateway.configured import settings_of
+    from dds.runtime.http_server import DRAIN_S
+    from dds.storage.homes.home import Home, home_path
+    from dds.storage.homes.server_config import GatewayConfig, gateway_config, with_options
+
+    home = Home(home_path(session.home))
+    saved = gateway_config(home)
+    config = saved or GatewayConfig()
+    if options["only_own"]:
+        config = replace(config, publisher=())
+    config = with_options(config, options if saved is None else {name: options[name] for name in session.given})
+    ports = (PORT, 0) if saved is None and options["port"] is None else (config.port,)  # a proxy knows only one port
+    return config, replace(settings_of(config, home), ports=ports, drain_s=DRAIN_S)
 
 
 def browser_name(host: str) -> str:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import re
 import sys
-from collections.abc import Sequence
 from enum import StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -15,6 +13,7 @@ from dds.apps.cli.common.asking import GiveUpOption, ask_yes
 from dds.apps.cli.common.session import Session, printable, progress_on, with_client
 from dds.apps.cli.nodes import node_refuse
 from dds.apps.cli.nodes.node_refuse import ItemsArgument, ListOption, RemoveOption, WhyOption
+from dds.gateway.upload_options import upload_policy as upload_policy  # released name
 from dds.primitives.amounts import parse_size
 from dds.primitives.errors import InputError
 from dds.primitives.text import counted
@@ -23,7 +22,6 @@ from dds.primitives.units import CID_BYTES, human_bytes
 if TYPE_CHECKING:
     from dds.client.buckets.repair import RepairReport
     from dds.client.session import ClientSession
-    from dds.protocol.uploads import Policy
 
 
 class Uploaders(StrEnum):
@@ -50,43 +48,6 @@ TypesOption = Annotated[
     typer.Option("--allow-type", metavar="TYPE", help="Accept only these media types, as in image/*,video/mp4."),
 ]
 Keys = Annotated[list[str], typer.Argument(metavar="KEY...", help="Nostr public keys (npub or hexadecimal), or IPNS names.")]
-
-
-def upload_policy(
-    who: Uploaders | None,
-    blob: str,
-    key_quota: str,
-    total_quota: str,
-    key_rate: int | None,
-    total_rate: int | None,
-    types: Sequence[str] = (),
-) -> Policy | None:
-    """Raises InputError."""
-    from dds.protocol.uploads import BLOB_BYTES_MAX, Policy
-
-    if who is None:
-        if any((blob, key_quota, total_quota, key_rate, total_rate, types)):
-            raise InputError("quotas, rates and types apply only to uploads", hint="add --uploads anyone, or --uploads listed")
-        return None
-    usual = Policy()
-    policy = Policy(
-        who is Uploaders.ANYONE,
-        parse_size(blob) if blob else usual.blob_bytes_max,
-        parse_size(key_quota) if key_quota else usual.key_bytes_max,
-        parse_size(total_quota) if total_quota else usual.total_bytes_max,
-        key_rate or usual.key_writes_per_minute,
-        total_rate or usual.total_writes_per_minute,
-        tuple(_type_pattern(word) for each in types for word in each.lower().replace(",", " ").split()),
-    )
-    if policy.blob_bytes_max > BLOB_BYTES_MAX:
-        raise InputError(f"--max-upload can be at most {human_bytes(BLOB_BYTES_MAX)}", hint="other gateways serve no more")
-    return policy
-
-
-def _type_pattern(word: str) -> str:
-    if not re.fullmatch(r"(?:application|audio|font|image|model|text|video)(?:/(?:\*|[\w.+-]+))?", word):
-        raise InputError(f"not a media type: {word[:80]!r}", hint="give one such as image/jpeg, or a family such as 'image/*'")
-    return word if "/" in word else f"{word}/*"
 
 
 def refuse(

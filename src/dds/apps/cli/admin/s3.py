@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 import typer
 
 from dds.apps.cli.admin.gateway import READ_LIMIT, HostOption, ProxyOption, RequestLogOption, browser_name, is_loopback
+from dds.apps.cli.admin.server_setup import s3_setup, with_options_of, with_s3_file
 from dds.apps.cli.common.asking import GiveUpOption, ask_yes
 from dds.apps.cli.common.ledger_text import table
 from dds.apps.cli.common.session import Session, command, fields, group, printable, with_client
@@ -53,7 +54,8 @@ NameArgument = Annotated[str, typer.Argument(metavar="NAME", help="The key's nam
 def app() -> typer.Typer:
     """The `s3` group."""
     made, keys = group("s3", "Serve encrypted buckets to S3 clients."), group("key", "Manage the S3 server's access keys.")
-    command(made)(run)
+    command(made)(with_s3_file(run))
+    command(made, "setup")(with_options_of(run, s3_setup))
     command(made, "list")(list_buckets)
     command(made)(publish)
     command(made)(repair)
@@ -74,7 +76,7 @@ def _idle_ms(text: str) -> int | None:
     return None if text.lower() == "never" else parse_duration_ms(text)
 
 
-def check_run_options(words: Sequence[str]) -> None:
+def check_run_options(words: Sequence[str], saved: dict[str, object] | None = None) -> None:
     """Validate the options for a systemd unit, which would otherwise fail and restart forever.
 
     Raises:
@@ -83,7 +85,7 @@ def check_run_options(words: Sequence[str]) -> None:
     from typer.main import get_group
 
     try:
-        given = get_group(app()).commands["run"].make_context("dds s3 run", list(words)).params
+        given = get_group(app()).commands["run"].make_context("dds s3 run", list(words), default_map=saved).params
     except typer.TyperException as error:
         raise InputError(f"not options of 'dds s3 run': {getattr(error, 'format_message', error.__str__)()}") from None
     _options(given["class_name"], given["k"], given["m"], given["term"], given["max_price"])
@@ -134,7 +136,7 @@ def run(
     """Serve the S3 API until interrupted.
 
     Prints the endpoint and the default access key. Storage is paid from the home's wallet without asking. Starting a second
-    server with the same identity stops the first, unless it has --read-only.
+    server with the same identity stops the first, unless it has --read-only. Options that are left out come from s3.toml.
     """
     options = _options(class_name, k, m, term, max_price)
     idle_ms, read_units = _idle_ms(abort_uploads_after), parse_tokens(read_limit)

@@ -1,9 +1,10 @@
-"""`dds service`: start and stop this home's ledger host and node, or write systemd units for them."""
+"""`dds service`: start and stop this home's ledger host and node, or write systemd units for them and its servers."""
 
 from __future__ import annotations
 
 import os
 import shlex
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -14,6 +15,15 @@ from dds.primitives.errors import ConfigError, InputError
 
 if TYPE_CHECKING:
     from dds.runtime.services import Service
+
+SystemOption = Annotated[
+    bool | None,
+    typer.Option("--system/--user", help="Write system units or user units. [default: --system for root, otherwise --user]"),
+]
+DirectoryOption = Annotated[
+    Path | None,
+    typer.Option("--dir", metavar="DIR", help="Directory to write the units to. [default: systemd's unit directory]"),
+]
 
 
 def app() -> typer.Typer:
@@ -44,16 +54,8 @@ def stop(session: Session) -> None:
 
 def install(
     session: Session,
-    system: Annotated[
-        bool | None,
-        typer.Option(
-            "--system/--user", help="Write system units or user units. [default: --system for root, otherwise --user]"
-        ),
-    ] = None,
-    directory: Annotated[
-        Path | None,
-        typer.Option("--dir", metavar="DIR", help="Directory to write the units to. [default: systemd's unit directory]"),
-    ] = None,
+    system: SystemOption = None,
+    directory: DirectoryOption = None,
     name: Annotated[
         str | None, typer.Option(help="Name the units dds-NAME-node and dds-NAME-ledger. [default: the network's name]")
     ] = None,
@@ -63,28 +65,46 @@ def install(
         str, typer.Option(metavar="OPTIONS", help="Options for that unit, such as '--domain s3.example.org'. Implies --s3.")
     ] = "",
 ) -> None:
-    """Write systemd units that start the node, the ledger and the S3 server at boot.
+    """Write systemd units that start the node, the ledger and the servers at boot.
 
     Also prints the commands that enable them.
     """
-    from dds.runtime.services import s3_service, services_of, unit_text
-    from dds.storage.disk.config_file import checked
-    from dds.storage.homes.home import Label
+    from dds.runtime.services import s3_service, servers_of, services_of
 
-    home, is_system = session.open_home(), os.geteuid() == 0 if system is None else system
-    services = [*services_of(home), s3_service(home, _words(s3_options))] if s3 or s3_options else _services(session)
-    label = checked(name or home.client_config().network, Label)
-    folder = (directory or _unit_directory(is_system=is_system)).absolute()
-    units: dict[Path, str] = {}
-    for service in services:
-        path = folder / f"dds-{label}-{service.name}.service"
-        units[path] = unit_text(service, path.name, user=_user() if is_system else None, after=[each.name for each in units])
-    _write(units, force=force)
-    steps = [command_hint("service stop", session)] if services_of(home) else []
-    steps += _system_steps([*units]) if is_system else _user_steps([*units], is_elsewhere=directory is not None)
+    home = session.open_home()
+    servers = {each.name: each for each in servers_of(home)}
+    if s3 or s3_options:
+        servers["s3"] = s3_service(home, _words(s3_options))
+    services = [*services_of(home), *servers.values()] or _services(session)
+    units, steps = plan_units(session, services, system, directory, name)
+    check_files(units, force=force, option="--name")
+    write_files(units)
     session.result({"units": list(map(str, units)), "next": steps}, list(map(str, units)))
     for step in steps:
         session.say(f"next: {step}")
+
+
+def plan_units(
+    session: Session, services: list[Service], system: bool | None, directory: Path | None, name: str | None
+) -> tuple[dict[Path, str], list[str]]:
+    """Return the units by their paths, and the commands that enable them."""
+    from dds.runtime.services import services_of, unit_text
+    from dds.storage.disk.config_file import checked
+    from dds.storage.homes.home import Label
+
+    home = session.open_home()
+    is_system = os.geteuid() == 0 if system is None else system
+    label = checked(name or home.client_config().network, Label)
+    folder = (directory or _unit_directory(is_system=is_system)).absolute()
+    daemons = [f"dds-{label}-{each.name}.service" for each in services_of(home)]
+    units: dict[Path, str] = {}
+    for service in services:
+        unit = f"dds-{label}-{service.name}.service"
+        after = daemons[: daemons.index(unit)] if unit in daemons else daemons
+        units[folder / unit] = unit_text(service, unit, user=_user() if is_system else None, after=after)
+    steps = [command_hint("service stop", session)] if any(each.module for each in services) else []
+    steps += _system_steps([*units]) if is_system else _user_steps([*units], is_elsewhere=directory is not None)
+    return units, steps
 
 
 def _system_steps(units: list[Path]) -> list[str]:
@@ -111,11 +131,16 @@ def _words(options: str) -> list[str]:
     return words
 
 
-def _write(units: dict[Path, str], *, force: bool) -> None:
+def check_files(units: dict[Path, str], *, force: bool, option: str) -> None:
+    """Raises InputError if a unit would replace a different one. `option` chooses another name."""
+    for path, text in units.items():
+        with suppress(OSError):  # it is new, or writing it will fail too
+            if not force and path.read_bytes() != text.encode():
+                raise InputError(f"{path} exists and differs", hint=f"replace it with --force, or choose another {option}")
+
+
+def write_files(units: dict[Path, str]) -> None:
     try:
-        for path, text in units.items():
-            if not force and path.exists() and path.read_bytes() != text.encode():
-                raise InputError(f"{path} exists and differs", hint="replace it with --force, or choose another --name")
         for path, text in units.items():
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_bytes(text.encode())
@@ -139,13 +164,13 @@ def _user() -> str:
 
 
 def _services(session: Session) -> list[Service]:
-    from dds.runtime.services import services_of
+    from dds.runtime.services import servers_of, services_of
     from dds.storage.homes.home import setup_hint
 
     home = session.open_home()
     if found := services_of(home):
         return found
-    raise ConfigError(
-        f"{home.root} has neither a node nor a ledger",
-        hint=setup_hint(home.root, "set one up: dds network join INVITATION --node, or dds daemon start"),
-    )
+    hint = "set one up: dds network join INVITATION --node, or dds daemon start; for a gateway's unit: dds gateway setup DOMAIN"
+    if servers := servers_of(home):
+        hint = f"start and stop its server with systemctl, or run it in the foreground: dds {servers[0].name} run"
+    raise ConfigError(f"{home.root} has neither a node nor a ledger", hint=setup_hint(home.root, hint))

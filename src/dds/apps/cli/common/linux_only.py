@@ -14,6 +14,7 @@ NEEDS: Final = {
     "admin.devnet.": "a devnet",
     "admin.network.create": "creating a network",
     "admin.s3.": "the S3 server",
+    "admin.server_setup.": "a public server's setup",
     "admin.service.": "dds service",
     "admin.top.": "dds top",
     "ledgers.ledger_host.": "a ledger host",

@@ -5,7 +5,7 @@ const PREVIEW_BYTES_MAX = 20 << 20;
 function aboutCard({ name, contact, only_own, uploads: limits }) {
   if (!(name || contact || only_own || limits)) return "";
   return el("section", { class: "card", "aria-label": "About this server" }, el("h3", { class: "n" }, shown(name) || "This server"),
-    only_own && el("p", null, `It serves only its own content${limits ? " and its users' uploads" : ""}.`),
+    only_own && el("p", null, `It serves only the content of chosen publishers${limits ? " and its users' uploads" : ""}.`),
     limits && [
       el("p", null, `${limits.is_open ? "Anyone" : "Admitted users"} can upload with a Blossom app, at `, el("code", null, location.origin),
         `: ${limits.types.join(", ") || "any file"}, up to ${bytesText(limits.blob_bytes_max)} each and ${bytesText(limits.key_bytes_max)} for each user.`),
