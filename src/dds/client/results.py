@@ -60,6 +60,7 @@ class PutOptions:
     preserve_mode: bool = False  # store permission bits; like the next, it changes the ContentID
     preserve_mtime: bool = False  # store modification times
     keep_key: bool | None = None  # whether private versions of this path share one key from now on; None: as chosen before
+    well_known: bool = False  # include the root's .well-known, as a site does; only with ack "all"
 
 
 def noted_class(options: PutOptions, stored_as: str) -> str:

@@ -30,6 +30,7 @@ class Rule:
     parts: tuple[str, ...]  # path segments: ":name" matches any one; a last one that ends in "*" matches the rest
     to: str
     status: int = 301
+    is_forced: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +55,7 @@ def parse_rules(data: bytes) -> Rules:
         except InputError as error:
             problems.append(f"line {number} is skipped: {error.message}")
             continue
-        if len(words) == 3 and words[2].endswith("!"):
+        if rules[-1].is_forced:
             forced += 1
             problems.append(f"line {number}: the ! in {words[2]} has no effect; rules apply only where no file exists")
     return Rules(tuple(rules), tuple(problems), len(rules) - forced)
@@ -84,4 +85,4 @@ def _rule(words: list[str]) -> Rule:
         raise InputError("FROM has the same placeholder twice")
     if "*" in "/".join(parts)[:-1] or any(part.endswith("*") for part in placeholders):
         raise InputError("* is allowed only at the end of FROM, and not in a placeholder")
-    return Rule(parts, target, status)
+    return Rule(parts, target, status, len(words) == 3 and words[2].endswith("!"))

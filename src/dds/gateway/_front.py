@@ -20,6 +20,7 @@ from aiohttp import web
 
 from dds.gateway import headers
 from dds.gateway._board import Board
+from dds.gateway.compression import takes_gzip
 from dds.gateway.errors import RETRY_AFTER_S, Refusal
 from dds.gateway.pages import error_page
 from dds.gateway.ranges import RangeNotSatisfiable
@@ -104,7 +105,8 @@ class Front:
             known, key = request.headers, None
             if request.method == "GET" and not any(map(known.__contains__, SPECIAL)):
                 host = known.get("Host", "") + (f" {self._proxies.origin(request).host}" if "X-Forwarded-Host" in known else "")
-                key = Request(request.raw_path, host, header_of(request, "Accept"), self._revision())
+                gzip = takes_gzip(header_of(request, "Accept-Encoding"))
+                key = Request(request.raw_path, host, header_of(request, "Accept"), self._revision(), gzip)
                 if (hit := self._cached(key)) is not None:
                     return await self._send(request, *hit), True
             return await self.respond(request, key), False

@@ -37,23 +37,40 @@ async def file_or_directory(asked: GatewayRequest, reading: Reading, found: Foun
         return await _file(asked, opened, found, place.names[-1] if place.names else b"")
     if not place.has_slash:
         return Redirect(place.address(place.names, has_slash=True) + (f"?{asked.query}" if asked.query else ""))
+    if (index := await find_index(reading, found, INDEX)) is None:
+        return await _listing(asked, reading, found)
+    return await _file(asked, index[1], index[0], INDEX)
+
+
+async def find_index(reading: Reading, directory: Found, name: bytes) -> tuple[Found, OpenedContent] | None:
+    """A directory's index file, and the path that identifies it."""
     try:
-        index = await reading.follow([INDEX], start=found)
+        index = await reading.follow([name], start=directory)
     except NoEntryError:
-        return await _listing(asked, reading, found)
+        return None
     if is_data(index.end) or (opened := await reading.open(index.end)).kind != "file":
-        return await _listing(asked, reading, found)
-    is_inside = index.steps[:-1] == found.steps  # otherwise it is a link, and the directory's CID does not identify it
-    return await _file(asked, opened, found if is_inside else index, INDEX)
+        return None
+    is_inside = index.steps[:-1] == directory.steps  # otherwise it is a link, and the directory's CID does not identify it
+    return directory if is_inside else index, opened
+
+
+def _identity(asked: GatewayRequest, found: Found) -> dict[str, str]:
+    made = about(asked, found, f'"{found.end.text}"')
+    made.pop("Content-Location", None)  # a file has one format
+    return made
 
 
 async def _file(asked: GatewayRequest, opened: OpenedContent, found: Found, name: bytes) -> Answer:
-    made = about(asked, found, f'"{found.end.text}"')
-    made.pop("Content-Location", None)  # a file has one representation
-    if asked.is_unmodified(made["ETag"]):
-        return Answer(304, made)
+    if (asked.header("if-none-match") or asked.header("if-match")) and asked.is_unmodified(f'"{found.end.text}"'):
+        return Answer(304, _identity(asked, found))
     if opened.kind == "symlink":
-        return Answer(200, made | {"Content-Type": "inode/symlink"}, opened.target, len(opened.target))
+        return Answer(200, _identity(asked, found) | {"Content-Type": "inode/symlink"}, opened.target, len(opened.target))
+    return send_file(asked, opened, await file_headers(asked, opened, found, name))
+
+
+async def file_headers(asked: GatewayRequest, opened: OpenedContent, found: Found, name: bytes) -> dict[str, str]:
+    """Raises as `file_or_directory`."""
+    made = _identity(asked, found)
     called, wanted = asked.filename or name.decode("utf-8", "replace"), asked.wanted
     type_ = await media_type(opened, called)
     if wanted.form is Form.JSON and type_.endswith("json"):
@@ -66,6 +83,13 @@ async def _file(asked: GatewayRequest, opened: OpenedContent, found: Found, name
     if asked.filename or asked.is_saved:
         kind = "attachment" if asked.is_saved else "inline"
         made["Content-Disposition"] = headers.disposition(kind, called or found.end.text)
+    return made
+
+
+def send_file(asked: GatewayRequest, opened: OpenedContent, made: dict[str, str]) -> Answer:
+    """Raises Refusal if a precondition or the range fails."""
+    if asked.is_unmodified(made["ETag"]):
+        return Answer(304, made)
     served = part_of(asked, made, opened.size, lambda start, stop: opened.read_range(start, stop))
     served.file = opened.cid
     return served

@@ -10,6 +10,7 @@ from urllib.parse import unquote
 
 from dds.gateway import headers
 from dds.gateway.address import Place, fields_of
+from dds.gateway.compression import Compressor
 from dds.gateway.errors import Refusal
 from dds.gateway.formats import TYPES, Form, Wanted, read_form
 from dds.gateway.ranges import read_range
@@ -34,6 +35,7 @@ class Answer:
     span: Span | None = None
     content: CID | None = None  # the object that it is from
     file: CID | None = None  # whose bytes it is
+    has_own_caching: bool = False  # its Cache-Control is from the site's `_headers`
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +47,7 @@ class GatewayRequest:
     headers: Mapping[str, str] = field(default_factory=dict)
     is_head: bool = False
     is_in_crowd: bool = False  # many other requests are in progress
+    compressor: Compressor | None = None
     fields: Mapping[str, str] = field(init=False)  # of the query
     wanted: Wanted = field(init=False)
 

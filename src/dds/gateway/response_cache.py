@@ -30,6 +30,7 @@ class Request(NamedTuple):
     host: str
     accept: str
     revision: int  # of the denylist
+    takes_gzip: bool = False
 
 
 class Terms(NamedTuple):
@@ -98,7 +99,8 @@ class ResponseCache:
 
 def _bytes_of(request: Request, entry: Entry) -> int:
     assert isinstance(entry.answer.body, bytes)
-    return len(entry.answer.body) + ANSWER_BYTES + 2 * len(request.target) + len(request.host) + len(request.accept)
+    around = max(ANSWER_BYTES, sum(map(len, entry.answer.headers.values())))  # a site may have long headers
+    return len(entry.answer.body) + around + 2 * len(request.target) + len(request.host) + len(request.accept)
 
 
 KeptAnswers = ResponseCache  # released name

@@ -44,6 +44,7 @@ from dds.gateway.address import (
 from dds.gateway.answers import answer
 from dds.gateway.blobs import BLOB_PATH, INERT, Blobs
 from dds.gateway.blossom import Blossom
+from dds.gateway.compression import Compressor
 from dds.gateway.deny_rules import DenyRules
 from dds.gateway.errors import Refusal, refusal_of
 from dds.gateway.formats import Form, read_form
@@ -104,6 +105,7 @@ class Gateway(Front):
         self._contents, self._refused, self._path_of = contents, refused, path_of
         self._domains, self._routes, self._names = tuple(domains), doors or {}, names or Names()
         self._admission, self._visitors = contents if isinstance(contents, Admission) else None, visitors or Visitors()
+        self._compressor = Compressor(self._board, revision)
 
     async def handle_forwarded(self, request: web.BaseRequest) -> web.StreamResponse:
         """For requests from the other workers, which count and log them."""
@@ -209,7 +211,14 @@ class Gateway(Front):
         if known.get("Service-Worker") == "script" and not place.is_isolated:
             raise Refusal(400, "service workers are not allowed on the shared origin", "open the site at its subdomain")
         wanted = {name.lower(): header_of(request, name) for name in known}
-        asked = GatewayRequest(place, query, wanted, is_head=request.method == "HEAD", is_in_crowd=self._under_way > CROWD)
+        asked = GatewayRequest(
+            place,
+            query,
+            wanted,
+            is_head=request.method == "HEAD",
+            is_in_crowd=self._under_way > CROWD,
+            compressor=self._compressor,
+        )
         async with contextlib.AsyncExitStack() as stack:
             found = await answer(asked, self._contents, self._refused, stack)
             if isinstance(found, Answer) and not asked.is_head:

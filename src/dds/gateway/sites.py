@@ -1,30 +1,38 @@
-"""Serves a directory tree as a website: symbolic links, and the fallbacks for a path that does not exist.
+"""Serves a directory tree as a website: the file that site_paths.py finds, with the site's `_headers`, and compressed.
 
-The fallbacks apply only where content has its own origin. In order: a redirect in `_redirects`, PATH.html, a rewrite or error
-page in `_redirects`, the nearest 404.html. Source: the IPFS specification of the web redirects file.
+All of that applies only where content has its own origin.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import suppress
+import asyncio
+import zlib
 from dataclasses import replace
+from functools import lru_cache
 from typing import Final
 
+from dds.client.read.opened import OpenedContent
 from dds.client.read.private import find_envelope
-from dds.content.redirect_rules import REDIRECTS, RULES_BYTES_MAX, RULES_NAME, Rules, parse_rules
-from dds.gateway.address import Redirect, names_of, path_text
+from dds.content.header_rules import HEADERS_NAME, parse_headers, with_lifetime
+from dds.gateway import headers
+from dds.gateway.address import Redirect, path_text
+from dds.gateway.compression import is_compressible, takes_gzip
 from dds.gateway.data import data_block
 from dds.gateway.errors import Refusal
-from dds.gateway.files import file_or_directory
-from dds.gateway.redirects import find_redirect
-from dds.gateway.reply import Answer, GatewayRequest
+from dds.gateway.files import INDEX, file_headers, file_or_directory, send_file
+from dds.gateway.reply import Answer, GatewayRequest, Span
+from dds.gateway.site_paths import NOT_FOUND_DEPTH_MAX as NOT_FOUND_DEPTH_MAX
+from dds.gateway.site_paths import NOT_FOUND_PAGE as NOT_FOUND_PAGE
+from dds.gateway.site_paths import PARSED_FILES_MAX, Target, find_target, read_rules
 from dds.gateway.walk import Found, Reading, is_data
-from dds.primitives.cid import cid_text
+from dds.primitives.cid import DAG_PB, cid_text, codec_of
 from dds.primitives.errors import NoEntryError
+from dds.runtime.tasks import cancel_all
 
-NOT_FOUND_PAGE: Final = b"404.html"
-NOT_FOUND_DEPTH_MAX: Final = 8  # the deepest directory level searched for that page
+VARY: Final = f"{headers.COMMON['Vary']}, Accept-Encoding"
+_OF_THE_FILE: Final = ("Cache-Control", "Content-Disposition", "Content-Encoding", "Content-Type")  # not of an error page
+
+_parsed: Final = lru_cache(PARSED_FILES_MAX)(parse_headers)
 
 
 async def site_answer(asked: GatewayRequest, reading: Reading) -> Answer | Redirect:
@@ -33,14 +41,26 @@ async def site_answer(asked: GatewayRequest, reading: Reading) -> Answer | Redir
     Raises:
         Refusal, DDSError
     """
-    place = asked.place
-    try:
-        found = await reading.follow(place.names, is_last_followed=place.is_isolated)
-    except NoEntryError:
-        if not place.is_isolated or (instead := await _fallback(asked, reading)) is None:
-            raise
-        return instead
-    return await _serve(asked, reading, found)
+    if not asked.place.is_isolated:
+        return await _serve(asked, reading, await reading.follow(asked.place.names, is_last_followed=False))
+    target, own = await _target_and_headers(asked, reading)
+    if isinstance(target, Redirect):
+        return target
+    if is_other := target.names != asked.place.names:
+        asked = replace(asked, place=replace(asked.place, names=target.names, has_slash=target.is_directory))
+    if target.status != 200:  # an error page ignores preconditions, ranges and the query (RFC 9110, 13.2.1)
+        asked = replace(asked, headers={"accept-encoding": asked.header("accept-encoding")}, query="")
+        own = {name: value for name, value in own.items() if name not in _OF_THE_FILE}
+    if target.file is None or not (target.names or target.is_directory):  # a lone file is no site, and may be a user's upload
+        answer = await _serve(asked, reading, target.found)
+    else:
+        made = await file_headers(asked, target.file, target.found, INDEX if target.is_directory else target.names[-1])
+        answer = await _encoded(asked, reading, target.file, _with_own(made, own))
+        answer.has_own_caching = "Cache-Control" in own
+    if isinstance(answer, Answer) and is_other:
+        answer.headers.pop("Content-Location", None)
+        answer.status = target.status if answer.status == 200 else answer.status
+    return answer
 
 
 async def to_reader(asked: GatewayRequest, reading: Reading) -> Redirect | None:
@@ -58,44 +78,43 @@ async def _serve(asked: GatewayRequest, reading: Reading, found: Found) -> Answe
     return await (data_block if is_data(found.end) else file_or_directory)(asked, reading, found)
 
 
-async def _fallback(asked: GatewayRequest, reading: Reading) -> Answer | Redirect | None:
-    """
-    Raises:
-        Refusal: nothing applies, and no line of `_redirects` is valid. The specification requires 500 then.
-    """
-    names, rules = asked.place.names, await _rules(reading)
-    turn = find_redirect(rules.rules, names, asked.query, has_slash=asked.place.has_slash)
-    if turn is not None and turn.status in REDIRECTS:
-        return Redirect(turn.to, turn.status)
-    pages = [((*names[:-1], names[-1] + b".html"), 200)] if names and not asked.place.has_slash else []
-    if turn is not None:
-        pages.append((names_of(turn.to.partition("#")[0].partition("?")[0]), turn.status))
-    depths = range(min(len(names) - (not asked.place.has_slash), NOT_FOUND_DEPTH_MAX), -1, -1)
-    pages += [((*names[:depth], NOT_FOUND_PAGE), 404) for depth in depths]
-    for page, status in pages:
-        with suppress(NoEntryError):
-            return await _instead(asked, reading, page, status)
-    if rules.problems and not rules.valid_lines:
-        raise Refusal(500, f"could not parse _redirects: {rules.problems[0]}", "the site's publisher must fix that file")
-    return None
-
-
-async def _rules(reading: Reading) -> Rules:
+async def _target_and_headers(asked: GatewayRequest, reading: Reading) -> tuple[Target | Redirect, dict[str, str]]:
+    """Both are read at once, so that `_headers` adds no round trip."""
+    if not await _has_headers(asked, reading):
+        return await find_target(asked, reading), {}
+    rules = asyncio.create_task(read_rules(reading, HEADERS_NAME))
     try:
-        found = await reading.follow([RULES_NAME])
-    except NoEntryError:
-        return Rules()
-    if is_data(found.end) or (file := await reading.open(found.end)).kind != "file":
-        return Rules()
-    return parse_rules(await file.read(0, RULES_BYTES_MAX + 1))
+        return await find_target(asked, reading), _parsed(await rules).headers_of(asked.place.names)
+    finally:
+        await cancel_all([rules])
 
 
-async def _instead(asked: GatewayRequest, reading: Reading, names: Sequence[bytes], status: int) -> Answer | Redirect:
-    """Another page under the requested URL. An error page ignores preconditions, ranges and the query (RFC 9110, 13.2.1)."""
-    found = await reading.follow(names)
-    there = replace(asked, place=replace(asked.place, names=tuple(names), has_slash=True))
-    answer = await _serve(there if status == 200 else replace(there, headers={}, query=""), reading, found)
-    if isinstance(answer, Answer):
-        answer.headers.pop("Content-Location", None)
-        answer.status = status if answer.status == 200 else answer.status
-    return answer
+async def _has_headers(asked: GatewayRequest, reading: Reading) -> bool:
+    try:
+        return codec_of(asked.place.root) == DAG_PB and bool(await reading.find([HEADERS_NAME]))
+    except (NoEntryError, Refusal):  # refusing that one file does not take the site down
+        return False
+
+
+def _with_own(made: dict[str, str], own: dict[str, str]) -> dict[str, str]:
+    """The entity tag covers the site's headers: after a 304, a browser would keep one that the publisher has removed."""
+    if not own:
+        return made
+    made = made | own | {"ETag": f'{made["ETag"][:-1]}.{zlib.crc32(repr(own).encode()):08x}"'}
+    made["Cache-Control"] = with_lifetime(made["Cache-Control"])
+    return made
+
+
+async def _encoded(asked: GatewayRequest, reading: Reading, file: OpenedContent, made: dict[str, str]) -> Answer:
+    """Ranges and If-Match concern the stored bytes. The tag of the compressed ones is weak, since zlib's versions differ."""
+    if asked.compressor is None or "Content-Encoding" in made or not is_compressible(made["Content-Type"], file.size):
+        return send_file(asked, file, made)
+    made["Vary"] = VARY
+    if takes_gzip(asked.header("accept-encoding")) and not (asked.header("range") or asked.header("if-match")):
+        tagged = made | {"ETag": f'W/{made["ETag"][:-1]}.gzip"'}
+        if asked.is_unmodified(tagged["ETag"]):
+            return Answer(304, tagged)
+        if (text := await asked.compressor.gzipped(reading.root.cid, file)) is not None:
+            size = len(text.data)
+            return Answer(200, tagged | {"Content-Encoding": "gzip"}, text.read(0, size), size, Span(text.read, 0, size))
+    return send_file(asked, file, made)

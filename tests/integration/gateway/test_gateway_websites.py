@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
+from random import Random
+from urllib.parse import quote
 
+from dds.client.read.opened import OpenedContent, open_content
+from dds.content.header_rules import parse_headers
+from dds.gateway._board import Board
+from dds.gateway.compression import Compressor
 from dds.gateway.names import Names
-from dds.primitives.cid import cid_text
+from dds.primitives.cid import CID, cid_text
 from tests.support.content.content_dags import Tree, stored
-from tests.support.network.gateway_kit import ContentsHere, Got, browsing
+from tests.support.network.gateway_kit import ContentsHere, Got, HeldHere, browsing
 
 Get = Callable[..., Awaitable[Got]]
 AXIOS = "application/json, text/plain, */*"
@@ -129,3 +136,112 @@ async def test_a_redirect_under_a_name_expires_with_the_name(tmp_path: Path) -> 
     async with browsing(ContentsHere(store.blocks), names=Names(tmp_path)) as browser:
         moved = await browser.get("/a", host="site.test")
         assert (moved.status, moved.headers["Cache-Control"]) == (301, "public, max-age=60")
+
+
+async def test_a_page_wins_over_a_directory_of_its_name() -> None:
+    tree: Tree = {b"index.html": b"home", b"404.html": b"lost", b"_next": {b"a.js": b""}, b"old": {b"index.htm": b"old"}}
+    tree |= {b"both.html": b"file", b"both": {b"index.html": b"index"}, b"alone.html": b"alone"}
+    names = ["blog", "v1.2", "[slug]", "grüße", "a b", "50%"]
+    for name in names:
+        tree |= {f"{name}.html".encode(): name.encode(), name.encode(): {b"first.html": b"first"}}
+    async with site(tree) as (get, by_path):
+        for name in [*names, "alone"]:
+            assert await shown(get, f"/{quote(name)}") == (200, name)
+            assert await shown(get, f"/{quote(name)}/?a=b") == (301, f"/{quote(name)}?a=b")
+        expected = {"/both": (200, "file"), "/both/": (200, "index"), "/old": (301, "/old/"), "/old/": (200, "old")}
+        expected |= {"/blog/first": (200, "first"), "/_next": (404, "lost"), "/_next/": (404, "lost")}
+        assert {path: await shown(get, path) for path in expected} == expected
+        assert (await by_path("/blog")).status == 301 and "Index of" in (await by_path("/blog/")).text
+    async with site({b"404.html": b"a template", b"more": {}}) as (get, _):
+        assert "Index of" in (await get("/")).text and "Index of" in (await get("/more/")).text
+
+
+async def test_rules_apply_to_a_directory_without_an_index_and_spare_pages() -> None:
+    rules = b"/en/a /en/a/\n/app/* /en/a 200\n/was/* /now 302!\n/* /en/:splat 302"
+    async with site({b"_redirects": rules, b"en": {b"a.html": b"a"}, b"app": {}, b"was": {b"b.html": b""}}) as (get, _):
+        expected = {"/": (302, "/en/"), "/a": (302, "/en/a"), "/en/a": (200, "a"), "/app/": (200, "a"), "/was/b": (302, "/now")}
+        assert {path: await shown(get, path) for path in expected} == expected
+
+
+HEADERS = b"""/*
+  x-frame-options: DENY
+  Set-Cookie: a=b; Domain=localhost
+  X-Accel-Redirect: /internal
+  Strict-Transport-Security: max-age=31536000
+/:directory/*.js
+  Cache-Control: public, max-age=31536000, stale-if-error=99999999
+https://other.test/*
+  X-Robots-Tag: noindex
+/feed/
+  Content-Type: application/atom+xml
+  X-Frame-Options: SAMEORIGIN
+  Cache-Control: public
+  Link: </a>
+  Link: </b>
+  Link: </c>\0Set-Cookie: a=b
+/*a*a*a*a*a*a*a*a*a*a*a*a*b
+  Link: </slow>
+"""
+SCRIPT = b"".join(b"let a%d = 1;\n" % number for number in range(400))
+
+
+async def test_a_site_sets_only_headers_that_stay_with_it(tmp_path: Path) -> None:
+    assert [int(each.split()[1].rstrip(":")) for each in parse_headers(HEADERS).problems] == [3, 4, 5, 7, 8, 9, 16]
+    store, root = stored({b"_headers": HEADERS, b"feed": b"", b"404.html": b"", b"s": {b"a.js": b"a"}})
+    (tmp_path / "site.test").write_text(cid := cid_text(root.cid))
+    async with browsing(ContentsHere(store.blocks), names=Names(tmp_path)) as browser:
+        plain = (await browser.get(f"/ipfs/{cid}/s/a.js")).headers
+        for host in ("site.test", f"{cid}.ipfs.localhost") * 2:
+            script, feed, lost = [await browser.get(path, host=host) for path in ("/s/a.js", "/feed", f"/s/{'a' * 200}.js")]
+            assert set(script.headers) - set(plain) == {"X-Frame-Options"} and script.headers["ETag"] != plain["ETag"]
+            assert script.headers["Cache-Control"] == "public, max-age=3600" != lost.headers["Cache-Control"]
+            told = [feed.headers[name] for name in ("Content-Type", "X-Frame-Options", "Cache-Control", "Link")]
+            assert told == ["application/atom+xml", "SAMEORIGIN", "public, max-age=0", "</a>, </b>"]
+            assert (lost.status, lost.headers["X-Frame-Options"]) == (404, "DENY")
+
+
+async def test_text_is_compressed_for_those_who_take_it() -> None:
+    large = Random(0).randbytes(150_000).hex().encode()
+    async with site({b"a.js": SCRIPT, b"b.json": large, b"a.png": SCRIPT, b"404.html": SCRIPT}) as (get, by_path):
+        for path, body in [("/a.js", SCRIPT), ("/b.json", large)] * 2:  # the second time from the caches
+            packed, plain = [await get(path, Accept_Encoding=each) for each in ("br, GZIP;q=0.5", "gzip;q=0, *")]
+            assert packed.body == plain.body == body and "Content-Encoding" not in plain.headers
+            assert int(packed.headers["Content-Length"]) < 0.6 * len(body)
+            assert (await get(path, method="HEAD")).headers["Content-Length"] == packed.headers["Content-Length"]
+            again = await get(path, If_None_Match=(tag := packed.headers["ETag"]))
+            assert (again.status, again.headers["ETag"]) == (304, tag)
+            assert (await get(path, If_None_Match=tag, Accept_Encoding="identity")).status == 200
+            part = await get(path, Range="bytes=1-3")
+            assert (part.body, part.headers["ETag"]) == (body[1:4], plain.headers["ETag"])
+            assert (await get(path, Range="bytes=1-3", If_Range=tag)).body == body
+            assert all("Accept-Encoding" in each.headers["Vary"] for each in (packed, plain, again, part))
+        codings = [
+            got.headers.get("Content-Encoding") for got in (await get("/x"), await get("/a.png"), await by_path("/a.js"))
+        ]
+        assert codings == ["gzip", None, None]
+
+
+async def opened(data: bytes) -> tuple[CID, OpenedContent]:
+    store, root = stored(data, chunk_bytes=20_000)
+    return root.cid, await open_content(HeldHere(ContentsHere(store.blocks), root.cid), "")
+
+
+async def test_text_is_compressed_once_until_it_is_erased_or_refused() -> None:
+    board, refusals, file = Board(), [], await opened(SCRIPT * 9)
+    compressor = Compressor(board, refusals.__len__)
+    (kept,) = set(await asyncio.gather(*(compressor.gzipped(*file) for _ in range(5))))
+    board.announce(b"another object")
+    for change in (lambda: board.announce(file[0]), lambda: refusals.append("one of its blocks")):
+        assert await compressor.gzipped(*file) is kept
+        change()
+        assert await compressor.gzipped(*file) is not kept
+        kept = await compressor.gzipped(*file)
+
+
+async def test_slow_readers_cannot_hold_more_compressed_text_than_the_limit() -> None:
+    compressor = Compressor(Board(), lambda: 0, bytes_max=25_000)
+    files = [await opened(Random(seed).randbytes(10_000)) for seed in range(6)]
+    held = [await compressor.gzipped(*file) for file in files]
+    assert held.index(None) == 4
+    held.clear()
+    assert await compressor.gzipped(*files[-1]) is not None

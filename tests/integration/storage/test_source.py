@@ -333,7 +333,7 @@ def test_a_put_warns_about_what_will_not_work_in_a_website(tmp_path: Path) -> No
         "3 hidden entries were left out (.env, .well-known, blog/.secret)",
         ".well-known was left out",
         "4 symbolic links point to something that is not stored (blog/abs, blog/env, blog/out, ...)",
-        "_headers is stored as an ordinary file",
+        "_headers: line 1 is skipped",
         "_redirects: line 2 is skipped",
         "_redirects: line 3: the ! in 301!",
         "blog/.ddsignore: the pattern '[draft' is invalid",

@@ -204,7 +204,7 @@ async def publish(
     Raises:
         As `ClientSession.put` and `Heads.update`. Running it again is safe.
     """
-    options = replace(options or PutOptions(), ack="all")
+    options = replace(options or PutOptions(), ack="all", well_known=True)
     if options.private or options.key_of is not None or options.keep_key is not None:
         raise InputError("a site is public", hint="store private content with 'dds put --private'")
     if keep is not None and not 1 <= keep <= KEEP_MAX:

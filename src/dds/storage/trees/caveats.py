@@ -7,12 +7,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from dds.content.header_rules import HEADERS_NAME, parse_headers
 from dds.content.names import name_text
+from dds.content.redirect_rules import parse_rules
 from dds.primitives.text import printable
 
 EXAMPLES_MAX: Final = 3  # per kind
 WELL_KNOWN: Final = b".well-known"
-HEADERS_FILE: Final = b"_headers"
+HEADERS_FILE: Final = HEADERS_NAME
+SITE_PROBLEMS_MAX: Final = 30  # lines of one file
 
 
 @dataclass(slots=True)
@@ -46,8 +49,17 @@ class Caveats:
 
     def add_problems(self, file: bytes, problems: Sequence[str]) -> None:
         if problems and len(self.problems) < EXAMPLES_MAX:
-            more = [f"{len(problems) - EXAMPLES_MAX:,} more lines have problems"] if len(problems) > EXAMPLES_MAX else []
-            self.problems[printable(name_text(file))] = [*map(printable, problems[:EXAMPLES_MAX]), *more]
+            self._note(file, problems, EXAMPLES_MAX)
+
+    def check_site_rules(self, file: bytes, data: bytes) -> None:
+        """Note the lines of `_headers` or `_redirects` that gateways will not apply."""
+        self.has_headers_file |= file == HEADERS_FILE
+        if problems := parse_headers(data).problems if file == HEADERS_FILE else parse_rules(data).problems:
+            self._note(file, problems, SITE_PROBLEMS_MAX)
+
+    def _note(self, file: bytes, problems: Sequence[str], shown: int) -> None:
+        more = [f"{len(problems) - shown:,} more lines have problems"] if len(problems) > shown else []
+        self.problems[printable(name_text(file))] = [*map(printable, problems[:shown]), *more]
 
 
 def leaves_content(directory: bytes, target: bytes, *, has_hidden: bool) -> bool:

@@ -36,7 +36,7 @@ from dds.content.builder import (
 )
 from dds.content.chunking import FIXED, make_chunker, read_chunks
 from dds.content.expand import DIRECTORY_DEPTH_MAX
-from dds.content.redirect_rules import RULES_BYTES_MAX, RULES_NAME, parse_rules
+from dds.content.redirect_rules import RULES_BYTES_MAX, RULES_NAME
 from dds.content.unixfs import NO_METADATA, Metadata
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError, LimitError, SourceChangedError
@@ -73,6 +73,7 @@ class SourceOptions:
     preserve_mtime: bool = False
     may_change: bool = False  # changes inside a directory become caveats, which the caller must report
     file_bytes_max: int | None = None  # a larger file raises LimitError instead of being read
+    well_known: bool = False  # the root's .well-known does not count as hidden
 
     @classmethod
     def of(cls, chosen: Chosen) -> SourceOptions:
@@ -83,6 +84,7 @@ class SourceOptions:
             tuple(chosen.exclude),
             chosen.preserve_mode,
             chosen.preserve_mtime,
+            well_known=getattr(chosen, "well_known", False),  # only a publication has it
         )
 
     def metadata_of(self, status: os.stat_result) -> Metadata | None:
@@ -363,7 +365,6 @@ class _Walk:
         except OSError as error:
             raise self._refused(name, error) from error
         self._files += 1
-        self._caveats.has_headers_file |= name == HEADERS_FILE and len(self._frames) == 1
         self._executables += bool(status.st_mode & _ANY_MAY_RUN) and not self._options.preserve_mode
         self._content_bytes += built.filesize
         if self._on_file is not None:
@@ -371,7 +372,7 @@ class _Walk:
         return built
 
     def _read(self, directory_fd: int | None, name: bytes, path: bytes) -> tuple[Built, os.stat_result]:
-        is_special = name == RULES_NAME or _KEY_SUFFIX in name.lower()
+        is_special = name in (RULES_NAME, HEADERS_FILE) or _KEY_SUFFIX in name.lower()
         may_skip = self._measuring or not self._frames or self._frames[-1].is_cached
         status = _readable_status(directory_fd, name) if may_skip and not is_special else None
         if status is not None and (built := self._reader.without_reading(path, status, self._exists)):
@@ -403,8 +404,8 @@ class _Walk:
                 f"{self._where(name)} is a private key: anyone who reads it gains control of its account",
                 hint="exclude it with --exclude '*.key*', or put a directory that does not contain a dds home",
             )
-        if name == RULES_NAME and len(self._frames) == 1:
-            self._caveats.add_problems(name, parse_rules(platforms.pread(fd, RULES_BYTES_MAX + 1, 0)).problems)
+        if name in (RULES_NAME, HEADERS_FILE) and len(self._frames) == 1:
+            self._caveats.check_site_rules(name, platforms.pread(fd, RULES_BYTES_MAX + 1, 0))
 
     # --- directories ------------------------------------------------------------------------------------------------------
 
@@ -438,6 +439,7 @@ class _Walk:
         entries: dict[bytes, int] = {}
         at = name
         prefix = os.path.join(name, b"")
+        shown = WELL_KNOWN if self._options.well_known and not self._frames else b""
         inside = b"" if self._use is None else self._inside(name + b"/")
         try:
             is_ignored = self._judge(fd, name)
@@ -445,7 +447,7 @@ class _Walk:
                 for entry in listing:
                     entry_name = os.fsencode(entry.name)
                     at = prefix + entry_name
-                    if not self._options.hidden and entry_name.startswith(b"."):
+                    if not self._options.hidden and entry_name.startswith(b".") and entry_name != shown:
                         self._caveats.has_well_known |= entry_name == WELL_KNOWN and not self._frames
                         if entry_name != IGNORE_FILE:
                             self._caveats.hidden.add(self._inside(at))

@@ -96,7 +96,5 @@ def notes_on(tree: BuiltTree) -> list[str]:
     if links := caveats.broken_links.count:
         what = "1 symbolic link points" if links == 1 else f"{links:,} symbolic links point"
         lines.append(f"{what} to something that is not stored ({caveats.broken_links}); --follow-symlinks stores the targets")
-    if caveats.has_headers_file:
-        lines.append("_headers is stored as an ordinary file; gateways do not apply it")
     lines += [f"{file}: {problem}" for file, problems in caveats.problems.items() for problem in problems]
     return lines
