@@ -64,8 +64,9 @@ def paths_of(kind: str, files: int) -> list[str]:
 
 
 def write_site(site: Path, files: int) -> None:
-    for kind, (_, size) in KINDS.items():
-        for path in paths_of(kind, files):
+    for kind, (_, usual) in KINDS.items():
+        for number, path in enumerate(paths_of(kind, files)):
+            size = usual + 2 * (number % DIRECTORY_FILES)  # DDS hashes blocks of equal size faster, and real files differ
             (site / path).parent.mkdir(parents=True, exist_ok=True)
             (site / path).write_bytes(os.urandom(size // 2).hex().encode() if kind == "page" else os.urandom(size))
 
@@ -176,6 +177,7 @@ def main() -> None:
                     start(name, programs, root, port, options.kubo, bench.home)
                     server = Server(programs, root, port, prefix, network * name.startswith("dds"))
                     for row, cell in read(server, options.files):
+                        print(f"{name}: {row}: {cell}", file=sys.stderr)
                         rows.setdefault(row, []).append(cell)
     print(f"{machine.hardware()}\n\n| | {' | '.join(options.systems)} |\n|---|{'---|' * len(options.systems)}")
     print("\n".join(f"| {row} | {' | '.join(cells)} |" for row, cells in rows.items()))

@@ -64,6 +64,10 @@ class Reader:
             files = HomeCache(home.cache_dir, home.client_config().cache_bytes_max, DenylistFile.of_home(home))
             self._contents.disk = DiskCache(files)
 
+    def read_ahead_eagerly(self) -> None:
+        """For a server, whose visitors will probably ask for a file's neighbours too."""
+        self._contents.ahead.is_eager = True
+
     @property
     def disk_cache(self) -> DiskCache | None:
         return self._contents.disk

@@ -128,6 +128,7 @@ async def host_gateway(client: ClientSession, home: Home, settings: Settings) ->
     need_open_files(0, OPEN_FILES_WANTED)
     if home.client_config().cache != "off":
         client.use_disk_cache()
+    client.read_ahead_eagerly()
     subscriptions = Subscriptions(settings.denylists, home.root / DENYLISTS_DIRECTORY)
     await subscriptions.refresh()
     keeper = None if settings.uploads is None else Keeper(client, settings.uploads, reads_on_demand=settings.reads_on_demand)

@@ -13,16 +13,17 @@ from typing import Any, Final
 
 from dds.client.read.handles import ContentHandle
 from dds.client.read.opened import OpenedContent, open_ref
+from dds.content._entry_tables import parse_for_lookup
 from dds.content.block import Ref
 from dds.content.dag_path import follow
 from dds.content.names import name_text
-from dds.content.nodes import SymlinkNode, parse_node
+from dds.content.nodes import SymlinkNode
 from dds.content.reader import EMPTY_BLOCK, resolve
 from dds.gateway.errors import Refusal
 from dds.gateway.interfaces import Refused
 from dds.primitives.cid import CID, DAG_CBOR, DAG_PB, RAW, codec_of, digest_of
 from dds.primitives.errors import ContentRefused, InputError, NoEntryError
-from dds.primitives.foreign_cid import DAG_JSON, cid_in_text, inline_block, kept_cid, split_cid, why_unkept
+from dds.primitives.foreign_cid import DAG_JSON, cid_in_text, inline_block, is_kept, kept_cid, split_cid, why_unkept
 
 CID_V0_HEAD: Final = b"\x12\x20"
 DATA_CODECS: Final = (DAG_CBOR, DAG_JSON)
@@ -44,7 +45,7 @@ class Step:
 
     @property
     def codec(self) -> int:
-        return split_cid(self.spelled).codec
+        return codec_of(CID(self.spelled)) if is_kept(self.spelled) else split_cid(self.spelled).codec
 
 
 @dataclass(slots=True)
@@ -71,6 +72,7 @@ class Reading:
     def __init__(self, held: ContentHandle, root: Step, refused: Refused, saw: Callable[[CID, Ref, bytes], None]) -> None:
         self.root, self.shelf = held.root, held.shelf
         self._held, self._root, self._refused, self._saw = held, root, refused, saw
+        self._on_path: set[CID] = set()  # checked already; each check costs a system call
 
     def at(self, step: Step) -> Reading:
         """Return a Reading whose paths start at `step`."""
@@ -85,7 +87,7 @@ class Reading:
             ContentRefused: a block is on the denylist. DDSError: fetching failed.
         """
         for ref in refs:
-            if (refused := self._refused(ref.cid)) is not None:
+            if ref.cid not in self._on_path and (refused := self._refused(ref.cid)) is not None:
                 raise ContentRefused(refused[1])
         return await self._held.fetch(refs)
 
@@ -109,7 +111,9 @@ class Reading:
                     raise NoEntryError("a symbolic link on this path points outside the content")
                 steps.pop()
                 continue
-            step = (await self.at(steps[-1]).find([name])).end
+            await self._enter(found := Found([steps[-1]]), name)
+            step = found.end
+            self._check(step.ref.cid)
             target = await self._link_target(step) if rest or is_last_followed else None
             if target is None:
                 steps.append(step)
@@ -128,7 +132,7 @@ class Reading:
             return None
         block = inline_block(step.ref.cid)
         block = (await self.fetch([step.ref]))[0] if block is None else block
-        node = parse_node(step.ref.cid, block) if len(block) <= SYMLINK_BLOCK_BYTES_MAX else None
+        node = parse_for_lookup(step.ref, block) if len(block) <= SYMLINK_BLOCK_BYTES_MAX else None
         return node.target if isinstance(node, SymlinkNode) else None
 
     async def find(self, names: Sequence[bytes]) -> Found:
@@ -186,8 +190,9 @@ class Reading:
         return rest
 
     def _check(self, cid: CID) -> None:
-        if (refused := self._refused(cid)) is not None:
+        if cid not in self._on_path and (refused := self._refused(cid)) is not None:
             raise Refusal(*refused)
+        self._on_path.add(cid)
 
 
 def _step(spelled: bytes, ref: Ref) -> Step:

@@ -11,8 +11,9 @@ from __future__ import annotations
 import base64
 import hashlib
 from collections.abc import Sequence
+from functools import lru_cache
 from itertools import groupby
-from typing import NewType
+from typing import Final, NewType
 
 from dds.primitives.errors import FormatError, InputError
 from dds.primitives.hashing import Buffer
@@ -80,7 +81,14 @@ def cid_from_bytes(raw: bytes) -> CID:
 
 
 def cid_text(cid: CID) -> str:
+    return _recent_text(bytes(cid)) if len(cid) == CID_BYTES else _text(cid)
+
+
+def _text(cid: bytes) -> str:
     return "b" + base64.b32encode(cid).decode().rstrip("=").lower()
+
+
+_recent_text: Final = lru_cache(1024)(_text)  # base32 is pure Python, and a gateway's response spells each CID several times
 
 
 def parse_cid(text: str) -> CID:

@@ -12,6 +12,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import FormatError
 from dds.primitives.ids import FragmentRoot, NodeID, SegmentID
 from dds.primitives.units import KIB, RECORD_BYTES_MAX
+from dds.protocol.read_ahead_plan import Rows
 from dds.wire.rooms import Room
 from dds.wire.segment import (
     ENCODING_TAG,
@@ -42,6 +43,7 @@ class Segment:
     entries: list[IndexEntry] | None = None
     room: Room | None = field(default=None, kw_only=True)  # the blocks derive from it, not from fragments (rooms.py)
     files_read: int = 0  # small files read one at a time (read/read_ahead.py)
+    rows: Rows = field(default_factory=Rows, kw_only=True)
     by_cid: dict[CID, int] = field(default_factory=dict)
     inline: dict[FragmentRoot, tuple[NodeID, bytes]] = field(
         default_factory=dict

@@ -86,8 +86,10 @@ class ContentBlocks:
         too_long = [ref.cid for ref, (_, entry) in zip(refs, places, strict=True) if entry.raw_bytes > ref.bytes_max]
         if too_long:
             raise LongBlockError(too_long)
-        if self._kept.ahead and len(places) == 1 and (block := await self._kept.ahead.block(self._fetcher, *places[0])):
-            return [block]
+        if self._kept.ahead and len(places) == 1:
+            block = await self._kept.ahead.block(self._fetcher, *places[0], self.root.cid, refs[0].tsize or 0)
+            if block is not None:
+                return [block]
         groups: dict[SegmentID, list[int]] = {}
         for at, (segment, _) in enumerate(places):
             groups.setdefault(segment.segment_id, []).append(at)

@@ -54,7 +54,11 @@ class DiskCache:
     def _write_later(self, content: CID, blocks: dict[CID, bytes]) -> None:
         if not blocks or self._is_closed or self._queued_bytes + _size(blocks) > QUEUED_BYTES_MAX:
             return
-        self._queue.append((content, blocks))
+        if not self._queue or self._queue[-1][0] != content:  # each entry costs checks of the denylist and the disk
+            self._queue.append((content, {}))
+        queued = self._queue[-1][1]
+        blocks = {cid: block for cid, block in blocks.items() if cid not in queued}
+        queued.update(blocks)
         self._queued_bytes += _size(blocks)
         self.tidy()
 

@@ -53,7 +53,8 @@ class ContentHandles:
         self.network, self.hints = network, hints
         self.shelf, self.pieces = MemoryCache(), PieceCache()
         self.disk: DiskCache | None = None  # behind the memory cache
-        self.kept = KEPT._replace(ahead=ReadAhead(self.shelf), packs=KnownPacks())
+        self.ahead = ReadAhead(self.shelf)
+        self.kept = KEPT._replace(ahead=self.ahead, packs=KnownPacks())
         self.under_way: set[asyncio.Task[None]] = set()  # read-ahead tasks, whose streams may be abandoned
         self.is_closed = False
         self._held: dict[CID, ContentHandle] = {}  # most recently used last
@@ -139,6 +140,7 @@ class ContentHandle:
 
     async def _cached(self, fetch: Fetch, refs: Sequence[Ref]) -> list[bytes]:
         disk = self._held.disk
+        fetch = partial(self._held.ahead.fetch, self.root.cid, fetch)
         return await fetch(refs) if disk is None else (await disk.fetch(self.root.cid, refs, fetch))[0]
 
     async def _from_sources(self, refs: Sequence[Ref]) -> list[bytes]:

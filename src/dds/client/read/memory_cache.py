@@ -34,6 +34,9 @@ class MemoryCache:
         """Whether the block is cached or being fetched."""
         return cid in self._blocks or cid in self._in_flight or cid in self._pinned
 
+    def holds(self, cid: CID) -> bool:
+        return cid in self._blocks
+
     def take_in_hand(self, cid: CID, block: bytes) -> None:
         """Pin the block that a stream is at while its reader is busy, so that other streams can share it."""
         self._pinned[cid] = self._pinned.get(cid, (0, block))[0] + 1, block
@@ -45,6 +48,8 @@ class MemoryCache:
 
     async def fetch(self, refs: Sequence[Ref], fetch: Fetch) -> list[bytes]:
         """Return the blocks in order, using `fetch` for cache misses. Raises whatever `fetch` raises."""
+        if len(refs) == 1 and (block := self._take(refs[0].cid)) is not None:
+            return [block]
         got: dict[CID, bytes] = {}
         while True:
             got |= {ref.cid: block for ref in refs if ref.cid not in got and (block := self._take(ref.cid)) is not None}

@@ -23,10 +23,11 @@ from dds.client.read.paths import check_readable, find_path, split_path
 from dds.client.results import Entry
 from dds.content.block import Ref
 from dds.content.events import Data, OpenDirectory, OpenFile, Symlink
-from dds.content.reader import Window, list_directory, read_file
-from dds.primitives.cid import CID
+from dds.content.reader import EMPTY_BLOCK, Window, list_directory, read_file
+from dds.primitives.cid import CID, RAW, codec_of
 from dds.primitives.errors import DDSError, FormatError, InputError
-from dds.primitives.units import MIB
+from dds.primitives.foreign_cid import is_kept
+from dds.primitives.units import KIB, MIB
 from dds.runtime.tasks import cancel_all
 
 log = logging.getLogger(__name__)
@@ -34,6 +35,7 @@ log = logging.getLogger(__name__)
 AHEAD_BYTES_MAX: Final = 20 * MIB  # two full stripes of whole chunks
 AHEAD_BYTES_FIRST: Final = 2 * MIB
 AHEAD_PAUSE_BLOCKS: Final = 16  # blocks without read-ahead after a prefetched one was evicted, since the cache is contended
+UNPINNED_BYTES_MAX: Final = 128 * KIB  # slow readers need not share so small a block
 BLOCK_BY_BLOCK: Final = Window(bytes_max=1, requests_max=1)
 LIST_WINDOW: Final = Window(bytes_max=4 * MIB, requests_max=64)
 
@@ -71,6 +73,10 @@ class OpenedContent:
             NotFoundError, UnavailableError: the next block is unavailable.
         """
         window = self._checked(start, stop)
+        if _is_one_block(self.cid) and self.size <= UNPINNED_BYTES_MAX:
+            if window[0] < window[1]:
+                yield (await self._held.fetch([self.ref]))[0][window[0] : window[1]]
+            return
         if sure is None:
             sure = AHEAD_BYTES_FIRST if stop is None else window[1] - window[0]
         ahead = _Ahead(self._held, self.ref, window, sure)
@@ -205,6 +211,8 @@ async def open_content(held: ReadableContent, path: str) -> OpenedContent:
 
 async def open_ref(held: ReadableContent, ref: Ref, path: str) -> OpenedContent:
     """Open `path`, which is already resolved to `ref`. Raises as `open_content`."""
+    if _is_one_block(ref.cid):
+        return OpenedContent(held, ref, path, "file", len((await held.fetch([ref]))[0]))
     check_readable(ref.cid)
     async with contextlib.aclosing(drive(list_directory(ref, BLOCK_BY_BLOCK), held.fetch)) as events:
         async for event in events:
@@ -218,6 +226,11 @@ async def open_ref(held: ReadableContent, ref: Ref, path: str) -> OpenedContent:
                 case _:
                     break
     raise FormatError("the block cannot be interpreted")
+
+
+def _is_one_block(cid: CID) -> bool:
+    """Whether it is a file with nothing to parse or traverse."""
+    return is_kept(cid) and codec_of(cid) == RAW and cid != EMPTY_BLOCK
 
 
 Held = ReadableContent  # released name

@@ -71,9 +71,12 @@ class HomeCache:
         allowed = {cid: block for cid, block in blocks.items() if cid not in denied and content not in denied}
         try:
             if allowed and (cache := self._writable()) is not None:
+                room_bytes = self._ops.free_bytes(self._root) - FREE_BYTES_MIN
                 for cid, block in allowed.items():
-                    if self._ops.free_bytes(self._root) - len(block) >= FREE_BYTES_MIN:
-                        cache.put(cid, block, is_verified=True)
+                    if len(block) <= room_bytes and cache.put(cid, block, is_verified=True):
+                        room_bytes -= len(block)
+                if (latest := self._denied.current()) is not denied:  # the list has changed during a long batch
+                    cache.drop({cid for cid in allowed if cid in latest or content in latest})
         except (OSError, StorageError) as error:
             _log.debug("cannot write to the disk cache: %s", error)
             self.close()
