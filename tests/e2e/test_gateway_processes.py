@@ -1,4 +1,4 @@
-"""`dds gateway run` with workers, through a restart and a stop; and `dds gateway import`."""
+"""`dds gateway run` with workers and sockets; restarts and reloads of every server; and `dds gateway import`."""
 
 import http.client
 import json
@@ -7,16 +7,19 @@ import signal
 import socket
 import subprocess
 import tempfile
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
+from dataclasses import replace
 
 import psutil
 import pytest
 
 from dds.gateway.page.token import make_token
-from dds.runtime.processes import wait_until_paused
-from dds.storage.homes.home import Home
+from dds.runtime.processes import find, terminate, wait_until_paused
+from dds.storage.homes.home import Home, load_node_config, write_node_config
 from tests.e2e.devnet_cli import COMMAND, running_devnet, wait_until
+from tests.e2e.test_s3_backups import serving, with_key_of
 from tests.integration.gateway.test_public_gateway import photo
 from tests.integration.gateway.test_uploads import FIRST, SECOND, digest
 from tests.support.patience import HANG_S
@@ -204,6 +207,8 @@ def test_workers_serve_uploads_and_deletions_through_a_restart_and_a_stop(dds):
                 with connect(port) as connection:
                     assert ask(connection, "GET", f"/{digest(film)}", Range="bytes=0-3") == (206, film[:4])
         assert json.loads(restarted.result())["port"] == port
+        wait_until(lambda: "dds.runtime.stand_in" in psutil.Process(process.pid).cmdline())
+        (successor,) = psutil.Process(process.pid).children()
 
         def interrupted():
             yield late[:70_000]
@@ -214,10 +219,131 @@ def test_workers_serve_uploads_and_deletions_through_a_restart_and_a_stop(dds):
             )
             yield late[70_000:]
 
-        with at_the_worker(port, process) as (connection, worker):
+        with at_the_worker(port, successor) as (connection, worker):
             assert ask(connection, "PUT", "/upload", interrupted(), **FIRST.token("upload", digest(late)))[0] == 201
-        process.wait(HANG_S)
+        assert process.wait(HANG_S) == 143
         assert not worker.is_running()
+
+
+@contextmanager
+def writing(write):
+    """Call `write` with one number after the other until the block ends. Yields those that it has finished."""
+    done, stop = [], threading.Event()
+
+    def repeat():
+        while not stop.wait(0.2):
+            write(len(done))
+            done.append(len(done))
+
+    with ThreadPoolExecutor() as pool:
+        running = pool.submit(repeat)
+        try:
+            yield done
+        finally:
+            stop.set()
+        running.result()
+
+
+def once(port, method, path, body=None, **headers):
+    with connect(port) as connection:
+        return ask(connection, method, path, body, **headers)
+
+
+def upload(port, data):
+    assert once(port, "PUT", "/upload", data, **FIRST.token("upload", digest(data)))[0] == 201
+
+
+def name_of(port):
+    return json.loads(once(port, "GET", "/page/about")[1])["name"]
+
+
+def test_a_reload_waits_for_no_paused_video_and_loses_no_upload(dds, tmp_path):
+    host = with_key_of(dds, tmp_path / "home")
+    film, gone, file = photo(30, 9_000_000), photo(31), host.home / "gateway.toml"
+    with gateway(host, "--key-rate", 9999) as (port, process), connect(port) as viewer, connect(port) as kept_alive:
+        file.write_text("name = [")
+        process.send_signal(signal.SIGHUP)
+        assert any(b"not reloaded" in line for line in process.stderr)
+        upload(port, film)
+        upload(port, gone)
+        assert ask(kept_alive, "GET", f"/{digest(gone)}") == (200, gone)
+        viewer.request("GET", f"/{digest(film)}")
+        paused = viewer.getresponse()
+        with writing(lambda at: upload(port, photo(100 + at, 100))) as done:
+            file.write_text('name = "second"')
+            process.send_signal(signal.SIGHUP)
+            assert process.stdout.readline() and name_of(port) == "second"
+            assert once(port, "DELETE", f"/{digest(gone)}", **FIRST.token("delete", digest(gone)))[0] == 200
+            assert ask(kept_alive, "GET", f"/{digest(gone)}")[0] == 404, "the predecessor had it in its cache"
+            assert paused.read() == film
+            process.stdout.close()  # as when a terminal hangs up
+            file.write_text('name = "third"')
+            process.send_signal(signal.SIGHUP)
+            wait_until(lambda: name_of(port) == "third")
+        listed = {each["sha256"] for each in json.loads(once(port, "GET", f"/list/{FIRST.key}")[1])}
+        assert done and listed >= {digest(photo(100 + at, 100)) for at in done}
+        process.kill()
+        process.stderr.read()  # until every successor has ended too
+
+
+def test_an_s3_server_restarts_between_writes_and_finishes_its_downloads(dds):
+    film = photo(40, 9_000_000)
+    with serving(dds) as server:
+        s3 = server.boto()
+        s3.create_bucket(Bucket="films")
+        s3.put_object(Bucket="films", Key="film", Body=film)
+        paused = s3.get_object(Bucket="films", Key="film")["Body"]
+        with writing(lambda at: s3.put_object(Bucket="films", Key=str(at), Body=b"x")) as done:
+            server.process.send_signal(signal.SIGHUP)
+            assert any(b"endpoint" in line for line in server.process.stdout)
+        assert s3.list_objects_v2(Bucket="films")["KeyCount"] == len(done) + 1
+        assert paused.read() == film
+        server.process.terminate()
+        assert server.process.wait(HANG_S) == 143
+
+
+def hang_up(pid, log, awaited):
+    """Return the next line of the log with that event."""
+    start = log.stat().st_size
+
+    def found():
+        return [line for line in log.read_bytes()[start:].splitlines() if f'"event": "{awaited}'.encode() in line]
+
+    os.kill(pid, signal.SIGHUP)
+    return json.loads(wait_until(found)[0])
+
+
+def test_a_daemon_reloads_its_settings_and_its_gateway_s_or_keeps_the_old_ones(dds, tmp_path):
+    host = with_key_of(dds, tmp_path / "home")
+    node, file = Home.open(host.home).node, host.home / "gateway.toml"
+    pid = host.json("daemon", "start")["pid"]
+    try:
+        config = load_node_config(node.config_file)
+        with socket.create_server(("127.0.0.1", 0)) as taken:
+            write_node_config(node.config_file, replace(config, port=taken.getsockname()[1]))
+            assert hang_up(pid, node.log_file, "ready")["address"].endswith(f":{config.port}")
+        file.write_text('port = 0\nuploads = "anyone"')
+        write_node_config(node.config_file, replace(config, roles=(*config.roles, "gateway")))
+        port = hang_up(pid, node.log_file, "gateway serves")["port"]
+        file.write_text('port = 0\nuploads = "anyone"\nname = "new"')
+        assert hang_up(pid, node.log_file, "gateway serves")["port"] == port
+        for broken in file, node.config_file:
+            before = broken.read_text()
+            broken.write_text("[")
+            assert broken.name in str(hang_up(pid, node.log_file, "not reloaded"))
+            broken.write_text(before)
+        assert name_of(port) == "new"
+        upload(port, photo(50, 100))
+    finally:
+        terminate([psutil.Process(pid)], grace_s=HANG_S)
+
+
+def test_a_ledger_host_names_the_settings_that_need_a_restart(dds):
+    (file,) = dds.home.rglob("ledger.toml")
+    before, pid = file.read_text(), find([file.parent])[file.parent].pid
+    file.write_text('program = "other"\n' + before)
+    assert hang_up(pid, file.with_name("ledger.log"), "reloaded")["needs_restart"] == ["program"]
+    file.write_text(before)
 
 
 def test_another_server_s_folder_is_imported_with_its_owners(dds, tmp_path):

@@ -30,8 +30,9 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.units import KIB
 from dds.runtime.file_streams import FileStreams
+from dds.runtime.handover import Gate, Restarting
 from dds.runtime.logs import event
-from dds.runtime.proxies import Proxies
+from dds.runtime.proxies import Proxies, peer_of
 from dds.runtime.relay import Relay
 from dds.storage.disk.clock import wall_clock_ms
 
@@ -79,6 +80,8 @@ class Front:
         self._requests_max, self._streams_max, self._held_max = requests_max, streams_max, HELD_MAX
         self._kept, self._files = ResponseCache(), FileStreams()
         self._under_way = self._streams = self._held = self._whole = 0
+        self.gate = Gate()
+        self.gate.drop_cache = board.announce
         self.now_ms: Callable[[], int] = wall_clock_ms
         self.on_hit: Callable[[CID], None] = lambda block: None  # of a body in the disk cache
 
@@ -109,7 +112,12 @@ class Front:
                 key = Request(request.raw_path, host, header_of(request, "Accept"), self._revision(), gzip)
                 if (hit := self._cached(key)) is not None:
                     return await self._send(request, *hit), True
-            return await self.respond(request, key), False
+            found = await self.gate.answer(request, lambda: self.respond(request, key))
+            if isinstance(found, Relay):
+                found = await self._relay(found, _without_waiting(request), None)
+            return found, False
+        except Restarting as error:
+            return error_response(request, Refusal(503, error.message, error.hint or "")), False
         finally:
             self._under_way -= 1
 
@@ -226,6 +234,13 @@ class _StallTimer:
     def __exit__(self, *_: object) -> None:
         if self._timer is not None:
             self._timer.cancel()
+
+
+def _without_waiting(request: web.BaseRequest) -> web.BaseRequest:
+    """A wait for a name's next record would outlast this process, so its reader is answered now and asks again."""
+    if not (request.path.startswith("/routing/v1/ipns/") and "after" in request.query):
+        return request
+    return request.clone(rel_url=request.rel_url.update_query(wait="0"), remote=peer_of(request))
 
 
 def _headers_of(found: Answer) -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""A gateway's further processes (`--workers`), and its restart in place. Linux and macOS only.
+"""A gateway's further processes (`--workers`). Linux and macOS only.
 
 Workers accept connections on the main process's port, and answer from a response cache of their own and the shared disk cache.
 They pass every other request to the main process, so that one process has the key, pays, and writes. They end with it.
@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import signal
 import socket
 import sys
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager, nullcontext, suppress
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import Final
 
 import msgspec
 from aiohttp import web
@@ -31,8 +30,8 @@ from dds.runtime.proxies import Proxies
 from dds.runtime.relay import Relay, receiving
 from dds.storage.node_state.denylist import DenylistFile
 
+HANDED_OVER: Final = b"1"  # on a worker's standard input, whose end stops it
 RESPAWN_S: Final = 1.0
-FIRST_FD: Final = 3  # of the sockets that systemd passes on
 
 
 class Orders(msgspec.Struct):
@@ -54,9 +53,11 @@ class Workers:
     def __init__(self, orders: Orders) -> None:
         self._orders, self._stopping = orders, asyncio.Event()
         self._pipes: dict[int, asyncio.StreamWriter] = {}
+        self._port = SharedPort()
         self.tasks: list[asyncio.Task[None]] = []
 
     def start(self, count: int, port: SharedPort) -> None:
+        self._port = port
         self._orders.port_fds = [each.fileno() for each in port.sockets]
         self.tasks = [asyncio.create_task(self._keep_running(number)) for number in range(1, count)]
 
@@ -64,6 +65,8 @@ class Workers:
         """They finish their requests, and exit."""
         self._stopping.set()
         for pipe in self._pipes.values():
+            if self._port.is_handed_over and not pipe.is_closing():
+                pipe.write(HANDED_OVER)
             pipe.close()
 
     async def _keep_running(self, number: int) -> None:
@@ -110,41 +113,15 @@ class _Worker(Front):
 
 
 async def _work(orders: Orders) -> None:
-    port = SharedPort([socket.socket(fileno=fd) for fd in orders.port_fds], stays_open=True)
+    port = SharedPort([socket.socket(fileno=fd) for fd in orders.port_fds])
     async with listening(_Worker(orders).handle, "", (), orders.drain_s, port):
-        for each in port.sockets:
-            each.close()
-        await asyncio.to_thread(sys.stdin.buffer.read)
-
-
-def inherited_port() -> SharedPort:
-    """The sockets from systemd's socket activation or from `restart`, if any."""
-    count, is_ours = os.environ.pop("LISTEN_FDS", ""), os.environ.pop("LISTEN_PID", "") == str(os.getpid())
-    sockets = [socket.socket(fileno=FIRST_FD + at) for at in range(int(count) if is_ours and count.isdecimal() else 0)]
-    for each in sockets:
-        each.set_inheritable(False)
-    return SharedPort(sockets)
-
-
-def on_restart_signal(callback: Callable[[], object]) -> None:
-    asyncio.get_running_loop().add_signal_handler(signal.SIGUSR2, callback)
-
-
-def restart(port: SharedPort) -> NoReturn:
-    """Run this command again in this process, as the release that is installed now."""
-    signal.signal(signal.SIGUSR2, signal.SIG_IGN)  # until it serves
-    for number, fd in enumerate(sorted(each.detach() for each in port.sockets), FIRST_FD):
-        os.dup2(fd, number)
-        os.set_inheritable(number, True)
-    environment = {**os.environ, "LISTEN_PID": str(os.getpid()), "LISTEN_FDS": str(len(port.sockets))}
-    with suppress(OSError):
-        sys.stdout.flush()
-    command = python_command("dds.apps.cli.main", *sys.argv[1:])
-    os.execve(command[0], command, environment)  # noqa: S606 - this program
+        port.close()
+        port.is_handed_over = await asyncio.to_thread(sys.stdin.buffer.read) == HANDED_OVER
 
 
 def main(orders: Orders) -> None:
-    signal.signal(signal.SIGTERM, signal.SIG_IGN)  # systemd signals every process, and the main one then stops this one
+    for number in (signal.SIGTERM, signal.SIGHUP, signal.SIGUSR2):  # if every process gets one, the main one acts
+        signal.signal(number, signal.SIG_IGN)
     log = logging_to_file(Path(f"{orders.request_log}.worker-{orders.number}"), REQUESTS_LOG)
     with log if orders.request_log else nullcontext(), asyncio.Runner(loop_factory=platforms.new_event_loop) as runner:
         runner.run(_work(orders))

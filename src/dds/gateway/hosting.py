@@ -7,7 +7,7 @@ import logging
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Final, NoReturn
@@ -45,9 +45,11 @@ from dds.primitives.ipns_names import ed25519_key
 from dds.primitives.keys import SigningKey
 from dds.protocol._references import Role
 from dds.protocol.uploads import REFUSED_KEYS, STORE_NAME, Blob, Policy
-from dds.runtime.http_server import SharedPort, listening
+from dds.runtime.handover import Gate, Predecessor, Reopen
+from dds.runtime.http_server import DRAIN_S, SharedPort, listening
 from dds.runtime.logs import TOLD, logging_to_file
 from dds.runtime.proxies import LOOPBACK, Proxies
+from dds.runtime.relay import receiving
 from dds.runtime.tasks import cancel_all, within
 from dds.storage.homes.catalog_mode import catalog_mode
 from dds.storage.homes.home import Home
@@ -80,6 +82,7 @@ class Settings:
     port: SharedPort | None = None
     reads_on_demand: bool = False  # the owners of uploads; lookups through `Hosted.keeper` then need `with_rows`
     publishers: Sequence[str] = ()  # accounts and sites' addresses that are served in spite of `only_own`
+    predecessor: Predecessor | None = None  # the running gateway that this one replaces
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +92,7 @@ class Hosted:
     subscriptions: Subscriptions
     background: Sequence[asyncio.Task[NoReturn]]
     contents: Admission | None = None
+    gate: Gate = field(default_factory=Gate)
 
     async def supervise(self) -> NoReturn:
         """Raises as `Keeper.run`. Cancelling this leaves the work running, for the requests in progress."""
@@ -148,6 +152,11 @@ async def host_gateway(client: ClientSession, home: Home, settings: Settings) ->
             workers = await stack.enter_async_context(
                 working(gateway.handle_forwarded, Orders(board_fd, *files, settings.drain_s))
             )
+        predecessor = settings.predecessor
+        start = partial(_start, client, admission, predecessor, keeper and _Writing(keeper, background, gateway.gate))
+        inner = "" if predecessor is None else await stack.enter_async_context(receiving(gateway.handle_forwarded, DRAIN_S))
+        if predecessor is not None and shared is not None and shared.sockets:
+            await start()  # the predecessor accepts the connections meanwhile
         port = await stack.enter_async_context(
             listening(gateway.handle, settings.host, settings.ports, settings.drain_s, shared)
         )
@@ -155,18 +164,59 @@ async def host_gateway(client: ClientSession, home: Home, settings: Settings) ->
         if workers is not None and shared is not None:
             workers.start(settings.workers, shared)
             stack.callback(workers.stop)
-        await client.network.dht()  # join now, so that the first reader does not wait
-        await client.network.connections.open()
-        if keeper is not None:
-            background.append(keeping := asyncio.create_task(keeper.run()))
-            await keeper.tried.wait()
-            if keeping.done():
-                keeping.result()
-        if (keeper is None or keeper.current is None) and catalog_mode(home).is_on:
-            await _read_takedowns(client, admission)
-        admission.is_ready.set()
+        if not admission.is_ready.is_set():
+            await start()
         await stack.enter_async_context(watching(client))
-        yield Hosted(port, keeper, subscriptions, background, admission)
+        if predecessor is not None:
+            await predecessor.relieve(inner)
+        yield Hosted(port, keeper, subscriptions, background, admission, gateway.gate)
+
+
+class _Writing:
+    """Runs the keeper as one of the `background` tasks, except while a successor takes over."""
+
+    def __init__(self, keeper: Keeper, background: list[asyncio.Task[NoReturn]], gate: Gate) -> None:
+        self.keeper = keeper
+        self._background = background
+        self._gate = gate
+
+    async def start(self) -> None:
+        self.keeper.tried.clear()
+        self._background.append(task := asyncio.create_task(self.keeper.run()))
+        await self.keeper.tried.wait()
+        if task.done():
+            self._background.remove(task)
+            task.result()
+        self._gate.close_store = partial(self._stop, task)
+
+    async def _stop(self, task: asyncio.Task[NoReturn]) -> Reopen | None:
+        if task.done():  # another gateway has the uploads, and a failed reload must not take them back
+            return None
+        self._background.remove(task)
+        await _stop(self.keeper, [task])
+        return self._start_again
+
+    async def _start_again(self) -> None:
+        try:
+            await self.start()
+        except DDSError as error:
+            logging.getLogger(TOLD).error("this gateway now serves only reads: %s", error.message)
+
+
+async def _start(
+    client: ClientSession, admission: Admission, predecessor: Predecessor | None, writing: _Writing | None
+) -> None:
+    await client.network.dht()  # join now, so that the first reader does not wait
+    await client.network.connections.open()
+    if writing is not None:
+        if predecessor is not None:
+            await predecessor.release()  # first, or taking over would fail its uploads in progress
+        await writing.start()
+    if (writing is None or writing.keeper.current is None) and catalog_mode(client.home).is_on:
+        await _read_takedowns(client, admission)
+    if writing is None and predecessor is not None:
+        await predecessor.release()
+    admission.is_ready.set()
 
 
 async def _read_takedowns(client: ClientSession, admission: Admission) -> None:

@@ -12,8 +12,10 @@ import argparse
 import asyncio
 import logging
 import os
+import signal
 import sys
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from datetime import date
 from functools import cache
 from importlib import import_module
@@ -24,9 +26,10 @@ from dds.primitives.errors import ConfigError, DDSError, InputError
 from dds.primitives.text import printable
 from dds.runtime.generated_code import cached_until_ready
 from dds.runtime.loading import loading_modules
-from dds.runtime.logs import event, log_to_file, stop_logging
+from dds.runtime.logs import DaemonLog, event
 from dds.runtime.ready import announce
-from dds.runtime.signals import stop_requests
+from dds.runtime.reloading import changed_keys, reloading
+from dds.runtime.signals import reload_requests, stop_requests
 from dds.runtime.tasks import cancel_all
 
 if TYPE_CHECKING:
@@ -57,6 +60,7 @@ def serve(root: Path, ready: Callable[[], None], *, today: date | None = None) -
     from dds.storage.homes.home import private_directory
     from dds.storage.ledger_state.ledger_home import LedgerHome
 
+    reloads = reload_requests(signal.SIGHUP)
     try:
         home = LedgerHome(private_directory(root))
         home.config()
@@ -64,30 +68,42 @@ def serve(root: Path, ready: Callable[[], None], *, today: date | None = None) -
         import uvloop
 
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            runner.run(run_ledger(home, ready=ready, today=today))
+            runner.run(run_ledger(home, ready=ready, today=today, reloads=reloads))
     except DDSError as error:
         print(printable(f"dds: {error.message}" + (f"; hint: {error.hint}" if error.hint else "")), file=sys.stderr)
         return 2 if isinstance(error, ConfigError | InputError) else 1
     return 0
 
 
-async def run_ledger(home: LedgerHome, *, ready: Callable[[], None], today: date | None = None) -> None:
+async def run_ledger(
+    home: LedgerHome, *, ready: Callable[[], None], today: date | None = None, reloads: asyncio.Event | None = None
+) -> None:
     """Serve until SIGTERM or SIGINT; a second signal ends the process at once.
 
     Raises:
         ConfigError: a configuration, key, genesis, port, clock or ledger that cannot be used.
         StorageError, UnavailableError: the disk failed, or the engine's other parts are not there.
     """
-    log = log_to_file(home.log_file, home.config().log_level)
+    first = home.config()
+    log = DaemonLog(home.log_file, first.log_level)
+
+    def reload() -> None:
+        """It never restarts: hosts that all get the signal would stop the ledger together."""
+        config = home.config()
+        log.reopen(config.log_level)
+        waiting = changed_keys(replace(first, log_level=config.log_level, port=first.port or config.port), config)
+        event(_log, logging.WARNING if waiting else logging.INFO, "reloaded", needs_restart=waiting)
+
     try:
         with stop_requests() as asked:
-            await _run_until(asked, home, cache(ready), today)  # a member may restart; its parent is notified once
+            async with reloading(reloads, reload, _log):
+                await _run_until(asked, home, cache(ready), today)  # a member may restart; its parent is notified once
         event(_log, logging.INFO, "stopped")
     except BaseException as error:
         event(_log, logging.ERROR, "ledger failed", error=error)
         raise
     finally:
-        stop_logging(log)
+        log.close()
 
 
 async def _run_until(asked: asyncio.Event, home: LedgerHome, ready: Callable[[], None], today: date | None) -> None:

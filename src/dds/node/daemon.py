@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import signal
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
@@ -45,6 +46,10 @@ def serve(root: Path, ready: Callable[[], None]) -> int:
         with loading():
             import asyncio
 
+            from dds.runtime.signals import reload_requests
+
+            reloads = reload_requests(signal.SIGHUP)  # before the slow imports
+
             import uvloop
 
             from dds.node.node import run_node
@@ -54,7 +59,7 @@ def serve(root: Path, ready: Callable[[], None]) -> int:
         keep_freed_memory()
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.get_loop().set_default_executor(LoopThreads("node"))
-            runner.run(run_node(config, root, ready=ready))
+            runner.run(run_node(config, root, ready=ready, reloads=reloads))
     except DDSError as error:
         print(printable(f"dds: {error.message}" + (f"; hint: {error.hint}" if error.hint else "")), file=sys.stderr)
         return 2 if isinstance(error, ConfigError | InputError) else 1

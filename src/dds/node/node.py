@@ -20,7 +20,8 @@ import time
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Executor
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
+from functools import cache, partial
 from pathlib import Path
 from typing import Final
 
@@ -49,8 +50,9 @@ from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import MIB
 from dds.protocol.peers import PeerTable
-from dds.runtime.logs import event, log_to_file, stop_logging
+from dds.runtime.logs import DaemonLog, event
 from dds.runtime.metrics import Registry
+from dds.runtime.reloading import NOT_RELOADED, changed_keys, reloading
 from dds.runtime.signals import stop_requests
 from dds.runtime.tasks import cancel_all
 from dds.runtime.threads import LoopThreads
@@ -89,24 +91,29 @@ STORE_THREADS: Final = 4
 MEMORY_BYTES_MIN: Final = 16 * MIB  # room for two of the largest requests
 FREE_STEP_BYTES: Final = 64 * MIB  # the published free space is rounded down to this, so that records change seldom
 ANNOUNCING: Final = AnnouncerConfig(puts_per_s_max=10, first_after_s=5.0)
+# Keys of node.toml that start so apply while the node runs.
+LIVE_KEYS: Final = (
+    "advertised", "alert_", "capacity_bytes", "gateway_", "heartbeat_url", "log_level", "monthly_traffic_bytes", "rebalance",
+    "traffic_reset_day",
+)  # fmt: skip
 
 _log: Final = logging.getLogger("dds.node")
 
 
-async def run_node(config: NodeConfig, home: Path, *, ready: Callable[[], None]) -> None:
+async def run_node(config: NodeConfig, home: Path, *, ready: Callable[[], None], reloads: asyncio.Event | None = None) -> None:
     """Run the node in `home` until SIGTERM or SIGINT; a second signal ends the process at once.
 
-    `ready` is called once everything is up. Returns after a clean stop.
+    `ready` is called once everything is up. `reloads` is set on SIGHUP. Returns after a clean stop.
 
     Raises:
         ConfigError: a configuration, key, port or store that cannot be used.
         StorageError: the disk failed while the store was opened, or went away.
     """
     files = NodeHome(private_directory(home))
-    log = log_to_file(files.log_file, config.log_level)
+    log = DaemonLog(files.log_file, config.log_level)
     try:
         with stop_requests() as asked:
-            await _serve(config, files, asked, ready)
+            await _Runs(files, log, asked, reloads, cache(ready)).serve(config)
         event(_log, logging.INFO, "stopped")
     except BaseException as error:
         event(_log, logging.ERROR, "node failed", error=error)
@@ -114,22 +121,64 @@ async def run_node(config: NodeConfig, home: Path, *, ready: Callable[[], None])
             await tell_failure(config, files, error)
         raise
     finally:
-        stop_logging(log)
+        log.close()
 
 
-async def _serve(config: NodeConfig, files: NodeHome, asked: asyncio.Event, ready: Callable[[], None]) -> None:
-    try:
-        async with open_node(config, files) as node:
-            node.say_ready()
-            ready()
-            await serve_until(asked, node.store)
-            event(_log, logging.INFO, "stopping", node=id_text(node.node_id))
-        return
-    except DiskMissingError as error:
-        if not await asyncio.to_thread(journal_copies, files):
-            raise
+@dataclass(slots=True)
+class _Runs:
+    """Runs a node, and starts it again in this process when it loses a disk or a reload needs that."""
+
+    files: NodeHome
+    log: DaemonLog
+    stop: asyncio.Event
+    reloads: asyncio.Event | None
+    ready: Callable[[], None]
+    restart: asyncio.Event = field(default_factory=asyncio.Event)
+    wanted: NodeConfig | None = None  # after the restart
+    proven: NodeConfig | None = None  # what ran before it, until the node has started with `wanted`
+
+    async def serve(self, config: NodeConfig) -> None:
+        while True:
+            try:
+                await self._run(config)
+                if self.stop.is_set() or self.wanted is None:
+                    return
+                config = self.wanted
+            except DDSError as error:
+                config = await self._after(error)
+
+    async def _after(self, error: DDSError) -> NodeConfig:
+        """Return the configuration to go on with, or raise the error."""
+        if (proven := self.proven) is not None:
+            event(_log, logging.ERROR, NOT_RELOADED, error=error)
+            self.proven = None
+            return proven
+        if not (isinstance(error, DiskMissingError) and await asyncio.to_thread(journal_copies, self.files)):
+            raise error
         event(_log, logging.ERROR, "restarting on the other disks", error=error)
-    await _serve(load_node_config(files.config_file), files, asked, lambda: None)
+        return load_node_config(self.files.config_file)
+
+    async def _run(self, config: NodeConfig) -> None:
+        self.restart.clear()
+        async with open_node(config, self.files) as node, reloading(self.reloads, partial(self._reload, node), _log):
+            self.proven = None
+            node.say_ready()
+            self.ready()
+            await serve_until(self.stop, node.store, self.restart)
+            event(_log, logging.INFO, "stopping", node=id_text(node.node_id))
+
+    def _reload(self, node: Node) -> None:
+        config = load_node_config(self.files.config_file)
+        _check_config(config, self.files)
+        self.log.reopen(config.log_level)
+        if keys := [each for each in changed_keys(node.config, config) if not each.startswith(LIVE_KEYS)]:
+            event(_log, logging.WARNING, "restarting for changed settings", keys=keys)
+            self.wanted = config
+            self.proven = replace(config, **{each: getattr(node.config, each) for each in keys})
+            self.restart.set()
+        else:
+            node.reload(config)
+            event(_log, logging.INFO, "reloaded")
 
 
 @asynccontextmanager
@@ -322,6 +371,10 @@ class Node:
         return Response(
             body=msgspec.json.encode([each.status for each in self.workers.values()]), content_type="application/json"
         )
+
+    def reload(self, config: NodeConfig) -> None:
+        for part in self._parts:
+            part.reload(config)
 
     def say_ready(self) -> None:
         """Write state.json and report readiness in /healthz."""

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import ClassVar
 
 from dds.runtime.workers import Worker
+from dds.storage.homes.home import NodeConfig
 from dds.transport.routes import Route
 
 Job = Callable[[], Awaitable[None]]  # released name
@@ -34,6 +35,9 @@ class Part:
 
     async def stop(self) -> None:
         """Called after its workers have stopped, even if `start` failed or was never called."""
+
+    def reload(self, config: NodeConfig) -> None:
+        """Called after SIGHUP, with node.toml as it is now."""
 
     def jobs(self) -> Mapping[str, Worker]:
         """Its background workers, by name. Called once, after `start`."""

@@ -37,7 +37,20 @@ class SharedPort:
     """Listening sockets that other processes use too. If there are none yet, `listening` adds those that it binds."""
 
     sockets: list[socket.socket] = field(default_factory=list)
-    stays_open: bool = False  # after the server has stopped: connections then wait for its successor
+    is_handed_over: bool = False  # a successor accepts the connections now
+    bound_for: tuple[str, tuple[int, ...]] | None = None  # the host and ports asked for; None if systemd bound them
+
+    def copy_for(self, host: str, ports: Sequence[int]) -> SharedPort:
+        """For a successor. It has no sockets if that is to listen elsewhere."""
+        if self.bound_for not in (None, (host, tuple(ports))):
+            assert self.bound_for is not None
+            if (self.bound_for[0], self.sockets[0].getsockname()[1]) != (host, ports[0]):
+                return SharedPort()
+        return SharedPort([each.dup() for each in self.sockets], bound_for=self.bound_for)
+
+    def close(self) -> None:
+        for each in self.sockets:
+            each.close()
 
 
 @asynccontextmanager
@@ -77,17 +90,18 @@ async def listening(
             listeners.append(await _bound(server, host, ports))
             if shared is not None:
                 shared.sockets = [socket.socket(fileno=os.dup(each.fileno())) for each in listeners[0].sockets]
+                shared.bound_for = host, tuple(ports)
         yield address[1] if isinstance(address := listeners[0].sockets[0].getsockname(), tuple) else 0
     finally:
         try:
             for listener in listeners:
                 listener.close()
             requests.is_draining = True
-            if shared is not None and shared.stays_open:
-                await asyncio.sleep(HANDOVER_S)
-            elif shared is not None:
-                for each in shared.sockets:
-                    each.close()
+            if shared is not None:
+                shared.close()
+                if shared.is_handed_over:
+                    drain_s = max(drain_s, DRAIN_S)  # nobody waits for it
+                    await asyncio.sleep(HANDOVER_S)
             await requests.drain(drain_s)
         finally:
             await runner.cleanup()

@@ -100,12 +100,32 @@ def stop_logging(handler: logging.Handler, logger: str = _ROOT) -> None:
 @contextmanager
 def logging_to_file(path: Path, logger: str) -> Iterator[None]:
     """Send one logger's events to `path`. Raises as `log_to_file`."""
-    level, handler = logging.getLogger(logger).level, log_to_file(path, "info", logger)
+    found = logging.getLogger(logger)
+    handler = log_to_file(path, "info", logger)
+    handler.addFilter(lambda record: found.handlers[-1] is handler)  # during a reload a node's gateway has two
     try:
         yield
     finally:
         stop_logging(handler, logger)
-        logging.getLogger(logger).setLevel(level)
+        if not found.handlers:
+            found.setLevel(logging.NOTSET)
+
+
+class DaemonLog:
+    """Raises as `log_to_file`."""
+
+    def __init__(self, path: Path, level: str) -> None:
+        self._path = path
+        self._handler = log_to_file(path, level)
+
+    def reopen(self, level: str) -> None:
+        """Another program may have rotated the file."""
+        opened = log_to_file(self._path, level)
+        self.close()
+        self._handler = opened
+
+    def close(self) -> None:
+        stop_logging(self._handler)
 
 
 def event(logger: logging.Logger, level: int, name: str, /, *, error: BaseException | None = None, **fields: object) -> None:

@@ -79,7 +79,8 @@ class Reply:
 
 
 class Relay:
-    def __init__(self, path: str) -> None:
+    def __init__(self, path: str, idle_max: int = IDLE_MAX) -> None:
+        self._idle_max = idle_max
         self._path = path
         self._idle: list[tuple[float, asyncio.StreamReader, asyncio.StreamWriter]] = []
 
@@ -94,7 +95,7 @@ class Relay:
             yield (reply := await _reply_to(request, reader))
             is_reusable = reply.is_read and not (reply.is_last or sending) and request.method in ("GET", "HEAD")
         finally:
-            if is_reusable and len(self._idle) < IDLE_MAX:
+            if is_reusable and len(self._idle) < self._idle_max:
                 self._idle.append((time.monotonic(), reader, writer))
             else:
                 writer.transport.abort()
@@ -111,9 +112,19 @@ class Relay:
         except OSError:
             raise UnavailableError("the serving process accepts no request") from None
 
-    def close(self) -> None:
-        while self._idle:
-            self._idle.pop()[2].close()
+    async def forward(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Send the other process's response. Raises as `ask`."""
+        async with self.ask(request) as reply:
+            response = web.StreamResponse(status=reply.status, headers=reply.headers)
+            response.force_close()
+            try:
+                await response.prepare(request)
+                async for piece in reply.pieces():
+                    await response.write(piece)
+            except (ConnectionError, UnavailableError):
+                if request.transport is not None:
+                    request.transport.abort()
+        return response
 
 
 def _head_of(request: web.BaseRequest) -> bytes:

@@ -25,7 +25,6 @@ GATEWAY_STOP_GRACE_S: Final = 60  # requests in progress get 25 s, and then it s
 TERMINATED: Final = 143  # the exit status of a command after SIGTERM
 RESTART_PAUSE_S: Final = 10
 OPEN_FILES_MAX: Final = 16_384
-RELOADING: Final = ("gateway", "node")  # these read their settings again on SIGHUP
 UNIT_VARIABLE: Final = "DDS_UNIT"  # set in a process that systemd runs
 
 
@@ -134,7 +133,7 @@ def unit_text(service: Service, unit: str, *, user: str | None, after: Sequence[
         "[Service]",
         *([f"User={user}"] if user else []),
         exec_start(service),
-        *(["ExecReload=/bin/kill -HUP $MAINPID"] if service.name in RELOADING else []),
+        "ExecReload=/bin/kill -HUP $MAINPID",
         f"Environment={UNIT_VARIABLE}={unit}",
         "Restart=on-failure",
         f"RestartSec={RESTART_PAUSE_S}",

@@ -1,4 +1,4 @@
-"""Shutdown signals: the first SIGTERM or SIGINT stops gracefully, and the second forces the stop.
+"""A daemon's signals: the first SIGTERM or SIGINT stops gracefully, the second forces the stop, and SIGHUP reloads.
 
 Source: signal(7); a daemon that ignores a second request is one that people learn to kill -9.
 """
@@ -9,7 +9,7 @@ import asyncio
 import os
 import signal
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Final
 
 STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
@@ -33,6 +33,22 @@ def stop_requests() -> Iterator[asyncio.Event]:
     finally:
         for number in STOP_SIGNALS:
             loop.remove_signal_handler(number)
+
+
+def reload_requests(*numbers: int) -> asyncio.Event:
+    """An event that these signals set, for the rest of the process's life: they must not end it while it starts or stops."""
+    asked = asyncio.Event()
+
+    def on_signal(*_: object) -> None:
+        try:
+            asyncio.get_running_loop().call_soon_threadsafe(asked.set)
+        except RuntimeError:  # no loop runs, so nothing waits
+            asked.set()
+
+    with suppress(ValueError):  # in another thread the signals are not ours
+        for number in numbers:
+            signal.signal(number, on_signal)
+    return asked
 
 
 def end_like_ctrl_c() -> None:

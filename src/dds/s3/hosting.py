@@ -7,7 +7,7 @@ import logging
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 from typing import Final, NoReturn
@@ -26,9 +26,11 @@ from dds.primitives.hashing import tagged_hash
 from dds.primitives.units import human_bytes
 from dds.protocol.buckets.errors import Damaged, Outdated
 from dds.protocol.buckets.frames import under
-from dds.runtime.http_server import listening
+from dds.runtime.handover import Gate, Predecessor, Reopen, Restarting
+from dds.runtime.http_server import SharedPort, listening
 from dds.runtime.logs import TOLD
 from dds.runtime.proxies import LOOPBACK, Proxies
+from dds.runtime.relay import Relay, receiving
 from dds.runtime.tasks import within
 from dds.s3.core.rights import AccessKey
 from dds.s3.keys import Keys
@@ -64,6 +66,8 @@ class Settings:
     is_replica: bool = False  # it serves reads, and never takes over
     upload_idle_ms: int | None = UPLOAD_IDLE_MS  # idle time before a multipart upload is aborted; None: never
     reads_on_demand: bool = False  # the index; lookups in `Hosted.store` then need its `loader`
+    port: SharedPort | None = None
+    predecessor: Predecessor | None = None  # the running server that this one replaces
 
 
 class Stores:
@@ -120,6 +124,7 @@ class Hosted:
     default_key: AccessKey | None
     stores: Stores
     obstacle: DDSError | None = None  # why it is not the writer
+    gate: Gate = field(default_factory=Gate)
 
     @property
     def store(self) -> Store:
@@ -227,8 +232,18 @@ class Hosted:
         self.server.store = store
         await self.stores.close(but=store)
 
+    async def close_store(self) -> Reopen | None:
+        """For a successor, which also mirrors any keys that are left. Downloads that have begun do not need the store."""
+        if not self.store.is_writer:
+            return None
+        await self.stores.close()
+        self.obstacle = Restarting()
+        return self._try_writing
+
     async def save_keys(self) -> None:
         """Mirrors the keys into the store at shutdown."""
+        if self.gate.relieved.is_set():
+            return
         with suppress(DDSError, TimeoutError):
             await within(self.keys.mirror(self.store), LAST_MIRROR_S)
         if unsaved := ", ".join(sorted(self.keys.unsaved())):
@@ -241,18 +256,32 @@ async def hosting(client: ClientSession, settings: Settings) -> AsyncIterator[Ho
     need_open_files(0, OPEN_FILES_WANTED)
     proxies = Proxies(settings.trusted_proxies)
     server: asyncio.Future[S3Server] = asyncio.get_running_loop().create_future()
+    gate = Gate()
+    predecessor = settings.predecessor
 
     async def handle(request: web.BaseRequest) -> web.StreamResponse:
-        return await (server.result() if server.done() else await asyncio.shield(server)).handle(request)
+        ready = server.result() if server.done() else await asyncio.shield(server)
+        try:
+            found = await gate.answer(request, lambda: ready.handle(request))
+            return await found.forward(request) if isinstance(found, Relay) else found
+        except UnavailableError:
+            response = web.Response(status=503)  # which clients repeat
+            response.force_close()
+            return response
 
     async with AsyncExitStack() as stack:
         listener = await stack.enter_async_context(AsyncExitStack())
-        port = await listener.enter_async_context(listening(handle, settings.host, settings.ports, settings.drain_s))
+        inner = "" if predecessor is None else await listener.enter_async_context(receiving(handle, settings.drain_s))
+        listen = listening(handle, settings.host, settings.ports, settings.drain_s, settings.port)
+        is_served = predecessor is not None and settings.port is not None and settings.port.sockets
+        port = None if is_served else await listener.enter_async_context(listen)
         keys, stores = Keys(client.home), Stores(client, settings)
         if not settings.is_replica:
             stack.enter_context(keys.served())
         stack.callback(server.cancel)  # requests that wait for a store that fails to open
         stack.push_async_callback(stores.close)
+        if predecessor is not None:
+            await predecessor.release()  # first, or taking over would fail its uploads in progress
         store, obstacle = await stores.first()
         stack.push_async_callback(listener.aclose)  # requests end before the store closes
         keys.restore(store)
@@ -262,10 +291,16 @@ async def hosting(client: ClientSession, settings: Settings) -> AsyncIterator[Ho
                 await keys.mirror(store)
         domains = ("localhost", *(name.lower().strip(".") for name in settings.domains))
         server.set_result(S3Server(store, keys, owner_id(client), domains, proxies=proxies, is_replica=settings.is_replica))
-        hosted = Hosted(port, server.result(), keys, default_key, stores, obstacle)
+        if port is None:
+            port = await listener.enter_async_context(listen)
+        hosted = Hosted(port, server.result(), keys, default_key, stores, obstacle, gate)
+        hosted.server.port = port
+        gate.close_store = hosted.close_store
         if not settings.is_replica:
             stack.push_async_callback(hosted.save_keys)
         await stack.enter_async_context(watching(client))
+        if predecessor is not None:
+            await predecessor.relieve(inner)
         yield hosted
 
 

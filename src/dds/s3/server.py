@@ -105,6 +105,7 @@ class S3Server:
         self._is_replica, self.is_behind = is_replica, False
         self._active: set[_Exchange] = set()
         self._files = FileStreams()
+        self.port = 0  # that it listens on; a relayed request does not show it
 
     async def handle(self, http: web.BaseRequest) -> web.StreamResponse:
         exchange = _Exchange(RequestBody(http, self._stalled_s), self._keys, self._files, self._active)
@@ -174,7 +175,7 @@ class S3Server:
         target = http.raw_path if http.raw_path.startswith("/") else http.rel_url.raw_path_qs  # as sent to a proxy
         request, origin = parse_request(http.method, target, http.headers.items(), self._domains), self._proxies.origin(http)
         host = request.headers.get("host", "")
-        if origin.host != host and not request.is_virtual_host and host.endswith(f":{_local_port(http)}"):
+        if origin.host != host and not request.is_virtual_host and host.endswith(f":{self.port or _local_port(http)}"):
             lines = {**request.headers, "host": origin.host}.items()
             request = parse_request(http.method, target, lines, self._domains)
         return request, origin.scheme
@@ -247,7 +248,7 @@ async def _handle(call: Call, operation: Operation) -> Reply:
 
 
 def _local_port(http: web.BaseRequest) -> int:
-    return int(http.get_extra_info("sockname", ("", 0))[1])
+    return int(address[1]) if isinstance(address := http.get_extra_info("sockname"), tuple) else 0
 
 
 def _as_s3_error(failure: Exception) -> S3Error:

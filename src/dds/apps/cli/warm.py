@@ -247,6 +247,7 @@ def _run() -> None:
 
 
 def main() -> None:
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # it has no settings; each command gets its caller's handling
     parser = argparse.ArgumentParser(prog="dds.apps.cli.warm", allow_abbrev=False)
     parser.add_argument("--home", required=True)
     parser.add_argument("--with-pid", type=int, required=True, help="the daemon")

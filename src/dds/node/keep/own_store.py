@@ -44,8 +44,8 @@ def open_own_store(config: NodeConfig, files: NodeHome, ops: FileOps | None = No
     return store
 
 
-async def serve_until(asked: asyncio.Event, store: FragmentStore) -> None:
-    """Returns when `asked` is set.
+async def serve_until(asked: asyncio.Event, store: FragmentStore, *others: asyncio.Event) -> None:
+    """Returns when one of the events is set.
 
     Raises:
         DiskMissingError: the store's first disk went away first.
@@ -57,10 +57,10 @@ async def serve_until(asked: asyncio.Event, store: FragmentStore) -> None:
             await next_beat(pause_s)
             pause_s = min(2 * pause_s, CHECK_EVERY_S_MAX)
 
-    waits = [asyncio.create_task(asked.wait()), asyncio.create_task(gone())]
+    waits = [*(asyncio.create_task(each.wait()) for each in (asked, *others)), asyncio.create_task(gone())]
     try:
         await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
     finally:
         await cancel_all(waits)
-    if not asked.is_set():
+    if not any(each.is_set() for each in (asked, *others)):
         raise DiskMissingError(f"the store {store.home.path} disappeared or was replaced while the node was running", hint=HINT)

@@ -129,22 +129,20 @@ def run(
     Options that are left out come from gateway.toml, which 'dds gateway setup' writes.
     The gateway is read-only unless 'dds gateway token' has created a token for its web page, or --uploads lets users
     publish under their own keys, with Blossom and IPNS. Their storage is paid from the home's wallet without asking.
-    SIGUSR2 restarts it without refusing a connection.
+    SIGHUP or SIGUSR2 restarts it with the present settings and release, without refusing a connection.
     """
     options = {key: value for key, value in locals().items() if key != "session"}  # first, while only parameters are defined
 
-    import asyncio
-
-    from dds.gateway._workers import inherited_port, on_restart_signal, restart
     from dds.gateway.configured import limit_reads
     from dds.gateway.hosting import host_gateway
     from dds.runtime.services import UNIT_VARIABLE
+    from dds.runtime.succession import Succession
 
     config, settings = _load(session, options)
-    shared = None if platforms.IS_WINDOWS else inherited_port()
-    if shared is None and config.workers != 1:
+    if platforms.IS_WINDOWS and config.workers != 1:
         raise InputError("on Windows a gateway has one process", hint="leave out --workers")
-    settings = replace(settings, port=shared)
+    succession = Succession(settings.host, settings.ports)
+    settings = replace(settings, port=succession.port, predecessor=succession.predecessor)
     host = settings.host
     policy = settings.uploads
 
@@ -152,9 +150,6 @@ def run(
         if (read_units := limit_reads(client, config)) is not None:
             session.say(f"paying at most {format_tokens(read_units)} in any 30 days for reads beyond the free allowance")
         async with host_gateway(client, session.open_home(), settings) as hosted:
-            serving = asyncio.create_task(hosted.supervise_unattended() if UNIT_VARIABLE in os.environ else hosted.supervise())
-            if shared is not None:
-                on_restart_signal(serving.cancel)
             address = f"http://{browser_name(host)}:{hosted.port}"
             session.result({"address": address, "host": host, "port": hosted.port}, address)
             session.say(f"open this address or {address}/ipfs/CONTENTID in a browser; press Ctrl-C to stop")
@@ -163,17 +158,12 @@ def run(
             if policy is not None:
                 who, most = "anyone" if policy.is_open else "admitted keys", human_bytes(policy.total_bytes_max)
                 session.say(f"{who} can upload at this home's expense, up to {most} in all; see: dds gateway users")
-            try:
-                await asyncio.wait([serving])
-            finally:
-                serving.cancel()
-            if shared is None or not serving.cancelled():
-                serving.result()
-            shared.stays_open = True
+            await succession.serve(
+                hosted.gate, hosted.supervise_unattended if UNIT_VARIABLE in os.environ else hosted.supervise
+            )
 
-    with_client(session, work)
-    assert shared is not None
-    restart(shared)
+    with succession:
+        with_client(session, work)
 
 
 def _load(session: Session, options: Mapping[str, object]) -> tuple[GatewayConfig, Settings]:

@@ -137,6 +137,7 @@ def run(
 
     Prints the endpoint and the default access key. Storage is paid from the home's wallet without asking. Starting a second
     server with the same identity stops the first, unless it has --read-only. Options that are left out come from s3.toml.
+    SIGHUP or SIGUSR2 restarts it with the present settings and release, without refusing a connection.
     """
     options = _options(class_name, k, m, term, max_price)
     idle_ms, read_units = _idle_ms(abort_uploads_after), parse_tokens(read_limit)
@@ -161,6 +162,7 @@ def run(
             except (RemoteError, UnavailableError) as error:  # reads are served without the ledger
                 warn(f"--renew-limit may not be in effect: {error.message}; run 'dds renew --auto {renew_limit}'")
         settings = Settings(host, (port,), domain or (), options, trusted_proxies=trusted_proxy or LOOPBACK, drain_s=DRAIN_S)
+        settings = replace(settings, port=succession.port, predecessor=succession.predecessor)
         async with hosting(
             client, replace(settings, is_replica=read_only, upload_idle_ms=idle_ms, reads_on_demand=True)
         ) as hosted:
@@ -183,15 +185,17 @@ def run(
                 session.say("this is plain HTTP: put a TLS proxy in front of it unless you trust the network")
             if hosted.obstacle is None and not session.json and (first := await _first_to_end(client)):
                 session.say(_stored_until(first))
-            await hosted.supervise(warn)
+            await succession.serve(hosted.gate, lambda: hosted.supervise(warn))
 
     from dds.protocol.buckets.errors import Fenced
     from dds.runtime.logs import logging_to_file
     from dds.runtime.services import UNIT_VARIABLE
+    from dds.runtime.succession import Succession
     from dds.s3.server import REQUESTS_LOG
 
+    succession = Succession(host, (port,))
     try:
-        with nullcontext() if request_log is None else logging_to_file(request_log, REQUESTS_LOG):
+        with succession, nullcontext() if request_log is None else logging_to_file(request_log, REQUESTS_LOG):
             with_client(session, work)
     except Fenced as error:
         if UNIT_VARIABLE not in os.environ:

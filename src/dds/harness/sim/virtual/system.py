@@ -34,7 +34,7 @@ from dds.ledger.machine import Context
 from dds.ledger.state import State
 from dds.node.home.lending import ConnectionLender
 from dds.primitives import keys
-from dds.runtime import http_server, loading, logs, ports, processes
+from dds.runtime import http_server, loading, logs, ports, processes, signals
 from dds.runtime.tasks import cancel_all
 from dds.storage.homes import age
 from dds.storage.trees import _file_cache
@@ -237,6 +237,7 @@ def _sockets(scheduler: Scheduler, network: Network) -> None:
         (interfaces.interface_addresses, lambda wildcard: [scheduler.current.machine.ip]),
         (ports.free_ports, lambda count: [network.free_port() for _ in range(count)]),
         (http_server.listening, no_http),
+        (signals.reload_requests, lambda *numbers: asyncio.Event()),
     )
 
 
