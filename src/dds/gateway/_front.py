@@ -146,10 +146,12 @@ class Front:
                     found.body = b"".join([piece async for piece in got.pieces()])
                 if key is not None and terms:
                     self._kept.keep(key, found, msgspec.msgpack.decode(bytes.fromhex(terms), type=Terms))
+                if is_last := got.is_last or self.gate.relieved.is_set():
+                    found.headers = found.headers | {"Connection": "close"}
                 response = await self._send(request, found)
         except UnavailableError:
             return error_response(request, overloaded())
-        if got.is_last:
+        if is_last:
             response.force_close()
         return response
 

@@ -100,6 +100,7 @@ async def listening(
             if shared is not None:
                 shared.close()
                 if shared.is_handed_over:
+                    requests.is_handed_over = True
                     drain_s = max(drain_s, DRAIN_S)  # nobody waits for it
                     await asyncio.sleep(HANDOVER_S)
             await requests.drain(drain_s)
@@ -112,12 +113,14 @@ class _Requests:
 
     def __init__(self, handle: Handler) -> None:
         self._handle, self._tasks, self.is_draining = handle, set[asyncio.Task[object]](), False
+        self.is_handed_over = False
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
         self._tasks.add(task := asyncio.current_task() or request.task)  # which also sends the response
         task.add_done_callback(self._tasks.discard)
         response = await self._handle(request)
-        if self.is_draining:
+        # A response that is sent cannot announce the close. After a handover the next one, which is relayed, does.
+        if self.is_draining and not (response.prepared and self.is_handed_over):
             response.force_close()
         return response
 
