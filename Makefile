@@ -25,6 +25,7 @@ DOCS := .tools/docs
 FUZZ := .tools/fuzz
 UV := .tools/uv/bin/uv
 CLIENTS := .tools/clients
+GENERATORS := .tools/generators
 NPM_CLIENTS := nostr-tools@2.26.1 blossom-client-sdk@5.1.0 ipns@11.0.1 @helia/verified-fetch@8.0.4 @helia/http@4.0.7 helia@7.1.15 @libp2p/crypto@5.2.2 multiformats@14.0.8 esbuild@0.28.2
 COMPILE := pip-compile --quiet --upgrade --generate-hashes --strip-extras --allow-unsafe --no-header --no-emit-index-url --no-emit-find-links --no-emit-trusted-host
 KUBO := .tools/bin/ipfs
@@ -36,7 +37,7 @@ ONLY ?=
 STORY ?=
 unexport PYTHONDONTWRITEBYTECODE # a network of twenty processes would compile the program twenty times
 
-.PHONY: help venv demo lab outages soak decade test test-fast release-check mutants lowest conda windows wheels dist docs fuzz clients lint lint-style lint-types lint-layers compile-tests bench compare compare-gateways minio tahoe kubo cometbft abci-proto sim reach reference lock clean
+.PHONY: help venv demo lab outages soak decade test test-fast release-check mutants lowest conda windows wheels dist docs fuzz clients lint lint-style lint-types lint-layers compile-tests bench compare compare-gateways minio tahoe kubo cometbft generators abci-proto sim reach reference lock clean
 
 help: ## show this
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -225,6 +226,14 @@ $(COMETBFT_STAMP):
 	@touch $@
 
 cometbft: $(COMETBFT_STAMP) ## build the CometBFT that the abci engine's tests run, into .tools/bin
+
+$(GENERATORS)/.ready: tests/generators/package.json tests/generators/package-lock.json
+	@node -e 'process.exit(+(parseInt(process.versions.node) < 20))' || { echo "Next.js needs Node.js 20.9 or newer" >&2; exit 2; }
+	mkdir -p $(@D) && cp $^ $(@D)
+	cd $(@D) && npm ci --loglevel error --ignore-scripts --no-audit --no-fund
+	@touch $@
+
+generators: $(GENERATORS)/.ready ## install the Astro and Next.js that a guide's test builds sites with
 
 abci-proto: ## generate the ABCI messages anew from abci.proto (needs grpcio-tools)
 	$(PYTHON) -m grpc_tools.protoc -Isrc --python_out=src --pyi_out=src src/dds/engines/abci.proto

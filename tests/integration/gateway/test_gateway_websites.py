@@ -178,7 +178,7 @@ https://other.test/*
   Cache-Control: public
   Link: </a>
   Link: </b>
-  Link: </c>\0Set-Cookie: a=b
+  Link: </c>\x7fSet-Cookie: a=b
 /*a*a*a*a*a*a*a*a*a*a*a*a*b
   Link: </slow>
 """
