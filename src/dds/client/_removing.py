@@ -32,6 +32,7 @@ from dds.protocol._references import SHARED_PREFIX, Reference, Role, puts, unite
 from dds.protocol.compaction import CompactionResult
 from dds.runtime.dates import date_text
 from dds.storage.client_state.catalog import Catalog
+from dds.storage.node_state.erased_copies import drop_copies
 
 
 async def remove(
@@ -131,9 +132,11 @@ async def _erase(
     confirm: Callable[[CompactionResult], bool],
     progress: Callable[[Progress], None],
 ) -> RemovalPlan:
+    await _stop_serving(client, contents)  # first, because the nodes may not answer
     found, ledger = await withdraw_queued(client, wait_ms=0), client.network.configured_ledger()
     with unattended(client.catalog.path, "purging removed data"):  # nobody is asked for this quote
         purged = await purge_due(client, bytes_max=UNLIMITED_BYTES, confirm=confirm, progress=progress, only_erased=True)
+    unaware = await _stop_serving(client, contents)  # their parts could be read until the repack
     kept = await asyncio.to_thread(lambda: {cid: left for cid in contents if (left := client.catalog.references(cid))})
     whys = found.staying | {cid: f"it stays stored as {', '.join(each.name for each in left)}" for cid, left in kept.items()}
     known = found.seen | {note.cid for note in plan.contents}
@@ -148,6 +151,7 @@ async def _erase(
     staying = [f"{cid_text(cid)}: {whys[cid]}" for cid in contents if cid in whys] + ([] if purged.problems else purged.notes)
     problems = [f"{cid_text(cid)} is still served: {found.problems[cid]}" for cid in contents if cid in found.problems]
     problems += [f"a shared segment is not repacked yet: {each}" for each in purged.problems]
+    staying += unaware
     if found.missed:
         staying.append(f"{counted(len(found.missed), 'holder')} did not answer, and may serve it for minutes after coming back")
     date_ms = None
@@ -156,6 +160,15 @@ async def _erase(
     elif not (problems or purged.unpurged) and set(withdrawn) - whys.keys() and (params := await ledger.find(PARAMS)):
         date_ms = gone_by_ms(client.network.now_ms(), params.grace_ms)
     return replace(plan, in_log=0, compaction=purged, erasure=Erasure(withdrawn, date_ms, staying, problems))
+
+
+async def _stop_serving(client: ClientSession, contents: Sequence[CID]) -> list[str]:
+    """Tell the home's own servers. Returns a sentence if that fails."""
+    try:
+        await asyncio.to_thread(drop_copies, client.home, (cid for cid in contents if not client.catalog.references(cid)))
+    except DDSError as error:
+        return [f"this home's gateway may serve it for a day, unless you restart it: {error.message}"]
+    return []
 
 
 def _container(catalog: Catalog, cid: CID) -> str:

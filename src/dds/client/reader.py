@@ -178,6 +178,10 @@ class Reader:
         """Record this block's links, so that their targets can be read by their own CIDs."""
         self._blocks.remember(content, ref, block)
 
+    def forget_links(self, is_gone: Callable[[CID], bool]) -> None:
+        """Undo `saw` for these objects."""
+        self._blocks.forget(is_gone)
+
     def has_at_hand(self, cid: CID) -> bool:
         """Whether a block is inline or in memory, so that it needs no request."""
         return inline_block(cid) is not None or self._contents.shelf.has(cid)

@@ -19,6 +19,7 @@ from dds.client.sites.site_parts import site_parts
 from dds.client.uploads.keeper import Keeper, with_rows
 from dds.content.block import Ref
 from dds.gateway.interfaces import Contents, Refused, nothing_refused
+from dds.gateway.own_erasures import OwnErasures
 from dds.gateway.publishers import Publishers
 from dds.primitives.cid import CID, RAW, cid_text, codec_of
 from dds.primitives.errors import ContentRefused, DDSError, NotFoundError, UnavailableError
@@ -39,6 +40,7 @@ class _Lease:
     since_ms: int
     until_ms: int
     is_own: bool
+    erasures: int  # the home's count when it began
 
 
 class Admission:
@@ -50,6 +52,7 @@ class Admission:
         self._leases: dict[CID, _Lease] = {}  # oldest first
         self._parts: set[CID] = set()  # those of them that were found inside the home's objects
         self._versions: set[CID] = set()  # of the home's sites; it does not list those of a build key
+        self._erasures = OwnErasures(client)
         self.refused: Refused = nothing_refused
         self.publishers: Publishers | None = None  # their content counts as the home's own
         self._renewing: dict[CID, asyncio.Task[_Lease]] = {}
@@ -59,12 +62,17 @@ class Admission:
     async def reading(self, cid: CID) -> AsyncIterator[tuple[ContentHandle, Ref]]:
         """Raises NotFoundError if the object is not served here, and as `ServedContents.reading`."""
         await self.is_ready.wait()
+        erasures = self._erasures.count()
         async with self._contents.reading(cid) as (held, ref):
             lease = self._leases.get(content := held.root.cid)
             if content != cid and self.refused(content):
                 raise ContentRefused(f"this gateway does not serve {cid_text(cid)}")
             if lease is None or not lease.since_ms <= self._client.network.now_ms() < lease.until_ms:
                 lease = await asyncio.shield(self._renewing.get(content) or self._start(held))
+            while lease.erasures != erasures:  # also of a renewal that was running at the erasure
+                await asyncio.sleep(0)  # so that a finished one leaves `_renewing`
+                lease = await asyncio.shield(self._renewing.get(content) or self._start(held))
+                erasures = self._erasures.count()
             held.guard = (lambda: None) if lease.is_own else self._check_budget
             yield held, ref
 
@@ -105,6 +113,8 @@ class Admission:
 
     async def _renew(self, held: ContentHandle) -> _Lease:
         content, now_ms, disk = held.root.cid, self._client.network.now_ms(), self._client.disk_cache
+        erasures = self._erasures.count()
+        self._erasures.check(content)
         await self.load_blob(content)
         if not (is_own := self._is_own(held)) and self._only_own:
             await self._require_listed(held)
@@ -112,14 +122,14 @@ class Admission:
         is_part = held.own is not None and held.own.is_part(content)
         await with_rows(self._keeper, lambda: self._check_not_deleted(content, is_part))
         is_cached = self.has_at_hand(content) or (disk is not None and os.path.exists(disk.files.path_of(content)))
-        lease = _Lease(now_ms, now_ms + CACHE_LEASE_MS, is_own)
+        lease = _Lease(now_ms, now_ms + CACHE_LEASE_MS, is_own, erasures)
         try:
             async with asyncio.timeout(LOOKUP_S if is_cached else None):
                 await held.confirm()
         except (UnavailableError, TimeoutError) as error:
-            if isinstance(error, NotFoundError) or not is_cached:
+            if isinstance(error, NotFoundError) or not is_cached or self._erasures.is_erased(content):
                 raise
-            lease = _Lease(now_ms, now_ms + OUTAGE_LEASE_MS, is_own)
+            lease = _Lease(now_ms, now_ms + OUTAGE_LEASE_MS, is_own, erasures)
         await with_rows(self._keeper, lambda: self._check_not_deleted(content, is_part))
         self._parts |= {content} if is_part else set()
         self._leases.pop(content, None)

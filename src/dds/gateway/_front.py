@@ -159,7 +159,7 @@ class Front:
         """`terms`: on which it is cached."""
         if not isinstance(found.body, bytes) or request.method == "HEAD":
             return await self._stream(request, found)
-        response = web.Response(status=found.status, headers=_headers_of(found), body=found.body)
+        response = web.Response(status=found.status, headers=_headers_of(request, found), body=found.body)
         if len(found.body) > SMALL_BYTES_MAX:
             self._whole += 1
             try:
@@ -171,7 +171,7 @@ class Front:
         return response
 
     async def _stream(self, request: web.BaseRequest, found: Answer) -> web.StreamResponse:
-        response = web.StreamResponse(status=found.status, headers=_headers_of(found))
+        response = web.StreamResponse(status=found.status, headers=_headers_of(request, found))
         response.content_length = found.size
         if isinstance(found.body, bytes) or request.method == "HEAD":
             await response.prepare(request)
@@ -245,8 +245,8 @@ def _without_waiting(request: web.BaseRequest) -> web.BaseRequest:
     return request.clone(rel_url=request.rel_url.update_query(wait="0"), remote=peer_of(request))
 
 
-def _headers_of(found: Answer) -> dict[str, str]:
-    return found.headers if isinstance(found, _Relayed) else {**headers.COMMON, **found.headers}
+def _headers_of(request: web.BaseRequest, found: Answer) -> dict[str, str]:
+    return found.headers if isinstance(found, _Relayed) else headers.completed(request.headers, found.headers)
 
 
 def header_of(request: web.BaseRequest, name: str) -> str:

@@ -1,6 +1,6 @@
 """Response headers for caching, file names and cross-origin access, and the comparison of entity tags.
 
-A ContentID's bytes never change, so caches may keep them indefinitely. Generated pages change between releases. On the path
+A ContentID's bytes never change, so browsers may keep them indefinitely; shared caches get a lease. On the path
 gateway all content shares one origin, so pages run in a sandbox that keeps their scripts and storage apart.
 Source: the IPFS specification of the path gateway; RFC 6266, RFC 8187, RFC 9110.
 """
@@ -8,10 +8,12 @@ Source: the IPFS specification of the path gateway; RFC 6266, RFC 8187, RFC 9110
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from typing import Final
 from urllib.parse import quote
 
 from dds.primitives._forwarding import or_released
+from dds.protocol.shared_caches import lease_headers
 
 IMMUTABLE: Final = "public, max-age=29030400, immutable"
 FOR_A_WEEK: Final = "public, max-age=604800, stale-while-revalidate=2678400"
@@ -41,7 +43,16 @@ WRITING_CORS: Final = CORS | {
 # Every request header that selects a response. Host is listed because nginx's default cache key leaves it out.
 COMMON: Final = {**CORS, "Vary": "Accept, Host, Service-Worker, X-Forwarded-Host, X-Forwarded-Proto"}
 
+_OF_PROXIES: Final = ("X-Forwarded-For", "Via", "Forwarded", "CDN-Loop")
 _TAG: Final = re.compile(r'(?:W/)?"[^"]*"')
+
+
+def completed(asked: Mapping[str, str], made: Mapping[str, str]) -> dict[str, str]:
+    """All headers of a response with content. `asked`: the request's. The IPFS specification fixes the Cache-Control of its
+    routes, so there it changes only for a request that has passed a proxy.
+    """
+    may_rewrite = "X-Ipfs-Roots" not in made or any(map(asked.__contains__, _OF_PROXIES))
+    return {**COMMON, **made, **lease_headers(made.get("Cache-Control", ""), may_rewrite=may_rewrite)}
 
 
 def for_seconds(seconds: int) -> str:

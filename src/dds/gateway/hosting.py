@@ -41,7 +41,7 @@ from dds.gateway.subscriptions import Subscriptions
 from dds.primitives.cid import CID, RAW, cid_from_digest, cid_text, codec_of
 from dds.primitives.errors import DDSError
 from dds.primitives.hashing import tagged_hash
-from dds.primitives.ipns_names import ed25519_key
+from dds.primitives.ipns_names import ed25519_key, ed25519_public
 from dds.primitives.keys import SigningKey
 from dds.protocol._references import Role
 from dds.protocol.uploads import REFUSED_KEYS, STORE_NAME, Blob, Policy
@@ -56,6 +56,7 @@ from dds.storage.homes.home import Home
 from dds.storage.node_state.denylist import DenylistFile
 from dds.storage.node_state.home_cache import EXPIRE_EVERY_S
 from dds.transport.open_files import CLIENT_OPEN_FILES_WANTED, need_open_files
+from dds.wire.heads import anchor_of
 
 DENYLISTS_DIRECTORY: Final = "denylists"
 TAKEDOWNS_S: Final = 20.0  # to read them at the start
@@ -272,6 +273,10 @@ async def _assembled(
                 return 410, f"this gateway does not serve {cid_text(content)}"
         return None
 
+    def is_denied_name(name: str) -> bool:
+        public = ed25519_public(name) if denylist.look() else None
+        return subscriptions.rules.denies_name(name) or bool(public and listed(anchor_of(public).content))
+
     def own_blob(digest: str) -> Blob | None:
         return None if keeper is None or keeper.current is None else keeper.current.owners.blob(digest)
 
@@ -286,9 +291,7 @@ async def _assembled(
     mirrored = Blobs(client.network, anybodys, refused, own_blob) if settings.only_own else blobs
     blobs.keeper = keeper
     mirrored.keeper = keeper
-    names = Names(
-        home.names_dir, _dns(settings.dns), heads=publishers.record, denied=lambda name: subscriptions.rules.denies_name(name)
-    )
+    names = Names(home.names_dir, _dns(settings.dns), heads=publishers.record, denied=is_denied_name)
     blossom = None if keeper is None else Blossom(keeper, writes, refused, home.spool_dir, now_ms, mirrored)
     routes: dict[str, RouteHandler] = {
         "routing": Routing(served, refused, names, _peer(client.network.key), feeds),

@@ -80,7 +80,7 @@ class ResponseCache:
         if (
             answer.status != 200
             or not isinstance(body := answer.body, bytes)
-            or answer.headers.get("Cache-Control") != IMMUTABLE
+            or not answer.headers.get("Cache-Control", "").startswith(IMMUTABLE)
         ):
             return
         if terms.path and len(body) > IN_MEMORY_BYTES_MAX:

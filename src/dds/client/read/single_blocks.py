@@ -6,7 +6,7 @@ this module remembers the links of the blocks that it served, and the caller nee
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final
 
@@ -47,6 +47,11 @@ class SingleBlocks:
     def place(self, cid: CID) -> tuple[CID, Ref]:
         """Return the block's known object and position, or else treat the block as an object of its own."""
         return self._places.get(cid) or (cid, Ref(cid))
+
+    def forget(self, is_gone: Callable[[CID], bool]) -> None:
+        gone = set(filter(is_gone, {content for content, _ in self._places.values()}))
+        self._places = {cid: place for cid, place in self._places.items() if place[0] not in gone}
+        self._recent.clear()
 
     def remember(self, content: CID, ref: Ref, block: bytes) -> None:
         """Record the block's links, so that their targets can be requested by CID alone."""

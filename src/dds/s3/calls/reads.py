@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from dds.protocol.shared_caches import lease_headers
 from dds.s3.calls.call import XML, Call, Reply, is_public, quoted, xml_reply
 from dds.s3.calls.listings import ENTRIES_MAX
 from dds.s3.calls.multipart import part_number
@@ -34,8 +35,11 @@ async def get_object(call: Call) -> Reply:
         and not is_public(call.store, request.bucket, request.key, found)
     ):
         headers["Cache-Control"] = caching.private(headers.get("Cache-Control", ""))
+    # A signed request's response is not shared at all. Cache-Control is the object's metadata, and stays as it is.
+    lease = lease_headers(headers.get("Cache-Control", ""), may_rewrite=False) if call.caller is None else {}
+    headers.update(lease)
     if not conditions.is_modified(request.headers, found.etag, found.modified_ms):
-        return Reply(304, {name: headers[name] for name in _KEPT_IF_NOT_MODIFIED if name in headers})
+        return Reply(304, {name: headers[name] for name in (*_KEPT_IF_NOT_MODIFIED, *lease) if name in headers})
     span = (
         _part_span(request, found, part)
         if part

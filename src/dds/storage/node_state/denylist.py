@@ -18,6 +18,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
+from dds import platforms
 from dds.primitives.cid import CID, RAW, cid_from_digest, cid_text
 from dds.primitives.edited import decode_lenient
 from dds.primitives.errors import ConfigError, ContentRefused, FormatError, InputError
@@ -25,12 +26,13 @@ from dds.primitives.foreign_cid import is_kept, read_cid
 from dds.primitives.ids import ID_BYTES, ID_TEXT_CHARS, SegmentID, id_text, parse_id
 from dds.primitives.text import printable
 from dds.primitives.units import CID_BYTES, MIB
-from dds.storage.disk.fileops import write_atomic
+from dds.storage.disk.fileops import FILE_MODE, disk_errors, write_atomic
 from dds.storage.homes.home import Home, NodeHome, private_directory
 from dds.wire.codec import Message, decode, encode
 
 LIST_NAME: Final = "refused"
 SEGMENTS_NAME: Final = "refused-segments"
+ERASURES_NAME: Final = "erasures"  # only its size counts
 LIST_BYTES_MAX: Final = 16 * MIB  # some 200,000 lines
 SEGMENTS_BYTES_MAX: Final = 256 * MIB
 SEGMENTS_VERSION: Final = 1
@@ -135,9 +137,11 @@ class DenylistFile:
     _segments: frozenset[SegmentID] = frozenset()
     _lock: threading.Lock = field(default_factory=threading.Lock)
     path: Path = field(init=False)
+    _erasures_path: str = field(init=False)
 
     def __post_init__(self) -> None:
         self.path = self.root / LIST_NAME  # joining a path takes longer than the stat
+        self._erasures_path = str(self.root / ERASURES_NAME)
 
     @classmethod
     def of_home(cls, home: Home) -> DenylistFile:
@@ -159,9 +163,25 @@ class DenylistFile:
             return self._list
 
     def revision(self) -> int:
-        """A number that grows whenever the file changes."""
+        """A number that grows whenever the file changes, or the home erases something."""
         self.look()
-        return self._revision
+        return self._revision + self.erasures()
+
+    def erasures(self) -> int:
+        """How often any process has called `count_erasure`."""
+        try:
+            return os.stat(self._erasures_path).st_size
+        except OSError:
+            return 0
+
+    def count_erasure(self) -> None:
+        """Raises ConfigError or StorageError if it cannot be written."""
+        if not self.root.exists():
+            private_directory(self.root)
+        with disk_errors(f"writing {self._erasures_path}"):
+            descriptor = platforms.open(self._erasures_path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, FILE_MODE)
+            with os.fdopen(descriptor, "ab") as file:
+                file.write(b".")
 
     def segments(self) -> frozenset[SegmentID]:
         """Return all denied segments: those listed, and the known segments of listed content."""

@@ -174,7 +174,9 @@ def _show_erasure(session: Session, data: Mapping[str, object], plan: RemovalPla
     ]
     session.result({**data, **erased, "staying": erasure.staying, "problems": erasure.problems}, lines)
     if date_ms is not None:
-        session.say(f"gateways and edges stop serving it within a day, and its bytes leave the disks by {date_text(date_ms)}")
+        session.say(
+            f"other gateways and caches stop serving it within a day; its bytes leave the disks by {date_text(date_ms)}"
+        )
     _show_undo(session, data, plan)
     for line in erasure.staying:
         session.say(f"note: {printable(line)}")
