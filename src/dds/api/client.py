@@ -261,25 +261,29 @@ class Client:
         upload stays stored for them, unless `force` is set. What it shared is repacked if that saves more than it costs,
         and costs at most `max_cost`. With `erase`, nodes stop serving it now, also if it was removed earlier, and the result
         says by when its bytes leave their disks. Content that was put under several names loses all, or only `name`.
+        An erasure also takes names, sites and links, and covers their removed versions.
 
         Raises:
             InputError: this home did not store it; or it is kept for a site, a bucket or an upload, and `force` is not set.
             UnavailableError: the erasure is not finished. The home's daemon goes on with it; or repeat the call.
         """
         from dds.client._removing import remove
+        from dds.client.takedowns import Erasable, Targets
         from dds.protocol._references import Role
 
-        chosen = [content_id(text) for text in contents]
         client, home = self._opened()
+        found = await Targets(client).to_erase(contents) if erase else Erasable([content_id(text) for text in contents])
         with accepting(home, AMOUNT_MAX if max_cost is None else max_cost, "repacking") as confirm:
             plan = await remove(
                 client,
-                chosen,
+                found.contents,
                 how_to_force="pass force=True",
                 force=list(Role) if force else (),
                 confirm_repack=confirm,
                 erase=erase,
-                names=None if name is None else {each: [valid_name(name)] for each in chosen},
+                sites=found.sites,
+                names=found.names if name is None else {each: {valid_name(name)} for each in found.contents},
+                earlier=found.earlier,
             )
         if plan.erasure is not None and plan.erasure.problems:
             raise UnavailableError(

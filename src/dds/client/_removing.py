@@ -18,6 +18,7 @@ from dds.client.reader import silent
 from dds.client.results import Progress
 from dds.client.session import ClientSession
 from dds.client.sites.site_parts import harm_to_buckets, harm_to_sites, site_parts
+from dds.client.takedowns import Earlier
 from dds.client.undo.intent import on_purpose
 from dds.client.undo.removed import examine
 from dds.client.uploads.removal import harm_to_owners, record_uploads
@@ -48,10 +49,11 @@ async def remove(
     confirm_repack: Callable[[CompactionResult], bool] = lambda plan: True,
     progress: Callable[[Progress], None] = silent,
     erase: bool = False,
+    earlier: Earlier | None = None,
 ) -> RemovalPlan:
     """`force`: the roles whose owners may lose the object. `sites`: these are removed as a whole, so that of their versions
     only their own references go. `erase`: also withdraw and purge them, even if they were removed earlier. `names`: these
-    objects keep their other names.
+    objects keep their other names. `earlier`: erased with them, unless something refers to them.
 
     Raises:
         InputError: an object has no reference that may be removed. As `ClientSession.remove`.
@@ -63,7 +65,9 @@ async def remove(
         if part.role != "address":
             await asyncio.to_thread(catalog.add_reference, part.content, version_of(part.site))
     doubts = await record_uploads(client, contents)
-    queued = {note.cid: note.references for note in notes_of(await asyncio.to_thread(held_here, client.home, contents))}
+    queued = {note.cid: note.references for note in notes_of(await asyncio.to_thread(held_here, client.home))}
+    earlier = earlier or Earlier()
+    unlisted = [cid for cid in earlier.contents if cid not in queued]
     references = await asyncio.to_thread(
         lambda: {cid: united([*queued.get(cid, ()), *catalog.references(cid)]) for cid in contents}
     )
@@ -86,6 +90,8 @@ async def remove(
         return reference.key in {each.key for each in going[content]}
 
     warnings = await asyncio.to_thread(lambda: [*_several_names(going, names or {}), *_last_versions(catalog, going, {*gone})])
+    if count := await asyncio.to_thread(lambda: sum(not catalog.references(cid) for cid in unlisted)):
+        warnings.append(f"this includes {counted(count, 'object')} of that name that this home no longer lists")
 
     def explained(plan: RemovalPlan) -> RemovalPlan:
         return replace(plan, names={cid: [one.name for one in each] for cid, each in going.items()}, warnings=warnings)
@@ -94,7 +100,7 @@ async def remove(
         [cid for cid in contents if not erase or references[cid]],
         RemovalPlan([], 0, 0, 0, 0, None, [], []),
     )
-    async with recording(client, contents, erase=erase, wait_ms=0), on_purpose(client, going):
+    async with recording(client, [*contents, *unlisted], erase=erase, wait_ms=0), on_purpose(client, going):
         if listed or not erase:
             repack = (lambda plan: False) if erase else confirm_repack  # the purge does it
             plan = await client.remove(
@@ -105,11 +111,13 @@ async def remove(
                 confirm_repack=repack,
                 is_undoable=True,
             )
-        elif not confirm(plan):
+        elif not confirm(explained(plan)):
             raise InputError("nothing was erased", hint="pass --yes to confirm")
+        if lost := [each for each in earlier.tombstones if not catalog.deleted.of(CID(each.content))]:
+            await asyncio.to_thread(catalog.deleted.add, lost)  # only a restore point knew their segments
     plan = explained(plan)
     if erase:
-        plan = await _erase(client, contents, plan, confirm_repack, progress)
+        plan = await _erase(client, [*contents, *unlisted], earlier.notes, plan, confirm_repack, progress)
     return await _with_undo(client, plan)
 
 
@@ -128,6 +136,7 @@ async def _with_undo(client: ClientSession, plan: RemovalPlan) -> RemovalPlan:
 async def _erase(
     client: ClientSession,
     contents: Sequence[CID],
+    notes: Sequence[str],
     plan: RemovalPlan,
     confirm: Callable[[CompactionResult], bool],
     progress: Callable[[Progress], None],
@@ -151,7 +160,7 @@ async def _erase(
     staying = [f"{cid_text(cid)}: {whys[cid]}" for cid in contents if cid in whys] + ([] if purged.problems else purged.notes)
     problems = [f"{cid_text(cid)} is still served: {found.problems[cid]}" for cid in contents if cid in found.problems]
     problems += [f"a shared segment is not repacked yet: {each}" for each in purged.problems]
-    staying += unaware
+    staying += [*notes, *unaware]
     if found.missed:
         staying.append(f"{counted(len(found.missed), 'holder')} did not answer, and may serve it for minutes after coming back")
     date_ms = None

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import os
-import re
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 from functools import partial
@@ -16,6 +16,7 @@ from dds.client.session import ClientSession
 from dds.client.uploads.access import Decisions
 from dds.client.uploads.store import PHOTO_PUTS_MAX, Uploads, open_uploads
 from dds.gateway.bodies import PIECE_BYTES_MAX, spooled
+from dds.gateway.owner_lists import read_owner_list
 from dds.gateway.types import UNKNOWN, type_by_name, uploaded_type
 from dds.primitives.edited import decode_lenient
 from dds.primitives.errors import InputError
@@ -24,11 +25,10 @@ from dds.primitives.units import CHUNK_BYTES, MIB, human_bytes
 from dds.protocol.uploads import BLOB_BYTES_MAX, Policy, UploadRefused
 from dds.runtime.tasks import gather_all
 from dds.storage.disk.fileops import disk_errors
-from dds.wire.nostr import HEX_32, read_public_key
+from dds.wire.nostr import HEX_32
 
 OWNERS_BYTES_MAX: Final = 512 * MIB  # about four million lines
 UNLIMITED: Final = Policy(is_open=True, blob_bytes_max=BLOB_BYTES_MAX, key_bytes_max=1 << 62, total_bytes_max=1 << 62)
-_WORD: Final = re.compile(r"\b(?:[0-9a-f]{64}|npub1\w{58})\b")
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +43,7 @@ class _Blob:
 class Found:
     blobs: dict[str, _Blob]  # by SHA-256
     notes: list[str]
+    understood: list[str]  # how the list of owners was read
 
     @property
     def size_bytes(self) -> int:
@@ -50,32 +51,30 @@ class Found:
 
 
 def survey(folder: Path, owners: Path) -> Found:
-    """On a line of `owners`, the word that names a file is the blob, so the order of the columns does not matter.
+    """Match the files with their owners.
 
     Raises:
-        InputError: either cannot be read, or no file has an owner.
+        InputError: either cannot be read, the list is ambiguous, or no file has an owner.
     """
 
     def fail(error: OSError) -> None:
         raise error
 
-    files, unmatched = dict[str, _Blob](), list[int]()
+    files = dict[str, _Blob]()
     try:
         for path in (Path(directory, name) for directory, _, names in os.walk(folder, onerror=fail) for name in names):
-            if HEX_32.fullmatch(digest := path.name.partition(".")[0].lower()) and path.is_file():
+            is_named = HEX_32.fullmatch(digest := path.name.partition(".")[0].lower()) and path.is_file()
+            if is_named and (digest not in files or _digest_of(path) == digest):  # a thumbnail or metadata may lie beside it
                 files[digest] = _Blob(path, (about := path.stat()).st_size, int(1000 * about.st_mtime), [])
         with owners.open("rb") as file:
             if len(raw := file.read(OWNERS_BYTES_MAX + 1)) > OWNERS_BYTES_MAX:
                 raise InputError(f"{owners} is larger than {human_bytes(OWNERS_BYTES_MAX)}", hint="import it in parts")
     except OSError as error:
         raise InputError(f"cannot read {error.filename}: {error.strerror}") from None
-    for number, line in enumerate(decode_lenient(raw).lower().splitlines(), 1):
-        words = _WORD.findall(line)
-        named, keys = [each for each in words if each in files], [read_public_key(each) for each in words if each not in files]
-        if len(set(named)) == 1 and keys and all(keys):
-            files[named[0]].owners.extend(filter(None, keys))
-        elif words:
-            unmatched.append(number)
+    listed = read_owner_list(decode_lenient(raw), files)
+    unmatched = listed.unmatched
+    for digest, keys in listed.owners.items():
+        files[digest].owners.extend(keys)
     if not (owned := {digest: each for digest, each in files.items() if each.owners}):
         message = f"no line of {owners} gives an owner for one of the {counted(len(files), 'blob')} in {folder}"
         raise InputError(message, hint="name each file by its SHA-256, and write SHA256,KEY on each line")
@@ -84,7 +83,12 @@ def survey(folder: Path, owners: Path) -> Found:
         for each in sorted(files.keys() - owned.keys())[:1]
     ]
     notes += [f"ignoring {counted(len(unmatched), 'line')} without a file or a key, first line {at}" for at in unmatched[:1]]
-    return Found(owned, notes)
+    return Found(owned, notes, listed.describe())
+
+
+def _digest_of(path: Path) -> str:
+    with path.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
 
 
 async def import_found(client: ClientSession, found: Found, progress: Callable[[Progress], None]) -> tuple[int, list[str]]:

@@ -8,13 +8,13 @@ Source: docs/spec/uploads.md, "Reading".
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import re
 from collections.abc import AsyncIterator, Callable
-from contextlib import aclosing, asynccontextmanager
+from contextlib import asynccontextmanager
 from typing import Final
 
 from dds.client.discovery.network import Network
+from dds.client.read.by_digest import digest_of
 from dds.client.read.labelled import best_value
 from dds.client.read.opened import OpenedContent
 from dds.client.uploads.keeper import Keeper, with_rows
@@ -28,7 +28,7 @@ from dds.gateway.types import TEXT, UNKNOWN, type_by_name
 from dds.gateway.walk import Reading, Step
 from dds.primitives.cid import CID, RAW, cid_from_bytes, cid_from_digest, cid_text
 from dds.primitives.errors import FormatError, InputError, IntegrityError, NotFoundError, UnavailableError
-from dds.protocol.uploads import BLOB_BYTES_MAX, Blob
+from dds.protocol.uploads import Blob
 from dds.runtime.tasks import cancel_all
 from dds.wire.labels import blob_label
 
@@ -159,17 +159,11 @@ class Blobs:
         return task
 
     async def _hash(self, content: CID) -> bytes:
-        hashed = hashlib.sha256()
         try:
             async with self._hashing, self._opened(content) as opened:
-                if opened.size > BLOB_BYTES_MAX:
-                    raise FormatError("it names a file that is too large")
-                async with aclosing(opened.read_range(0, opened.size)) as pieces:
-                    async for piece in pieces:
-                        await asyncio.to_thread(hashed.update, piece)
+                return await digest_of(opened)
         except InputError as error:  # not a file
             raise FormatError(error.message) from None
-        return hashed.digest()
 
     async def aclose(self) -> None:
         await cancel_all(self._searches.values())

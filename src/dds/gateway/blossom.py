@@ -23,7 +23,7 @@ from dds.gateway.bodies import Writes, as_refusals, body_pieces, read_body, spoo
 from dds.gateway.errors import Refusal, refusal_of
 from dds.gateway.interfaces import Refused
 from dds.gateway.reply import Pieces
-from dds.gateway.types import UNKNOWN, ending_of, is_allowed, type_by_name, uploaded_type
+from dds.gateway.types import UNKNOWN, accepted_type, ending_of, type_by_name
 from dds.primitives.cid import CID, RAW, cid_from_digest, cid_text
 from dds.primitives.errors import DDSError, FormatError
 from dds.protocol.uploads import Policy, Upload
@@ -34,7 +34,7 @@ LOOKUP_S: Final = 120.0  # for a blob that is to be mirrored
 LISTED_MAX: Final = 1000  # blobs in one response
 _TYPE: Final = re.compile(r"[a-z0-9][\w.+-]{0,62}/[a-z0-9][\w.+-]{0,62}(?:; ?charset=[\w-]{1,20})?", re.ASCII)
 _NUMBER: Final = re.compile(r"[0-9]{1,15}")
-_FORM: Final = "application/x-www-form-urlencoded"  # curl's default, which says nothing about the bytes
+_VAGUE: Final = (UNKNOWN, "application/x-www-form-urlencoded", "binary/octet-stream", "application/unknown")  # tools' defaults
 _FRESH: Final = headers.COMMON | {"Cache-Control": "no-store"}
 
 
@@ -193,15 +193,14 @@ def _check_named(token: Token, digest: str) -> None:
 
 
 def _checked_type(policy: Policy, declared: str, start: bytes | None = None) -> str:
-    type_ = declared if start is None else uploaded_type(declared, start)
-    if (start is not None or type_ != UNKNOWN) and not is_allowed(policy.types, type_, start):
+    if (type_ := accepted_type(policy.types, declared, start)) is None:
         raise Refusal(415, f"this gateway accepts only {', '.join(policy.types)}")
     return type_
 
 
 def _media_type(text: str) -> str:
     found = _TYPE.match(text.strip().lower())
-    return UNKNOWN if found is None or found[0] == _FORM else found[0]
+    return UNKNOWN if found is None or found[0].partition(";")[0] in _VAGUE else found[0]
 
 
 def _number(text: str, name: str) -> int:

@@ -32,6 +32,7 @@ _MORE: Final = {
     ".asc": TEXT,
     ".atom": "application/atom+xml",
     ".avif": "image/avif",
+    ".awb": "audio/amr-wb",
     ".bmp": "image/bmp",
     ".bz2": "application/x-bzip2",
     ".caf": "audio/x-caf",
@@ -149,17 +150,19 @@ _BY_START: Final = (
     (b"MM\x00*", "image/tiff"),
     (b"GIF87a", "image/gif"),
     (b"GIF89a", "image/gif"),
-    (b"OggS\x00", "application/ogg"),
     *((b"ID3" + bytes([version]), "audio/mpeg") for version in (2, 3, 4)),
-    *((b"\xff" + bytes([second]), "audio/mpeg") for second in b"\xfb\xf3\xf2"),
-    *((b"\xff" + bytes([second]), "audio/aac") for second in b"\xf1\xf9"),
+    *((b"\xff" + bytes([second]), "audio/mpeg") for second in b"\xfb\xfa\xf3\xf2\xe3\xe2"),
+    *((b"\xff" + bytes([second]), "audio/aac") for second in b"\xf0\xf1\xf8\xf9"),
     (b"#!AMR\n", "audio/amr"),
+    (b"#!AMR-WB\n", "audio/amr-wb"),
+    (b"caff\x00\x01", "audio/x-caf"),
+    (b"MThd\0\0\0\x06", "audio/midi"),
+    (b"\0\0\x01\xba", "video/mpeg"),
     (b"#EXTM3U", "application/vnd.apple.mpegurl"),
     (b"\xff\x0a", "image/jxl"),
     (b"\0\0\0\x0cJXL ", "image/jxl"),
     (b"FLV\x01", "video/x-flv"),
     (b"fLaC", "audio/flac"),
-    (b"\x1aE\xdf\xa3", "video/webm"),
     (b"PK\x03\x04", "application/zip"),
     (b"\x1f\x8b\x08", "application/gzip"),
     (b"\x28\xb5\x2f\xfd", "application/zstd"),
@@ -180,6 +183,17 @@ _MAJOR_BRANDS: Final = {
     b"3gp": "video/3gpp",
     b"3g2": "video/3gpp2",
 }
+OGG: Final = "application/ogg"
+_OGG_SOUND: Final = re.compile(rb"OpusHead|\x01vorbis|\x7fFLAC|Speex   ")
+_MATROSKA_SOUND: Final = re.compile(rb"\x86[\x83-\x9f]A_[A-Z]")  # the element CodecID
+_FILM: Final = re.compile(rb"\x80theora|OVP80|\x86[\x83-\x9f]V_[A-Z]|hdlr.{8}vide|avc1|hvc1|av01", re.DOTALL)
+_BITMAP: Final = re.compile(rb"BM.{4}\0{4}.{4}[\x0c-\x7c]\0{3}", re.DOTALL)
+_CONTAINERS: Final = (  # the types of one format, that of sound first; apps choose among them by the extension
+    ("audio/ogg", "video/ogg", OGG),
+    ("audio/webm", "video/webm"),
+    ("audio/mp4", "video/mp4"),
+    ("audio/3gpp", "video/3gpp"),
+)
 _CONTROLS: Final = bytes(set(range(32)) - set(b"\t\n\r\f\x1b"))
 ACTIVE: Final = ("text/html", "application/xhtml+xml", "image/svg+xml", "text/xml", "application/xml")
 
@@ -212,6 +226,27 @@ def uploaded_type(declared: str, start: bytes) -> str:
     """The uploader's type, unless there is none and the first bytes show what it is."""
     found = type_by_start(start)
     return found if declared == UNKNOWN and not found.startswith("text/") and not can_act(found) else declared
+
+
+def accepted_type(patterns: Sequence[str], declared: str, start: bytes | None = None) -> str | None:
+    """The type to store an upload under, or None if the patterns refuse it. Without `start`, refuse only what is certain.
+
+    A voice message often comes as video/webm or application/ogg, or as an MP4 that lists its tracks at its end. It counts as
+    sound unless its first bytes show a film.
+    """
+    type_ = declared if start is None else uploaded_type(declared, start)
+    if (start is None and type_ == UNKNOWN) or is_allowed(patterns, type_, start):
+        return type_
+    family = next((each for each in _CONTAINERS if _bare(type_) in each), ())
+    others = []
+    if start is None:
+        others = [] if _bare(type_) == "video/mp4" else [*family]  # apps declare that only for films
+    elif (found := type_by_start(start)) in family:
+        others = [found]
+        if declared == UNKNOWN:
+            others += [each for each in family if each in (OGG, "video/webm")]  # these name the container too
+            others += [] if _FILM.search(start) else family[:1]
+    return next((each for each in others if is_allowed(patterns, each, start)), None)
 
 
 def is_allowed(patterns: Sequence[str], type_: str, start: bytes | None = None) -> bool:
@@ -264,6 +299,17 @@ def _sniffed(start: bytes) -> str:
     for magic, type_ in _BY_START:
         if start.startswith(magic):
             return type_
+    if start.startswith(b"OggS\0"):
+        return "video/ogg" if _FILM.search(start) else "audio/ogg" if _OGG_SOUND.search(start) else OGG
+    if start.startswith(b"\x1aE\xdf\xa3"):
+        kind = "audio" if _MATROSKA_SOUND.search(start) and not _FILM.search(start) else "video"
+        return f"{kind}/webm"
+    if _BITMAP.match(start):
+        return "image/bmp"
+    if start[:4] == b"FORM" and start[8:12] in (b"AIFF", b"AIFC"):
+        return "audio/x-aiff"
+    if start[:1] == b"\0" and start[4:8] in (b"moov", b"mdat", b"wide"):
+        return "video/quicktime"
     if start[4:8] == b"ftyp":
         brands = [start[at : at + 4] for at in range(8, min(len(start), max(12, int.from_bytes(start[:4], "big"))), 4)]
         pictures = (type_ for type_, own in _PICTURE_BRANDS.items() if any(brand in own for brand in brands))

@@ -42,7 +42,9 @@ _LISTED: Final = "l/"  # then the key, the time and the SHA-256
 _USER: Final = "u/"  # then the key
 _RECORD: Final = "r/"  # then the name
 _DIGEST: Final = "d/"  # then the ContentID of a blob whose SHA-256 is not part of it
-_REFUSED: Final = "t/"  # then a ContentID that the operator has taken down
+_REFUSED: Final = (
+    "t/"  # then a ContentID that the operator has taken down; for a large blob's SHA-256, the value is its ContentID
+)
 _TOTAL: Final = "total"
 _TAG: Final = "tag"  # since the last repair
 TAG_BYTES: Final = 8  # in a catalog name: of that row, or else of the store's ID
@@ -240,6 +242,10 @@ class Owners:
     def refused(self) -> list[CID]:
         return [CID(bytes.fromhex(name)) for name, _ in self._view.settings_under(_REFUSED)]
 
+    def refused_large(self) -> dict[CID, CID]:
+        """The ContentIDs of those of `refused` that stand for the SHA-256 of a large blob."""
+        return {CID(bytes.fromhex(name)): CID(value) for name, value in self._view.settings_under(_REFUSED) if value}
+
     def total(self) -> User:
         """A blob with several owners counts once."""
         return self._get(User, _TOTAL) or User()
@@ -337,7 +343,9 @@ class Changes(Owners):
 
     def set_refused(self, content: CID, *, is_refused: bool) -> None:
         """Refusing an upload, by its ContentID or the raw CID of its SHA-256, also deletes it for all its owners."""
-        self._transaction.set_setting(_REFUSED + content.hex(), b"" if is_refused else None)
+        blob = self.blob(self.blob_digest(content))
+        large = blob.content if blob and blob.content != content else self._view.setting(_REFUSED + content.hex()) or b""
+        self._transaction.set_setting(_REFUSED + content.hex(), large if is_refused else None)
         owners = list(self.owners_of(self.blob_digest(content))) if is_refused else []
         self.refused_unowned += [content] * (is_refused and not owners)
         for key, upload in owners:

@@ -85,6 +85,13 @@ def read_public_key(text: str) -> str | None:
     return f"{number >> 4:064x}" if check == 1 else None
 
 
+def can_sign(key: str) -> bool:
+    """Whether it is a point of the curve, which half of all hashes are not."""
+    from btclib_secp256k1 import xonly
+
+    return xonly.pubkey_verify(bytes.fromhex(key))
+
+
 def _event_of(header: str) -> _Event:
     scheme, _, text = header.strip().partition(" ")
     if scheme.lower() != "nostr":

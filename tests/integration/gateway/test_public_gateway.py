@@ -7,11 +7,21 @@ import random
 import shutil
 from dataclasses import replace
 
+import aiohttp
+
 from dds.client.results import PutOptions
+from dds.client.session import open_client
+from dds.client.sites.sites import publish
+from dds.gateway.hosting import Settings, hosting
 from dds.primitives.cid import cid_of, cid_text
 from dds.primitives.units import KIB, MIB
 from dds.protocol._erasure import DAY_MS
+from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
+from tests.e2e.devnet_cli import Program
 from tests.integration.gateway.test_uploads import ANYONE, FIRST, SECOND, chunks, digest, gateway
+from tests.support.ledger.ledger_desk import CREATOR
+from tests.support.network.gateway_kit import Browser
+from tests.support.network.node_sites import home_of
 from tests.support.network.paid_network import paid_network
 from tests.support.patience import HANG_S
 
@@ -27,6 +37,10 @@ def paths(data):
 
 async def statuses(at, data):
     return {(await at.get(path)).status for path in paths(data)}
+
+
+async def command(at, *words):
+    await asyncio.to_thread(Program(at.client.home.root).run, *words)
 
 
 async def mirror(at, who, data):
@@ -152,6 +166,69 @@ async def test_the_parts_of_a_large_blob_go_with_it(tmp_path):
         assert [(await own.upload(FIRST, each)).status for each in films] == [201, 201] and await parts() == [200, 200]
         assert await own.delete(FIRST, deleted) == 200 and await parts() == [404, 200]
         assert await own.dds("refuse", digest(illegal)) == 0 and await own.listed(FIRST) == []
-        assert await parts() == [404, 404]
+        assert await parts() in ([404, 410], [404, 404])  # the sweep has begun
         await own.uploads.sweep()
         assert await parts() == [404, 404]
+
+
+async def test_a_takedown_by_hash_holds_without_uploads_and_in_other_homes(tmp_path):
+    film = photo(1, 3 * MIB // 2)
+    async with paid_network(tmp_path, 4) as paid, gateway(paid, "stranger") as other:
+        async with gateway(paid, "own", ANYONE) as own:
+            blob = json.loads((await own.upload(FIRST, film)).body)
+            link = f"/ipfs/{blob['cid']}"
+            for options, status in ((), 410), (("--remove",), 200):
+                await command(other, "gateway", "refuse", blob["url"], *options)
+                assert (await other.get(link)).status == status
+            assert await own.dds("refuse", blob["url"]) == 0
+        home = home_of(paid.directory / "reader", paid.nodes, CREATOR, paid.desk.home.client_config().ledger)
+        set_catalog_mode(home, CatalogMode.RESTORING)
+        for each in own.client.home, home:
+            async with (
+                open_client(each) as client,
+                hosting(client, each, Settings()) as port,
+                aiohttp.ClientSession() as session,
+            ):
+                assert (await Browser(session, port).get(link)).status == 410
+
+
+async def test_a_retry_shares_the_quota_of_its_stalled_upload(tmp_path):
+    picture = photo(1)
+    policy = replace(ANYONE, key_bytes_max=150 * KIB, total_bytes_max=150 * KIB)
+    async with paid_network(tmp_path, 4) as paid, gateway(paid, "own", policy) as own:
+
+        async def another(who):
+            got = await own.ask("HEAD", "/upload", **who.token("upload", "0" * 64), **{"X-Content-Length": str(100 * KIB)})
+            return got.status, "Retry-After" in got.headers
+
+        with own.uploads.receiving(FIRST.key, len(picture), digest(picture)) as arrived:
+            arrived(90 * KIB)
+            assert [await another(who) for who in (FIRST, SECOND)] == [(429, True), (507, True)]
+            assert (await own.upload(FIRST, picture)).status == 201
+            arrived(10 * KIB)
+        assert [await another(who) for who in (FIRST, SECOND)] == [(429, False), (507, False)]
+        assert own.uploads.check(FIRST.key, 49 * KIB)
+
+
+async def test_the_homes_gateway_obeys_at_once_and_shared_caches_within_an_hour(tmp_path):
+    (folder := tmp_path / "site").mkdir()
+    (folder / "shared").write_bytes(shared := photo(1))
+    (folder / "secret").write_bytes(secret := photo(2))
+    async with paid_network(tmp_path, 4) as paid, gateway(paid, "own", ANYONE) as own:
+        old = cid_text((await publish(own.client, folder, "blog")).stored.content)
+        (folder / "secret").unlink()
+        site = (await publish(own.client, folder, "blog")).site
+        links = [f"/ipfs/{old}/", f"/ipfs/{old}/secret", f"/ipfs/{old}?format=tar", *paths(secret)]
+        for link in links:
+            direct = await own.get(link)
+            assert direct.headers["CDN-Cache-Control"].startswith("max-age=3600,")
+            assert ("s-maxage" in direct.headers["Cache-Control"]) != link.startswith("/ipfs/")
+            for more in {}, {"If-None-Match": direct.headers.get("ETag", "")}:
+                proxied = (await own.get(link, Via="1.1 cache", **more)).headers["Cache-Control"]
+                assert proxied.endswith("s-maxage=3600") and "stale" not in proxied
+        await command(own, "rm", old, "--erase", "--yes")
+        assert [(await own.get(link)).status for link in links] == [404] * len(links)
+        assert await statuses(own, shared) == {200}
+        assert not list(own.client.home.cache_dir.rglob(cid_text(cid_of(secret))))
+        await command(own, "gateway", "refuse", "blog")
+        assert (await own.get(f"{site.path}?format=ipns-record")).status == 410

@@ -56,6 +56,7 @@ async def test_nginx_caches_public_objects_and_never_private_ones(
         assert code(stranger.list_objects, Bucket=bucket) == "AccessDenied"
         seen = [stranger.get_object(Bucket=bucket, Key="public-read")["ResponseMetadata"]["HTTPHeaders"] for _ in range(2)]
         assert (seen[1]["x-cache"], seen[1]["cache-control"]) == ("HIT", "public, max-age=86400")
+        assert seen[1]["cdn-cache-control"] == "max-age=3600, must-revalidate"
         owner.put_object(Bucket=bucket, Key="public-read", Body=b"new", ACL="public-read")
         assert read(owner, bucket, "public-read") == b"new"
         odd = partial(owner.put_object, Bucket=bucket, Key="a//b c", Metadata={"file_name": "a", "a.b": "c"})

@@ -123,7 +123,11 @@ async def with_rows(keeper: Keeper | None, look: Callable[[], T]) -> T:
 
 def restore_takedowns(home: Home, owners: Owners) -> None:
     """Add what was taken down in any home of this key to this home's denylist. Raises ConfigError if it cannot be written."""
-    DenylistFile.of_home(home).add(map(cid_text, owners.refused()), "taken down; to undo: dds gateway refuse --remove")
+    denylist = DenylistFile.of_home(home)
+    denylist.add(map(cid_text, owners.refused()), "taken down; to undo: dds gateway refuse --remove")
+    for hashed, content in owners.refused_large().items():
+        if content not in denylist.look().contents:
+            denylist.add([cid_text(content)], along_with=hashed)
 
 
 async def _keep_sweeping(uploads: Uploads, urgent: asyncio.Event) -> NoReturn:

@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections import Counter
 from collections.abc import AsyncIterator, Callable, Hashable, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
@@ -48,6 +47,7 @@ from dds.protocol._references import Role, stated
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.frames import KeyRange
 from dds.protocol.terms import MONTH_MS
+from dds.protocol.upload_reservations import Reservation, Reservations
 from dds.protocol.uploads import (
     NEEDED_KEYS,
     STORE_NAME,
@@ -114,7 +114,8 @@ class Uploads:
     def __init__(self, client: ClientSession, store: Store, policy: Policy) -> None:
         self._client, self.store, self.policy, self.owners = client, store, policy, Owners(store)
         self._prefix = self.owners.name_prefix(store.id)
-        self._rates, self._reserved, self._reserved_bytes = Rates(policy), Counter[str](), 0
+        self._rates = Rates(policy)
+        self._reserved = Reservations()
         self._busy: dict[Hashable, asyncio.Event] = {}  # blobs and records that are being stored or released
         self._photos, self._large = asyncio.Semaphore(PHOTO_PUTS_MAX), asyncio.Semaphore(LARGE_PUTS_MAX)
         self.needs_sweep, self._is_new, self._unswept_bytes = True, True, 0
@@ -144,19 +145,19 @@ class Uploads:
 
     def check(self, key: str, size: int, digest: str = "") -> int:
         """Check an upload before its body, and return the bytes that it would be charged. Raises UploadRefused."""
+        self._check_size(key, size)
+        if digest and (found := self.owners.upload(key, digest)) is not None and found.blob.size == size:
+            return 0
+        self._check_growth(key, charged_bytes(size), self._reserved.of(key, digest))
+        return charged_bytes(size)
+
+    def _check_size(self, key: str, size: int) -> None:
         self.owners.check_access(self.policy, key)
         if size > self.policy.blob_bytes_max:
             raise TooLarge(f"this gateway accepts blobs of up to {human_bytes(self.policy.blob_bytes_max)}")
-        if digest and (found := self.owners.upload(key, digest)) is not None and found.blob.size == size:
-            return 0
-        self._check_growth(key, charged_bytes(size))
-        return charged_bytes(size)
 
-    def _check_growth(self, key: str, size: int) -> None:
-        if size > 0:
-            self.owners.check_room(
-                self.policy, key, self._reserved[key] + size, self._reserved_bytes + self._unswept_bytes + size
-            )
+    def _check_growth(self, key: str, size: int, held: Reservation) -> None:
+        self._reserved.check(partial(self.owners.check_room, self.policy, key), key, held, size, self._unswept_bytes)
         if self.store.money_warning:  # a record that replaces another is paid for too
             raise GatewayFull("this gateway cannot pay for more uploads", hint="use another gateway, or tell its operator")
 
@@ -174,31 +175,22 @@ class Uploads:
         """
         had = self.owners.upload(key, digest) if digest else None
         free = 0 if had is None or declared not in (None, had.blob.size) else had.blob.size
-        own, common, size = self.check(key, free if declared is None else declared, digest), 0, 0
+        charged = self.check(key, free if declared is None else declared, digest)
+        size = 0
         self._count_write(key)
 
-        def reserve(sign: int) -> None:
-            self._reserved[key] += sign * own
-            self._reserved_bytes += sign * common
-            if not self._reserved[key]:
-                del self._reserved[key]
-
         def arrived(count: int) -> None:
-            nonlocal own, common, size
+            nonlocal size
             self._rates.charge(key, (size + count) // MIB - size // MIB, int(time.monotonic() * 1000))
             size += count
-            reserve(-1)
-            try:
-                common = self.check(key, size) if size > free else 0
-                own = max(own, common)
-            finally:
-                reserve(1)
+            if size > free:
+                self._check_size(key, size)
+                self._check_growth(key, charged_bytes(size), held)
+                self._reserved.grow(key, held, charged_bytes(size), charged_bytes(size))
 
-        reserve(1)
-        try:
+        with self._reserved.attempt(key, digest) as held:
+            self._reserved.grow(key, held, charged, 0)
             yield arrived
-        finally:
-            reserve(-1)
 
     def _count_write(self, key: str) -> None:
         self._rates.take(key, 0, int(time.monotonic() * 1000))
@@ -228,7 +220,7 @@ class Uploads:
         new = KeptRecord(labelled, record.raw)
         if (before := self.owners.record(name)) == new and await self._is_stored(labelled):
             return  # anybody can repeat a record, so that costs its owner nothing
-        self._check_growth(name, record_growth(before, new))
+        self._check_growth(name, record_growth(before, new), Reservation())
         self._count_write(name)
         async with self._storing(labelled):
             await self._client.put_small(self._prefix + name, _Labelled(labelled, record.raw), len(record.raw), OPTIONS)

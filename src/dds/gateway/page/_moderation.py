@@ -6,8 +6,9 @@ import asyncio
 import heapq
 from typing import Final
 
+from dds.client.target_links import exact_item
 from dds.client.uploads.access import Decision, Decisions, parse_key
-from dds.client.uploads.keeper import Keeper
+from dds.client.uploads.keeper import Keeper, restore_takedowns
 from dds.gateway.interfaces import Refused
 from dds.gateway.page.changes import Consent, Proposal
 from dds.gateway.page.figures import Json
@@ -18,7 +19,7 @@ from dds.primitives.units import CID_BYTES, human_bytes
 from dds.protocol.buckets.frames import ALL_KEYS
 from dds.protocol.uploads import Access, Owners, Policy, Upload
 from dds.storage.homes.home import Home
-from dds.storage.node_state.denylist import DenylistFile, parse_item
+from dds.storage.node_state.denylist import DenylistFile
 
 SHOWN_MAX: Final = 48
 KEYS_AT_ONCE: Final = 200  # between yields to the event loop
@@ -57,6 +58,7 @@ class Moderation:
         consent.require(Proposal(0, effects, []))
         await asyncio.to_thread(DenylistFile.of_home(self._home).add, [cid_text(content)], "taken down on the page")
         await self._decide(Decision([], Access.BLOCKED, contents=[content]))
+        restore_takedowns(self._home, owners)
         return ["It is taken down. Other gateways stop serving it within a day."]
 
     async def block(self, word: str, consent: Consent, *, deletes: bool) -> list[str]:
@@ -78,11 +80,8 @@ class Moderation:
 
 
 def _content(link: str) -> CID:
-    try:
-        if len(item := parse_item(link)) == CID_BYTES:
-            return CID(item)
-    except InputError:
-        pass
+    if (item := exact_item(link)) and len(item) == CID_BYTES:
+        return CID(item)
     raise InputError(
         "this is neither the link of an upload nor a user's key", hint="paste a link, a SHA-256, a ContentID or npub1…"
     )

@@ -109,6 +109,10 @@ def item_text(item: bytes) -> str:
     return id_text(item) if len(item) == ID_BYTES else cid_text(CID(item))
 
 
+def _mark(item: bytes) -> str:
+    return f"(with {item_text(item)})"
+
+
 def _words(line: str) -> list[str]:
     return [word for word in _SEPARATORS.split(line.partition("#")[0]) if word.strip(_PUNCTUATION)]
 
@@ -216,8 +220,8 @@ class DenylistFile:
             known = {bytes(cid): sorted(map(bytes, each)) for cid, each in self._known.items()}
         write_atomic(self.root / SEGMENTS_NAME, encode(_Known(SEGMENTS_VERSION, known)))
 
-    def add(self, names: Iterable[str], why: str = "") -> list[str]:
-        """Add items to the list, and return those that are new.
+    def add(self, names: Iterable[str], why: str = "", *, along_with: CID | None = None) -> list[str]:
+        """Add items to the list, and return those that are new. `along_with`: they leave the list when that does.
 
         Raises:
             InputError: neither a ContentID nor a segment. ConfigError: the list cannot be read or written.
@@ -227,17 +231,19 @@ class DenylistFile:
         new = [item for item in dict.fromkeys(map(parse_item, names)) if item not in there]
         if new:
             text = self._own_text() or HEADING
-            comment = f"  # {' '.join(why.split())}" if why else ""
+            words = [*why.split(), *([] if along_with is None else [_mark(along_with)])]
+            comment = f"  # {' '.join(words)}" if words else ""
             lines = "".join(f"{item_text(item)}{comment}\n" for item in new)
             self._write(text.removesuffix("\n") + "\n" + lines)
         return [item_text(item) for item in new]
 
-    def remove(self, names: Iterable[str]) -> list[str]:
+    def remove(self, names: Iterable[str], *, along_with: Iterable[CID] = ()) -> list[str]:
         """Remove items from the list, and return those that were on it. Raises like `add`."""
         gone, kept, found = set(map(parse_item, names)), [], []
+        marks = tuple(map(_mark, [*gone, *along_with]))
         for line in self._own_text().split("\n"):
             item = _item_or_none(words[0]) if (words := _words(line)) else None
-            if item is not None and item in gone:
+            if item is not None and (item in gone or line.rstrip().endswith(marks)):
                 found.append(item_text(item))
             else:
                 kept.append(line)

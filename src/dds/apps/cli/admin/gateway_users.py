@@ -58,12 +58,13 @@ def refuse(
     An upload is also deleted for its owners and erased from the network, which --remove does not undo. To stop serving it
     and keep it stored, use 'dds node refuse'.
     """
+    from dds.client.target_links import exact_item
     from dds.client.uploads.access import Decision, Decisions
     from dds.protocol.uploads import Access
-    from dds.storage.node_state.denylist import parse_item
 
     node_refuse.refuse(session, items, remove, show, why)
-    if contents := [item for item in map(parse_item, items or ()) if len(item) == CID_BYTES]:
+    # Only what the operator has named exactly is erased: a stranger's site or directory can list anybody's upload.
+    if contents := [item for item in map(exact_item, items or ()) if item and len(item) == CID_BYTES]:
         Decisions(session.open_home()).add(Decision([], Access.USUAL if remove else Access.BLOCKED, contents=contents))
         if remove:
             session.say("an upload that was erased is served only after it is uploaded again")
@@ -75,7 +76,8 @@ def import_blobs(
     session: Session,
     folder: Annotated[Path, typer.Argument(metavar="FOLDER", help="Files named by their SHA-256, in any subfolders.")],
     owners: Annotated[
-        Path, typer.Option("--owners", metavar="FILE", help="A SHA-256 and its owner's key on each line, as in CSV.")
+        Path,
+        typer.Option("--owners", metavar="FILE", help="Each blob's SHA-256 and its owner's key: CSV, JSON or Nostr events."),
     ],
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
 ) -> None:
@@ -86,6 +88,8 @@ def import_blobs(
     from dds.gateway._importing import import_found, survey
 
     found = survey(folder, owners)
+    for line in found.understood:
+        session.say(line)
     for note in found.notes:
         session.say(f"note: {printable(note)}")
     session.say(
@@ -95,7 +99,10 @@ def import_blobs(
         raise InputError("nothing was imported", hint="pass --yes to confirm; 'dds plan --size SIZE' shows the cost")
     with progress_on(session) as report:
         done, skipped = with_client(session, lambda client: import_found(client, found, report))
-    session.result({"imported": done, "skipped": skipped, "notes": found.notes}, f"imported {counted(done, 'blob')}")
+    session.result(
+        {"imported": done, "skipped": skipped, "notes": found.notes, "understood": found.understood},
+        f"imported {counted(done, 'blob')}",
+    )
     for line in skipped:
         session.say(f"skipped: {printable(line)}")
     if skipped:

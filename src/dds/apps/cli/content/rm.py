@@ -15,7 +15,6 @@ from dds.apps.cli.content.own_contents import (
     ContentsArgument,
     given_names,
     named_sites,
-    own_and_foreign,
     own_contents,
     with_sites,
 )
@@ -55,14 +54,16 @@ def rm(
     A name removes only that name: content that you also put under another one stays. A ContentID removes all its names.
 
     For two weeks a removed object stays paid and readable by its ContentID, and 'dds restore' brings it back. --erase takes
-    it offline at once, also after an earlier removal.
+    it offline at once, also after an earlier removal. It takes any link, and a name then covers its removed versions too.
     """
     if not contents:
         raise InputError("no object to remove was given", hint="list your objects with: dds list")
-    named = with_sites(session, contents, old_versions=True)
-    chosen = [cid for part in own_and_foreign(session, named) for cid in part] if erase else own_contents(session, named)
-    sites = named_sites(session, contents)
-    names = given_names(session, contents) if name is None else {cid: {valid_name(name).rstrip("/")} for cid in chosen}
+    from dds.client.takedowns import Erasable
+
+    listed = None
+    if not erase:
+        chosen = own_contents(session, with_sites(session, contents, old_versions=True))
+        listed = Erasable(chosen, named_sites(session, contents), given_names(session, contents) if name is None else {})
 
     def confirm(plan: RemovalPlan) -> bool:
         import sys
@@ -72,25 +73,29 @@ def rm(
         return yes or (not session.json and sys.stdin.isatty() and ask_yes("Erase it?" if erase else "Remove it?"))
 
     async def work(client: ClientSession) -> RemovalPlan:
+        from dds.apps.cli.common.targets import targets_of
         from dds.client._removing import remove
         from dds.client.objects.sponsoring import sponsorship_notes
         from dds.protocol._references import Role
 
-        for line in await sponsorship_notes(client.network, chosen):
+        found = listed or await targets_of(client).to_erase(contents)
+        names = found.names if name is None else {cid: {valid_name(name).rstrip("/")} for cid in found.contents}
+        for line in await sponsorship_notes(client.network, found.contents):
             session.say(f"note: {line}")
         with progress_on(session) as report:
             return await remove(
                 client,
-                chosen,
+                found.contents,
                 how_to_force="pass --force",
                 force=list(Role) if force else (),
-                sites=sites,
+                sites=found.sites,
                 names=names,
                 warn=lambda harm: session.say(f"warning: {harm}"),
                 confirm=confirm,
                 confirm_repack=lambda plan: show_quote(session, plan),
                 progress=report,
                 erase=erase,
+                earlier=found.earlier,
             )
 
     plan = with_client(session, work)

@@ -5,17 +5,24 @@ The command only writes the file. A running node or gateway notices the change b
 
 from __future__ import annotations
 
-from typing import Annotated
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from dds.apps.cli.common.node_home import node_home, start_hint
-from dds.apps.cli.common.session import Session
-from dds.primitives.errors import InputError
+from dds.apps.cli.common.session import Session, with_client
+from dds.primitives.cid import CID, RAW, cid_from_digest, cid_text
+from dds.primitives.errors import DDSError, InputError
+
+if TYPE_CHECKING:
+    from dds.client.session import ClientSession
 
 ItemsArgument = Annotated[
     list[str] | None,
-    typer.Argument(metavar="CONTENTID|SEGMENT", help="ContentIDs, links, segment IDs, or SHA-256 hashes of uploads."),
+    typer.Argument(
+        metavar="CONTENTID|SEGMENT", help="ContentIDs, links, names, sites, segment IDs, or SHA-256 hashes of uploads."
+    ),
 ]
 RemoveOption = Annotated[bool, typer.Option("--remove", help="Remove them from the denylist.")]
 ListOption = Annotated[bool, typer.Option("--list", help="Print the denylist.")]
@@ -27,8 +34,10 @@ def refuse(
 ) -> None:
     """Add content to the denylist of this home's node and gateway.
 
-    Both stop serving it. A storage node also hands its fragments to other nodes, without losing collateral.
+    Both stop serving it. A storage node also hands its fragments to other nodes, without losing collateral. A site
+    stands for its address and all its versions, and a link with a path for that file or directory.
     """
+    from dds.client.target_links import exact_item, parse_target
     from dds.runtime import processes
     from dds.storage.homes.home import NodeHome
     from dds.storage.node_state.denylist import DenylistFile, item_text
@@ -41,7 +50,15 @@ def refuse(
     has_node = NodeHome(refused.root).config_file.exists()
     if not has_node:
         home.client_config()  # fails with its hint if this is not a home
-    changed = [] if show else refused.remove(items or []) if remove else refused.add(items or [], why)
+    exact = {text: item_text(item) for text in items or () if (item := exact_item(text))}
+    groups = _look_up(session, [text for text in items or () if text not in exact])
+    if remove:
+        changed = refused.remove(exact.values(), along_with=[cid for group in groups for cid in group])
+    else:
+        changed = refused.add(exact.values(), why)  # first, because a search for a large upload can take long
+        groups += [_upload(session, digest) for text in exact if (digest := parse_target(text).digest)]
+        for group in groups:
+            changed += refused.add(map(cid_text, group), why, along_with=group[0])
     listed = refused.look()
     names = sorted(map(item_text, [*listed.contents, *listed.segments]))
     data = {"refused": names, "changed": changed, "file": str(refused.path), "problems": listed.problems}
@@ -56,3 +73,32 @@ def refuse(
         session.say(f"the node is not running; the change applies when it starts: {start_hint(session, node_home(session))}")
     if changed and not remove:
         HomeCache(home.cache_dir, 0, refused).get([])  # deletes the denied blocks
+
+
+def _look_up(session: Session, texts: Sequence[str]) -> list[list[CID]]:
+    async def work(client: ClientSession) -> list[list[CID]]:
+        from dds.apps.cli.common.targets import targets_of
+
+        targets = targets_of(client)
+        groups = [await targets.to_refuse(text) for text in texts]
+        for note in targets.notes:
+            session.say(f"note: {note}")
+        return groups
+
+    return with_client(session, work) if texts else []
+
+
+def _upload(session: Session, digest: str) -> list[CID]:
+    """The entry of a SHA-256, and the ContentID of a large file with it."""
+    from dds.client.read.by_digest import listed_upload, search_file
+    from dds.storage.client_state.catalog import Catalog
+
+    content = None
+    try:
+        if (path := session.open_home().catalog_file).exists():
+            with Catalog(path) as catalog:
+                content = listed_upload(catalog, digest)
+        content = content or with_client(session, lambda client: search_file(client.network, client.open, digest))
+    except DDSError as error:
+        session.say(f"note: if {digest} is larger than 1 MiB, refuse its ContentID too, which was not found: {error.message}")
+    return [cid_from_digest(bytes.fromhex(digest), RAW), *filter(None, [content])]

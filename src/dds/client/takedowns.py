@@ -1,0 +1,251 @@
+"""Finds what a link or a name stands for when it is erased or refused: every version that is still readable. Changes nothing.
+
+Source: docs/spec/erasure.md, "What a link covers".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+
+from dds.client.links import parse_link
+from dds.client.read.by_digest import listed_upload, search_file
+from dds.client.replicated.heads.names import STEPS_MAX
+from dds.client.session import ClientSession
+from dds.client.sites.site_head import find_site, label_of
+from dds.client.target_links import TargetLink, listed_names, parse_target
+from dds.client.undo.removed import Removed, find_removed
+from dds.client.write.local_puts import held_here, notes_of
+from dds.primitives.cid import CID, RAW, cid_from_digest, cid_text
+from dds.primitives.errors import DDSError, FormatError, InputError, NotFoundError, RemoteError, UnavailableError
+from dds.primitives.ipns_names import ed25519_public
+from dds.primitives.text import counted, printable
+from dds.protocol._references import ADDRESS_PREFIX, SITE_PREFIX, Role
+from dds.protocol.restoring import site_of
+from dds.wire.catalog import Tombstone
+from dds.wire.heads import anchor_of
+from dds.wire.site_history import decode_history
+
+DnsLink = Callable[[str], Awaitable[str]]  # the path that a DNS name leads to, or an empty string
+
+
+@dataclass(frozen=True, slots=True)
+class Earlier:
+    """Versions that a name or a site no longer has in the catalog. Erasing them takes no reference away."""
+
+    contents: list[CID] = field(default_factory=list)
+    tombstones: list[Tombstone] = field(default_factory=list)  # some may be only in a restore point
+    notes: list[str] = field(default_factory=list)  # what may be missing
+
+
+@dataclass(frozen=True, slots=True)
+class Erasable:
+    """The arguments of a removal."""
+
+    contents: list[CID] = field(default_factory=list)
+    sites: list[str] = field(default_factory=list)
+    names: dict[CID, set[str]] = field(default_factory=dict)
+    earlier: Earlier = field(default_factory=Earlier)
+
+
+@dataclass(frozen=True, slots=True)
+class _Target:
+    contents: list[CID]
+    earlier: list[CID] = field(default_factory=list)
+    anchors: list[CID] = field(default_factory=list)  # of a site, the one of its address first
+    site: str = ""  # if it is this key's
+    name: str = ""  # if an object was given by it
+    paths: Sequence[str] = ("",)
+
+
+class Targets:
+    """For one command."""
+
+    def __init__(self, client: ClientSession, dns_link: DnsLink | None = None) -> None:
+        self.notes: list[str] = []
+        self._client = client
+        self._dns_link = dns_link
+        self._removed: Removed | None = None
+
+    async def to_erase(self, texts: Iterable[str]) -> Erasable:
+        """Raises InputError if one is unknown, ambiguous, a path, or another publisher's site."""
+        found = []
+        for text in texts:
+            target = await self._find(text)
+            if target.anchors and not target.site:
+                hint = "to stop serving it in this home, use 'dds gateway refuse'"
+                raise InputError(f"{_shown(text)} is not a site of this home", hint=hint)
+            if target.paths[0]:
+                whole = target.site or target.name or cid_text(target.contents[0])
+                hint = f"erase {_shown(whole)}; or store a version without it, and erase the earlier ones by their ContentIDs"
+                raise InputError("a path cannot be erased by itself", hint=hint)
+            found.append(await asyncio.to_thread(self._one_object, target) if target.name else target)
+        result = Erasable(_united(each.contents for each in found), [each.site for each in found if each.site])
+        for note in await asyncio.to_thread(self._client.catalog.contents_of, result.contents):
+            if note.holds_catalog:
+                raise InputError(f"{cid_text(note.cid)} holds this home's catalog", hint="list your objects with: dds list")
+        by_content = {cid for each in found if not (each.name or each.site) for cid in each.contents}
+        for each in found:
+            for cid in set(each.contents) - by_content if each.name else ():
+                result.names.setdefault(cid, set()).add(each.name)
+        earlier = [cid for cid in _united(each.earlier for each in found) if cid not in result.contents]
+        tombstones = [each for each in await self._tombstones() if each.content in earlier] if earlier else []
+        return replace(result, earlier=Earlier(earlier, tombstones, self.notes))
+
+    async def to_refuse(self, text: str) -> list[CID]:
+        """A site's address comes first. Raises InputError if it is unknown, and UnavailableError if it cannot be looked up."""
+        target = await self._find(text)
+        every = _united([target.anchors, target.contents, target.earlier])
+        if not target.paths[0]:
+            return every
+        parts = [await self._part(cid, target.paths, is_page=bool(target.anchors)) for cid in every[len(target.anchors) :]]
+        if not any(parts):
+            raise InputError(f"there is nothing at {_shown(target.paths[0])}", hint="give the link without its path")
+        return _united(parts)
+
+    async def _part(self, content: CID, paths: Sequence[str], *, is_page: bool) -> list[CID]:
+        for path in paths:
+            found = []
+            for each in (path, f"{path}.html") if is_page else (path,):  # a site's page can be either
+                with suppress(InputError, NotFoundError):
+                    found.append((await self._client.open(content, each)).cid)
+            if found:
+                return found
+        return []
+
+    async def _find(self, text: str) -> _Target:
+        link = parse_target(text)
+        for name in listed_names(text) if link.content is None and not link.address else ():
+            if target := await self._named(name):
+                return target
+        if link != TargetLink():
+            return await self._linked(link)
+        name, _, path = text.partition("/")
+        if path and (target := await self._named(name)):
+            return replace(target, paths=[path])
+        if text.lower().startswith("s3://"):
+            raise InputError("a bucket's objects have no ContentID", hint="delete it through S3, which takes effect at once")
+        if "://" in text:
+            parse_link(text)  # raises the reason
+        hint = "give a link, a ContentID, or a name from 'dds list' or 'dds list --removed'"
+        raise InputError(f"{_shown(text)} was not stored from this home", hint=hint)
+
+    async def _linked(self, link: TargetLink, steps: int = STEPS_MAX) -> _Target:
+        if link.content is not None:
+            if link.is_private and not link.is_whole:
+                raise InputError("private content can only be taken down as a whole", hint=f"give {cid_text(link.content)}")
+            return _Target([link.content], paths=link.paths)
+        if link.digest:
+            large = await asyncio.to_thread(listed_upload, self._client.catalog, link.digest)
+            large = large or await search_file(self._client.network, self._client.open, link.digest)
+            return _Target([large or cid_from_digest(bytes.fromhex(link.digest), RAW)])
+        for site in await self._sites():
+            with suppress(InputError):  # a file that is only named like an address
+                if self._client.heads.key(label_of(site)).name == link.address:
+                    return replace(await self._site(site), paths=link.paths)
+        anchors, versions, value = await self._look_up(link.address)
+        further = parse_target(value)
+        if not steps or not (further.content or further.address):
+            if anchors:
+                return _Target([], anchors=anchors, paths=link.paths)
+            raise InputError(f"this home knows no site at {link.address}", hint="give the site's name, or its address k51…")
+        paths = tuple(f"{further.paths[0]}/{path}".strip("/") for path in link.paths)
+        target = await self._linked(replace(further, paths=paths), steps - 1)
+        if not anchors:
+            return target
+        # Anybody can point a name at this key's site, and that must not make it erasable by that name.
+        return _Target(_united([target.contents, versions]), target.earlier, _united([anchors, target.anchors]), paths=paths)
+
+    async def _look_up(self, address: str) -> tuple[list[CID], list[CID], str]:
+        """A name's anchor, the versions in its history, and its value."""
+        if (public := ed25519_public(address)) is None:
+            return [], [], "" if self._dns_link is None else await self._dns_link(address)
+        anchors = [anchor_of(public).content]
+        if (record := await self._client.heads.resolve(address)) is None:
+            return anchors, [], ""
+        with suppress(FormatError):  # not every name is a site's
+            return anchors, [CID(each.content) for each in decode_history(record.note).versions], record.path
+        return anchors, [], record.path
+
+    async def _named(self, name: str) -> _Target | None:
+        """What is listed goes before what was removed."""
+        catalog = self._client.catalog
+        removed = [CID(each.content) for each in await self._tombstones() if each.entry.name == name]
+        site = name.removeprefix(SITE_PREFIX)
+        is_site = site in await self._sites()
+        if is_site and site != name:
+            return await self._site(site)
+        held = notes_of(await asyncio.to_thread(held_here, self._client.home))
+        notes = [*await asyncio.to_thread(catalog.called, name), *(each for note in held for each in note.by_name())]
+        listed = _united([note.cid] for note in notes if note.name == name)
+        if is_site:
+            is_listed = bool(await asyncio.to_thread(self._listed, site))
+            if namesakes := (listed if is_listed else [] if listed else removed):
+                hint = f"give the object's ContentID, {cid_text(namesakes[0])}, or {SITE_PREFIX}{site}"
+                raise InputError(f"{site} is the name of a site and of an object", hint=hint)
+            if not listed:
+                return await self._site(site)
+        return _Target(listed, [cid for cid in removed if cid not in listed], name=name) if listed or removed else None
+
+    def _one_object(self, target: _Target) -> _Target:
+        """A removed namesake counts as a version only if it was put from the same path."""
+        sources = self._client.catalog.sources.of([*target.contents, *target.earlier])
+        newest = [*target.contents, *target.earlier][0]
+        others = [cid for cid in target.earlier if cid != newest and not sources[cid] & sources[newest]]
+        if len(rivals := target.contents or [newest, *others]) > 1:
+            hint = f"select them by their ContentIDs: {' '.join(map(cid_text, rivals))}"
+            raise InputError(f"{len(rivals)} objects are named {_shown(target.name)}", hint=hint)
+        deleted = self._client.catalog.deleted
+        if readable := [cid for cid in others if not any(each.is_erased for each in deleted.of(cid))]:
+            what = f"{counted(len(readable), 'removed object')} named {target.name} that may be from another path"
+            self.notes.append(f"not erased: {what}: {' '.join(map(cid_text, readable))}")
+        return replace(target, earlier=[cid for cid in target.earlier if cid not in others])
+
+    async def _site(self, site: str) -> _Target:
+        catalog = self._client.catalog
+        listed = await asyncio.to_thread(self._listed, site)
+        removed = [CID(each.content) for each in await self._tombstones() if site_of(each) == site]
+        versions = []
+        try:
+            history = (await find_site(self._client, site)).history
+            versions = [CID(each.content) for each in history.versions]
+            if history.parent:
+                self.notes.append(f"{site} has a build key, which pays for its own versions: repeat this in a home that has it")
+        except DDSError as error:
+            self.notes.append(f"versions of {site} that this home has not stored may stay readable: {error.message}")
+        # A build server's version that this home has renewed is listed by its ContentID.
+        notes = await asyncio.to_thread(catalog.contents_of, versions)
+        adopted = [note.cid for note in notes if all(each.name == cid_text(note.cid) for each in note.references)]
+        anchor = self._client.heads.key(label_of(site)).anchor.content
+        return _Target(_united([listed, adopted]), _united([removed, versions]), [anchor], site)
+
+    def _listed(self, site: str) -> list[CID]:
+        return [note.cid for role in (Role.VERSION, Role.ADDRESS) for note in self._client.catalog.referred(role, site)]
+
+    async def _sites(self) -> list[str]:
+        removed = map(site_of, await self._tombstones())
+        notes = await asyncio.to_thread(self._client.catalog.referred, Role.ADDRESS)
+        notes += await asyncio.to_thread(self._client.catalog.referred, Role.VERSION)
+        listed = (each.owner for note in notes for each in note.references if each.role in (Role.ADDRESS, Role.VERSION))
+        return sorted(name for name in {*removed, *listed} if name and not name.startswith(ADDRESS_PREFIX))
+
+    async def _tombstones(self) -> list[Tombstone]:
+        """The first call also synchronizes the catalog."""
+        if self._removed is None:
+            try:
+                self._removed = await find_removed(self._client)
+            except (RemoteError, UnavailableError) as error:
+                note = f"versions that only restore points know may stay readable: {error.message}"
+                self._removed = Removed(await asyncio.to_thread(self._client.catalog.deleted.since), {}, [], [note])
+            self.notes += self._removed.notes
+        return self._removed.tombstones
+
+
+def _united(lists: Iterable[Iterable[CID]]) -> list[CID]:
+    return list(dict.fromkeys(cid for each in lists for cid in each))
+
+
+def _shown(text: str) -> str:
+    return printable(text[:80])
