@@ -55,6 +55,25 @@ def test_a_get_outlasts_an_outage_and_a_night_and_resumes_after_a_kill(tmp_path,
     play(a_get_over_a_home_line, tmp_path, *options)
 
 
+async def large_private_photos_are_read(world):
+    it = await archive_network(world, 7, segment_bytes=100_000_000)
+    files = photos(20, 3_000_000)
+    link = await it.put(files, "--private")
+    traffic = Traffic(world)
+    for host in world.nodes:
+        host.machine.up_bytes_per_s = 1_250_000
+    for dead in (0, 3):
+        for host in world.nodes[7 - dead :]:
+            world.power_off(host)
+        got = await it.dds(traffic.new_reader(), "get", link, "-o", out := world.root / f"out-{dead}")
+        assert files_in(out) == files and bool(got["decoded_stripes"]) == bool(dead)
+        assert traffic.received_bytes < 1.05 * sum(map(len, files.values())), (dead, traffic.received_bytes)
+
+
+def test_a_private_archive_is_fetched_once_also_when_holders_are_dead(tmp_path):
+    play(large_private_photos_are_read, tmp_path)
+
+
 async def a_segment_is_lost(world):
     it = await archive_network(world, 4, segment_bytes=1_200_000)
     files = {"0-film": Random(1).randbytes(3_000_000), **photos(19, 150_000)}

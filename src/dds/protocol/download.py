@@ -16,11 +16,13 @@ With k = 1 every fragment is a verbatim copy and the same rules hold.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Literal
+from typing import Final, Literal
 
 from dds.primitives.ids import NodeID
+
+SPLIT_BYTES_MIN: Final = 64 << 10  # known bytes inside a range that are worth a second request
 
 
 @dataclass(frozen=True, slots=True)
@@ -269,6 +271,24 @@ class StripeRead:
         self.over = True
         open_tickets = [t.fetch.ticket for t in self._tries if t.state in ("flying", "slow")]
         return [*(Cancel(ticket) for ticket in open_tickets), outcome]
+
+
+def widen_for_decoding(wanted: Sequence[Wanted], doubtful: Collection[int]) -> list[Wanted]:
+    """Extend the other slots over the columns of the doubtful ones, so that one request serves both purposes."""
+    missing = [want for want in wanted if want.slot in doubtful]
+    return [want if want in missing else Wanted(want.slot, *_hull_of([want, *missing])) for want in wanted]
+
+
+def unknown_ranges(lo: int, hi: int, known: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:
+    """The ranges to request for [lo, hi) if the `known` ranges are available, in order."""
+    ranges: list[tuple[int, int]] = []
+    for start, stop in [*sorted(each for each in known if each[0] < hi), (hi, hi)]:
+        if start > lo:
+            if ranges and lo - ranges[-1][1] < SPLIT_BYTES_MIN:
+                lo = ranges.pop()[0]
+            ranges.append((lo, start))
+        lo = max(lo, stop)
+    return ranges
 
 
 def _hull_of(wanted: Sequence[Wanted]) -> tuple[int, int]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dds.primitives.ids import NodeID
-from dds.protocol.download import Cancel, Effect, Fetch, Ready, StripeRead, Stuck, Wanted
+from dds.protocol.download import SPLIT_BYTES_MIN, Cancel, Effect, Fetch, Ready, StripeRead, Stuck, Wanted, unknown_ranges
 
 
 def node(number: int) -> NodeID:
@@ -190,3 +190,11 @@ def test_hedges_are_cancelled_when_the_request_recovers_but_only_once() -> None:
     assert read.tick(63.0, 1.0, on_time=range(4)) == [Cancel(3), Cancel(2)]
     assert [fetch.index for fetch in read.tick(65.0, 1.0, on_time=[1])] == [2, 3]
     assert read.tick(66.0, 1.0, on_time=range(6)) == []
+
+
+def test_known_bytes_shorten_a_request_and_split_it_only_if_they_are_many():
+    far = 100 + SPLIT_BYTES_MIN
+    assert unknown_ranges(10, 90, [(0, 5), (95, 99)]) == [(10, 90)]
+    assert unknown_ranges(10, 90, [(80, 99), (0, 20), (5, 15), (40, 50)]) == [(20, 80)]
+    assert unknown_ranges(10, 90, [(0, 50), (40, 90)]) == []
+    assert unknown_ranges(0, far + 1, [(100, far)]) == [(0, 100), (far, far + 1)]

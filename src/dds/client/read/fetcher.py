@@ -36,7 +36,7 @@ from dds.primitives.cid import cid_text
 from dds.primitives.errors import DDSError, FormatError, IntegrityError, NotEnoughFragments, NotFoundError, UnavailableError
 from dds.primitives.ids import id_text
 from dds.primitives.units import LEAF_BYTES
-from dds.protocol.download import Ready, StripeRead, Stuck, Wanted
+from dds.protocol.download import SPLIT_BYTES_MIN, Ready, StripeRead, Stuck, Wanted, widen_for_decoding
 from dds.protocol.lookup import Presence, after_failure
 from dds.runtime.tasks import gather_all
 from dds.transport.link import Operation
@@ -81,7 +81,11 @@ class PieceCache:
     def keep(self, encoding: bytes, stripe: int, pieces: Iterable[Piece]) -> None:
         kept = self._stripes.pop((encoding, stripe), {})
         for piece in pieces:
-            if (piece.index, piece.lo) not in kept:
+            same = [each for each in kept.values() if each.index == piece.index]
+            if not any(each.lo <= piece.lo and piece.hi <= each.hi for each in same):
+                for each in same:
+                    if piece.lo <= each.lo and each.hi <= piece.hi:
+                        self._bytes -= len(kept.pop((each.index, each.lo)).data)
                 kept[piece.index, piece.lo] = piece
                 self._bytes += len(piece.data)
         self._stripes[encoding, stripe] = kept
@@ -104,6 +108,7 @@ class Fetcher:
     pieces: PieceCache = field(default_factory=PieceCache)
     culprits: list[Culprit] = field(default_factory=list)
     downloader: Downloader = field(init=False)
+    is_sequential: bool = field(init=False, default=False)  # the rest of a stripe will probably be read soon
     is_sparse: bool = field(init=False, default=False)  # what lies between the wanted blocks is probably on disk already
     failures: dict[Hashable, DDSError] | None = field(init=False, default=None)  # if set, see `unless_failed`
     _early: list[EarlyBlocks] = field(init=False, default_factory=list)
@@ -292,7 +297,7 @@ class Fetcher:
 
     async def _known_stripe(self, segment: Segment, number: int, wanted: list[Wanted], ahead: Sequence[Piece]) -> StripeBytes:
         machine = self._plan(segment, number, wanted)
-        if machine.doubtful.isdisjoint(want.slot for want in wanted):
+        if machine.doubtful.isdisjoint(want.slot for want in wanted) and not self._decodes_soon(segment, machine):
             return await self._read(segment, number, machine, ahead)
         turn = self.pieces.turn(segment.encoding, number)
         waits = turn.locked()
@@ -312,7 +317,30 @@ class Fetcher:
         ranked = range(shape.k if shape.k > 1 else 0, width)
         speed = {i: ranking.expected_s(holders[i][0]) if holders[i] else 0.0 for i in ranked}
         preference = sorted(ranked, key=speed.__getitem__) if shape.k > 1 else self._copies(width, speed)
+        if self.is_sequential:  # the data slots are needed anyway, and a begun fragment only has to be completed
+            begun = {piece.index for piece in self.pieces.of(segment.encoding, number)}
+            preference = [*range(ranked.start), *sorted(preference, key=lambda index: index not in begun)]
+            wanted = widen_for_decoding(wanted, doubtful)
         return StripeRead(shape.k, shape.m, wanted, holders, doubtful, preference)
+
+    def _decodes_soon(self, segment: Segment, machine: StripeRead) -> bool:
+        if not self.is_sequential or machine.k == 1:
+            return False
+        # A dead holder is not doubtful while it gets another chance.
+        return segment.segment_id in self._decoded or not machine.doubtful.isdisjoint(range(machine.k))
+
+    def _keep_direct(self, segment: Segment, number: int, machine: StripeRead, pieces: list[Piece]) -> None:
+        """Cache what a later batch would download again: the input of its decoding, or a large block inside its range.
+
+        A file's root is read before its leaves, and in private content that takes a whole chunk.
+        """
+        if not self._decodes_soon(segment, machine):
+            if not self.is_sequential or self.downloader.is_bulk():
+                return
+            slot_bytes = segment.record.stripes[number].slot_bytes
+            pieces = [each for each in pieces if each.lo and each.hi < slot_bytes and len(each.data) >= SPLIT_BYTES_MIN]
+        if pieces:
+            self.pieces.keep(segment.encoding, number, pieces)
 
     async def _read(self, segment: Segment, number: int, machine: StripeRead, ahead: Sequence[Piece]) -> StripeBytes:
         at_hand = self._at_hand(segment, number, ahead)
@@ -324,6 +352,7 @@ class Fetcher:
             silent = {index for (index, _), error in download.failures.items() if is_transient(error)}
             unknown = {index for (index, _), error in download.failures.items() if after_failure(error) is Presence.UNKNOWN}
             raise self._stuck(segment, number, outcome, len(silent), len(unknown))
+        self._keep_direct(segment, number, machine, [pieces[ticket] for ticket in outcome.direct.values()])
         return await self._decode(segment, number, outcome, pieces)
 
     async def _decode(self, segment: Segment, number: int, ready: Ready, pieces: dict[int, Piece]) -> StripeBytes:

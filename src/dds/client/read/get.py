@@ -323,6 +323,7 @@ class Reading:
             self._written = self._files = 0
             self._left_out.clear()
             self._missing.clear()
+        self.fetcher.is_sequential = True
         downloader = self.fetcher.downloader
         shown = _Shown(self.progress, total, self._written, downloader.operation.moved_bytes)
         downloader.operation.progress = shown.received

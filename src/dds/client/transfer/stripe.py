@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from dds.client.transfer.fragment import Downloader
 from dds.primitives.errors import DDSError, LinkDown
 from dds.primitives.ids import NodeID
-from dds.protocol.download import Cancel, Effect, Fetch, Ready, StripeRead, Stuck
+from dds.protocol.download import Cancel, Effect, Fetch, Ready, StripeRead, Stuck, unknown_ranges
 from dds.runtime.tasks import cancel_all
 from dds.transport.link import TICK_S, Transfer
 from dds.wire.segment import FragmentRecord
@@ -24,6 +24,10 @@ class Piece:
     lo: int
     data: bytes | memoryview
 
+    @property
+    def hi(self) -> int:
+        return self.lo + len(self.data)
+
 
 class StripeDownload:
     """`rows`: the stripe's fragments by index. `at_hand`: pieces that need not be downloaded."""
@@ -31,7 +35,7 @@ class StripeDownload:
     def __init__(
         self, downloader: Downloader, rows: Sequence[FragmentRecord], machine: StripeRead, at_hand: Iterable[Piece] = ()
     ) -> None:
-        self.pieces = {machine.offer(p.index, p.node, p.lo, p.lo + len(p.data)): p for p in at_hand}  # by ticket
+        self.pieces = {machine.offer(p.index, p.node, p.lo, p.hi): p for p in at_hand}  # by ticket
         self.failures: dict[tuple[int, NodeID], DDSError] = {}  # by fragment index and holder
         self._downloader, self._rows, self._machine, self._ranking = downloader, rows, machine, downloader.network.ranking
         self.on_piece: Callable[[Piece], None] = lambda piece: None
@@ -70,7 +74,6 @@ class StripeDownload:
         for effect in effects if not self._done.done() else ():
             match effect:
                 case Fetch(ticket):
-                    self._transfers[ticket] = self._downloader.transfer(effect.node, effect.hi - effect.lo)
                     self._tasks[ticket] = self._spawn(self._fetch(effect))
                 case Cancel(ticket):
                     self._tasks[ticket].cancel()
@@ -95,9 +98,26 @@ class StripeDownload:
         started = [each.request for each in self._transfers.values() if each.admitted.is_set()]
         return max((self._now() - request.progressed_s for request in started if request.node == node), default=0.0)
 
+    async def _complete(self, fetch: Fetch) -> bytes:
+        """Download what is not at hand of a range. Only one node's bytes are joined, since it is blamed if they are wrong."""
+        parts = [each for each in self.pieces.values() if (each.index, each.node) == (fetch.index, fetch.node)]
+        for lo, hi in unknown_ranges(fetch.lo, fetch.hi, [(each.lo, each.hi) for each in parts]):
+            self._transfers[fetch.ticket] = self._downloader.transfer(fetch.node, hi - lo)
+            data = await self._downloader.read(self._transfers[fetch.ticket], self._rows[fetch.index].root, lo)
+            if (lo, hi) == (fetch.lo, fetch.hi):
+                return data
+            parts.append(Piece(fetch.index, fetch.node, lo, data))
+        at = fetch.lo
+        views = []
+        for part in sorted(parts, key=lambda each: each.lo):
+            if part.lo <= at:
+                views.append(memoryview(part.data)[at - part.lo : fetch.hi - part.lo])
+                at += len(views[-1])
+        return b"".join(views)
+
     async def _fetch(self, fetch: Fetch) -> None:
         try:
-            data = await self._downloader.read(self._transfers[fetch.ticket], self._rows[fetch.index].root, fetch.lo)
+            data = await self._complete(fetch)
         except LinkDown:
             raise
         except DDSError as error:
