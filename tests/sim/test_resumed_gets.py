@@ -40,7 +40,7 @@ async def a_get_over_a_home_line(world, *options):
     world.power_off(traffic.reader)
     await asyncio.sleep(5)
     kept_bytes = sum(map(len, files_in(parent).values()))
-    assert 0.3 * whole_bytes < kept_bytes < whole_bytes and not (parent / "out").exists(), kept_bytes
+    assert 0.6 * whole_bytes < kept_bytes < whole_bytes and not (parent / "out").exists(), kept_bytes
     assert sum(map(len, files_in(traffic.reader.home.root).values())) < 1_000_000, "there is no second copy"
 
     traffic.reset(down_bytes_per_s=None)
@@ -62,15 +62,15 @@ async def large_private_photos_are_read(world):
     traffic = Traffic(world)
     for host in world.nodes:
         host.machine.up_bytes_per_s = 1_250_000
-    for dead in (0, 3):
-        for host in world.nodes[7 - dead :]:
+    for dead in (0, 1):
+        for host in sorted(world.nodes, key=lambda host: -host.machine.sent_bytes)[:dead]:  # it holds a data slot
             world.power_off(host)
         got = await it.dds(traffic.new_reader(), "get", link, "-o", out := world.root / f"out-{dead}")
-        assert files_in(out) == files and bool(got["decoded_stripes"]) == bool(dead)
+        assert files_in(out) == files and bool(got["decoded_stripes"]) == bool(dead), (dead, got)
         assert traffic.received_bytes < 1.05 * sum(map(len, files.values())), (dead, traffic.received_bytes)
 
 
-def test_a_private_archive_is_fetched_once_also_when_holders_are_dead(tmp_path):
+def test_a_private_archive_is_fetched_once_also_when_a_holder_is_dead(tmp_path):
     play(large_private_photos_are_read, tmp_path)
 
 

@@ -353,7 +353,11 @@ class Fetcher:
             unknown = {index for (index, _), error in download.failures.items() if after_failure(error) is Presence.UNKNOWN}
             raise self._stuck(segment, number, outcome, len(silent), len(unknown))
         self._keep_direct(segment, number, machine, [pieces[ticket] for ticket in outcome.direct.values()])
-        return await self._decode(segment, number, outcome, pieces)
+        stripe = await self._decode(segment, number, outcome, pieces)
+        if self.is_sequential:  # slots that were decoded, cached or read from another copy have not arrived as such
+            for slot, (lo, data) in stripe.slots.items():
+                download.on_piece(Piece(slot, stripe.pieces[0].node, lo, data))
+        return stripe
 
     async def _decode(self, segment: Segment, number: int, ready: Ready, pieces: dict[int, Piece]) -> StripeBytes:
         out = StripeBytes(pieces=[pieces[ticket] for ticket in {*ready.direct.values(), *ready.sources.values()}])

@@ -7,7 +7,7 @@ a slow reader pins nothing. Callers supply the block source.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from dds.client.read.dag_host import Fetch
@@ -37,6 +37,9 @@ class MemoryCache:
     def holds(self, cid: CID) -> bool:
         return cid in self._blocks
 
+    def cached(self, refs: Iterable[Ref]) -> dict[CID, bytes]:
+        return {ref.cid: block for ref in refs if (block := self._take(ref.cid)) is not None}
+
     def take_in_hand(self, cid: CID, block: bytes) -> None:
         """Pin the block that a stream is at while its reader is busy, so that other streams can share it."""
         self._pinned[cid] = self._pinned.get(cid, (0, block))[0] + 1, block
@@ -52,7 +55,7 @@ class MemoryCache:
             return [block]
         got: dict[CID, bytes] = {}
         while True:
-            got |= {ref.cid: block for ref in refs if ref.cid not in got and (block := self._take(ref.cid)) is not None}
+            got |= self.cached(ref for ref in refs if ref.cid not in got)
             missing = {ref.cid: ref for ref in refs if ref.cid not in got}
             if not missing:
                 return [got[ref.cid] for ref in refs]

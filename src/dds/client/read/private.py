@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import aclosing
 from typing import Any, Final
 
 from dds.client.links import is_plain_name
 from dds.client.read.dag_host import READ_WINDOW, Fetch, drive
-from dds.client.read.early_blocks import early_receiver
+from dds.client.read.early_blocks import Receiver, early_receiver
 from dds.client.read.edge_blocks import BlockSource
 from dds.client.read.memory_cache import MemoryCache
 from dds.client.read.opened import ReadableContent
@@ -125,6 +125,35 @@ class _WithRoot:
         return [self._block] if [ref.cid for ref in refs] == [self.root.cid] else await self._source.fetch(refs)
 
 
+class _SharedChunks:
+    """The encrypted file's blocks for one get. A chunk that one batch fetched or cached reaches the others early too.
+    Otherwise nothing behind it could be written before their end.
+    """
+
+    def __init__(self, fetch: Fetch) -> None:
+        self._fetch = fetch
+        self._cache = MemoryCache(GET_CACHE_BYTES)
+        self._receivers: list[Receiver] = []
+
+    async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
+        if (receiver := early_receiver.get()) is None:
+            return await self._cache.fetch(refs, self._fetch)
+        self._receivers.append(receiver)
+        token = early_receiver.set(self._arrived)
+        try:
+            receiver(self._cache.cached(refs))
+            blocks = await self._cache.fetch(refs, self._fetch)
+        finally:
+            early_receiver.reset(token)
+            self._receivers.remove(receiver)
+        self._arrived({ref.cid: block for ref, block in zip(refs, blocks, strict=True)})
+        return blocks
+
+    def _arrived(self, blocks: Mapping[CID, bytes]) -> None:
+        for receiver in self._receivers:
+            receiver(blocks)
+
+
 async def plain_source(source: BlockSource, key: Key) -> BlockSource:
     """Return a source for one read: `source` itself for public content, or a decrypting one for private content.
 
@@ -137,11 +166,7 @@ async def plain_source(source: BlockSource, key: Key) -> BlockSource:
     envelope = envelope_of(source.root.cid, block)
     if envelope is None:
         return _WithRoot(source, block)
-    cache = MemoryCache(GET_CACHE_BYTES)
-
-    async def fetch(refs: Sequence[Ref]) -> list[bytes]:
-        return await cache.fetch(refs, source.fetch)
-
+    fetch = _SharedChunks(source.fetch).fetch
     return PlainBlocks(await _read_table(envelope, fetch, _key_for(envelope, key)), envelope.file, fetch)
 
 
