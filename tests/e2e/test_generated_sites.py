@@ -32,6 +32,7 @@ from tests.support.patience import HANG_S
 GENERATORS = REPOSITORY / ".tools/generators"
 PROGRAMS = shutil.which("hugo"), shutil.which("npm"), shutil.which("caddy"), shutil.which("chromium"), shutil.which("certutil")
 OFFLINE = {
+    "CI": "1",  # on a terminal, Next.js may otherwise look for an upgrade and offer it
     "NEXT_TELEMETRY_DISABLED": "1",
     "NEXT_IGNORE_INCORRECT_LOCKFILE": "1",
     "ASTRO_TELEMETRY_DISABLED": "1",
