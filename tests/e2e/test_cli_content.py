@@ -221,6 +221,7 @@ def test_a_liar_is_named_and_its_bytes_replaced(dds: Program, tmp_path: Path) ->
 
     def is_named(*options: str) -> bool:
         """A read does without a holder that answers late, and then has seen no lie."""
+        (tmp_path / "out").unlink(missing_ok=True)
         done = dds.run(*options, "get", content, "-o", tmp_path / "out", "--force")
         assert (tmp_path / "out").read_bytes() == source.read_bytes()
         said = str(json.loads(done.stdout)["culprits"]) if options else done.stderr.decode()

@@ -94,6 +94,7 @@ def test_an_object_read_twice_from_another_region_comes_from_the_edge(dds: Progr
         content = dds.text("put", "--class", "custom", "-k", "2", "-m", "2", source)
 
         def read() -> dict[str, Any]:
+            (tmp_path / "out").unlink(missing_ok=True)
             got: dict[str, Any] = edge.json("get", content, "--region", HERE, "-o", tmp_path / "out", "--force")
             assert same_file(source, tmp_path / "out")
             return got

@@ -34,6 +34,7 @@ def test_a_killed_node_goes_on_leaving_and_its_stake_is_free(tmp_path: Path) -> 
         dds.run("devnet", "kill", name)
         dds.run("devnet", "start", name)
         while not (found := node.json("node", "leave", "--status"))["empty"]:
+            (tmp_path / "out").unlink(missing_ok=True)
             dds.run("get", contents[0], "-o", tmp_path / "out", "--force")
             assert (tmp_path / "out").read_bytes() == file.read_bytes()
         assert (found["shares"], found["stake"]["collateral_locked"]) == (0, 0)

@@ -126,6 +126,7 @@ def test_the_second_read_from_another_region_comes_faster_from_an_edge_that_is_p
     reads: list[dict[str, Any]] = []
 
     def read() -> dict[str, Any]:
+        (tmp_path / "out").unlink(missing_ok=True)
         reads.append(dds.json("get", content, "--region", THERE, "-o", tmp_path / "out", "--force"))
         assert same_file(source, tmp_path / "out")
         return reads[-1]
@@ -225,9 +226,14 @@ def earnings(dds: Program) -> list[Earnings]:
             book.close()
 
 
+def is_refused(reader: Program, content: str, directory: Path) -> bool:
+    (directory / "credit").unlink(missing_ok=True)
+    return reader.attempt("get", content, "-o", directory / "credit") == 4
+
+
 def exhaust(reader: Program, content: str, directory: Path) -> None:
     """What was under way when a limit was reached still comes, so a few reads may succeed."""
-    wait_until(lambda: reader.attempt("get", content, "-o", directory / "credit", "--force") == 4)
+    wait_until(lambda: is_refused(reader, content, directory))
 
 
 def test_a_running_node_raises_its_ask_as_it_fills(dds: Program, dear: Dear) -> None:
@@ -280,15 +286,14 @@ def test_a_sponsor_pays_for_strangers_up_to_its_cap_and_takes_the_rest_back(dds:
     wait_until(lambda: reader.attempt("get", content, "-o", tmp_path / "got") == 0)
     assert same_file(source, tmp_path / "got")
     assert stingy.attempt("get", other, "-o", tmp_path / "none") == 4, "only that content is sponsored"
-    wait_until(
-        lambda: reader.attempt("get", content, "-o", tmp_path / "credit", "--force") == 4 and is_spent(advertiser, content, cap)
-    )
+    wait_until(lambda: is_refused(reader, content, tmp_path) and is_spent(advertiser, content, cap))
 
     edge = next(row["id"] for row in dds.nodes() if row["name"] == EDGE)
     with SyncClient(advertiser.home) as client:
         more = client.sponsor(content, TOKEN // 2, over="1", edges=[edge]).given
 
         def is_served_by_the_edge() -> bool:
+            (tmp_path / "got").unlink(missing_ok=True)
             reader.attempt("get", content, "--region", THERE, "-o", tmp_path / "got", "--force")
             return paid_by_sponsors(dds, EDGE) > MIB * PRICE // KIB
 

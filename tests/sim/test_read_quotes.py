@@ -48,6 +48,7 @@ async def paid_get(it, home):
     assert "--yes" in quote["hint"] and await balance(it) == before
     got = await it.dds(home, *it.get, "--yes")
     assert it.out.read_bytes() == FILM
+    it.out.unlink()  # or the next get would have nothing to fetch
     debited = before - await balance(it)
     assert COST_MIN <= got["paid"] == debited <= quote["cost"], (got["paid"], debited, quote)
     return quote["cost"]
@@ -62,6 +63,7 @@ async def the_owner_and_a_restored_home_pay_and_leave_no_deposit(world):
     world.connect(restored := world.new_host("restored"))
     shutil.copy(it.home.home.identity_file, restored.home.identity_file)
     await paid_get(it, restored)
+    it.out.write_bytes(FILM[::-1])  # it looks as if nothing had to be fetched
     await paid_get(it, it.home)
     await world.leap(DAY_S)
     await world.pass_epochs(2)
@@ -88,7 +90,9 @@ async def free_reads_need_neither_tokens_nor_the_ledger(world):
     await it.dds(poor, "get", zeros, "-o", it.out)
     await it.dds(poor, *it.get, "--range", "0-4999999")
     await world.ledger.daemon.stop()
+    it.out.unlink()
     await it.dds(it.home, *it.get, "--range", "0-4999999")
+    it.out.unlink()
     assert "ledger is unreachable" in (await refusal(world, it.home, *it.get, "--yes"))["message"]
 
 

@@ -61,6 +61,7 @@ async def lose(nodes: list[Site], segment: SegmentID, *indices: int) -> list[Sit
 
 
 async def read(network: Network, content: CID, out: Path) -> bytes:
+    out.unlink(missing_ok=True)  # or its bytes would not be fetched
     await Reading(network, content).to_path(out, "", None, overwrite=True)
     return out.read_bytes()
 

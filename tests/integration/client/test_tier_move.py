@@ -42,6 +42,7 @@ async def move(network: Network, home: Path, content: CID, target: Target = WIDE
 
 
 async def read(network: Network, content: CID, out: Path) -> bytes:
+    out.unlink(missing_ok=True)  # or its bytes would not be fetched
     await Reading(network, content).to_path(out, "", None, overwrite=True)
     return out.read_bytes()
 

@@ -146,6 +146,7 @@ class World:
             return {note.cid for note in catalog.contents(limit=1000)}
 
     async def read(self, content: CID, out: Path) -> bytes:
+        out.unlink(missing_ok=True)  # or its bytes would not be fetched
         await Reading(self.network, content).to_path(out, "", None, overwrite=True)
         return out.read_bytes()
 

@@ -105,6 +105,7 @@ async def test_who_refuses_is_passed_over_and_not_taken_for_a_liar(tmp_path: Pat
         assert (error.value.status, error.value.remote_code) == (451, "refused")
         async with reader(nodes) as other:
             reading = Reading(other, content)
+            (tmp_path / "out").unlink(missing_ok=True)
             await reading.to_path(tmp_path / "out", "", None, overwrite=True)
             assert (tmp_path / "out").read_bytes() == (tmp_path / "file").read_bytes() and not reading.fetcher.culprits
 

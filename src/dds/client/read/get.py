@@ -61,6 +61,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 ESTIMATED_BYTES_MIN: Final = 64 * KIB  # for less, it is not worth a request to see what the destination has
+_UNRESTORED: Final = "identical files with another date or mode were left unchanged (%d); --force restores those too"
 READER_POLL_S: Final = 0.05  # between checks of a named pipe that has no reader yet
 
 
@@ -139,10 +140,15 @@ class Reading:
                 guard = SizeGuard(writer.room(), self.size_max, blocks.content_bytes, not path, byte_range)
                 self._local = writer.local_blocks()
                 await self._count_local(blocks, root, guard)
-                await self._write(blocks, root, reader, writer, guard, Supply(blocks.fetch, self._local, keep_going=keep_going))
+                supply = Supply(
+                    blocks.fetch, self._local, keep_going=keep_going, overwrite=overwrite, is_refused=writer.is_refused
+                )
+                await self._write(blocks, root, reader, writer, guard, supply)
                 await finished(asyncio.to_thread(writer.commit))
                 if writer.restorer.problem:
                     logging.getLogger(TOLD).warning("%s", writer.restorer.problem)
+                if supply.unrestored_files:
+                    logging.getLogger(TOLD).warning(_UNRESTORED, supply.unrestored_files)
             latest = self._result()
             if result is not None:
                 best = max(result, latest, key=lambda each: each.files)
@@ -414,13 +420,15 @@ class _Shown:
 
 async def _present_bytes(destination: LocalBlocks, blocks: BlockSource, root: Ref) -> int:
     """The size of the destination's entries that have the names of the root's. An unreadable root is left to the get."""
-    sizes: dict[bytes, int] = {}
+    sizes: dict[tuple[bytes, ...], int] = {}
     with suppress(NotFoundError, NotEnoughFragments):
         async with aclosing(drive(list_directory(root, READ_WINDOW), blocks.fetch)) as events:
             async for event in events:
                 if isinstance(event, TreeEntry):
-                    sizes[event.name] = event.ref.tsize or 0
-    counts = (destination.size_of((name,), size_bytes)[0] for name, size_bytes in sizes.items())
+                    sizes[(event.name,)] = event.ref.tsize or 0
+                elif isinstance(event, OpenFile):
+                    sizes[()] = event.size
+    counts = (destination.size_of(path, size_bytes)[0] for path, size_bytes in sizes.items())
     return await finished(asyncio.to_thread(lambda: sum(counts)))
 
 

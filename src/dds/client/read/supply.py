@@ -7,26 +7,38 @@ Source: docs/spec/transfers.md, "Resuming a get".
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+import stat
+from collections.abc import Callable, Sequence
 from pathlib import PurePosixPath
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from dds.client.read.dag_host import Answer, Fetch, bounded
+from dds.client.read.early_blocks import early_receiver
 from dds.client.results import LeftOut
-from dds.content.events import Missing
-from dds.content.expand import Part, SubShard
+from dds.content.events import KeptFile, Missing
+from dds.content.expand import Part, SubShard, Whole
 from dds.content.reader import Request
+from dds.primitives.cid import DAG_PB, RAW, codec_of
 from dds.primitives.errors import IntegrityError, NotEnoughFragments, NotFoundError
 from dds.runtime.tasks import finished
+from dds.storage.trees.conflicts import NOT_FETCHED
 
 if TYPE_CHECKING:
     from dds.storage.trees.local_blocks import LocalBlocks
+
+A = TypeVar("A")
+T = TypeVar("T")
 
 
 class Supply:
     """`local` is empty unless an earlier run or the destination has files."""
 
-    def __init__(self, fetch: Fetch, local: Sequence[LocalBlocks], *, keep_going: bool) -> None:
+    def __init__(
+        self, fetch: Fetch, local: Sequence[LocalBlocks], *, keep_going: bool, overwrite: bool, is_refused: Callable[[], bool]
+    ) -> None:
+        self.unrestored_files = 0  # kept with another date or mode than the stored one
+        self._overwrite = overwrite
+        self._is_refused = is_refused
         self._fetch = fetch
         self._local = local
         self._keep_going = keep_going
@@ -34,13 +46,41 @@ class Supply:
         self._lost_files: dict[tuple[bytes, ...], Missing] = {}
 
     async def answer(self, requests: Sequence[Request]) -> list[Answer]:
-        found = await self._from_disk(requests) if self._local else {}
+        found: dict[Request, Answer] = {}
+        is_refused = self._is_refused()
+        if is_refused:
+            found = {each: Missing(each.path, NOT_FETCHED, True) for each in requests if isinstance(each.role, Part)}
+        for local in self._local:
+            found |= await self._on_disk(local.find, [each for each in requests if each not in found])
+            entries = [each for each in requests if each not in found and isinstance(each.role, Whole) and each.path]
+            if entries and not local.is_staged and (is_refused or not self._overwrite):
+                found |= await self._differing(local, entries)
         found |= await self._from_network([request for request in requests if request not in found])
         return [found[request] for request in requests]
 
-    async def _from_disk(self, requests: Sequence[Request]) -> dict[Request, Answer]:
+    async def _differing(self, destination: LocalBlocks, entries: Sequence[Request]) -> dict[Request, Answer]:
+        """Answer for those entries without a match in the destination that will not be written."""
+        there = await self._on_disk(destination.statuses, entries)
+        found: dict[Request, Answer] = {}
+        if self._is_refused():
+            needless = (each for each in entries if each not in there or codec_of(each.ref.cid) == RAW)
+            found = {each: Missing(each.path, NOT_FETCHED, False) for each in needless}
+        files = [each for each, status in there.items() if stat.S_ISREG(status.st_mode) and codec_of(each.ref.cid) == DAG_PB]
+        if self._overwrite or not files:
+            return found
+        token = early_receiver.set(None)  # the writer would refuse a file that reaches it before the comparison
+        try:
+            found |= await self._from_network(files)
+        finally:
+            early_receiver.reset(token)
+        roots = {each: block for each, block in found.items() if not isinstance(block, Missing | KeptFile)}
+        kept = await self._on_disk(destination.with_same_bytes, roots)
+        self.unrestored_files += len(kept)
+        return found | kept
+
+    async def _on_disk(self, look: Callable[[A], T], wanted: A) -> T:
         async with self._disk:
-            finding = asyncio.ensure_future(asyncio.to_thread(self._find, requests))
+            finding = asyncio.ensure_future(asyncio.to_thread(look, wanted))
             try:
                 return await asyncio.shield(finding)
             except asyncio.CancelledError:
@@ -48,12 +88,6 @@ class Supply:
                     each.stop()
                 await finished(asyncio.wait([finding]))  # it uses descriptors that the writer is about to close
                 raise
-
-    def _find(self, requests: Sequence[Request]) -> dict[Request, Answer]:
-        found: dict[Request, Answer] = {}
-        for each in self._local:
-            found |= each.find([request for request in requests if request not in found])
-        return found
 
     async def _from_network(self, requests: Sequence[Request]) -> dict[Request, Answer]:
         found: dict[Request, Answer] = {}

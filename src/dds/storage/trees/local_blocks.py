@@ -10,9 +10,9 @@ from __future__ import annotations
 import os
 import stat
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
-from typing import Final
+from typing import Final, TypeVar
 
 from dds import platforms
 from dds.content.block import Block, Built, Ref
@@ -22,6 +22,7 @@ from dds.content.dagpb import PBNode, decode_node, encode_node
 from dds.content.events import KeptFile
 from dds.content.expand import Part, Whole
 from dds.content.leaves import leaf_block
+from dds.content.nodes import FileNode, parse_node
 from dds.content.reader import Request
 from dds.content.unixfs import NO_METADATA, DataType, Metadata, UnixFSData, encode_metadata, encode_unixfs
 from dds.primitives.cid import CID, DAG_PB, RAW, codec_of, matches
@@ -30,6 +31,8 @@ from dds.primitives.units import BLOCK_BYTES_MAX, KIB, MIB
 from dds.storage.trees.named_path import check_local_name
 from dds.storage.trees.overlay import OPEN_DIRECTORY, DirectoryCursor, entries_of
 from dds.storage.trees.restoring import restored_forms
+
+T = TypeVar("T")
 
 REBUILT_BYTES_MAX: Final = 64 * MIB  # the block of a larger directory costs little to fetch, compared with its files
 REBUILT_DEPTH_MAX: Final = 8
@@ -45,7 +48,9 @@ class _NoMatchError(Exception):
 class LocalBlocks:
     """One local tree, which is at `root` below `directory_fd`. Methods block on the disk; use one thread at a time."""
 
-    def __init__(self, directory_fd: int, root: tuple[bytes, ...], *, is_staged: bool) -> None:
+    def __init__(self, directory_fd: int, root: tuple[bytes, ...], *, is_staged: bool, file_name: bytes = b"") -> None:
+        """`file_name`: where content that is a single file lies, if `root` is empty."""
+        self._file_path = (file_name,) if file_name else ()
         self.is_staged = is_staged
         self.found_bytes = 0
         self._directory_fd = directory_fd
@@ -63,24 +68,63 @@ class LocalBlocks:
 
     def find(self, requests: Sequence[Request]) -> dict[Request, bytes | KeptFile]:
         """Return the verified blocks, and the files that are complete."""
-        found: dict[Request, bytes | KeptFile] = {}
+        return self._each(requests, self._find, lambda request: self._nodes.get(request.ref.cid))
+
+    def statuses(self, requests: Iterable[Request]) -> dict[Request, os.stat_result]:
+        """What is at their paths, if anything."""
+        return self._each(requests, lambda request, name, fd: platforms.lstat(name, dir_fd=fd))
+
+    def with_same_bytes(self, roots: Mapping[Request, bytes]) -> dict[Request, KeptFile]:
+        """Given the verified root blocks of entries, return the files that differ at most in their dates and modes."""
+
+        def compare(request: Request, name: bytes, directory_fd: int) -> KeptFile:
+            node = parse_node(request.ref.cid, roots[request])
+            with _opened(name, _READ, directory_fd) as fd:
+                if not (isinstance(node, FileNode) and self._has_bytes(node, fd)):
+                    raise _NoMatchError
+            self.found_bytes += node.filesize
+            return KeptFile(name, node.filesize, self.is_staged)
+
+        return self._each(roots, compare)
+
+    def _has_bytes(self, node: FileNode, fd: int) -> bool:
+        if os.fstat(fd).st_size != node.filesize:
+            return False
+        if node.inline or not node.links:
+            return platforms.pread(fd, len(node.inline) + 1, 0) == node.inline
+        last: deque[Block] = deque(maxlen=1)
+        for chunker in CHUNKERS if node.metadata != NO_METADATA else ():  # otherwise `find` has tried
+            self._build_file(fd, chunker, PostOrder(lambda block, position: last.append(block)), NO_METADATA)
+            if decode_node(last[0].data).links == node.links:
+                return True
+        return False
+
+    def _each(
+        self,
+        requests: Iterable[Request],
+        look: Callable[[Request, bytes, int], T],
+        otherwise: Callable[[Request], T | None] = lambda request: None,
+    ) -> dict[Request, T]:
+        """`look` gets each request with its entry's name and open directory."""
+        found: dict[Request, T] = {}
         with closing(DirectoryCursor(self._directory_fd)) as cursor:
             for request in requests:
-                path = (*self._root, *request.path)
+                path = (*self._root, *request.path) or self._file_path
                 with suppress(OSError, DDSError, _NoMatchError):
                     if path:
                         _check_names(path)
                         cursor.go(path[:-1])
-                        found[request] = self._find(request, path[-1], cursor.fd)
-                if request not in found and request.ref.cid in self._nodes:
-                    found[request] = self._nodes[request.ref.cid]
+                        found[request] = look(request, path[-1], cursor.fd)
+                if request not in found and (other := otherwise(request)) is not None:
+                    found[request] = other
         return found
 
     def size_of(self, path: tuple[bytes, ...], bytes_max: float) -> tuple[int, int]:
         """Count the file bytes and the entries at `path`, unverified, until they reach `bytes_max`."""
         size_bytes = 0
         count = 0
-        waiting = [(*self._root, *path)]
+        path = (*self._root, *path) or self._file_path
+        waiting = [path] if path else []
         with closing(DirectoryCursor(self._directory_fd)) as cursor:
             while waiting and size_bytes < bytes_max:
                 path = waiting.pop()

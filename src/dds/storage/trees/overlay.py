@@ -13,7 +13,7 @@ import stat
 import unicodedata
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from typing import Final
 
@@ -23,6 +23,7 @@ from dds.primitives.errors import InputError
 from dds.storage.trees.named_path import kind_text
 
 FORCE_HINT: Final = "choose another path, or replace files of the same names with --force (in Python: overwrite=True)"
+READ_ONLY_HINT: Final = "--force (in Python: overwrite=True) writes into read-only directories that you own"
 OPEN_DIRECTORY: Final = os.O_RDONLY | platforms.O_DIRECTORY | platforms.O_NOFOLLOW
 _NO_LINKS: Final = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOTSUP, errno.ENOSYS, errno.EMLINK)  # where there are no hard links
 
@@ -53,6 +54,18 @@ def mode_at(name: bytes, directory_fd: int) -> int | None:
         return platforms.lstat(name, dir_fd=directory_fd).st_mode
     except FileNotFoundError:
         return None
+
+
+@contextmanager
+def writable(directory_fd: int, *, overwrite: bool) -> Iterator[None]:
+    """With `overwrite`, let the owner write to a read-only directory. Keep it brief: a killed process leaves that mode."""
+    mode = stat.S_IMODE(os.fstat(directory_fd).st_mode)
+    with ExitStack() as undo:
+        if overwrite and not mode & stat.S_IWUSR and not platforms.access(".", os.W_OK, dir_fd=directory_fd):
+            with suppress(OSError):  # it is another user's, and the write itself will say so
+                platforms.set_mode(directory_fd, mode | stat.S_IWUSR)
+                undo.callback(platforms.set_mode, directory_fd, mode)
+        yield
 
 
 def colliding_name(names: Sequence[bytes], directory_fd: int) -> bytes | None:
@@ -156,7 +169,8 @@ class ConflictChecker:
             there = mode_at(name, self._steps.fd)
             check_place(path_text(self._where, *self._steps.names, name), there, mode, overwrite=self._overwrite)
             if self._steps.names and (there is None or not stat.S_ISDIR(there)):
-                self._check_access(os.W_OK)
+                with writable(self._steps.fd, overwrite=self._overwrite):
+                    self._check_access(b".", os.W_OK)
 
     def has(self, name: bytes, target: bytes | None) -> bool:
         """Whether the destination has a link to `target` or, for None, an empty file."""
@@ -167,21 +181,28 @@ class ConflictChecker:
         return stat.S_ISLNK(mode) and platforms.readlink(name, dir_fd=self._steps.fd) == target
 
     def enter(self, name: bytes) -> None:
+        """After an InputError it is where it was."""
         self.check(name, stat.S_IFDIR)
         if self._new or mode_at(name, self._steps.fd) is None:
             self._new += 1
             return
         mount = self._mount()
+        self._check_access(name, os.R_OK | os.X_OK)  # a get may have nothing to add to a read-only directory
         self._steps.down(name)
         where = path_text(self._where, *self._steps.names)
-        self._check_access(os.X_OK)  # a get restores read-only directories, and the next may have nothing to add to them
         if self._mount() != mount:
+            self._steps.up()
             raise InputError(f"{where} is on a different file system", hint="get that part separately with --path", path=where)
 
-    def _check_access(self, needed: int) -> None:
-        if not platforms.access(".", needed, dir_fd=self._steps.fd):
-            where = path_text(self._where, *self._steps.names)
-            raise InputError(f"cannot write to {where}: Permission denied", path=where)
+    def skip(self) -> None:
+        """Like `enter`, for a directory whose entries are not to be checked."""
+        self._new += 1
+
+    def _check_access(self, name: bytes, needed: int) -> None:
+        if not platforms.access(name, needed, dir_fd=self._steps.fd):
+            where = os.path.normpath(path_text(self._where, *self._steps.names, name))
+            hint = READ_ONLY_HINT if needed == os.W_OK and not self._overwrite else "change its mode or owner"
+            raise InputError(f"cannot write to {where}: Permission denied", hint=hint, path=where)
 
     def _mount(self) -> tuple[int, str]:
         """A rename crosses neither into a subvolume, which has its own device, nor into a bind mount, which has not."""
@@ -254,12 +275,18 @@ class Overlay:
         there = mode_at(name, self._target.fd)
         check_place(path_text(self._where, *self._target.names, name), there, mode, overwrite=self._overwrite)
         if there is None:
-            appear(name, self._tree.fd, name, self._target.fd)
-            self._done.append(_Done(self._target.names, name, None))
+            with writable(self._target.fd, overwrite=self._overwrite):
+                appear(name, self._tree.fd, name, self._target.fd)
+                self._done.append(_Done(self._target.names, name, None))
             return False
         if stat.S_ISDIR(mode):
             return True
         sync_replacement(name, self._tree.fd)
+        with writable(self._target.fd, overwrite=self._overwrite):
+            self._replace(name)
+        return False
+
+    def _replace(self, name: bytes) -> None:
         old = b"%d" % len(self._done)
         step = _Done(self._target.names, name, old)
         try:
@@ -270,15 +297,17 @@ class Overlay:
             platforms.replace(name, old, src_dir_fd=self._target.fd, dst_dir_fd=self._old_fd)
         self._done.append(step)
         platforms.replace(name, name, src_dir_fd=self._tree.fd, dst_dir_fd=self._target.fd)
-        return False
 
     def _undo(self) -> None:
         """Undo the steps in reverse order, as far as the disk allows. New entries go back, so that the get can resume."""
         self.is_undone, failed = False, 0
         for step in reversed(self._done):
             try:
-                with closing(DirectoryCursor(self._directory_fd)) as target, closing(DirectoryCursor(self._tree_fd)) as tree:
+                with ExitStack() as stack:
+                    target = stack.enter_context(closing(DirectoryCursor(self._directory_fd)))
+                    tree = stack.enter_context(closing(DirectoryCursor(self._tree_fd)))
                     target.go(step.directory)
+                    stack.enter_context(writable(target.fd, overwrite=self._overwrite))
                     if step.old is None:
                         tree.go(step.directory)
                         platforms.replace(step.name, step.name, src_dir_fd=target.fd, dst_dir_fd=tree.fd)

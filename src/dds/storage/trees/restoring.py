@@ -25,6 +25,8 @@ _DROPPED_BITS: Final = tuple(map(sum, product((0, stat.S_ISUID), (0, stat.S_ISGI
 def restored_forms(status: os.stat_result) -> tuple[Metadata, ...]:
     """What the content may state about a file that an earlier get has written."""
     modes = dict.fromkeys(status.st_mode & RESTORED_BITS | dropped for dropped in _DROPPED_BITS)
+    if status.st_mode & (stat.S_ISUID | stat.S_ISGID):  # no stored mode is restored as this one
+        modes = {}
     return tuple(Metadata(mode, mtime_ns) for mode in (None, *modes) for mtime_ns in (status.st_mtime_ns, None))
 
 

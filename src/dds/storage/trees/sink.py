@@ -13,7 +13,7 @@ from __future__ import annotations
 import errno
 import os
 import stat
-from contextlib import suppress
+from contextlib import AbstractContextManager, ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
@@ -24,15 +24,17 @@ from dds.content.events import Close, Data, Event, KeptFile, Missing, OpenDirect
 from dds.content.names import name_text, spellings
 from dds.content.reader import EMPTY_BLOCK
 from dds.primitives.errors import DiskFullError, FormatError, InputError, StorageError
-from dds.primitives.units import KIB
+from dds.primitives.units import CHUNK_BYTES, KIB
 from dds.storage.disk.fileops import FileOps
 from dds.storage.disk.parts import hold, new_part, old_of, sweep
 from dds.storage.disk.removal import remove, remove_at
+from dds.storage.trees.conflicts import Conflicts
 from dds.storage.trees.named_path import check_local_name, followed, takes_stream
 from dds.storage.trees.output_file import OutputFile
 from dds.storage.trees.overlay import (
     FORCE_HINT,
     OPEN_DIRECTORY,
+    READ_ONLY_HINT,
     ConflictChecker,
     Overlay,
     appear,
@@ -42,6 +44,7 @@ from dds.storage.trees.overlay import (
     mode_at,
     path_text,
     sync_replacement,
+    writable,
 )
 from dds.storage.trees.restoring import Restorer
 from dds.storage.trees.staging import DATA, Staging, open_staging, remove_abandoned
@@ -108,6 +111,9 @@ class TreeWriter:
         self._incomplete: set[int] = set()  # depths of the open directories that lack an entry
         self._written_bytes = 0
         self._is_committed = False
+        self._is_present = False  # the root is a file that the destination has already
+        self._refusal: Conflicts | None = None
+        self._closing = ExitStack()
         self._is_skipping = False  # until the open file's Close
         self._base_fd = self._cwd = -1
         self._held = -1  # the lock that marks the temporary name as in use
@@ -130,9 +136,13 @@ class TreeWriter:
             raise InputError(f"no such directory: {self._base}") from None
         except OSError as error:
             raise InputError(f"cannot write to {self._base}: {error.strerror}") from error
+        self._closing.callback(os.close, self._base_fd)
         if self._resume_key:
             key = self._resume_key + b"/" + (b"" if self._is_into else self._name)
-            self._staging = open_staging(self._base, key)
+            with self._writable():
+                self._staging = open_staging(self._base, key)
+        if self._staging is None:
+            self._closing.enter_context(self._writable())
         self._cwd = os.dup(self._base_fd if self._staging is None else self._staging.fd)
         if self._staging is not None:
             self._temporary = self._staging.path / os.fsdecode(DATA)
@@ -146,7 +156,13 @@ class TreeWriter:
         if self._conflicts is not None:
             self._conflicts.close()
         os.close(self._cwd)
-        os.close(self._base_fd)
+        with self._closing, self._writable():
+            self._clean_up()
+
+    def _writable(self) -> AbstractContextManager[None]:
+        return writable(self._base_fd, overwrite=self._overwrite)
+
+    def _clean_up(self) -> None:
         if self._staging is None:
             remove(self._temporary)
         else:
@@ -168,16 +184,31 @@ class TreeWriter:
     def local_blocks(self) -> list[LocalBlocks]:
         """The trees that may have some of the content, while the writer is open: the destination, then earlier output."""
         staging = self._staging if self._staging is not None and self._staging.has_data else None
-        if staging is None and not self._is_into:
+        file_name = self._replaced_file()
+        if staging is None and not self._is_into and not file_name:
             return []
         from dds.storage.trees.local_blocks import LocalBlocks  # most gets have neither
 
         found = []
         if self._is_into and any(not name.startswith(".dds-") for name in os.listdir(self._base)):
-            found.append(LocalBlocks(self._base_fd, (), is_staged=False))
+            found.append(LocalBlocks(self._base_fd, (), is_staged=False, file_name=file_name))
+        elif file_name:
+            found.append(LocalBlocks(self._base_fd, (file_name,), is_staged=False))
         if staging is not None:
             found.append(LocalBlocks(staging.fd, (DATA,), is_staged=True))
         return found
+
+    def _replaced_file(self) -> bytes:
+        """The name of the file that a single file would replace, if it is large enough to be worth comparing."""
+        with suppress(OSError, ValueError):
+            if self._overwrite and self._name:
+                status = platforms.lstat(self._name, dir_fd=self._base_fd)
+                return self._name if stat.S_ISREG(status.st_mode) and status.st_size > CHUNK_BYTES else b""
+        return b""
+
+    def is_refused(self) -> bool:
+        """Whether a merge has met a conflict. Further events only serve to name the others."""
+        return self._refusal is not None
 
     def room(self) -> Room:
         """Return the free space at the target."""
@@ -185,6 +216,17 @@ class TreeWriter:
 
     def write(self, event: Event) -> None:
         """Take the next event."""
+        if self._refusal is None:
+            try:
+                self._write(event)
+            except InputError as error:
+                if self._conflicts is None or not self._links:
+                    raise
+                self._refusal = Conflicts(self._conflicts, len(self._links), error)
+        if self._refusal is not None:
+            self._refusal.see(event)
+
+    def _write(self, event: Event) -> None:
         if self._is_skipping:
             self._is_skipping = not isinstance(event, Close)
             return
@@ -212,6 +254,8 @@ class TreeWriter:
                     self._check_entry(event.name, stat.S_IFREG)
                     if not self._claim(name, stat.S_IFREG):  # an entry with another spelling has claimed it
                         raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST))
+                case KeptFile() if not self._links:
+                    self._is_present = True
                 case KeptFile():
                     self._kept[-1].append(name)
                 case Missing(is_part=False):
@@ -237,12 +281,13 @@ class TreeWriter:
         assert self._file is None, "commit comes after the last event"
         assert not self._links, "commit comes after the last event"
         try:
-            if self._is_wrapped:
-                self._settle_wrapped()
-            elif self._conflicts is None:
-                self._settle()
-            else:
-                self._merge_into_target()
+            with self._writable():
+                if self._is_wrapped:
+                    self._settle_wrapped()
+                elif self._conflicts is not None:
+                    self._merge_into_target()
+                elif not self._is_present:
+                    self._settle()
             self._is_committed = True
             self.restorer.finish(self._base_fd, () if self._is_into else (self._name,), overwrite=self._overwrite)
             if self._fsync:
@@ -451,7 +496,10 @@ class TreeWriter:
                 )
             return self._exists()
         path = "/".join(map(name_text, [*self._directories[1:], name]))
-        return _disk_error(f"cannot write {path} of {self._target}" if name else f"cannot write {self._target}", error)
+        failure = _disk_error(f"cannot write {path} of {self._target}" if name else f"cannot write {self._target}", error)
+        if error.errno == errno.EACCES and not self._overwrite and not os.fstat(self._base_fd).st_mode & stat.S_IWUSR:
+            failure.hint = READ_ONLY_HINT
+        return failure
 
 
 def check_output(target: Path, *, overwrite: bool, into: bool = False) -> None:
