@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import argparse
 import os
-import resource
 import shutil
 import subprocess
 import sys
@@ -45,18 +44,21 @@ def run(files: int = FILES) -> Iterator[Row]:
             "RESTIC_PASSWORD": "benchmark",
         }
 
-        def compare(what: str, ours: Command, theirs: Command) -> Row:
-            restic_s = _cpu_s(["restic", *theirs], env)
-            dds_s = _cpu_s([Path(sys.executable).with_name("dds"), *ours], env)
-            return Row(f"{files:,} files, {what}: CPU against restic", dds_s, "s", restic_s, dds_s / restic_s, CPU_RATIO_MAX)
+        def compare(what: str, ours: Command, theirs: Command) -> Iterator[Row]:
+            restic_s, restic_mb = _usage(["restic", *theirs], env)
+            dds_s, dds_mb = _usage([Path(sys.executable).with_name("dds"), *ours], env)
+            yield Row(f"{files:,} files, {what}: CPU against restic", dds_s, "s", restic_s, dds_s / restic_s, CPU_RATIO_MAX)
+            yield Row(f"{files:,} files, {what}: peak memory", dds_mb, "MB", restic_mb)
 
-        _cpu_s(["restic", "init"], env)
-        yield compare("first put", ["put", folder, "--yes"], ["backup", folder])
+        _usage(["restic", "init"], env)
+        yield from compare("first put", ["put", folder, "--yes"], ["backup", folder])
         (folder / "0" / "new").write_bytes(b"one more file")
-        yield compare("second put", ["put", folder, "--yes"], ["backup", folder])
+        yield from compare("second put", ["put", folder, "--yes"], ["backup", folder])
         content = compute_cid(folder)
         copy = bench.scratch / "copy"
-        yield compare("get", ["get", cid_text(content), "-o", copy], ["restore", "latest", "-t", bench.scratch / "restored"])
+        yield from compare(
+            "get", ["get", cid_text(content), "-o", copy], ["restore", "latest", "-t", bench.scratch / "restored"]
+        )
         assert compute_cid(copy) == content, "the copy differs"
 
 
@@ -69,12 +71,14 @@ def make_folder(folder: Path, files: int) -> Path:
     return folder
 
 
-def _cpu_s(command: Command, env: dict[str, str]) -> float:
-    before = resource.getrusage(resource.RUSAGE_CHILDREN)
-    done = subprocess.run(command, env=env, capture_output=True, text=True, check=False)
-    after = resource.getrusage(resource.RUSAGE_CHILDREN)
-    assert done.returncode == 0, done.stderr
-    return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+def _usage(command: Command, env: dict[str, str]) -> tuple[float, float]:
+    """CPU seconds and peak MB. Linux never reports less memory than this process has."""
+    with subprocess.Popen(command, env=env, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE) as process:
+        assert process.stderr is not None
+        said = process.stderr.read()
+        _, status, used = os.wait4(process.pid, 0)
+    assert status == 0, said
+    return used.ru_utime + used.ru_stime, used.ru_maxrss * 1024 / 1e6
 
 
 if __name__ == "__main__":

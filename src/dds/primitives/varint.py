@@ -11,6 +11,8 @@ def encode_varint(value: int) -> bytes:
     assert 0 <= value < 1 << 63
     if value <= 0x7F:
         return value.to_bytes()
+    if value <= 0x3FFF:
+        return bytes((value & 0x7F | 0x80, value >> 7))
     out = bytearray()
     while value > 0x7F:
         out.append(value & 0x7F | 0x80)

@@ -47,7 +47,8 @@ class Opening:
     def add(self, block: CID, raw_bytes: int) -> None:
         if not self.is_full:
             self.first = self.first or block
-            self.smallest = tuple(sorted({*self.smallest, block}, key=digest_of)[:OPENING_HOOKS])
+            if len(self.smallest) < OPENING_HOOKS or digest_of(block) <= digest_of(self.smallest[-1]):
+                self.smallest = tuple(sorted({*self.smallest, block}, key=digest_of)[:OPENING_HOOKS])
             self.seen_bytes += raw_bytes
 
 

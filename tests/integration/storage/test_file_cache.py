@@ -16,7 +16,7 @@ from dds.content.block import UnreadBlock
 from dds.primitives.errors import SourceChangedError
 from dds.primitives.units import MIB
 from dds.storage.trees import _file_cache
-from dds.storage.trees._file_cache import SECOND_NS, UNUSED_DAYS_MAX, FileCache, is_settled
+from dds.storage.trees._file_cache import SECOND_NS, UNUSED_DAYS_MAX, FileCache, Unread, is_settled
 from dds.storage.trees.source import SourceOptions, build_dag, compute_cid, measure_dag
 from tests.integration.client.test_private import KEYS, OPTIONS, encrypt
 
@@ -63,6 +63,19 @@ def test_the_same_blocks_come_without_reading(site, chunker, part, size):
     assert [(at, each.cid, each.data) for at, each in first[1]] == [(at, each.cid, each.data) for at, each in second[1]]
     with FileCache((site / part).with_name("cache")) as cache:
         assert measure_dag(site / part, SourceOptions(chunker), cache=cache) == measure_dag(site / part, SourceOptions(chunker))
+
+
+def test_a_directory_whose_rows_do_not_fit_into_memory_is_not_read_either(site, monkeypatch):
+    monkeypatch.setattr(_file_cache, "DIRECTORY_ROWS_MAX", 1)
+    assert [build(site)[2], build(site)[2]] == [0, 10 * MIB + 305]
+
+
+def test_a_file_counts_as_unread_once_and_until_all_of_it_is_read(site):
+    build(site)
+    unread = Unread()
+    build(site, unread=unread)
+    blocks = [each for _, each in build(site, unread=unread)[1] if isinstance(each, UnreadBlock)]
+    assert [each.data and unread.files for each in blocks] == [3] * 9 + [2, 1, 0]
 
 
 def test_a_change_that_restores_the_date_is_seen(site):

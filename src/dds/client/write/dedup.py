@@ -188,7 +188,7 @@ class Reuse:
 
     def begin(self, batch: Batch) -> None:
         """Start the lookups for a batch that will be decided later."""
-        if not self._asks():
+        if not self._asks() or len(batch.home) == len(batch.sizes):
             return
         for block in batch.lookups:
             if block not in batch.home and self._in_open(block) is None:
@@ -199,7 +199,7 @@ class Reuse:
         """Return the locations of the batch's reusable blocks. The others must be uploaded."""
         places = await self._from_home(batch)
         if not at_home and self.mode == NETWORK:
-            if self._asks():
+            if self._asks() and len(places) < len(batch.sizes):
                 await self._explore(batch, places)
             await self._from_network(batch, places)
             self._at_end = self._is_last(batch, places, next(reversed(batch.sizes)))
@@ -302,6 +302,8 @@ class Reuse:
 
     def _check(self, batch: Batch, have: Iterable[CID]) -> None:
         """Start reading back the batch's blocks that are in open segments."""
+        if not self._open:
+            return
         groups: dict[SegmentID, list[CID]] = {}
         for block in batch.sizes.keys() - set(have) - batch.segments.keys():
             known = self._in_open(block)

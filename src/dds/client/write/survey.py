@@ -20,11 +20,12 @@ from dds.platforms._mounts import file_system
 from dds.primitives.cid import CID
 from dds.primitives.cid_set import CIDSet
 from dds.primitives.ids import SegmentID
-from dds.primitives.units import MIB
+from dds.primitives.units import KIB, MIB
 from dds.storage.client_state._sources import source_of
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.trees._file_cache import Unread
 
+REPORT_BYTES: Final = 64 * KIB  # between reports of progress
 PROBE_BYTES_MAX: Final = 16 * MIB  # a file that begins with this much unknown data counts as new
 
 
@@ -88,11 +89,13 @@ def survey_source(
     may_give_up = not is_related and not (isinstance(source, Path) and source.is_dir())
 
     def take(block: Block, position: int) -> None:
-        on_read(position + block.size_bytes)
+        size_bytes = block.size_bytes
+        if -position % REPORT_BYTES <= size_bytes:
+            on_read(position + size_bytes)
         if block.cid not in seen:
             seen.add(block.cid)
-            batch[block.cid] = block.size_bytes
-        elif block.size_bytes:
+            batch[block.cid] = size_bytes
+        elif size_bytes:
             found.repeats += 1
         is_last_chance = may_give_up and not found.known and position >= PROBE_BYTES_MAX
         if is_last_chance or len(batch) >= BATCH_BLOCKS_MAX:

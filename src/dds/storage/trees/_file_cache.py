@@ -12,6 +12,8 @@ import logging
 import os
 import struct
 import time
+from array import array
+from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -45,6 +47,7 @@ PATH_BYTES_MAX: Final = 259 if platforms.IS_WINDOWS else 1023  # a longer path m
 UNUSED_DAYS_MAX: Final = 400
 TOUCH_DAYS: Final = 30  # a row's use is recorded this seldom
 PENDING_BYTES_MAX: Final = MIB // 4  # of chunk lists, for one transaction
+DIRECTORY_ROWS_MAX: Final = 20_000  # in memory at once; further files are looked up one by one
 
 _SEPARATOR: Final = os.sep.encode()
 _LAYOUT: Final = Layout(
@@ -84,11 +87,23 @@ class Unread:
     """What a put took from the cache on trust, over all its readings of the source."""
 
     def __init__(self) -> None:
-        self.bytes_by_file: dict[bytes, int] = {}
+        # Hashes of keys, by a key's last byte: a set of all would take 100 bytes a file. A collision only miscounts.
+        self._trusted: dict[int, array[int]] = defaultdict(lambda: array("q"))
+        self._read: dict[int, array[int]] = defaultdict(lambda: array("q"))
+        self._left_bytes: dict[bytes, int] = {}  # of files that were read in part
+
+    def trust(self, key: bytes) -> None:
+        self._trusted[key[-1]].append(hash(key))
+
+    def read(self, key: bytes, size_bytes: int, file_bytes: int) -> None:
+        if (left_bytes := self._left_bytes.pop(key, file_bytes) - size_bytes) > 0:
+            self._left_bytes[key] = left_bytes
+        else:
+            self._read[key[-1]].append(hash(key))
 
     @property
     def files(self) -> int:
-        return sum(left > 0 for left in self.bytes_by_file.values())
+        return sum(len(set(keys).difference(self._read[last])) for last, keys in self._trusted.items())
 
 
 class FileCache:
@@ -96,7 +111,7 @@ class FileCache:
 
     def __init__(self, path: Path | None, *, reread: bool = False, unread: Unread | None = None) -> None:
         self._path, self._reread = path, reread
-        self._unread_bytes = (unread or Unread()).bytes_by_file
+        self._unread = unread or Unread()
         self._is_sound: dict[int, bool] = {}  # by device: a tree may span several file systems
         self._db: Database | None = None
         self._day = time.time_ns() // (86_400 * SECOND_NS)
@@ -125,18 +140,18 @@ class FileCache:
         if row is None or not (chunks := self._checked(key, state.encode(), row)):
             return None
         on_found()
-        self._unread_bytes.setdefault(key, state.size_bytes)
+        self._unread.trust(key)
         if len(chunks) == CHUNK.size and isinstance(out, PostOrder):  # most files: the leaf is the root
             cid, size_bytes = CHUNK.unpack(chunks)
             tsize = leaf_bytes(size_bytes, state.metadata)
-            out.take(UnreadBlock(cid, tsize, partial(self._load, key, path, 0, size_bytes, cid, state.metadata)))
+            out.take(UnreadBlock(cid, tsize, partial(self._load, key, path, size_bytes, 0, size_bytes, cid, state.metadata)))
             return Built(cid, tsize, size_bytes)
         builder = FileBuilder(out, state.metadata)
         metadata = leaf_metadata(state.metadata, len(chunks) // CHUNK.size)
         is_large = state.size_bytes >= LARGE_FILE_BYTES_MIN
         offset = 0
         for cid, size_bytes in CHUNK.iter_unpack(chunks):
-            load = partial(self._load, key, path, offset, size_bytes, cid, metadata)
+            load = partial(self._load, key, path, state.size_bytes, offset, size_bytes, cid, metadata)
             builder.take(UnreadBlock(cid, leaf_bytes(size_bytes, metadata), load, may_reread=is_large), size_bytes)
             offset += size_bytes
         return builder.finish()
@@ -144,7 +159,7 @@ class FileCache:
     def learn(self, path: bytes, chunker: str, state: FileState, chunks: bytes, began_ns: int) -> None:
         """Record a reading that began at that time. `chunks` is empty if they cannot be trusted."""
         if key := self._file_row(path, chunker, state)[0]:
-            self._unread_bytes[key] = 0
+            self._unread.read(key, state.size_bytes, state.size_bytes)
             if chunks and not state.is_generated and is_settled(state.times_ns, began_ns):
                 self.note(key, state.encode(), chunks)
 
@@ -155,7 +170,9 @@ class FileCache:
         directory, _, name = path.replace(_SEPARATOR, b"/").rpartition(b"/")
         prefix, rows = self._directory(directory + b"/")
         leaves = b"/" if state.metadata is None else b" dag-pb/"
-        key = prefix + tagged_hash(b"dds/file-cache-name/v1", chunker.encode(), leaves, name)[:HALF_KEY_BYTES]
+        key = prefix + tagged_hash(b"dds/file-cache-name/v1", chunker.encode() + leaves + name)[:HALF_KEY_BYTES]
+        if len(rows) == DIRECTORY_ROWS_MAX and key not in rows:
+            rows = self._rows(key)
         return key, rows.get(key)
 
     def _shows_changes(self, path: bytes, device: int) -> bool:
@@ -185,8 +202,8 @@ class FileCache:
         return self._directories[path]
 
     def _rows(self, prefix: bytes) -> dict[bytes, Row]:
-        query = "SELECT key, CAST(digest AS BLOB), CAST(chunks AS BLOB), day > ? FROM files WHERE key BETWEEN ? AND ?"
-        values = self._day - TOUCH_DAYS, prefix, prefix + b"\xff" * HALF_KEY_BYTES
+        query = "SELECT key, CAST(digest AS BLOB), CAST(chunks AS BLOB), day > ? FROM files WHERE key BETWEEN ? AND ? LIMIT ?"
+        values = self._day - TOUCH_DAYS, prefix, prefix + b"\xff" * HALF_KEY_BYTES, DIRECTORY_ROWS_MAX
         found = None if self._reread else self._use(lambda db: db.run("reading", lambda: db.execute(query, values).fetchall()))
         return {row[0]: row[1:] for row in found or ()}
 
@@ -199,9 +216,11 @@ class FileCache:
             self.note(key, state, chunks)
         return chunks
 
-    def _load(self, key: bytes, path: bytes, offset: int, size_bytes: int, cid: CID, metadata: Metadata | None) -> bytes:
+    def _load(
+        self, key: bytes, path: bytes, file_bytes: int, offset: int, size_bytes: int, cid: CID, metadata: Metadata | None
+    ) -> bytes:
         """May be called in any thread, also after the reading has ended."""
-        self._unread_bytes[key] -= size_bytes
+        self._unread.read(key, size_bytes, file_bytes)
         try:
             return reread_chunk(path, path.decode("utf-8", "backslashreplace"), offset, size_bytes, cid, metadata)
         except SourceChangedError:
@@ -233,4 +252,4 @@ class FileCache:
 
 
 def _digest(key: bytes, state: bytes, chunks: bytes) -> bytes:
-    return tagged_hash(b"dds/file-cache-row/v1", key, state, chunks)
+    return tagged_hash(b"dds/file-cache-row/v1", key + state + chunks)
