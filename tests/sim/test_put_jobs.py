@@ -100,6 +100,7 @@ async def a_job_is_listed_and_abandoned(world):
     (put := await owner.running(0.7)).process.pause()
     (job,) = (await owner.dds("job list"))["jobs"]
     assert job["running"] and 0.5 < job["done_bytes"] / job["total_bytes"] < 0.8
+    assert (await owner.dds("list"))["jobs"] == [job]
     assert "is running" in (await world.dds(owner.host, "job abandon", owner.folder, "--yes")).error
     put.process.end()
     assert (await world.dds(owner.host, "job abandon", owner.folder)).status == 2

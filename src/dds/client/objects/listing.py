@@ -29,6 +29,7 @@ from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.money import format_tokens
+from dds.primitives.units import CHUNK_BYTES
 from dds.protocol._references import POSTS_NAME, Role, puts
 from dds.protocol.repair.policy import live_count
 from dds.protocol.terms import LedgerSnapshot, month_rents
@@ -87,6 +88,7 @@ class ContentRow:
     role: Role = Role.PUT  # and owner, of its first reference
     owner: str = ""
     names: tuple[str, ...] = ()  # all that it was put under; each keeps it until that name is removed
+    unshared_rent_month: int | None = None  # what removing it alone saves, if it shares segments and is larger than a post
 
     @property
     def count(self) -> int:
@@ -126,11 +128,20 @@ def list_rows(found: HomeTerms, live: Mapping[SegmentID, int] | None, now_ms: in
     found = replace(found, notes=[note for note in found.notes if not note.holds_catalog])
     known = {note.cid: found.alike.get(note.cid, note).size_bytes for note in found.notes if note.cid in found.needs}
     rents: dict[CID, int] = {}
+    unshared: dict[CID, int] = {}
     if found.books is not None:
         payers = [*((found.needs[cid], size) for cid, size in known.items()), *found.sharers]
         stripes = [{segment: need.stripes for segment, need in needs.items()} for needs, _ in payers]
         rents = dict(zip(known, month_rents(found.books, stripes, [size for _, size in payers]), strict=False))
+        users = Counter(chain(*stripes))
+        alone = {
+            cid: {segment: mask for segment, mask in needs.items() if users[segment] == 1}
+            for cid, needs in zip(known, stripes, strict=False)
+            if known[cid] > CHUNK_BYTES and cid not in found.alike and any(users[segment] > 1 for segment in needs)
+        }
+        unshared = dict(zip(alone, month_rents(found.books, [*alone.values()]), strict=True))
     rows = [_row(note, found, live, rents.get(note.cid), until.get(note.cid), now_ms, is_paid=is_paid) for note in found.notes]
+    rows = [replace(row, unshared_rent_month=unshared[row.content]) if row.content in unshared else row for row in rows]
     names = Counter(name for row in rows for name in row.names or [row.name])  # commands reject an ambiguous name
     rows = [
         replace(row, todo=f"dds renew {cid_text(row.content)}") if row.renews is False and names[row.name] > 1 else row

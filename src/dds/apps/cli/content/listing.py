@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import sys
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -25,12 +26,14 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from dds.client.objects.listing import ContentRow, HomeList
+    from dds.client.results import UnfinishedPut
     from dds.client.session import ClientSession
     from dds.client.sites.site_parts import SitePart
     from dds.client.streamed_list import StreamedList
     from dds.storage.client_state._selection import Selection
 
 PAGE_ROWS: Final = 500  # of a streamed table; a later page may widen a column
+SHARERS_SHOWN_MAX: Final = 3
 HEALTH: Final = {
     "healthy": "healthy",
     "expired": "expired",
@@ -111,8 +114,9 @@ def list_contents(
             raise
         found, parts = _as_noted(session, error, selection, summed=summed), []
     held = [row for row in held_rows(session) if selection.matches(row["name"])][-(limit or 0) :]
+    jobs = _unfinished(session, selection)
     if session.json:
-        data = {**fields(found), "on_this_machine_only": held, "site_parts": parts}
+        data = {**fields(found), "on_this_machine_only": held, "site_parts": parts, "jobs": jobs}
         if is_streamed:
             del data["contents"]
             print("], " + json.dumps(plain(data)).removeprefix("{"), flush=True)
@@ -120,12 +124,38 @@ def list_contents(
             session.result(data, "")
         return
     damaged = damaged_copies(session.open_home().catalog_file)
-    empty = "the catalog lists no objects" if damaged else "nothing has been stored from this home"
+    empty = "no put has finished yet" if jobs else "nothing has been stored from this home"
+    empty = "the catalog lists no objects" if damaged else empty
     empty = empty if name is None and pattern is None else "no object matches"
     lines = [] if is_streamed else [describe(found, parts, summed=summed)] if found.contents else [] if held else [empty]
     if lines or held:
         session.result(None, "\n".join([*lines, *held_lines(held, session)]))
+    for job in jobs:
+        todo = "it is running" if job.running else f"repeat the put to resume it, or see: {command_hint('job list', session)}"
+        done = f"{human_bytes(job.done_bytes)} of {human_bytes(job.total_bytes)}"
+        session.say(f"unfinished put of {printable(job.path)}: {done}; {todo}")
+    _explain_sharing(session, found)
     _advise(session, found, damaged)
+
+
+def _unfinished(session: Session, selection: Selection) -> list[UnfinishedPut]:
+    from dds.client.write.unfinished import unfinished_puts
+    from dds.storage.client_state.catalog import Catalog
+
+    with Catalog(session.open_home().catalog_file) as catalog:
+        return [job for job in unfinished_puts(catalog) if selection.matches(os.path.basename(job.path), "directory")]
+
+
+def _explain_sharing(session: Session, found: HomeList) -> None:
+    rows = [row for row in found.contents if row.rent_month and row.unshared_rent_month is not None and not _group_name(row)]
+    if rows:
+        session.say(
+            "note: shared data is billed once, and its cost is split among the rows. Removing just one saves per month:"
+        )
+    for row in sorted(rows, key=lambda row: row.put_ms)[:SHARERS_SHOWN_MAX]:
+        session.say(f"  {short_tokens(row.unshared_rent_month or 0)} for {printable(row.name)} {cid_text(row.content)}")
+    if len(rows) > SHARERS_SHOWN_MAX:
+        session.say("  for the newer ones, see unshared_rent_month in --json")
 
 
 async def _stream_json(listing: StreamedList) -> HomeList:

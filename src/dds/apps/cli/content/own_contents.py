@@ -224,7 +224,7 @@ def older_versions(session: Session, content: CID, path: str | None = None) -> l
         sources = catalog.sources.of([content, *(note.cid for note in others)])
         ends = {cid: each.ends_ms for cid, each in catalog.terms.ends(sources).items()}
     own, lines = sources[content] if path is None else {source_of(path)}, []
-    billed = "still stored, and still billed on a paid network"
+    billed = "still stored, and still billed on a paid network (data that versions share is billed once)"
     # Not those that are another path's copy too.
     if older := [note for note in others if len(own) == 1 and sources[note.cid] == own and len(note.by_name()) == 1]:
         count = "an older version" if len(older) == 1 else f"{len(older):,} older versions"
