@@ -107,6 +107,12 @@ def test_any_200_consecutive_seeds_play_each_prelude_twice():
         assert min(played[name] for name in PRELUDES) >= 2
 
 
+def test_servers_that_read_their_index_on_demand_keep_every_promise():
+    features = [f"--feature={each}" for each in ("bucket", "uploads", "small-frames")]
+    done = sim("--seed", "1", "--nodes", "4", "--fault", "homes", "--steps", "8", *features)
+    assert done.returncode == exits.OK and "index frames" in done.stdout, done.stdout + done.stderr
+
+
 def test_uploads_outlast_their_gateways():
     done = sim("--seed", "1", "--nodes", "4", "--fault", "homes", "--feature", "uploads")
     assert done.returncode == exits.OK and "blobs read back" in done.stdout, done.stdout + done.stderr

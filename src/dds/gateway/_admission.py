@@ -96,12 +96,21 @@ class Admission:
         if roles := self._roles(content):
             return roles == {Role.UPLOAD}
         is_chunk = self._keeper is not None and codec_of(content) == RAW and bool(self._client.catalog.lookup([content]))
-        return is_chunk or self.blob(content) is not None
+        return is_chunk or self.blob(content) is not None or self._may_lack_row(content)
 
     def blob(self, content: CID) -> Blob | None:
-        uploads = None if self._keeper is None else self._keeper.current
-        blob = None if uploads is None else uploads.owners.blob(uploads.owners.blob_digest(content))
+        blob = self._keeper.blob(digest) if self._keeper is not None and (digest := self._digest(content)) else None
         return blob if blob is not None and blob.content == content else None
+
+    def _digest(self, content: CID) -> str:
+        """Empty for what cannot be an upload, such as a site."""
+        uploads = None if self._keeper is None else self._keeper.current
+        if uploads is None or not (codec_of(content) == RAW or uploads.owners.digest_of(content)):
+            return ""
+        return uploads.owners.blob_digest(content)
+
+    def _may_lack_row(self, content: CID) -> bool:
+        return self._keeper is not None and self._keeper.lacks_rows and bool(self._digest(content))
 
     def _roles(self, content: CID) -> set[Role]:
         return {each.role for each in self._client.catalog.references(content)}
@@ -122,7 +131,7 @@ class Admission:
         is_part = held.own is not None and held.own.is_part(content)
         await with_rows(self._keeper, lambda: self._check_not_deleted(content, is_part))
         is_cached = self.has_at_hand(content) or (disk is not None and os.path.exists(disk.files.path_of(content)))
-        lease = _Lease(now_ms, now_ms + CACHE_LEASE_MS, is_own, erasures)
+        lease = _Lease(now_ms, now_ms + (OUTAGE_LEASE_MS if self._may_lack_row(content) else CACHE_LEASE_MS), is_own, erasures)
         try:
             async with asyncio.timeout(LOOKUP_S if is_cached else None):
                 await held.confirm()

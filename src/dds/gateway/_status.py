@@ -7,7 +7,8 @@ from typing import Final
 
 from aiohttp import web
 
-from dds.client.discovery._pinging import is_reachable
+from dds.client.read_probe import ping_nearest, recently_unpaid
+from dds.client.recent_work import RecentWork, probe
 from dds.client.session import ClientSession
 from dds.client.uploads.keeper import Keeper
 from dds.gateway._board import Board
@@ -15,25 +16,20 @@ from dds.gateway.errors import Refusal
 from dds.gateway.interfaces import RouteHandler
 from dds.runtime.metrics import Registry
 from dds.runtime.proxies import Origin
-from dds.runtime.tasks import gather_all
 
 FRESH_S: Final = 10.0  # between two pings, however many ask
-PINGED_MAX: Final = 8
 _FRESH: Final = {"Cache-Control": "no-store"}
 
 
-def status_routes(client: ClientSession, keeper: Keeper | None, board: Board) -> dict[str, RouteHandler]:
+def status_routes(client: ClientSession, keeper: Keeper | None, board: Board, reading: RecentWork) -> dict[str, RouteHandler]:
     asking, fresh_until_s, has_nodes = asyncio.Lock(), float("-inf"), False
 
     async def answers() -> bool:
         nonlocal fresh_until_s, has_nodes
         async with asking:
             if asyncio.get_running_loop().time() >= fresh_until_s:
-                nodes = sorted(client.network.storing_nodes(), key=client.network.connections.cost)[:PINGED_MAX]
-                has_nodes, fresh_until_s = (
-                    any(await gather_all([is_reachable(client.network, each) for each in nodes])),
-                    asyncio.get_running_loop().time() + FRESH_S,
-                )
+                has_nodes = any(await ping_nearest(client))
+                fresh_until_s = asyncio.get_running_loop().time() + FRESH_S
         return has_nodes
 
     def total(name: str) -> int | None:
@@ -47,14 +43,16 @@ def status_routes(client: ClientSession, keeper: Keeper | None, board: Board) ->
 
     async def health(request: web.BaseRequest, origin: Origin) -> web.Response:
         uploads, purse = None if keeper is None else keeper.current, client.network.purse
-        reads = await answers()
-        has_room = uploads is not None and uploads.owners.total().used_bytes < uploads.policy.total_bytes_max
+        check = request.path.removeprefix("/healthz").strip("/") or "reads"
+        writing = () if uploads is None else uploads.recent_work
+        await probe(reading, *(writing if check == "writes" else ()), unawaited=writing)
+        reads = await answers() and not reading.is_failing
         state = {
             "reads": reads,
-            "writes": reads and has_room and uploads is not None and not uploads.store.money_warning,
-            "budget": purse is None or not (purse.has_spent_half() or purse.hint()),
+            "writes": reads and uploads is not None and uploads.is_accepting,
+            "budget": purse is None or not (purse.has_spent_half() or recently_unpaid(client)),
         }
-        if (check := request.path.removeprefix("/healthz").strip("/") or "reads") not in state:
+        if check not in state:
             raise Refusal(404, "the health checks are /healthz, /healthz/writes and /healthz/budget")
         return web.json_response(state, status=200 if state[check] else 503, headers=_FRESH)
 

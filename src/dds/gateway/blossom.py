@@ -143,7 +143,11 @@ class Blossom:
             uploads = await self._keeper.writer()
             _checked_type(uploads.policy, type_)
             await uploads.find(token.key, expected)
-            with uploads.receiving(token.key, size, expected) as against_quotas, self._writes.one(token.key, 0) as against_disk:
+            with (
+                uploads.receiving(token.key, size, expected) as against_quotas,
+                self._writes.one(token.key, 0) as against_disk,
+                uploads.spooling(),
+            ):
                 async with spooled(counted(), lambda start: _checked_type(uploads.policy, type_, start), self._spool) as blob:
                     if is_announced and blob.digest != expected:
                         raise Refusal(409, "the body does not have the hash in X-SHA-256")

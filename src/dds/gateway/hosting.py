@@ -13,6 +13,8 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from dds.client.discovery.pointers import is_indexed
+from dds.client.read_probe import probe_reads
+from dds.client.recent_work import RecentWork
 from dds.client.session import ClientSession
 from dds.client.undo.watch import watching
 from dds.client.uploads.keeper import Keeper, restore_takedowns
@@ -278,7 +280,7 @@ async def _assembled(
         return subscriptions.rules.denies_name(name) or bool(public and listed(anchor_of(public).content))
 
     def own_blob(digest: str) -> Blob | None:
-        return None if keeper is None or keeper.current is None else keeper.current.owners.blob(digest)
+        return None if keeper is None else keeper.blob(digest)
 
     served.refused, writes = refused, Writes()
     feeds = Feeds(client.heads.names, keeper, writes, now_ms)
@@ -286,13 +288,18 @@ async def _assembled(
     served.publishers = publishers if settings.publishers else None
     blobs: Blobs = Blobs(client.network, served, refused, own_blob)
     blobs.knows_all = lambda: (
-        settings.only_own and not settings.publishers and keeper is not None and keeper.current is not None
+        settings.only_own
+        and not settings.publishers
+        and keeper is not None
+        and keeper.current is not None
+        and not keeper.lacks_rows
     )
     mirrored = Blobs(client.network, anybodys, refused, own_blob) if settings.only_own else blobs
     blobs.keeper = keeper
     mirrored.keeper = keeper
     names = Names(home.names_dir, _dns(settings.dns), heads=publishers.record, denied=is_denied_name)
     blossom = None if keeper is None else Blossom(keeper, writes, refused, home.spool_dir, now_ms, mirrored)
+    reading = RecentWork(partial(probe_reads, client))
     routes: dict[str, RouteHandler] = {
         "routing": Routing(served, refused, names, _peer(client.network.key), feeds),
         "api": KuboRpc(client, home),
@@ -301,11 +308,12 @@ async def _assembled(
         "mirror": read_only if blossom is None else blossom.mirror,
         "media": no_media,
         "tls-check": certificate_route(domains[: len(settings.domains)], names, served, refused, _peer(client.network.key)),
-        **status_routes(client, keeper, board),
+        **status_routes(client, keeper, board, reading),
     }
     moderation = None if keeper is None else Moderation(home, keeper, refused)
     facts = about(settings.name, settings.contact, settings.uploads, only_own=settings.only_own)
     async with (
+        aclosing(reading),
         aclosing(served),
         aclosing(anybodys),
         aclosing(blobs),
@@ -327,6 +335,7 @@ async def _assembled(
             visitors=Visitors(settings.visitor_rate),
             path_of=(lambda block: "") if disk is None else disk.files.path_of,
         )
+        gateway.on_failure = reading.doubt
         gateway.now_ms = lambda: client.network.now_ms()
         if disk is not None:
             gateway.on_hit = disk.files.note_read

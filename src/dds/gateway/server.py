@@ -16,6 +16,7 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
+from dds.client.recent_work import HUNG_S
 from dds.gateway import headers
 from dds.gateway._admission import Admission
 from dds.gateway._board import Board
@@ -105,6 +106,7 @@ class Gateway(Front):
         self._contents, self._refused, self._path_of = contents, refused, path_of
         self._domains, self._routes, self._names = tuple(domains), doors or {}, names or Names()
         self._admission, self._visitors = contents if isinstance(contents, Admission) else None, visitors or Visitors()
+        self.on_failure: Callable[[], None] = lambda: None  # of a read, for the health check
         self._compressor = Compressor(self._board, revision)
 
     async def handle_forwarded(self, request: web.BaseRequest) -> web.StreamResponse:
@@ -113,6 +115,7 @@ class Gateway(Front):
         return (await self._answer(request))[0]
 
     async def respond(self, request: web.BaseRequest, key: Request | None) -> web.StreamResponse:
+        began_ms = self.now_ms()
         try:
             with self._visitors.one(self._proxies.visitor(request)):
                 since, terms = self._board.now(), None
@@ -126,8 +129,16 @@ class Gateway(Front):
         except Refusal as refusal:
             return error_response(request, refusal)
         except DDSError as error:
-            return error_response(request, refusal_of(error, is_operator=request.raw_path.startswith(OPERATORS_PATHS)))
+            refused = refusal_of(error, is_operator=request.raw_path.startswith(OPERATORS_PATHS))
+            if refused.is_passing:
+                self.on_failure()
+            return error_response(request, refused)
+        except asyncio.CancelledError:  # the visitor may have waited for nodes that hang
+            if self.now_ms() - began_ms >= 1000 * HUNG_S:
+                self.on_failure()
+            raise
         except TimeoutError:
+            self.on_failure()
             return error_response(request, Refusal(504, "timed out while fetching this content", "try again"))
 
     async def _route(self, request: web.BaseRequest) -> web.StreamResponse | Answer:

@@ -27,7 +27,7 @@ from dds.harness.sim.tester.forwarding import FORWARDED_PUT
 from dds.harness.sim.tester.paid_reads import PAID_READ
 from dds.harness.sim.tester.pool import play_seeds
 from dds.harness.sim.tester.preludes.table import PRELUDES
-from dds.harness.sim.tester.run import FAULTS, FEATURES, MORE_FAULTS, MORE_FEATURES, Options
+from dds.harness.sim.tester.run import FAULTS, FEATURES, MORE_FAULTS, MORE_FEATURES, SMALL_FRAMES, Options
 from dds.placement.sizing import NODES_MIN
 from dds.runtime.processes import python_command
 from dds.runtime.signals import end_like_ctrl_c
@@ -80,7 +80,11 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="seeds at a time [the number of cores]")
     parser.add_argument("--stop", action="store_true", help="stop at the first failure")
     parser.add_argument(
-        "--feature", action="append", choices=[*FEATURES, *MORE_FEATURES], default=[], help="use these features in every run"
+        "--feature",
+        action="append",
+        choices=[*FEATURES, *MORE_FEATURES, SMALL_FRAMES],
+        default=[],
+        help="use these features in every run",
     )
     parser.add_argument(
         "--fault", action="append", choices=[*FAULTS, *MORE_FAULTS], default=[], help="use these kinds of fault in every run"

@@ -246,6 +246,13 @@ class Owners:
         """The ContentIDs of those of `refused` that stand for the SHA-256 of a large blob."""
         return {CID(bytes.fromhex(name)): CID(value) for name, value in self._view.settings_under(_REFUSED) if value}
 
+    def unfinished_takedowns(self) -> list[CID]:
+        return [*filter(self._is_refused_but_owned, self.refused())]
+
+    def _is_refused_but_owned(self, content: CID) -> bool:
+        blob = self.blob(digest := self.blob_digest(content))
+        return blob is not None and blob.owners > 0 and self.is_refused(blob.content, digest)
+
     def total(self) -> User:
         """A blob with several owners counts once."""
         return self._get(User, _TOTAL) or User()
@@ -343,13 +350,22 @@ class Changes(Owners):
 
     def set_refused(self, content: CID, *, is_refused: bool) -> None:
         """Refusing an upload, by its ContentID or the raw CID of its SHA-256, also deletes it for all its owners."""
-        blob = self.blob(self.blob_digest(content))
+        blob = self.blob(self.blob_digest(content)) if is_refused else None
         large = blob.content if blob and blob.content != content else self._view.setting(_REFUSED + content.hex()) or b""
         self._transaction.set_setting(_REFUSED + content.hex(), large if is_refused else None)
         owners = list(self.owners_of(self.blob_digest(content))) if is_refused else []
         self.refused_unowned += [content] * (is_refused and not owners)
         for key, upload in owners:
             self.delete(key, upload.digest)
+
+    def note_refused(self, content: CID) -> None:
+        """The part of a takedown that needs no blob's or owner's row."""
+        name = _REFUSED + content.hex()
+        self._transaction.set_setting(name, self._view.setting(name) or b"")
+
+    def finish_takedown(self, content: CID) -> None:
+        if self._is_refused_but_owned(content):  # it may have been allowed again
+            self.set_refused(content, is_refused=True)
 
     def note_erased(self, blobs: list[tuple[str, Blob]], segments: dict[str, bytes]) -> None:
         for digest, blob in blobs:

@@ -16,6 +16,7 @@ from typing import Final
 from aiohttp import web
 
 from dds.client.buckets.store import Store
+from dds.client.recent_work import probe
 from dds.primitives.errors import DDSError
 from dds.primitives.units import KIB, MIB
 from dds.protocol.buckets.errors import BucketError, BucketExists, NoSuchBucket, OutOfMoney
@@ -140,7 +141,7 @@ class S3Server:
         """Adds to `headers` those that an error response needs too."""
         request, scheme = self._parse(http)
         if request.bucket == HEALTH and not request.is_virtual_host and request.method in ("GET", "HEAD"):
-            return self._health(request.key)
+            return await self._health(request.key)
         if len(self._active) > self._requests_max:
             raise S3Error("SlowDown", "Please reduce your request rate.")
         granted = self._cors(request, headers)
@@ -165,8 +166,13 @@ class S3Server:
         while True:
             try:
                 return await call.store.loader.repeat(partial(_handle, call, operation))
-            except DDSError:
+            except asyncio.CancelledError:  # the client may have waited for nodes that hang
+                call.store.health.reads.doubt()
+                raise
+            except DDSError as error:
                 if call.store is self.store:
+                    if not isinstance(error, BucketError):
+                        call.store.health.reads.doubt()
                     raise
                 call = replace(call, store=self.store)
 
@@ -180,12 +186,14 @@ class S3Server:
             request = parse_request(http.method, target, lines, self._domains)
         return request, origin.scheme
 
-    def _health(self, check: str) -> Reply:
+    async def _health(self, check: str) -> Reply:
         """The health check is public, so it reveals nothing about money or buckets."""
         if check not in ("", "writes"):
             raise S3Error("NoSuchKey", f"The health checks are /{HEALTH} and /{HEALTH}/writes.")
-        reads = self.store.failure is None and not self.store.missing and not self.is_behind
-        state = {"reads": reads, "writes": reads and self.store.is_writer}
+        health = self.store.health
+        await probe(*health.of_reading, *(health.of_writing if check else ()), unawaited=health.of_writing)
+        reads = self.store.failure is None and not self.store.missing and not self.is_behind and health.can_read
+        state = {"reads": reads, "writes": reads and self.store.is_writer and health.can_write}
         headers = {"Content-Type": "application/json", "Cache-Control": "no-store"}
         return Reply(200 if state[check or "reads"] else 503, headers, json.dumps(state).encode() + b"\n")
 
@@ -236,6 +244,7 @@ class S3Server:
                 piece = await anext(rest, None)
         except (DDSError, TimeoutError, ConnectionError) as error:
             if isinstance(error, DDSError):
+                self.store.health.reads.doubt()
                 _log.warning("aborted a download: %s", error.message)
             if http.transport is not None:
                 http.transport.abort()

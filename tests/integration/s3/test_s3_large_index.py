@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager, contextmanager
 import pytest
 from msgspec.structs import replace
 
-from dds.client.buckets import layers
+from dds.client.buckets import layers, upkeep
 from dds.client.buckets.loader import Loader
 from dds.client.buckets.store import open_store
 from dds.client.buckets.upkeep import Upkeep
@@ -19,7 +19,8 @@ from dds.wire.buckets import FORGOTTEN
 from tests.integration.client.test_bucket_repair import lose
 from tests.support.network.bucket_kit import get, noise, put, session
 from tests.support.network.paid_network import paid_network
-from tests.support.network.s3_kit import OPTIONS, code, connect, machine, read
+from tests.support.network.s3_kit import OPTIONS, Site, code, connect, machine, read
+from tests.support.patience import HANG_S
 
 N = 600
 
@@ -28,6 +29,7 @@ N = 600
 def small_frames(monkeypatch):
     monkeypatch.setattr(frames, "FRAME_BYTES", 8 * KIB)
     monkeypatch.setattr(layers, "WHOLE_BYTES_MAX", 16 * KIB)
+    monkeypatch.setattr(upkeep, "COPY_PAUSE_S", 3600)
     monkeypatch.setattr(Upkeep, "run", lambda _: asyncio.sleep(0))
 
 
@@ -159,6 +161,9 @@ async def test_an_unreadable_frame_is_no_404_and_stops_releases_and_takeovers(tm
                 with pytest.raises(Damaged):
                     await open_store(rival, room_bytes=MIB, preload=[]).__aenter__()
             lose(paid, client, store.layers[0])
+        await store._upkeep.round()
+        assert await store._packs.listed() == listed, "before any request has met the damage"
+        assert (await to_thread(Site(writer, None, None, paid).fetch, "/_health"))[0].status == 503
         for call in s3.get_object, s3.put_object, s3.delete_object:
             assert await to_thread(code, call, Bucket="media", Key=name(1)) == "ServiceUnavailable"
         assert await to_thread(code, s3.list_objects_v2, Bucket="media") == "ServiceUnavailable"
@@ -192,3 +197,14 @@ async def test_a_read_survives_the_snapshot_that_it_began_in(tmp_path, monkeypat
         await writer.store.maintain()
         monkeypatch.setattr(Loader, "_read", overtaken)
         assert await to_thread(read, connect(replica.port, writer.default_key), "media", name(1)) == b"new"
+
+
+async def test_a_writer_copies_its_index_and_then_outlasts_a_lost_layer(tmp_path, monkeypatch):
+    monkeypatch.setattr(upkeep, "COPY_PAUSE_S", 0)
+    async with filled(tmp_path, 3 * N) as paid:
+        async with restarted(paid, reads_on_demand=True) as writer:
+            await asyncio.wait(writer.store._tasks[-1:], timeout=HANG_S)
+            lose(paid, writer.store._client, writer.store.layers[0])
+            await merge_all(writer.store)
+        async with opened(paid, "reader", read_only=True) as store:
+            assert await get(store, name(N)) == b"%d" % N

@@ -79,6 +79,7 @@ class Journal:
         self.root = Root()
         self.end = 0  # the index has every record before this log position
         self.failure: DDSError | None = None  # permanent
+        self.is_failing = False  # the last append or check of the log failed; an idle writer keeps checking
         self.stopped, self.half_full, self.advanced = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self.lacks_changes = False  # holders have lost a part of the log, so only a checkpoint makes the index durable again
         self.start = self._losses = 0
@@ -172,7 +173,9 @@ class Journal:
             batch: list[_Request] = []
             try:
                 await self._serve(batch)
+                self.is_failing = False
             except DDSError as error:
+                self.is_failing = True
                 self._fail(batch, error)
             except BaseException:
                 self._stop(_closed())

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import Final, TypeVar
 
 from dds.client.buckets.packs import BucketPacks
 from dds.client.discovery.upkeep import metadata, upkeep
+from dds.client.recent_work import RecentWork
 from dds.primitives.errors import FormatError, RemoteError, UnavailableError, UnsupportedVersion
 from dds.protocol.buckets.errors import Damaged
-from dds.protocol.buckets.frames import Frame, KeyRange, NotLoaded, adjacent
+from dds.protocol.buckets.frames import ALL_KEYS, Frame, KeyRange, NotLoaded, adjacent
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.bucket_index import BucketIndex
 from dds.wire.buckets import FRAME_LENGTH_BYTES, Commit, Directory, unseal
@@ -30,6 +31,19 @@ class Loader:
         self._packs = packs
         self._reading: dict[Frame, asyncio.Future[Damaged | None]] = {}
         self._failed: set[Frame] = set()
+        self.health = RecentWork(self.load_failed)
+
+    @property
+    def is_complete(self) -> bool:
+        return not self._index.unread
+
+    @property
+    def is_damaged(self) -> bool:
+        """Whether the last attempt to read some frame failed."""
+        return any(frame in self._index.unread for frame in self._failed)
+
+    def has_failed(self, frames: Iterable[Frame]) -> bool:
+        return not self._failed.isdisjoint(frames)
 
     async def lookup(self, look: Callable[[], T]) -> T:
         """Call `look` until the index has all that it reads."""
@@ -49,11 +63,18 @@ class Loader:
                 frames = miss.frames
                 if miss.scanned is not None:  # a long scan reads ever further ahead, or it would be repeated for each frame
                     ahead += 1
-                    frames.update(self._index.unread.within(*miss.scanned, ahead))
+                    frames.update(self._index.unread.within(*miss.scanned, ahead, miss.skips))
             await self.load(frames)
 
     async def load_ranges(self, *ranges: KeyRange) -> None:
         await self.load({frame for each in ranges for frame in self._index.unread.within(*each)})
+
+    async def load_rest(self) -> None:
+        """Read all that can be read, one run at a time, which leaves room for requests."""
+        for run in adjacent(self._index.unread.within(*ALL_KEYS), RUN_FRAMES_MAX):
+            with suppress(Damaged):
+                await self._load_run(run)
+        await self.load_ranges(ALL_KEYS)
 
     async def load_failed(self) -> None:
         """Returns only if no part of the index is known to be unreadable."""
@@ -88,6 +109,7 @@ class Loader:
                 await asyncio.sleep(0)
         except Damaged as error:
             self._failed.update(run)
+            self.health.doubt()
             failure = error
             raise
         finally:

@@ -26,6 +26,7 @@ from msgspec.structs import replace
 from dds.client.buckets.bodies import Bodies, Body
 from dds.client.buckets.checkpoints import Checkpoints
 from dds.client.buckets.finding import Finder, Found
+from dds.client.buckets.health import StoreHealth
 from dds.client.buckets.journal import MOVE_BYTES, Journal
 from dds.client.buckets.layers import Layers
 from dds.client.buckets.packs import BucketPacks
@@ -130,6 +131,8 @@ class Store(View):
         self._bodies = Bodies(key.signer.seed, index, packs, room_bytes // LOGGED_SHARE)
         self._terms = terms = Terms(client, key, packs.options)
         self._checkpoints = Checkpoints(index, self._journal, packs, self._bodies, self._layers, terms)
+        self.health = StoreHealth(client, self._journal, self._checkpoints, packs)
+        self._logged_bytes_max = room_bytes // LOGGED_SHARE
         pieces_max = pack_pieces_max(room_bytes)
         self.history = History(index)
         self.points = StorePoints(client, index, self._journal, packs)
@@ -254,6 +257,8 @@ class Store(View):
         chores = (self._upkeep.keep_log_short(), self._upkeep.run(), self._removals.run()) if upkeep else ()
         works = journal.run(), *chores, self._keep_progress()
         self._tasks = [asyncio.create_task(work) for work in works]
+        if upkeep and not self.loader.is_complete:
+            self._tasks.append(asyncio.create_task(self._upkeep.copy_index()))
 
     async def list_in_catalog(self) -> None:
         """List the packs and layers of a snapshot in this home's catalog. A writer has done so."""
@@ -297,6 +302,7 @@ class Store(View):
                 self._finder.progress.write(Progress(journal.root.store, journal.root.turn, journal.end))
 
     async def close(self) -> None:
+        await self.health.aclose()
         await cancel_all(self._tasks)
         await self._checkpoints.close()
         if self.is_writer:
@@ -341,7 +347,11 @@ class Store(View):
     async def receive(self, chunks: AsyncIterable[bytes]) -> Body:
         """Receive a body of any size in bounded memory. Nothing is visible before `put` or `put_part`."""
         self._check_writer()
-        return await self._bodies.receive(chunks)
+        with self.health.large_bodies.attempt(proves_health=False):
+            body = await self._bodies.receive(chunks)
+        if body.size > self._logged_bytes_max:
+            self.health.large_bodies.succeeded()
+        return body
 
     async def put(
         self, bucket: str, key: str, body: Body, meta: Mapping[str, str] = NOTHING, condition: Condition | None = None
@@ -478,7 +488,8 @@ class Store(View):
     async def commit(self, change: Callable[[Transaction], T]) -> T:
         """Run `change` in order with all others, and return its result once it is durable."""
         self._check_writer()
-        result, vacated = await self._checkpoints.commit(lambda transaction: (change(transaction), transaction.vacated))
+        with self.health.commits.attempt():
+            result, vacated = await self._checkpoints.commit(lambda transaction: (change(transaction), transaction.vacated))
         self._removals.note(vacated)
         return result
 

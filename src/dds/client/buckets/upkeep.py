@@ -22,13 +22,14 @@ from dds.client.buckets.terms import Terms
 from dds.primitives.errors import DDSError, LedgerRefused
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.compaction import packs_to_compact
-from dds.protocol.buckets.frames import under
+from dds.protocol.buckets.frames import ALL_KEYS, under
 from dds.protocol.buckets.view import View
 from dds.wire.buckets import FORMER, PIECE, Piece
 
 log = logging.getLogger(__name__)
 
 ROUND_S: Final = 600.0
+COPY_PAUSE_S: Final = 10.0  # before each attempt to copy the index; the requests that waited for the start go first
 CHECKPOINT_RETRY_S: Final = 10.0
 SCAN_PIECES_MAX: Final = 2000  # scanned between yields to the event loop
 LIMIT_SETTING: Final = "renew-limit"  # the renewal budget's limit, if a server chose it
@@ -64,6 +65,13 @@ class Upkeep:
                 await asyncio.sleep(CHECKPOINT_RETRY_S)
             await self._run_task("prepaying the index", self._prepay_index)
             self._journal.half_full.clear()
+
+    async def copy_index(self) -> None:
+        """With a complete copy, the writer outlasts the loss of a layer, and a merge stores its rows again."""
+        while True:
+            await asyncio.sleep(COPY_PAUSE_S)
+            if await self._run_task("copying the index", self._checkpoints.loader.load_rest):
+                return
 
     async def run(self) -> None:
         while True:
@@ -162,6 +170,9 @@ class Upkeep:
             return (dead | stray, False) if journal.is_root_final else (dead, bool(stray))
 
         unused, is_waiting = await self._checkpoints.commit(find_unused)
+        if unused and not self._checkpoints.loader.is_complete:  # only reading it all shows that the index is not damaged
+            await self._checkpoints.loader.load_ranges(ALL_KEYS)
+            return await self._release_unused()
         if self._points is not None:
             try:
                 await self._points.mark()  # first: the newest point must not name a released layer

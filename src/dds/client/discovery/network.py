@@ -83,6 +83,9 @@ class ContentProviders:
 class Purse(Payer, Protocol):
     """The interface through which a network pays nodes for reads (client/payment/channels.py)."""
 
+    unpaid: dict[NodeID, str]
+    unpaid_at_s: dict[NodeID, float]
+
     def start(self, client: PeerClient, ledger: Callable[[], LedgerClient] | None = None) -> None:
         """Pay over these connections."""
         ...

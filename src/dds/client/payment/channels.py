@@ -124,6 +124,7 @@ class Purse:
         self._unsettled_until: dict[NodeID, float] = {}  # event loop time
         self.paid = 0  # base units promised in this session
         self.unpaid: dict[NodeID, str] = {}  # nodes that stopped serving, and why each was not paid
+        self.unpaid_at_s: dict[NodeID, float] = {}  # event loop time; without corrupt nodes
 
     def start(self, client: PeerClient, ledger: Callable[[], LedgerPort] | LedgerPort | None = None) -> None:
         """`ledger` is a client, or a factory for one, that already signs with this key: a key has only one nonce counter."""
@@ -309,6 +310,8 @@ class Purse:
             await self._pay(node, await self._ask_terms(node))
         except DDSError as error:
             self.unpaid[node] = error.message + (f" ({error.hint})" if error.hint else "")
+            if node not in self._corrupt:
+                self.unpaid_at_s[node] = asyncio.get_running_loop().time()
             log.info("cannot pay node %s: %s", id_text(node), error.message)
             if budget is not None:
                 budget.unpaid[node] = error

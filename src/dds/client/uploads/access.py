@@ -21,7 +21,8 @@ from dds.client.uploads.store import ROWS_AT_ONCE, Uploads
 from dds.primitives.cid import CID
 from dds.primitives.errors import InputError
 from dds.primitives.ipns_names import ed25519_key, ed25519_public, key_text
-from dds.protocol.uploads import OWNED_KEYS, Access, Changes
+from dds.protocol.buckets.errors import Damaged
+from dds.protocol.uploads import Access, Changes
 from dds.runtime.logs import TOLD
 from dds.storage.disk.fileops import disk_errors, write_atomic
 from dds.storage.homes.home import Home, private_directory
@@ -67,6 +68,7 @@ class Decisions:
 
     async def apply(self, uploads: Uploads) -> None:
         """Raises as a change of the store."""
+        damage = None
         async with self._applying:
             for path in self.waiting():
                 with disk_errors(f"applying {path}"):
@@ -75,15 +77,27 @@ class Decisions:
                     except msgspec.DecodeError as error:
                         logging.getLogger(TOLD).warning("dropping %s: %s", path, error)
                     else:
-                        await asyncio.gather(*(_apply(uploads, key, decision) for key in decision.keys))
-                        for content in map(CID, decision.contents):
-                            await uploads.store.loader.load_ranges(*OWNED_KEYS)  # any key may own it
-                            await uploads.commit(
-                                partial(Changes.set_refused, content=content, is_refused=decision.access is Access.BLOCKED)
-                            )
+                        if damage is not None and decision.keys:  # those about keys keep their order, and takedowns pass them
+                            continue
+                        try:
+                            await asyncio.gather(*(_apply(uploads, key, decision) for key in decision.keys))
+                        except Damaged as error:
+                            damage = error
+                            continue
+                        await _apply_to_contents(uploads, decision)
                         if decision.deletes or decision.contents:
                             self.has_deleted.set()
                     path.unlink()
+        if damage is not None:
+            raise damage
+
+
+async def _apply_to_contents(uploads: Uploads, decision: Decision) -> None:
+    for content in map(CID, decision.contents):
+        if decision.access is Access.BLOCKED:
+            await uploads.take_down(content)
+        else:
+            await uploads.commit(partial(Changes.set_refused, content=content, is_refused=False))
 
 
 async def _apply(uploads: Uploads, key: str, decision: Decision) -> None:

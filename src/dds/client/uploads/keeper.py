@@ -13,9 +13,9 @@ from dds.client.uploads.access import Decisions
 from dds.client.uploads.store import RELEASED_MAX, Uploads, open_uploads
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, RemoteError, UnavailableError
-from dds.protocol.buckets.errors import Fenced, Outdated
+from dds.protocol.buckets.errors import Damaged, Fenced, Outdated
 from dds.protocol.buckets.frames import NotLoaded
-from dds.protocol.uploads import SERVING_KEYS, Owners, Policy
+from dds.protocol.uploads import SERVING_KEYS, Blob, Owners, Policy
 from dds.runtime.logs import TOLD
 from dds.runtime.tasks import cancel_all, wait_for_event, within
 from dds.storage.homes.home import Home
@@ -44,6 +44,21 @@ class Keeper:
     def current(self) -> Uploads | None:
         """None while this gateway is not the writer."""
         return self._uploads if self._uploads is not None and self._uploads.store.failure is None else None
+
+    @property
+    def lacks_rows(self) -> bool:
+        return self.current is not None and self.current.store.loader.is_damaged
+
+    def blob(self, digest: str) -> Blob | None:
+        """For serving, inside `with_rows`. If the row is unreadable the nodes decide, as on any other gateway."""
+        if (uploads := self.current) is None:
+            return None
+        try:
+            return uploads.owners.blob(digest)
+        except NotLoaded as miss:
+            if uploads.store.loader.has_failed(miss.frames):
+                return None
+            raise
 
     async def writer(self) -> Uploads:
         """Return the uploads, with the operator's decisions so far.
@@ -111,14 +126,15 @@ class Keeper:
 
 
 async def with_rows(keeper: Keeper | None, look: Callable[[], T]) -> T:
-    """Call `look`, loading the rows of the current uploads that it reads. Raises Damaged."""
+    """Call `look`, loading the rows of the current uploads that it reads. Raises UnavailableError."""
     while True:
         try:
             return look()
         except NotLoaded as miss:
-            if keeper is None or keeper.current is None:
+            if keeper is None or keeper.current is None or keeper.current.store.loader.has_failed(miss.frames):
                 raise
-            await keeper.current.store.loader.load(miss.frames)
+            with suppress(Damaged):  # `look` may do without them
+                await keeper.current.store.loader.load(miss.frames)
 
 
 def restore_takedowns(home: Home, owners: Owners) -> None:

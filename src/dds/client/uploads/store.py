@@ -12,9 +12,10 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 import time
 from collections.abc import AsyncIterator, Callable, Hashable, Iterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -28,6 +29,7 @@ from dds.client.buckets.store import Store, open_store
 from dds.client.maintenance.compaction.compaction import AFTER_REMOVAL_BYTES_MAX, DAEMON_BYTES_MAX
 from dds.client.objects._paid import paid_ends
 from dds.client.payment.renewal_budget import is_supported
+from dds.client.recent_work import PROBE_BYTES, RecentWork
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
 from dds.client.write._earlier_copy import refer_to
@@ -37,7 +39,8 @@ from dds.content.builder import Sink
 from dds.ledger_client.outage import surviving_outages
 from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID, RAW, cid_from_digest, cid_of
-from dds.primitives.errors import ConfigError, DDSError, InputError, RemoteError
+from dds.primitives.errors import ConfigError, DDSError, InputError, RemoteError, StorageError
+from dds.primitives.hashing import sha256
 from dds.primitives.ids import ID_BYTES, SegmentID
 from dds.primitives.ipns_names import key_text
 from dds.primitives.text import counted
@@ -45,11 +48,14 @@ from dds.primitives.units import CHUNK_BYTES, MIB, human_bytes
 from dds.protocol._erasure import BATCH_MS
 from dds.protocol._references import Role, stated
 from dds.protocol.buckets.changes import Transaction
+from dds.protocol.buckets.errors import Damaged
 from dds.protocol.buckets.frames import KeyRange
 from dds.protocol.terms import MONTH_MS
 from dds.protocol.upload_reservations import Reservation, Reservations
 from dds.protocol.uploads import (
+    CHARGED_BYTES_MIN,
     NEEDED_KEYS,
+    OWNED_KEYS,
     STORE_NAME,
     TAG_BYTES,
     Blob,
@@ -71,6 +77,7 @@ from dds.storage.client_state.catalog import ContentNote
 from dds.storage.client_state.post_index import PostRow
 from dds.storage.client_state.term_records import DAY_MS
 from dds.storage.disk.fileops import disk_errors
+from dds.storage.disk.scratch import make_scratch
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
 from dds.storage.trees.source import BuiltTree, compute_cid
 from dds.wire.ipns import Record
@@ -123,6 +130,48 @@ class Uploads:
         self.problems: list[str] = []  # that kept the last sweep or purge from erasing something
         self._refused: set[CID] = set()  # taken down without an owner, and not yet queued for erasure
         self._cleaning = asyncio.Lock()  # one of those at a time
+        self.posts = RecentWork(self._probe_post)
+        self.files = RecentWork(self._probe_file)
+        self.recent_work = (self.posts, self.files, store.health.commits, store.loader.health)
+
+    @property
+    def is_accepting(self) -> bool:
+        """Whether recent uploads worked, and there is room and money for another."""
+        if self.store.failure is not None or self.store.money_warning or self.posts.is_failing or self.files.is_failing:
+            return False
+        used_bytes = self.owners.total().used_bytes + self._unswept_bytes
+        return self.store.health.can_write and used_bytes + CHARGED_BYTES_MIN <= self.policy.total_bytes_max
+
+    @contextmanager
+    def spooling(self) -> Iterator[None]:
+        """Of what can go wrong while a body arrives, only the disk is the gateway's fault."""
+        try:
+            yield
+        except StorageError:
+            self.files.is_failing = True
+            raise
+
+    async def _probe_post(self) -> None:
+        data = os.urandom(CHARGED_BYTES_MIN)
+        await self._probe(data, data)
+
+    async def _probe_file(self) -> None:
+        data = os.urandom(PROBE_BYTES)
+        with disk_errors(f"writing to {self._client.home.spool_dir}"):
+            path = await asyncio.to_thread(make_scratch, self._client.home.spool_dir) / "body"
+            try:
+                await asyncio.to_thread(path.write_bytes, data)
+                await self._probe(data, path)
+            finally:
+                shutil.rmtree(path.parent, ignore_errors=True)
+
+    async def _probe(self, data: bytes, body: bytes | Path) -> None:
+        """It gets no row, so the next sweep releases it."""
+        received = Received(sha256(data).hex(), len(data), "", body)
+        await self.store.loader.lookup(lambda: self.owners.blob(received.digest))
+        async with self._storing(received.digest):
+            await self._put_blob(received, await _content_of(received))
+        self.needs_sweep = True
 
     async def commit(self, change: Callable[[Changes], T], now_ms: int = 0) -> T:
         def apply(transaction: Transaction) -> tuple[T, Changes]:
@@ -213,6 +262,15 @@ class Uploads:
             return await self.commit(lambda rows: rows.delete(key, digest))
         raise NotOwned("this key has not uploaded this blob here, or has already deleted it")
 
+    async def take_down(self, content: CID) -> None:
+        """Refuse it, and delete it for its owners. If their rows are unreadable, a later sweep deletes it."""
+        try:
+            await self.store.loader.load_ranges(*OWNED_KEYS)  # any key may own it
+            await self.commit(lambda rows: rows.set_refused(content, is_refused=True))
+        except Damaged:
+            await self.commit(lambda rows: rows.note_refused(content))
+            self.needs_sweep = True
+
     async def publish(self, key: bytes, record: Record) -> None:
         """Store a verified record of the name with this multihash."""
         name, labelled = key_text(key), record_id(key, record)
@@ -223,7 +281,8 @@ class Uploads:
         self._check_growth(name, record_growth(before, new), Reservation())
         self._count_write(name)
         async with self._storing(labelled):
-            await self._client.put_small(self._prefix + name, _Labelled(labelled, record.raw), len(record.raw), OPTIONS)
+            with self.posts.attempt():
+                await self._client.put_small(self._prefix + name, _Labelled(labelled, record.raw), len(record.raw), OPTIONS)
             await self.commit(lambda rows: rows.publish(self.policy, name, new))
         self.needs_sweep |= before is not None
 
@@ -259,16 +318,19 @@ class Uploads:
                 )
                 self._client.batching.changed()
         elif isinstance(body, bytes):
-            await self._client.put_small(name, BytesSource(body), len(body), OPTIONS)
+            with self.posts.attempt():
+                await self._client.put_small(name, BytesSource(body), len(body), OPTIONS)
         else:
             with disk_errors(f"renaming {body}"):
                 body = body.rename(body.with_name(name))
             async with self._photos if is_one_block else self._large:
-                await self._client.put(body, OPTIONS)
+                with self.files.attempt():
+                    await self._client.put(body, OPTIONS)
         if not is_one_block:
             labelled = labelled_id(blob_label(bytes.fromhex(received.digest)), content)
             if not (is_owned and await self._is_stored(labelled)):
-                await self._client.put_small(name, _Labelled(labelled, content), len(content), OPTIONS)
+                with self.posts.attempt():
+                    await self._client.put_small(name, _Labelled(labelled, content), len(content), OPTIONS)
 
     def _listed(self, content: CID) -> ContentNote | PostRow | None:
         return self._client.catalog.content(content) or self._client.catalog.posts.get(content)
@@ -302,6 +364,9 @@ class Uploads:
             await self._client.refresh_catalog(to_list=True)
             await self.store.loader.load_ranges(*NEEDED_KEYS)
             await self.store.loader.load_failed()  # a damaged store releases nothing
+            for content in self.owners.unfinished_takedowns():
+                await self.store.loader.load_ranges(*OWNED_KEYS)
+                await self.commit(partial(Changes.finish_takedown, content=content))
             deleted = await self._deletions()
             count = await self._release(await self._unused(), deleted)
             self._unswept_bytes = max(0, self._unswept_bytes - unswept_bytes)
@@ -463,7 +528,9 @@ async def open_uploads(
         async with open_store(client, STORE_NAME, room_bytes=ROOM_BYTES, preload=preload) as store:
             with suppress(DDSError):  # the first upload tries again
                 await client.posting.prepare(OPTIONS)
-            yield Uploads(client, store, policy)
+            uploads = Uploads(client, store, policy)
+            async with aclosing(uploads.posts), aclosing(uploads.files):
+                yield uploads
 
 
 @asynccontextmanager

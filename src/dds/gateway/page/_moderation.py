@@ -8,7 +8,7 @@ from typing import Final
 
 from dds.client.target_links import exact_item
 from dds.client.uploads.access import Decision, Decisions, parse_key
-from dds.client.uploads.keeper import Keeper, restore_takedowns
+from dds.client.uploads.keeper import Keeper, restore_takedowns, with_rows
 from dds.gateway.interfaces import Refused
 from dds.gateway.page.changes import Consent, Proposal
 from dds.gateway.page.figures import Json
@@ -49,10 +49,12 @@ class Moderation:
         return {"uploads": rows, "state": state, "objects": total.objects, "used_bytes": total.used_bytes}
 
     async def take_down(self, link: str, consent: Consent) -> list[str]:
-        content, owners = _content(link), await self._all_owners()
-        count = blob.owners if (blob := owners.blob(owners.blob_digest(content))) else 0
+        content = _content(link)
+        owners = (self._keeper.current or await self._keeper.writer()).owners
+        blob = await with_rows(self._keeper, lambda: self._keeper.blob(owners.blob_digest(content)))
+        whom = "owners" if blob is None and self._keeper.lacks_rows else counted(blob.owners if blob else 0, "owner")
         effects = [
-            f"It is deleted for its {counted(count, 'owner')} and erased from the network. This cannot be undone.",
+            f"It is deleted for its {whom} and erased from the network. This cannot be undone.",
             "This gateway no longer serves or accepts it. A copy that another publisher pays for stays.",
         ]
         consent.require(Proposal(0, effects, []))

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import pairwise
+from itertools import filterfalse, islice, pairwise
 from operator import attrgetter
 from typing import Final, NamedTuple, TypeVar
 
@@ -32,6 +32,9 @@ class Frame(NamedTuple):
     stamp: int  # its rows have the stamps after this one
 
 
+Skips = Callable[[Frame], bool]  # whether a scan will probably seek past this frame
+
+
 class NotLoaded(UnavailableError):
     """A lookup needs unread frames, and can be repeated once they are loaded. `scanned`: the range, if it was a scan."""
 
@@ -39,6 +42,7 @@ class NotLoaded(UnavailableError):
         super().__init__("this part of the bucket index has not been read yet")
         self.frames = set(frames)
         self.scanned = scanned
+        self.skips: Skips | None = None
 
 
 def require_each(look: Callable[[T], object], items: Iterable[T]) -> None:
@@ -109,13 +113,14 @@ class Unread:
     def covering(self, key: bytes) -> list[Frame]:
         return self.within(key, key + b"\0")
 
-    def within(self, start: bytes, stop: bytes, limit: int | None = None) -> list[Frame]:
+    def within(self, start: bytes, stop: bytes, limit: int | None = None, skips: Skips | None = None) -> list[Frame]:
         """The frames that may have keys in this range; of each layer only the first `limit`."""
-        found = []
+        found: list[Frame] = []
         for frames in self._layers.values():
             first = bisect_right(frames, start, key=attrgetter("stop"))
             end = bisect_left(frames, stop, key=attrgetter("start"))
-            found += frames[first : end if limit is None else min(end, first + limit)]
+            inside = map(frames.__getitem__, range(first, end))
+            found += islice(inside if skips is None else filterfalse(skips, inside), limit)
         return found
 
 

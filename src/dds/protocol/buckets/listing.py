@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, Generic, TypeVar
 
+from dds.protocol.buckets.frames import Frame, NotLoaded
 from dds.wire.buckets import text_bytes
 
 T = TypeVar("T")
@@ -40,15 +42,25 @@ def list_page(scan: Scan, base: bytes, prefix: str, delimiter: str, after: bytes
     items: list[tuple[str, bytes]] = []
     prefixes: list[str] = []
     last = ""
-    for name, value in _entries(scan, base, prefix, delimiter, after) if limit > 0 else ():
-        if len(items) + len(prefixes) == limit:
-            return Page(items, prefixes, True, last)
-        last = name
-        if value is None:
-            prefixes.append(name)
-        else:
-            items.append((name, value))
+    try:
+        for name, value in _entries(scan, base, prefix, delimiter, after) if limit > 0 else ():
+            if len(items) + len(prefixes) == limit:
+                return Page(items, prefixes, True, last)
+            last = name
+            if value is None:
+                prefixes.append(name)
+            else:
+                items.append((name, value))
+    except NotLoaded as miss:
+        if delimiter:
+            miss.skips = partial(_is_in_one_prefix, len(base + text_bytes(prefix)), text_bytes(delimiter))
+        raise
     return Page(items, prefixes, False, last)
+
+
+def _is_in_one_prefix(offset: int, delimiter: bytes, frame: Frame) -> bool:
+    at = frame.start.find(delimiter, offset)
+    return at >= 0 and frame.stop.startswith(frame.start[: at + len(delimiter)])
 
 
 def _entries(scan: Scan, base: bytes, prefix: str, delimiter: str, after: bytes) -> Iterator[tuple[str, bytes | None]]:

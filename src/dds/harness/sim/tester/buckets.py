@@ -7,10 +7,11 @@ import sqlite3
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
-from copy import copy
+from copy import copy, deepcopy
 from dataclasses import dataclass
 from typing import Any, Final, NoReturn
 
+from dds.client.buckets.loader import Loader
 from dds.client.buckets.store import Store
 from dds.harness.sim.tester.history import Violation
 from dds.harness.sim.tester.oracle import Site, Write, instant
@@ -19,6 +20,7 @@ from dds.harness.sim.tester.world import COMMAND_S_MAX, Host, Program
 from dds.primitives.amounts import parse_duration_ms
 from dds.primitives.errors import DDSError
 from dds.protocol.buckets.errors import BucketExists, NoSuchBucket, NoSuchKey
+from dds.protocol.buckets.frames import Unread
 from dds.s3.hosting import Hosted
 
 BUCKET: Final = "media"
@@ -156,7 +158,7 @@ class Buckets:
             write.value = b"".join([chunk async for chunk in store.read(found)])
             await store.copy(found, BUCKET, key, {})
 
-        await self._request(f"copy {source} to {key}", copy, write)
+        await self._request(f"copy {source} to {key}", lambda store: store.loader.repeat(lambda: copy(store)), write)
 
     async def upload_in_parts(self) -> None:
         key, data = self._key(), self._users.data(SMALL_BYTES + LARGE_BYTES)
@@ -171,6 +173,13 @@ class Buckets:
     async def maintain(self) -> None:
         """Run the checkpoint and upkeep that a fuller log would trigger."""
         await self._request("checkpoint", lambda store: store.maintain())
+
+    async def start_unread(self) -> None:
+        """Change a row on a new server that has not read it."""
+        await self.put_small()
+        await self.maintain()
+        await self.start(self._random.choice(self._user.homes))
+        await self._random.choice((self.overwrite, self.delete, self.copy, self.maintain))()
 
     async def repair(self) -> None:
         """Run a repair. Nothing is missing, so it must not drop anything."""
@@ -239,13 +248,16 @@ class Buckets:
 
 def _saved(thing: Any, seen: set[int]) -> list[Callable[[], object]]:
     """Return steps that restore the value, and all writer objects that it refers to. Running tasks are not restored."""
-    if id(thing) in seen:
+    if id(thing) in seen or isinstance(thing, Loader):  # its state is that of running reads
         return []
     seen.add(id(thing))
     if isinstance(thing, sqlite3.Connection):
         image = sqlite3.connect(":memory:")
         thing.backup(image)
         return [lambda: image.backup(thing)]
+    if isinstance(thing, Unread):
+        unread = deepcopy(vars(thing))
+        return [lambda: vars(thing).update(unread)]
     if not (type(thing).__module__.startswith(WRITER_PACKAGES) and hasattr(thing, "__dict__")):
         return []
     fields = {name: value for name, value in vars(thing).items() if not isinstance(value, asyncio.Future)}
@@ -258,6 +270,10 @@ async def _chunks(data: bytes) -> AsyncIterator[bytes]:
 
 
 async def _read(store: Store, key: str) -> bytes | None:
+    return await store.loader.repeat(lambda: _read_loaded(store, key))
+
+
+async def _read_loaded(store: Store, key: str) -> bytes | None:
     with suppress(NoSuchBucket, NoSuchKey):
         found = store.head(BUCKET, key)
         if key not in dict(store.list(BUCKET).items):

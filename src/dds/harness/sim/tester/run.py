@@ -46,6 +46,7 @@ from dds.harness.sim.tester.quotes import Quotes
 from dds.harness.sim.tester.reading import Reading
 from dds.harness.sim.tester.sampling import know_only_samples
 from dds.harness.sim.tester.sites import Sites
+from dds.harness.sim.tester.small_frames import use_small_frames
 from dds.harness.sim.tester.small_segments import use_small_segments
 from dds.harness.sim.tester.subnets import Subnets
 from dds.harness.sim.tester.unattended import Unattended
@@ -69,6 +70,8 @@ FAULTS: Final = (
     "ledger-restore", "expiry", "crowds", "subnets", "hosts", "blackout",
 )  # fmt: skip
 MORE_FEATURES: Final = {"undo": 0.15, "small-segments": 0.35}  # -> the chance that an unguided run has it besides those
+SMALL_FRAMES: Final = "small-frames"
+SMALL_FRAMES_CHANCE: Final = 0.3  # in an unguided run with a bucket or uploads
 MORE_FAULTS: Final = {"limits": 0.2, "lost-disks": 0.12, "ledger-host": 0.12, "chores": 0.05}
 # Unguided runs take these in turn, so any eight consecutive seeds have them all.
 THEMES: Final = ("extend", "undo_removal", "repack", "undo_in_bucket", "collect", "undo_publication", "exit_node", "")
@@ -300,6 +303,11 @@ class Run:
         self._has_chores = bool(self._chosen_chore) or "chores" in self._kinds or by_chance
         if "small-segments" in self._features:
             use_small_segments(self._world.history)
+        has_store = not {"bucket", "uploads"}.isdisjoint(self._features)
+        if self._is_unguided and has_store and self._users.stream(SMALL_FRAMES).random() < SMALL_FRAMES_CHANCE:
+            self._features = [*self._features, SMALL_FRAMES]
+        if SMALL_FRAMES in self._features:
+            use_small_frames(self._world.history)
 
     async def _play_prelude(self, prelude: Prelude, stage: Stage) -> None:
         """It leaves the run's generator where it was."""
@@ -423,6 +431,11 @@ class Run:
         by_feature: dict[str, Mapping[Step, int]] = {
             "undo": dict(zip((*undos, undoing.set_notice), (6, 2, 2, 3), strict=True)) if undos else {},
             "small-segments": {lifetimes.extend: 1, lifetimes.repack: 1},
+            SMALL_FRAMES: {
+                step: 6
+                for feature, step in (("bucket", buckets.start_unread), ("uploads", uploads.start_unread))
+                if feature in self._features
+            },
             "objects": {
                 objects.put: 7,
                 objects.put_again: 4,

@@ -89,6 +89,13 @@ class Uploads:
             self._gateway.program.process.end()
         await self._start(self._random.choice(self._user.homes))
 
+    async def start_unread(self) -> None:
+        """Change a row on a new gateway that has not read it."""
+        await self.upload()
+        await self._request("checkpoint", lambda uploads: uploads.store.maintain())
+        await self.restart()
+        await self._random.choice((self.upload, self.delete, self.sweep))()
+
     async def _request(self, what: str, work: Callable[[store.Uploads], Awaitable[object]]) -> bool:
         async def handle(hosted: Hosted) -> None:
             assert hosted.keeper is not None
@@ -130,6 +137,7 @@ class Uploads:
         self._promised.blobs[digest := sha256(data).hex()] = data
 
         async def upload(uploads: store.Uploads) -> None:
+            await uploads.find(key, digest)
             with uploads.admit(key, len(data), digest), tempfile.TemporaryDirectory(dir=self._world.root) as directory:
                 (path := Path(directory, "body")).write_bytes(data)
                 await uploads.add(key, store.Received(digest, len(data), "a/b", path if len(data) > POST_BYTES_MAX else data))

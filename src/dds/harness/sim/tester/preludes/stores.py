@@ -36,7 +36,8 @@ class Stores(Stage):
             await buckets.put(sizes)
 
         async def check_acl(wanted: str | None, store: Store) -> None:
-            expect((found := store.head(BUCKET, "key-0").meta.get(ACL)) == wanted, f"a restored object has the ACL {found}")
+            found = await store.loader.lookup(lambda: store.head(BUCKET, "key-0").meta.get(ACL))
+            expect(found == wanted, f"a restored object has the ACL {found}")
 
         for is_public in self._random.sample((True, False), 2):
             await buckets._request("ACL", lambda store: store.set_meta(BUCKET, "key-0", {ACL: PUBLIC}))
