@@ -42,7 +42,6 @@ LEFT_OUT = {
     "it gives up a promise on purpose": "catalog off, node refuse",
     "it is one transaction, which the ledger's property tests draw at random": """
         stake retire""",
-    "it needs a put of many segments, which test_put_jobs.py plays": "job abandon",
     "it adds each file with the same call as an upload": "gateway import",
     "it changes a setting of the store through the same commit as an object": "s3 key add, s3 key revoke",
 }

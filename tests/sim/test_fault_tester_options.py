@@ -55,7 +55,6 @@ LEFT_OUT = {
         "s3 run": "--read-limit",
         "sponsor": "--edge --edge-share",
     },
-    "it needs several versions of one path, which test_put_jobs.py plays": {"put": "--keep-key"},
     "it needs ledger rules 1": {"endow": "--spend"},
     "it only fills in an operator's transaction": {
         "ledger vote": "--withdraw --against",
@@ -70,7 +69,6 @@ LEFT_OUT = {
         "node leave": "--cancel",
         "node move": "--disk",
         "node set": "--role --traffic-reset-day",
-        "put": "--preserve-mode --preserve-mtime",
         "s3 publish": "--name --prefix --public-only",
         "s3 run": "--read-only --renew-limit",
     },

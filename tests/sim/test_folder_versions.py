@@ -5,6 +5,7 @@ from random import Random
 
 from dds import platforms
 from dds.harness.sim.tester.objects import Objects
+from dds.primitives.cid import cid_text
 from dds.storage.trees.source import compute_cid
 from dds.transport.client import PeerClient
 from tests.integration.storage.test_restoring import BOTH
@@ -74,6 +75,18 @@ async def forty_versions(world):
     assert sum(each["stored_bytes"] for each in puts[1:]) <= 4 * 40 * 20_000, figures
 
 
+async def erasing_a_folded_file(world):
+    it = await village(world, 4, with_content=False)
+    folder = folder_of(it, 100, 20_000)
+    puts = [await it.dds(it.home, "put", folder, "--yes")]
+    while len(puts) < 2 or puts[-1]["segments"] > puts[-2]["segments"]:
+        (folder / f"0/day-{len(puts)}.jpg").write_bytes(Random(len(puts)).randbytes(20_000 + len(puts)))
+        puts.append(await it.dds(it.home, "put", folder, "--yes"))
+    folded = cid_text(compute_cid(folder / "0/day-1.jpg"))
+    await it.dds(it.home, "rm", puts[-1]["content"], "--yes")
+    assert "stays stored as a part of photos" in (await world.dds(it.home, "rm", folded, "--erase", "--yes")).error
+
+
 async def dates_and_modes(world):
     it = await village(world, 4, with_content=False)
     tree = make_tree(world.root / "tree")
@@ -97,6 +110,10 @@ def test_a_second_put_opens_asks_and_sends_as_little_for_ten_times_the_files(tmp
 
 def test_a_read_does_not_need_a_segment_of_every_earlier_version(tmp_path):
     play(forty_versions, tmp_path)
+
+
+def test_erasing_a_folded_file_finds_the_copy_in_earlier_versions(tmp_path):
+    play(erasing_a_folded_file, tmp_path)
 
 
 def test_dates_and_modes_survive_a_put_and_a_repeated_get(tmp_path):

@@ -1,19 +1,36 @@
 """A put outlasts sleep, weeks and a changing source, on the real programs in virtual time."""
 
+import asyncio
+import io
+import signal
+import sys
+from random import Random
+
 import pytest
 
 import dds
 from benchmarks.home_line import KILLS, PHOTO_BYTES, Laptop, story
+from dds.apps.cli.admin.daemon import with_daemon
+from dds.apps.cli.common import exits
+from dds.apps.cli.content import put as put_command
+from dds.client.write.job_keys import JobKeys
 from dds.client.write.put_segments import SEGMENTS_IN_FLIGHT_MAX
-from dds.harness.sim.tester.users import require
+from dds.content.private import Encrypting
+from dds.harness.sim.tester import run
+from dds.harness.sim.tester.users import Users, require
 from dds.harness.sim.tester.world import DAY_S, HOUR_S
+from dds.harness.sim.virtual.system import patch
+from dds.ledger.rules.upgrade import NEWEST
+from dds.primitives.cid import cid_of
 from dds.storage.trees.source import compute_cid
+from dds.transport import presence
 from tests.support.virtual_time import play
 
 
 class Owner(Laptop):
     @classmethod
-    async def create(cls, world, photos=20):
+    async def create(cls, world, photos=20, rules=NEWEST):
+        patch(run, NEWEST=rules)
         await (self := cls(world)).begin(photos, nodes=4)
         return self
 
@@ -143,6 +160,146 @@ async def files_come_change_and_vanish_while_they_are_encrypted(world):
     assert owner.resent_photos < 1
 
 
+async def the_backup_opens_a_changed_job_and_no_home_uses_its_key_again(world):
+    owner = await Owner.create(world, 6)
+    users = Users(world)
+    user = await users.add("owner", owner.host)
+    (await owner.running(0.5, "--private")).process.end()
+    (added := owner.folder / "added").write_bytes(b"added")
+    changed = await owner.put("--private")
+    owner.host = await users.restore(user)
+    await owner.dds("catalog sync")
+    assert (await owner.dds("key link", changed["content"]))["link"] == changed["link"]
+    added.unlink()
+    assert (key := await owner.key()) not in changed["link"]
+    owner.host = user.homes[0]
+    await owner.dds("catalog sync")
+    assert await owner.key() == key
+
+
+def encrypted_blocks():
+    """Each with its key."""
+    seen = set()
+    initialize = Encrypting.__init__
+    add = Encrypting.add
+    keys = {}
+    patch(Encrypting, __init__=lambda self, key, *more: keys.update({self: key}) or initialize(self, key, *more))
+    patch(Encrypting, add=lambda self, block, at: seen.add((keys[self], block.cid)) or add(self, block, at))
+    return seen
+
+
+async def a_disclosed_key_encrypts_no_changed_file(world):
+    owner = await Owner.create(world, 2)
+    seen = encrypted_blocks()
+    first = await owner.key()
+    (disclosed,) = {key for key, _ in seen}
+    choose = JobKeys.choose
+    patch(
+        JobKeys, choose=lambda *given: (owner.folder / "new").write_bytes(b"secret") and choose(*given)
+    )  # between two readings
+    assert await owner.key() != first
+    assert (disclosed, cid_of(b"secret")) not in seen
+
+
+async def abandoning_or_erasing_ends_a_kept_key(world):
+    owner = await Owner.create(world, 4)
+    seen = encrypted_blocks()
+    users = Users(world)
+    user = await users.add("owner", owner.host)
+    (put := await owner.running(0.5, "--keep-key")).process.signal(signal.SIGTERM)
+    await world.finish(put, None)
+    assert any("the same command resumes it" in line for line in world.history.lines)
+    await owner.dds("job abandon", owner.folder, "--yes")
+    for home in owner.host, await users.restore(user):
+        require(await world.dds(home, "rm", (await owner.put("--private"))["content"], "--erase", "--yes"))
+    await owner.dds("catalog sync")
+    key = await owner.key()
+    owner.add_photo(0)
+    assert await owner.key() == key and len({key for key, _ in seen}) == 4
+
+
+async def before_rules_10_a_wider_default_stores_a_wider_copy(world):
+    owner = await Owner.create(world, 2, rules=9)
+    first = await owner.put()
+    await owner.add_node()
+    await world.leap(HOUR_S)
+    owner.add_photo(0)
+    segments = (await owner.dds("stat", (await owner.put())["content"]))["segments"]
+    assert min(each["n"] - each["k"] for each in segments) > first["parity"]
+
+
+async def a_long_put_waits_a_day_for_its_link_and_its_ledger(world):
+    patch(presence, OUTAGE_S_MAX=10)
+    owner = await Owner.create(world)
+    machine = owner.host.machine
+    put = await owner.running(0.2)
+    machine.is_connected = False
+    await asyncio.sleep(70)
+    await world.leap(10 * HOUR_S)
+    await asyncio.sleep(15)
+    world.network.reconnect(machine)
+    await owner.reach(put, 0.6)
+    world.power_off(world.ledger)
+    await asyncio.sleep(40)
+    world.start(world.ledger)
+    await owner.reach(put, 0.8)
+    assert put.is_alive
+    machine.is_connected = False
+    await asyncio.sleep(5)
+    await world.leap(DAY_S)
+    answer = await world.finish(put, None)
+    assert answer.status == exits.UNAVAILABLE
+    assert all(
+        f"the {each} is unreachable: the upload goes on" in "".join(world.history.lines) for each in ("network", "ledger")
+    )
+    assert (await world.dds(owner.host, "put", owner.folder, "--yes")).status == exits.UNAVAILABLE  # it has made no progress
+    world.network.reconnect(machine)
+    await owner.read_back(await owner.put())
+    assert owner.resent_photos < 5
+
+
+async def slow_put(world, words, rules=NEWEST):
+    """Returns the owner, the command, and the program that uploads."""
+    owner = await Owner.create(world, 14, rules)
+    patch(sys, stdin=io.TextIOWrapper(io.BytesIO(Random(0).randbytes(owner.photos * PHOTO_BYTES))))
+    if "--ack" in words:
+        with_daemon(owner.host.home)
+        await world.start(owner.host).started()
+    source = ("-", "--chunker", "fastcdc") if "-" in words else (owner.folder, *words)
+    put = world.launch(owner.host, "put", *source, "--term", "10h", "--yes")
+    return owner, put, owner.host.daemon or put
+
+
+async def take_hours(owner, put, sender):
+    for step in range(4):
+        await owner.reach(put, 0.17 * (step + 1))
+        sender.process.pause()
+        await owner.world.leap(4 * HOUR_S)
+        sender.process.resume()
+
+
+async def a_put_extends_its_first_segments(world, words, rules):
+    owner, put, sender = await slow_put(world, words, rules)
+    await take_hours(owner, put, sender)
+    result = await owner.result(put)
+    await asyncio.sleep(5)  # the daemon's last receipts
+    (row,) = (await owner.dds("list"))["contents"]
+    assert row["paid_until_ms"] >= result["payment"]["until_ms"] > world.now_ms() and owner.resent_photos < 3, (row, result)
+    assert sender is not put or any("need an extension" in line for line in world.history.lines)  # a daemon only logs it
+
+
+async def a_put_whose_first_segments_have_ended_fails(world):
+    owner, put, _ = await slow_put(world, ["-"])
+    patch(put_command, quote_prompt=lambda *given, **more: lambda offer: not offer.is_extension)
+    await take_hours(owner, put, put)
+    assert "first segments ended during the upload" in (await world.finish(put, None)).error
+
+
+@pytest.mark.parametrize(("words", "rules"), [("-", NEWEST), ("--sealed", NEWEST), ("--ack fast", NEWEST), ("--dedup off", 9)])
+def test_every_kind_of_put_outlasts_a_short_term(words, rules, tmp_path):
+    play(a_put_extends_its_first_segments, tmp_path, words.split(), rules)
+
+
 @pytest.mark.parametrize(
     "scenario",
     [
@@ -154,6 +311,12 @@ async def files_come_change_and_vanish_while_they_are_encrypted(world):
         abandoning_a_former_path_keeps_what_the_new_one_reuses,
         versions_share_a_key_after_one_choice,
         files_come_change_and_vanish_while_they_are_encrypted,
+        the_backup_opens_a_changed_job_and_no_home_uses_its_key_again,
+        a_disclosed_key_encrypts_no_changed_file,
+        abandoning_or_erasing_ends_a_kept_key,
+        before_rules_10_a_wider_default_stores_a_wider_copy,
+        a_long_put_waits_a_day_for_its_link_and_its_ledger,
+        a_put_whose_first_segments_have_ended_fails,
     ],
 )
 def test_a_put_is_a_job(scenario, tmp_path):

@@ -50,14 +50,17 @@ async def recording(
     needs, notes = await asyncio.to_thread(
         lambda: (catalog.terms.needs(list(contents)), {cid: catalog.content(cid) or catalog.posts.get(cid) for cid in contents})
     )
+    privates = await asyncio.to_thread(catalog.care.privates, contents)
 
     def record(now_ms: int, is_finished: bool) -> None:
         for cid, note in notes.items():
             if (note is not None or is_finished) and not catalog.references(cid):
                 segments = [*needs.get(cid, ()), *catalog.removed.segments(cid)]
                 segments += [at for each in catalog.deleted.of(cid) for at in _segments_of(each.entry)] if erase else []
-                segments += [segment for segment, _ in catalog.lookup([cid]).values()] if erase and not segments else []
+                segments += catalog.segments_with(cid) if erase and not segments else []
                 catalog.removed.add(cid, segments, now_ms + (wait_ms if erase else PURGE_AFTER_MS), is_erased=erase)
+                if cid in privates:
+                    catalog.jobs.retire(privates[cid].salt, cid, is_revoked=erase)
                 if erase:
                     catalog.deleted.add(as_erased(each, catalog.removed.segments(cid)) for each in catalog.deleted.of(cid))
                     catalog.removed.begin_erasure(cid, max(now_ms, 0 if note is None else note.put_ms + REPACKS_MS_MAX))

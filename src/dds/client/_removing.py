@@ -182,7 +182,7 @@ async def _stop_serving(client: ClientSession, contents: Sequence[CID]) -> list[
 
 def _container(catalog: Catalog, cid: CID) -> str:
     """After a purge, name a listed object that has this block. The catalog knows that only by segment."""
-    for segment, _ in () if catalog.removed.segments(cid) else catalog.lookup([cid]).values():
+    for segment in () if catalog.removed.segments(cid) else catalog.segments_with(cid):
         users = (catalog.content(each) for each in catalog.terms.users([segment])[0][segment] if codec_of(each) != RAW)
         if note := next(filter(None, users), None):
             return f"{note.name or cid_text(note.cid)}, or of an object that is stored with it"

@@ -24,6 +24,7 @@ from dds.harness.sim.tester._volunteers import CHORES
 from dds.harness.sim.tester.changes import NODES_MAX
 from dds.harness.sim.tester.errands import ERRANDS
 from dds.harness.sim.tester.forwarding import FORWARDED_PUT
+from dds.harness.sim.tester.long_work import LONG_WORK
 from dds.harness.sim.tester.paid_reads import PAID_READ
 from dds.harness.sim.tester.pool import play_seeds
 from dds.harness.sim.tester.preludes.table import PRELUDES
@@ -97,7 +98,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     stories = [story for each in (*STORIES.values(), *ERASURES.values(), *CHORES.values()) for story in each]
     parser.add_argument(
         "--story",
-        choices=[*stories, FORWARDED_PUT, PAID_READ, *ERRANDS, *PRELUDES],
+        choices=[*stories, FORWARDED_PUT, PAID_READ, *LONG_WORK, *ERRANDS, *PRELUDES],
         default="",
         help="use only this step, and only the faults that are named",
     )

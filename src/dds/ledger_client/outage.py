@@ -5,6 +5,7 @@ Other commands fail instead. transport/presence.py decides whether the link is d
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
@@ -12,9 +13,12 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Final
 
-from dds.primitives.errors import LinkDown, PeerTimeout, RemoteError
+from dds.primitives.errors import LinkDown, PeerTimeout, PeerUnreachable, RemoteError
 from dds.runtime.logs import TOLD
 from dds.transport.link import OUTAGES_MAX, Link
+from dds.transport.long_outage import keeps_waiting
+
+RETRY_S_MAX: Final = 30  # between a long put's requests to a ledger that is down
 
 
 @dataclass(slots=True)
@@ -38,20 +42,25 @@ def surviving_outages() -> Iterator[None]:
 
 
 async def waited_for_link(link: Link, errors: Collection[RemoteError], outages: int) -> bool:
-    """Whether `errors`, one for each host, came from an outage that is now over. `outages`: earlier ones of this request.
+    """Whether `errors`, one for each host, came from an outage that may be over. `outages`: earlier ones of this request.
 
     Raises:
         LinkDown: it lasts too long.
     """
     operation = _operation.get(None)
     is_silence = all(isinstance(error, PeerTimeout) or error.fields.get("silent") for error in errors)
-    if operation is None or not operation.may_wait or not is_silence or outages >= OUTAGES_MAX:
+    if operation is None or not operation.may_wait:
         return False
     try:
-        return await link.wait_online(_tell)
+        if is_silence and outages < OUTAGES_MAX and await link.wait_online(_tell):
+            return True
     except LinkDown:
         operation.may_wait = False  # cleaning up after this failure does not wait again
         raise
+    if all(isinstance(error, PeerTimeout | PeerUnreachable) for error in errors) and keeps_waiting("the ledger"):
+        await asyncio.sleep(min(1 + outages, RETRY_S_MAX))
+        return True
+    return False
 
 
 def _tell(text: str) -> None:

@@ -200,6 +200,11 @@ def amount_left(wanted: int) -> int:
     return min([wanted, *(limit.left for limit in open_limits())])
 
 
+def quote_left() -> int:
+    """Return what is left of the accepted quote; 0 if none limits the caller."""
+    return min((limit.left for limit in open_limits() if limit.name == QUOTE and limit.amount < AMOUNT_MAX), default=0)
+
+
 async def spendable() -> int:
     """Return what the limits allow, including those on disk. Raises StorageError."""
     return amount_left(min([AMOUNT_MAX, *[await each.recorder.left() for each in open_limits() if each.recorder]]))

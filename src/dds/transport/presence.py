@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from dds.primitives.errors import LinkDown, RemoteError
 from dds.primitives.ids import NodeID
+from dds.transport.long_outage import keeps_waiting
 
 OUTAGE_S_MAX: Final = 300.0  # a router restarts within this time
 SLEPT_S_MIN: Final = 60.0  # a timeout that is this late was slept through, so the hosts have not had their chance
@@ -59,14 +60,17 @@ class Presence:
         `silent_s`: how long the failed request was on the wire. Hosts heard during its last moments count.
 
         Raises:
-            LinkDown: the outage lasted longer than OUTAGE_S_MAX.
+            LinkDown: the outage lasted longer than OUTAGE_S_MAX, and than long_outage.py allows.
         """
         since_s, known = asyncio.get_running_loop().time() - min(silent_s, PROBE_INTERVAL_S), len(self._known())
         quorum = min(QUORUM_MAX, (known + 1) // 2)
         if await self._hears(quorum, since_s, PROBE_TIMEOUT_S):
             return False
         tell(f"waiting for the network connection, up to {OUTAGE_S_MAX:.0f} s")
-        if not await self._hears(quorum, since_s, OUTAGE_S_MAX):
+        while not await self._hears(quorum, since_s, OUTAGE_S_MAX):
+            if keeps_waiting("the network"):
+                tell("waiting for the network connection")
+                continue
             raise LinkDown(
                 f"the network is unreachable: {self._count(since_s)} of {known} known hosts answered in {OUTAGE_S_MAX:.0f} s",
                 hint="check this machine's connection, then run the same command again to resume",

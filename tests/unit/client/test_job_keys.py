@@ -16,7 +16,7 @@ ONE, TWO = KEYS.salt_for(b"one"), KEYS.salt_for(b"two")
 def begin(tmp_path):
     def begin(fingerprint, interrupted=None, **options):
         keys = JobKeys(catalog.jobs, KEYS, "/photos", PutOptions(**options), interrupted.key if interrupted else JobKey())
-        keys.choose(fingerprint, b"")
+        keys.choose(fingerprint, b"", lambda salt: salt + fingerprint)
         return keys
 
     with Catalog(tmp_path / "catalog") as catalog:
@@ -34,6 +34,17 @@ def test_a_source_that_has_changed_takes_over_the_key(begin):
     assert begin(TWO, begin(ONE)).finish()
     assert begin(TWO).key.salt == ONE
     assert begin(ONE).key.salt not in (ONE, TWO)
+
+
+def test_a_job_that_has_changed_and_never_finishes_leaves_its_key_to_nobody(begin):
+    assert begin(ONE).admits_change()
+    again = begin(ONE)
+    assert again.key.salt != ONE and again.covers(TWO)
+
+
+def test_a_change_that_was_undone_is_reported_once(begin):
+    assert begin(ONE, begin(TWO, begin(ONE))).finish()
+    assert not begin(ONE).finish()
 
 
 def test_what_a_repetition_excludes_is_under_another_key(begin):

@@ -34,6 +34,7 @@ class Offer:
     keeps_ms: int = 0  # a put's second quote: the end of an earlier copy, which the new one replaces and must reach
     shortens_others: str = ""  # a sentence, if the put may make other objects end earlier
     for_catalog: int = field(default=0, kw_only=True)  # the part of the total that keeps the catalog as long as the put
+    is_extension: bool = field(default=False, kw_only=True)  # of a running put: a new term for what is stored, and the rest
 
     @property
     def total(self) -> int:

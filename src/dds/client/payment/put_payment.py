@@ -30,7 +30,7 @@ from dds.client.payment.escrowed.puts import for_rules
 from dds.client.payment.offers import Confirm, Offer, Reserved, Spent
 from dds.client.payment.put_payer import TOO_DEAR as TOO_DEAR
 from dds.client.payment.put_payer import Payer, price_has_risen
-from dds.client.payment.put_plan import Demand, Missing, plan_put
+from dds.client.payment.put_plan import Demand, Means, Missing, extension_offer, plan_put
 from dds.client.payment.put_terms import PRICE_HEADROOM, PRICE_SLACK_PPM, PutTerms, settle_terms
 from dds.client.payment.reusing import Reused
 from dds.client.payment.sealing import SEALED_ALREADY, require_seals
@@ -63,7 +63,7 @@ from dds.ledger.rent import quote
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.prefetch import Prefetch, Wanted
-from dds.ledger_client.spending import amount_left, require_within
+from dds.ledger_client.spending import amount_left, quote_left, require_within
 from dds.placement.roles import more_nodes, storage_role
 from dds.placement.selection import Draw
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, UnavailableError
@@ -122,6 +122,7 @@ class PutPayment:
     find_missing: Callable[[], Awaitable[Missing | None]] | None = field(default=None, kw_only=True)  # for a repeated put
     fixed_end: int = field(default=0, kw_only=True)  # what `fix_end` returned for an earlier attempt
     missing: Missing | None = field(default=None, init=False)  # set by `offer` and `begin`, if the quote covers only that
+    paid: dict[SegmentID, int] = field(default_factory=dict, init=False)  # the stripes so far, as bit masks
     _payer: Payer = field(init=False)
     _shortens_others: str = field(default="", init=False)
     _absent: SegmentID | None = None  # not on the ledger at the time of the quote
@@ -182,12 +183,15 @@ class PutPayment:
         """
         price = self.terms.price + share_ppm(self.terms.price, PRICE_SLACK_PPM)  # an extension adds its own allowance
         terms = replace(self.terms, epochs=end_epoch - self.terms.epoch, price=price, fixed_end=0)
-        account, contract = await self.ledger.find_many([(ACCOUNTS, self.key.public), (CONTRACTS, terms.contract)])
-        funds = self._payer.means(contract, 0 if account is None else account.balance, UnusedReservations())
+        funds = await self._means()
         offer = terms.offer([*segments_of(self.geometry, packed_bytes), *reused], packed_bytes, *funds, sealed=self.sealed)
         if not self.confirm(replace(offer, keeps_ms=terms.until_ms)):
             raise InputError("the quote was not accepted: the earlier copy stays as it is", hint="accept it with --yes")
         require_within(offer.total)
+
+    async def _means(self) -> Means:
+        account, contract = await self.ledger.find_many([(ACCOUNTS, self.key.public), (CONTRACTS, self.terms.contract)])
+        return self._payer.means(contract, 0 if account is None else account.balance, UnusedReservations())
 
     def fix_end(self) -> int:
         """Return the epoch in which the term ends. However long the put takes, reused segments are not paid beyond it."""
@@ -305,6 +309,7 @@ class PutPayment:
         Raises:
             LedgerRefused: there are too few nodes, or the price is above the limit.
         """
+        asked_s = _now_s()  # the machine may sleep before it reads the answer
         ahead = Prefetch(
             [*self._ticket_entries(reservation_id(self.terms.contract, self._reservations)), *self.ledger.numbers.ahead()]
         )
@@ -324,7 +329,7 @@ class PutPayment:
             raise price_has_risen()
         ids = await self.ledger.node_ids([*reservation.chosen, *reservation.spares])
         draw = Draw(tuple(ids[:width]), tuple(ids[width:]), reservation.relaxed_rules())
-        return Reserved(identifier, ticket, _now_s(), reservation.price, draw, tuple(each.describe(m) for each in draw.bends))
+        return Reserved(identifier, ticket, asked_s, reservation.price, draw, tuple(each.describe(m) for each in draw.bends))
 
     def _resume_reservation(self, m: int, fragment_bytes_max: int, begun: Holders) -> bytes | None:
         """Return an interrupted put's reservation, if it still suits the segment."""
@@ -413,11 +418,11 @@ class PutPayment:
     async def _complete(self, reserved: Reserved, record: EncodingRecord, rent_paid: int) -> None:
         """Pay for the rest of a new encoding's term, and for its seals."""
         await self._payer.complete(record, reserved.price, rent_paid)
+        self.paid[record.segment_id] = (1 << len(record.stripes)) - 1
         await self._seal(record.segment_id, set(range(len(record.stripes))))
 
     def payment(self) -> Payment:
         spent = self.spent
-        ends = self._payer.ends
         return Payment(
             contract=self.terms.contract,
             price=self._payer.paid_price,
@@ -427,7 +432,7 @@ class PutPayment:
             reserve=spent.reserve,
             segments=spent.segments,
             sponsored=spent.sponsored,
-            until_ms=paid_until_ms(self.terms.params, min(ends)) if ends else self.terms.until_ms,
+            until_ms=paid_until_ms(self.terms.params, self.paid_end_epoch),
             deposited=self._payer.deposited,
             shortens_others=self._shortens_others if spent.total or spent.sponsored else "",  # undoing a release is free
         )
@@ -456,11 +461,14 @@ class PutPayment:
             async with self.claims.sponsoring:
                 await self._payer.pay_shares(reused)  # nothing, unless a release came before the pin
         for record, stripes in reused:
+            self.paid[record.segment_id] = self.paid.get(record.segment_id, 0) | sum(1 << each for each in stripes)
             await self._seal(record.segment_id, stripes)
 
     def reuse_cost(self, chain: Chain, segment: Segment, reused: Reused, more_epochs: int = 0) -> int:
         """Return what `reuse` would pay; more than any copy costs if it cannot pay."""
-        terms = replace(self.terms, epochs=self.terms.epochs + more_epochs)
+        return self._cost(replace(self.terms, epochs=self.terms.epochs + more_epochs), chain, segment, reused)
+
+    def _cost(self, terms: PutTerms, chain: Chain, segment: Segment, reused: Reused) -> int:
         try:
             return self._payer.reuse_cost(terms, chain, segment, reused, sealed=self.sealed)
         except UnavailableError:
@@ -473,6 +481,35 @@ class PutPayment:
         except LedgerRefused as refusal:
             if refusal.refusal != SEALED_ALREADY:  # a concurrent put sealed it
                 raise
+
+    # -- a new term during the put (write/term_keeper.py) -------------------------------------------------------------------
+
+    @property
+    def paid_end_epoch(self) -> int:
+        """The first epoch in which one of the put's segments may be unpaid."""
+        return min(self._payer.ends, default=self.terms.end_epoch)
+
+    def extension_cost(self, chain: Chain, segment: Segment | None, paid: Reused, more_epochs: int) -> int:
+        """Like `reuse_cost`, for a whole term from now."""
+        terms = replace(self.terms, epochs=self.terms.epochs + more_epochs, fixed_end=0)
+        return AMOUNT_MAX if segment is None else self._cost(terms, chain, segment, paid)
+
+    async def agree_to_extend(self, cost: int, cost_max: int) -> None:
+        """Ask for another quote. Raises as `agree_until`."""
+        unspent = quote_left()
+        if not self.confirm(extension_offer(self.terms, cost, cost_max, unspent, await self._means())):
+            raise InputError("the quote was not accepted")
+        require_within(unspent + cost)  # the rest of the upload must still fit
+
+    def restart_term(self, epoch: int) -> None:
+        """The caller must then `extend` all that is `paid`, or fail the put."""
+        self._payer.terms = replace(self.terms, epoch=epoch, fixed_end=epoch + self.terms.epochs)
+        self._payer.ends = set()
+
+    async def extend(self, paid: Sequence[Reused]) -> None:
+        """Raises as `reuse`."""
+        async with self.claims.sponsoring:
+            await self._payer.pay_shares(paid)
 
     # -- finishing --------------------------------------------------------------------------------------------------------
 

@@ -11,10 +11,11 @@ from functools import partial
 from typing import NamedTuple
 
 from dds.client.payment.offers import Offer
-from dds.client.payment.put_terms import PutTerms
+from dds.client.payment.put_terms import PRICE_SLACK_PPM, PutTerms
 from dds.erasure.geometry import Geometry, stored_bytes
 from dds.ledger.rent import quote_rent
 from dds.primitives.ids import SegmentID
+from dds.primitives.money import share_ppm
 from dds.primitives.units import GIB
 from dds.protocol.ask_price import own_rise_ppm
 from dds.protocol.quote import PutQuote, reserved_shapes, segments_of
@@ -89,6 +90,13 @@ def plan_put(asked: PutTerms, demand: Demand, means: Means, nodes: int, capaciti
     needed = terms.needed(new, sealed=demand.sealed) + missing.reuse_cost  # without allowances for what may not happen
     renewed_bytes = storing.stored_bytes + sum(map(stored_bytes, missing.extended))
     return PutPlan(terms, terms.offer_of(bound, needed, renewed_bytes, *means, sealed=demand.sealed), missing)
+
+
+def extension_offer(terms: PutTerms, cost: int, cost_max: int, unspent: int, means: Means) -> Offer:
+    """A running put's next quote. It replaces the accepted one, so it includes what is `unspent` of that."""
+    amount = unspent + cost_max + share_ppm(cost_max, PRICE_SLACK_PPM)
+    bound = _adding(terms, terms.cost([], terms.price, sealed=False), amount)
+    return replace(terms.offer_of(bound, cost, 0, *means, sealed=False), is_extension=True)
 
 
 def _segments(geometry: Geometry, *sizes: int) -> list[list[StripeShape]]:

@@ -526,7 +526,9 @@ class Reuse:
 
     def _is_strong(self, segment: Segment) -> bool:
         is_ours = segment.publisher == self._network.key.public
-        return is_strong(segment.record, self._geometry, may_narrow=self._is_default and is_ours)
+        return is_strong(
+            segment.record, self._geometry, may_narrow=self._is_default and is_ours, can_widen=self._stored.can_widen
+        )
 
     def _spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         task = asyncio.create_task(work)

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Collection
 from contextlib import ExitStack, suppress
 from contextvars import ContextVar
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -29,6 +30,7 @@ from dds.storage.client_state._sources import source_of
 from dds.storage.client_state.compaction_journal import try_lock
 from dds.storage.client_state.put_jobs import JobKey, JobNote, PutJobs, job_id
 from dds.storage.disk.clock import wall_clock_ms
+from dds.transport.long_outage import OutageDeadline, outlasting_outages
 
 STALLS_MAX: Final = 3  # attempts in a row that get no further
 SMALL_ATTEMPTS_MAX: Final = 2  # of a put that is not recorded
@@ -65,6 +67,7 @@ class Job:
         self._reused = set[SegmentID]()
         self._accepted: Offer | None = None
         self._spent_max = 0
+        self._deadline = OutageDeadline()
 
     @property
     def has_segments(self) -> bool:
@@ -81,8 +84,13 @@ class Job:
             if self.note is not None:
                 self._done_bytes = self.note.done_bytes
                 self._mark_running()
-            result = await self._repeat(confirm if confirm is accept else lambda offer: self._confirm(confirm, offer), attempt)
+            with outlasting_outages(self._deadline):
+                result = await self._repeat(confirm if confirm is accept else partial(self._confirm, confirm), attempt)
             said = await asyncio.to_thread(self._finish) if self.note or self.keys.key.salt else []
+        except asyncio.CancelledError:
+            if self.note is not None:
+                told.warning("the put is unfinished: the same command resumes it, and 'dds job list' shows it")
+            raise
         finally:
             _running.reset(token)
             self._lock.close()
@@ -137,6 +145,11 @@ class Job:
         self.note = JobNote(self._path, self.keys.key, total_bytes or self.source_bytes, done_bytes, began_ms, now_ms)
         await asyncio.to_thread(self._records.save, self.note)
         await asyncio.to_thread(self.keys.note_choice)
+
+    def sent(self, size_bytes: int) -> None:
+        self.sent_bytes += size_bytes
+        if self.note is not None:
+            self._deadline.note_progress()
 
     async def stored(self, segment: SegmentID, size_bytes: int) -> None:
         if self.note is not None:

@@ -1,6 +1,6 @@
 """What one put does for its job (job.py), because it may run for weeks while its source changes.
 
-It records the job, keeps early segments from expiring, and makes room for a source that has grown.
+It records the job, pays for what it reuses, and makes room for a source that has grown.
 Source: docs/spec/transfers.md, "Put jobs".
 """
 
@@ -10,17 +10,13 @@ import asyncio
 from dataclasses import dataclass
 from typing import Final
 
-from dds.client.write.dedup import OFF
 from dds.client.write.job import Job
 from dds.client.write.put_segments import KEPT_BYTES_MIN, NewSegments
 from dds.client.write.reuse_paid import pay_for_rows
 from dds.client.write.survey import Survey
 from dds.erasure.savings import rows_of
-from dds.primitives.errors import UnavailableError
-from dds.storage.client_state.term_records import DAY_MS
 
 GROWTH_PART: Final = 100  # a source that has outgrown its quote reserves this part more at first, and then doubles that
-TERM_MS_MIN: Final = DAY_MS  # a shorter term is not extended during the put
 
 
 @dataclass(slots=True)
@@ -52,19 +48,6 @@ class JobAttempt:
         if (missing := payment.missing) is not None and missing.reuse_cost and (survey := self.survey) is not None:
             shared = ((at, set(rows_of(survey.known[at])).difference(copied)) for at, copied in missing.copies.items())
             await pay_for_rows(payment, segments.catalog, segments.network.name, (each for each in shared if each[1]))
-
-    async def check_term(self, *, is_last: bool) -> None:
-        """Raises UnavailableError, so that the next attempt extends what is stored, or stores again what has ended."""
-        payment = self.segments.desk
-        if payment is None or not self.is_recorded:
-            return
-        terms = payment.terms
-        epoch = terms.params.epoch_of(self.segments.network.now_ms())
-        may_extend = not (is_last or self.segments.options.sealed or self.segments.options.dedup == OFF)  # needs a survey
-        is_due = terms.is_half_over(epoch) if may_extend else epoch >= terms.end_epoch
-        if is_due and terms.epochs * terms.params.epoch_ms >= TERM_MS_MIN:
-            await self.drain()
-            raise UnavailableError("the term of the put's first segments is running out", hint="run the same put again")
 
     def grow(self, needed_bytes: int) -> int:
         """Call between segments. Returns how much more may be stored; the spending limits still bound the cost."""

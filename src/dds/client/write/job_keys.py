@@ -7,14 +7,17 @@ Source: docs/spec/private.md, "Choosing the salt".
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from dds.client.results import PutOptions
 from dds.content.private import Keys
+from dds.primitives.cid import CID
 from dds.primitives.hashing import tagged_hash
 from dds.storage.client_state.put_jobs import JobKey, PutJobs
 
 KEPT_NOTE: Final = "all versions of this path share one key, so any of their links can open the others; --new-key ends that"
+REVOKED_NOTE: Final = "a version with this path's kept key was erased or abandoned, so this one and later ones have a new key"
 CHANGED_NOTE: Final = (
     "the source has changed since this put began. The link's key also decrypts what was uploaded of files that you have "
     "deleted or changed since"
@@ -35,27 +38,55 @@ class JobKeys:
         self._selection = tagged_hash(b"dds/put-selection/v1", selected.encode())
         self._fingerprint = b""  # of the last reading
         self._is_kept = False
+        self._is_replacing = False  # the kept key was revoked
 
-    def choose(self, fingerprint: bytes, given: bytes) -> bytes:
-        """Return the salt. `given`: the one that the options name."""
+    def choose(self, fingerprint: bytes, given: bytes, content_with: Callable[[bytes], CID]) -> bytes:
+        """Return the salt. `given`: the one that the options name. `content_with`: the source's ContentID under a salt."""
         records = self._records
         self._fingerprint = fingerprint
         kept = b"" if given or self._keep is False else records.kept_salt(self._path)
         self._is_kept = bool(kept or self._keep)
-        if shared := given or kept or (records.newest_salt(self._path) if self._keep else b""):
-            self.is_shared = True
+        shared = given or kept or (records.newest_salt(self._path) if self._keep else b"")
+        self.is_shared = bool(given or (shared and not records.is_revoked(shared)))
+        self._is_replacing |= bool(shared) and not self.is_shared
+        if self.is_shared:
             self.key = self.key if self.key.salt == shared else JobKey(shared)
-        elif self.key.selection != self._selection or not self.covers(fingerprint):  # what is now excluded stays unreadable
-            self.key = JobKey(records.used_salt(fingerprint) or fingerprint, fingerprint, self._selection)
+        elif self.key.selection != self._selection or self._is_barred(self.key.salt) or not self.covers(fingerprint):
+            self.key = JobKey(self._own_salt(content_with), fingerprint, self._selection)  # excluded files stay unreadable
         return self.key.salt
+
+    def _own_salt(self, content_with: Callable[[bytes], CID]) -> bytes:
+        """The first in a chain that has encrypted nothing but this plaintext. Every home follows the same chain."""
+        salt = self._records.used_salt(self._fingerprint) or self._fingerprint
+        while self._is_barred(salt) or self._is_taken(salt, content_with):
+            salt = self._keys.salt_for(salt)
+        return salt
+
+    def _is_taken(self, salt: bytes, content_with: Callable[[bytes], CID]) -> bool:
+        if plaintext := self._records.plaintext_of(salt):
+            return plaintext != self._fingerprint
+        if objects := self._records.objects_of(salt):  # another home's job may have finished on other content
+            return content_with(salt) not in objects
+        return self._records.is_retired(salt)
+
+    def _is_barred(self, salt: bytes) -> bool:
+        """Erased content gets its link back only if it is put with no choice about its key."""
+        return (self._is_kept or self._keep is False) and self._records.is_revoked(salt)
 
     def covers(self, fingerprint: bytes) -> bool:
         """Note a new reading, and return whether the key may be used for it."""
         self._fingerprint = fingerprint
-        return self.is_shared or not self._has_changed or not self._records.is_disclosed(self.key.salt)
+        return fingerprint == self.key.fingerprint or self.admits_change()
+
+    def admits_change(self) -> bool:
+        """Call before the key encrypts anything but the plaintext that it was chosen for."""
+        if self._records.is_disclosed(self.key.salt):
+            return self.is_shared
+        self._records.retire(self.key.salt)  # however this job ends, a put of that plaintext must not disclose the key
+        return True
 
     def note_choice(self) -> None:
-        if self._keep and self.key.salt:
+        if self._is_kept and self.key.salt:
             self._records.keep_salt(self._path, self.key.salt)
         elif self._keep is False:
             self._records.drop_kept_salt(self._path)
@@ -63,12 +94,9 @@ class JobKeys:
     def finish(self) -> list[str]:
         """Call before the link is shown. Returns notes."""
         self.note_choice()
+        records = self._records
+        has_changed = False
         if self.key.fingerprint:
-            # The first plaintext would otherwise get this link's key, should it ever be put.
-            other = self._keys.salt_for(self.key.salt)
-            self._records.note_used({self.key.fingerprint: other} | {self._fingerprint: self.key.salt})
-        return [KEPT_NOTE] * self._is_kept + [CHANGED_NOTE] * self._has_changed
-
-    @property
-    def _has_changed(self) -> bool:
-        return self.key.fingerprint not in (b"", self._fingerprint)
+            has_changed = records.is_retired(self.key.salt) and not records.plaintext_of(self.key.salt)
+            records.note_used(self._fingerprint, self.key.salt)
+        return [REVOKED_NOTE] * self._is_replacing + [KEPT_NOTE] * self._is_kept + [CHANGED_NOTE] * has_changed

@@ -78,7 +78,7 @@ def _missing(
     def reusable() -> Iterator[tuple[Segment, set[int]]]:
         for segment_id, bits in survey.known.items():
             segment = None if segment_id in dropped else cached_segment(catalog, stored.network.name, segment_id)
-            if segment is not None and _is_fit(segment, states[segment_id], payment, options):
+            if segment is not None and _is_fit(segment, states[segment_id], payment, options, can_widen=stored.can_widen):
                 yield segment, set(rows_of(bits))
 
     ahead_epochs = -(-ahead_ms // payment.terms.params.epoch_ms)
@@ -135,13 +135,15 @@ def _missing(
     )
 
 
-def _is_fit(segment: Segment, state: Stored, payment: PutPayment, options: PutOptions) -> bool:
+def _is_fit(segment: Segment, state: Stored, payment: PutPayment, options: PutOptions, *, can_widen: bool) -> bool:
     """Whether the put will reuse it as it is. One that needs a repair first is quoted as new, because the repair may fail."""
     record = segment.record
     may_narrow = (options.by_default or options.class_name in SIZED_CLASSES) and segment.publisher == payment.key.public
     is_current = state.entry is not None and state.entry.segment_root == record.root()
     return (
-        is_current and state.is_reusable(record.loss_tolerance) and is_strong(record, payment.geometry, may_narrow=may_narrow)
+        is_current
+        and state.is_reusable(record.loss_tolerance)
+        and is_strong(record, payment.geometry, may_narrow=may_narrow, can_widen=can_widen)
     )
 
 

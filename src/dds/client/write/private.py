@@ -32,6 +32,8 @@ from dds.content.builder import PostOrder, Sink, build_directory
 from dds.content.chunking import FASTCDC, FASTCDC_BYTES_MIN
 from dds.content.private import ROOT_BYTES_MAX, Encrypting, Keys, encrypted_bytes, entry_name
 from dds.erasure.geometry import class_geometry
+from dds.primitives.cid import CID
+from dds.primitives.cid_set import CIDSet
 from dds.primitives.errors import SourceChangedError, UnavailableError
 from dds.protocol.quote import packed_bytes_max
 from dds.storage.disk.fileops import disk_errors
@@ -83,6 +85,8 @@ class PrivateSource:
         self.options = replace(self.options, preserve_mode=False, preserve_mtime=False)  # only the plaintext has them
         self._source, self._how, self._keys, self._progress = source, reading_options(options), keys, progress
         self._name, self._blocks, self._is_stopped = name_of(source), 0, False
+        self._allowed = CIDSet() if isinstance(source, Path) else None  # the plain blocks that may be encrypted; None: any
+        self._has_key = False
 
     @property
     def path(self) -> Path | None:
@@ -102,7 +106,8 @@ class PrivateSource:
                 self.plain = await asyncio.to_thread(self._build, self._count, "reading")
                 fingerprint = self._fingerprint(self.plain)
             if self._job_keys is not None:
-                self.salt = await asyncio.to_thread(self._job_keys.choose, fingerprint, self.salt)
+                self.salt = await asyncio.to_thread(self._job_keys.choose, fingerprint, self.salt, self._content_with)
+                self._has_key = True
                 fingerprint = self._job_keys.key.fingerprint or self._keys.salt_for(os.fsencode(self.path or ""))
             self.salt = self.salt or fingerprint
             if isinstance(self._source, Path) and self.options.ack == "all":
@@ -139,6 +144,10 @@ class PrivateSource:
             built = file.finish()
         return BuiltTree(build_directory(out, {entry_name(self.salt): built}), 1, 1, 0, built.filesize)
 
+    def _content_with(self, salt: bytes) -> CID:
+        self.salt = salt
+        return self.replay(lambda block, position: None).root.cid
+
     def _write(self, directory: Path) -> Path:
         directory.mkdir()
         with (directory / entry_name(self.salt).decode()).open("xb") as file:
@@ -151,10 +160,20 @@ class PrivateSource:
         return directory
 
     def _encrypt(self, encrypting: Encrypting, phase: str) -> None:
-        plain = self._build(encrypting.add, phase)
+        keys = self._job_keys if self._has_key else None
+        changed = SourceChangedError(f"{self._source} changed while it was read", path=str(self._source))
+
+        def add(block: Block, position: int) -> None:
+            if self._allowed is not None and block.cid not in self._allowed:  # the root comes too late: this is sent by then
+                if not (keys and keys.admits_change()):
+                    raise changed
+                self._allowed = None
+            encrypting.add(block, position)
+
+        plain = self._build(add, phase)
         has_changed = isinstance(self._source, Path) and plain.root != self.plain.root
-        if has_changed and not (self._job_keys and self._job_keys.covers(self._fingerprint(plain))):
-            raise SourceChangedError(f"{self._source} changed while it was read", path=str(self._source))
+        if has_changed and not (keys and keys.covers(self._fingerprint(plain))):
+            raise changed
         if isinstance(self._source, Path):
             carry_vanished(self._source, self.plain, plain)
         self.plain = plain
@@ -162,6 +181,8 @@ class PrivateSource:
 
     def _count(self, block: Block, _position: int) -> None:
         self._blocks += bool(block.size_bytes)
+        if self._allowed is not None and block.cid not in self._allowed:
+            self._allowed.add(block.cid)
 
     def _build(self, sink: Sink, phase: str) -> BuiltTree:
         """Build the plaintext DAG. `phase` is empty if the put reports the progress itself."""

@@ -55,6 +55,7 @@ from dds.client.write.reuse_cost import Copies
 from dds.client.write.reuse_paid import cheaper_to_copy, pay_for_reused
 from dds.client.write.stored_segments import RepairSegment, StoredSegments
 from dds.client.write.survey import Survey
+from dds.client.write.term_keeper import TermKeeper
 from dds.content.block import Block
 from dds.erasure.geometry import SIZED_CLASSES, SMALL_CLASS, SMALL_GEOMETRIES, Geometry, class_geometry
 from dds.erasure.segment_builder import ClosedSegment
@@ -105,6 +106,8 @@ class Put:
     survey: Survey | None = field(default=None, kw_only=True)  # with it, only what is missing is quoted
     unread: Unread = field(default_factory=Unread, kw_only=True)
     job: Job | None = field(default=None, kw_only=True)
+    is_unattended: bool = field(default=False, kw_only=True)  # the daemon's
+    _term: TermKeeper | None = field(default=None, init=False)
     _attempt: JobAttempt | None = field(default=None, init=False)
     _is_sound: bool = field(default=True, init=False)  # the loop has taken all that the packer gave it
     _loop: asyncio.AbstractEventLoop = field(default_factory=asyncio.get_running_loop)
@@ -200,6 +203,8 @@ class Put:
                 for at in self.desk.missing.folded:  # their blocks now count as new
                     await asyncio.to_thread(self.catalog.forget_chunks, at, self.desk.missing.copies[at])
         self._segments = self._new_segments(source_key, block_bytes, stored)
+        if self.desk is not None:
+            self._term = TermKeeper(self.desk, self._segments, self.is_unattended)
         if self.job is not None:
             self._attempt = JobAttempt(self.job, self._segments, self.survey, source_bytes)
             packer.quoted_bytes_left = block_bytes
@@ -268,6 +273,7 @@ class Put:
         if self._origin is not None:
             self._origin.start_soon(built.root.cid, built.content_bytes)
         self._built = built
+        await self._require_live()
         await self._replacement.decide(built.root.cid, self.options, self._packer, self._segments.stored)
         self._report("sending" if self._segments.sent_bytes else "reading", built.content_bytes, built.content_bytes)
         self._report("committing", built.content_bytes, built.content_bytes)
@@ -275,14 +281,17 @@ class Put:
         await asyncio.gather(*self._segments.finishing.values())
         if self._segments.short is not None:
             raise self._segments.short
-        if self._attempt is not None:
-            await self._attempt.check_term(is_last=True)
         if self.desk is not None:
             sections = self._publishing.sections  # of a large manifest: stored like the content
             runs = self._packer.runs if sections is None else [*self._packer.runs, *sections.runs]
             owed = [run for run in runs if run.segment not in self.packed.paid]
             await pay_for_reused(self.desk, self.catalog, self.network.name, owed)
+        await self._require_live()
         return manifest
+
+    async def _require_live(self) -> None:
+        if self._term is not None:
+            await self._term.require_live()
 
     async def _finish_pack(self, _built: BuiltTree) -> Packed:
         """Finish the pack's segments. Reused segments are paid later, by the puts of the objects that need them."""
@@ -291,6 +300,7 @@ class Put:
         sent = {each.segment_id for each in await asyncio.gather(*self._segments.finishing.values())}
         if self.desk is None:
             return Packed(frozenset(sent | self._rows.keys()), frozenset(sent), relied=self._segments.stored.relied)
+        await self._require_live()
         terms = self.desk.terms
         free = Payment(terms.contract, terms.price_now, terms.epochs, 0, 0, 0, 0, 0, terms.until_ms)
         moved = self._segments.encoded_bytes, self._segments.sent_bytes
@@ -326,7 +336,7 @@ class Put:
         )
 
     def _report_enough(self, manifest: Manifest, holders: list[NodeID]) -> None:
-        if self.on_enough is not None:
+        if self.on_enough is not None and not (self._term is not None and self._term.has_lapsed):
             self.on_enough(self._result(manifest), holders)
 
     def _new_segments(self, source_key: bytes, block_bytes: int | None, stored: StoredSegments) -> NewSegments:
@@ -420,6 +430,8 @@ class Put:
         if self._attempt is not None and self._attempt.is_worth_recording:
             self._await(self._attempt.record(self._packer.reused_bytes))
             self._await(self._attempt.job.reused(self._rows))
+        if self._term is not None and self._term.is_due:
+            self._await(self._term.keep(self._packer.runs))
         self._await(self._segments.add(segment, stripe, last))
 
     def room(self, segment: int, record: EncodingRecord, room: Room) -> None:
@@ -445,8 +457,6 @@ class Put:
             await self._attempt.record(self._packer.reused_bytes)
             await self._attempt.job.reused(self._rows)
         await self._segments.finish_soon(segment, closed)
-        if self._attempt is not None:
-            await self._attempt.check_term(is_last=False)
 
     def _await(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the loop from the worker thread and wait for it. This applies backpressure to the worker."""
@@ -499,7 +509,7 @@ class Put:
         tier = TierNote(*noted_geometry(self.options), self.options.archive_after_days)
         narrow = [each for key, each in self._reused.items() if key in self._rows and each.m < self._geometry().m]
         weakest = next((each for each in SMALL_GEOMETRIES if each in narrow), None)
-        if weakest is not None and self.desk is not None and self.desk.terms.funds is not None:  # upgrades go by the class
+        if weakest is not None and self._segments.stored.can_widen:  # upgrades go by the class
             note = replace(note, class_name=SMALL_CLASS)
             tier = TierNote(*weakest, self.options.archive_after_days)
         ends_ms = None if self.desk is None else self.desk.payment().until_ms

@@ -152,7 +152,7 @@ class NewSegments:
     def _count(self, sent: int) -> None:
         self.sent_bytes += sent
         if self.job is not None:
-            self.job.sent_bytes += sent
+            self.job.sent(sent)
 
     async def finish_soon(self, segment: int, closed: ClosedSegment) -> None:
         """Commit in the background while the next segment is packed."""

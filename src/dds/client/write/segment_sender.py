@@ -475,9 +475,9 @@ class SegmentSender:
         return decode(shape.k, shape.m, dict(enumerate(slots)), [index])[index]
 
     async def _commit(self, index: int, node: NodeID, *, is_repeated: bool = False) -> None:
+        began_ms = self.network.now_ms()  # a sleep during the renewal ages the new ticket too
         if self.renew_ticket is not None:  # outside the try: a ledger failure is not the node's fault
             self.ticket = await self.renew_ticket()
-        began_ms = self.network.now_ms()
         try:
             try:
                 reply = await self._commit_once(index, node)

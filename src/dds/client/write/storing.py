@@ -443,6 +443,8 @@ class Storing:
             return replace(found, no_offer=error.message)
         with_catalog = await catalog_pricing(self.network, self._catalog)
         notes = await asyncio.to_thread(inherited_term_notes, self._catalog, source, choice.options, found, payment.terms)
+        if choice.options.private or choice.options.key_of is not None:
+            notes.append("this quote is for all of it; the put pays less for what is stored under the same key already")
         return replace(found, offer=with_catalog(offer), notes=(*found.notes, *notes))
 
     async def import_car(

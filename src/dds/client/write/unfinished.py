@@ -54,6 +54,8 @@ async def abandon_put(network: Network, catalog: Catalog, path: str | Path) -> i
     catalog.check_writable()
     released = 0
     for note in await asyncio.to_thread(stopped_puts, catalog, path):
+        if note.key.salt and not await asyncio.to_thread(catalog.jobs.is_disclosed, note.key.salt):
+            await asyncio.to_thread(catalog.jobs.retire, note.key.salt, is_revoked=True)  # no later link opens what was sent
         if (ledger := network.configured_ledger()) is not None:
             segments = await asyncio.to_thread(catalog.jobs.unshared_segments, note.id)
             async with using_segments(catalog):

@@ -89,7 +89,9 @@ class Sending:
 
     def _new(self, network: Network, catalog: Catalog, options: PutOptions) -> Put:
         spool_dir, payment = self._session.home.spool_dir, self._payment(network, options)
-        return Put(network, catalog, spool_dir, options, lambda progress: None, serve=False, desk=payment, mend=repair_for_put)
+        put = Put(network, catalog, spool_dir, options, lambda progress: None, serve=False, desk=payment, mend=repair_for_put)
+        put.is_unattended = True
+        return put
 
     def _payment(self, network: Network, options: PutOptions) -> PutPayment | None:
         ledger, standing = self._session.ledger(network), StandingTerms(self._session.home.terms_dir)

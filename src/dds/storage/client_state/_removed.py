@@ -4,6 +4,7 @@
     erasures   per erased object whose manifests may still be served: the latest date that such a manifest can have
     former     per segment and object that no longer needs it: until when nodes may keep it, once it is released
     erased     the segments of erased objects, until the ledger is known to end them in time
+    folded     per block that a later version has stored again: the earlier segments that have it too
 
 Part of the catalog (catalog.py); older releases ignore these tables. Source: docs/spec/erasure.md.
 """
@@ -24,10 +25,12 @@ TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS erasures(cid BLOB PRIMARY KEY, through_ms INT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS former(segment BLOB, cid BLOB, until_ms INT, PRIMARY KEY(segment, cid)) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS erased(segment BLOB PRIMARY KEY, end_epoch INT) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS folded(cid BLOB, segment BLOB, PRIMARY KEY(cid, segment)) WITHOUT ROWID",
 )
 FORMER: Final = (  # triggers see every repack, second put, removal and merge
     "CREATE INDEX IF NOT EXISTS former_by_cid ON former(cid)",
     "CREATE INDEX IF NOT EXISTS former_by_end ON former(until_ms) WHERE until_ms IS NOT NULL",
+    "CREATE INDEX IF NOT EXISTS folded_by_segment ON folded(segment)",
     "CREATE TRIGGER IF NOT EXISTS segment_left AFTER DELETE ON segment_users "
     "BEGIN INSERT OR IGNORE INTO former VALUES (old.segment, old.cid, NULL); END",
     "CREATE TRIGGER IF NOT EXISTS segment_joined AFTER INSERT ON segment_users "
@@ -65,7 +68,9 @@ class RemovedRecords:
     def note_released(self, until_ms: Mapping[SegmentID, int], now_ms: int) -> None:
         """Record until when nodes may keep these segments, and forget those that they have deleted."""
         self._write("UPDATE former SET until_ms = ?2 WHERE segment = ?1", list(until_ms.items()))
-        self._write(f"DELETE FROM former WHERE until_ms < ? AND {_IS_UNUSED.format('former')}", [(now_ms,)])  # noqa: S608 - our own text
+        deleted = f"FROM former WHERE until_ms < ? AND {_IS_UNUSED.format('former')}"
+        self._write(f"DELETE FROM folded WHERE segment IN (SELECT segment {deleted})", [(now_ms,)])  # noqa: S608 - our own text
+        self._write(f"DELETE {deleted}", [(now_ms,)])
 
     def erased_segments(self) -> list[SegmentID]:
         """Omits those that a listed object needs: if it has expired, nodes must go on keeping it."""

@@ -65,6 +65,8 @@ _INDEXES = (
     "CREATE INDEX IF NOT EXISTS contents_class ON contents(class)",
     "CREATE INDEX IF NOT EXISTS keeps_problem ON keeps(problem)",
     "CREATE INDEX IF NOT EXISTS put_jobs_active ON put_jobs(active_ms)",
+    "CREATE INDEX IF NOT EXISTS used_salts_salt ON used_salts(salt)",
+    "CREATE INDEX IF NOT EXISTS privates_salt ON privates(salt)",
 )
 _MOVES = "CREATE TABLE IF NOT EXISTS moves(cid BLOB PRIMARY KEY, class TEXT, moved_ms INT) WITHOUT ROWID"
 _TIERS = """

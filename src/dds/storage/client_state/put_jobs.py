@@ -4,6 +4,7 @@
     job_segments  the segments that it has stored or shares with another job, which are not released while it may be resumed
     used_salts    per private plaintext that was put from a path: its salt
     kept_salts    per path whose versions share one key: its salt
+    retired_salts the salts that no new plaintext gets, each with its removed objects. A revoked one is not kept either
 
 Part of the catalog (catalog.py), but not synchronized; older releases ignore these tables.
 Source: docs/spec/transfers.md, "Put jobs".
@@ -12,11 +13,12 @@ Source: docs/spec/transfers.md, "Put jobs".
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from dds.primitives.cid import CID
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import SegmentID
 from dds.storage.client_state.term_records import DAY_MS
@@ -31,7 +33,9 @@ TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS job_segments(job BLOB, segment BLOB, PRIMARY KEY(job, segment)) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS used_salts(fingerprint BLOB PRIMARY KEY, salt BLOB) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS kept_salts(path BLOB PRIMARY KEY, salt BLOB) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS retired_salts(salt BLOB, cid BLOB, is_revoked INT, PRIMARY KEY(salt, cid)) WITHOUT ROWID",
 )
+RETIRE: Final = "INSERT INTO retired_salts VALUES (?1, ?2, ?3) ON CONFLICT DO UPDATE SET is_revoked = is_revoked OR ?3"
 RESUMABLE_SEGMENTS: Final = "SELECT segment FROM put_jobs CROSS JOIN job_segments USING(job) WHERE active_ms > ?"
 
 
@@ -123,14 +127,31 @@ class PutJobs:
     def used_salt(self, fingerprint: bytes) -> bytes:
         return self._first("SELECT salt FROM used_salts WHERE fingerprint = ?", fingerprint)
 
-    def note_used(self, salts: Mapping[bytes, bytes]) -> None:
-        for row in salts.items():
-            self._write("REPLACE INTO used_salts VALUES (?, ?)", *row)
+    def note_used(self, fingerprint: bytes, salt: bytes) -> None:
+        self._write("REPLACE INTO used_salts VALUES (?, ?)", fingerprint, salt)
+
+    def plaintext_of(self, salt: bytes) -> bytes:
+        """The fingerprint of what this home has put with this salt, if anything."""
+        return self._first("SELECT fingerprint FROM used_salts WHERE salt = ?", salt)
+
+    def objects_of(self, salt: bytes) -> set[CID]:
+        """Listed or removed, by any home of the identity."""
+        query = "SELECT cid FROM privates WHERE salt = ?1 UNION ALL SELECT cid FROM retired_salts WHERE salt = ?1"
+        return {cid for (cid,) in self._rows(query, salt) if cid}
 
     def is_disclosed(self, salt: bytes) -> bool:
         """Whether a link with this salt's key may have been given to somebody."""
-        query = "SELECT 1 FROM used_salts WHERE salt = ?1 UNION ALL SELECT 1 FROM privates WHERE salt = ?1 LIMIT 1"
-        return bool(self._rows(query, salt))
+        return bool(self.plaintext_of(salt) or self.objects_of(salt))
+
+    def retire(self, salt: bytes, removed: bytes = b"", *, is_revoked: bool = False) -> None:
+        self._write(RETIRE, salt, removed, is_revoked)
+
+    def is_retired(self, salt: bytes) -> bool:
+        """Whether a job has changed its plaintext under this salt, or was abandoned."""
+        return bool(self._rows("SELECT 1 FROM retired_salts WHERE salt = ? AND cid = x''", salt))
+
+    def is_revoked(self, salt: bytes) -> bool:
+        return bool(self._rows("SELECT 1 FROM retired_salts WHERE salt = ? AND is_revoked", salt))
 
     def newest_salt(self, path: str) -> bytes:
         """That of the newest private version of this path, if any."""

@@ -12,6 +12,7 @@ from typing import Final
 
 from dds.primitives.cid import CID
 from dds.primitives.units import CID_BYTES
+from dds.storage.client_state.put_jobs import RETIRE
 from dds.storage.disk.database import Database
 from dds.wire.catalog import TOMBSTONE_KEY, Tombstone, decode_tombstone, encode
 
@@ -25,8 +26,13 @@ class Tombstones:
 
     def add(self, tombstones: Iterable[Tombstone]) -> None:
         """Each replaces an earlier one for the same reference."""
-        rows = [(each.key, each.removed_ms, encode(each)) for each in tombstones]
-        self._db.write("recording a removal", lambda: self._db.executemany("REPLACE INTO tombstones VALUES (?, ?, ?)", rows))
+        rows = [(each, encode(each)) for each in tombstones]
+
+        def write() -> None:
+            for each, value in rows:
+                self._put(each.key, each, value)
+
+        self._db.write("recording a removal", write)
 
     def since(self, time_ms: int = 0) -> list[Tombstone]:
         """List the removals from a time on, the latest first. A reference may have been put again since."""
@@ -76,7 +82,12 @@ class Tombstones:
             self._db.execute("DELETE FROM tombstones WHERE key = ?", (key,))
             self.forget_sources(CID(key[1 : 1 + CID_BYTES]))
         else:
-            self._db.execute("REPLACE INTO tombstones VALUES (?, ?, ?)", (key, decode_tombstone(value).removed_ms, value))
+            self._put(key, decode_tombstone(value), value)
+
+    def _put(self, key: bytes, tombstone: Tombstone, value: bytes) -> None:
+        self._db.execute("REPLACE INTO tombstones VALUES (?, ?, ?)", (key, tombstone.removed_ms, value))
+        if (private := tombstone.entry.private) is not None:  # its link outlives the tombstone
+            self._db.execute(RETIRE, (private[0], key[1 : 1 + CID_BYTES], tombstone.is_erased))
 
     def _select(self, where: str, *values: object) -> list[Tombstone]:
         query = f"SELECT value FROM tombstones WHERE {where}"  # noqa: S608 - values are bound

@@ -125,10 +125,21 @@ class UploadCache:
         self._db.write("deleting a segment record", forget)
 
     def forget_chunks(self, segment_id: SegmentID, rows: Collection[int]) -> None:
-        """Let the next segment that has the chunks of these index rows become their location."""
+        """Let the next segment that has the chunks of these index rows become their location. Erasures still find this one."""
         cached = self.segment(segment_id)
         cids = [] if cached is None else [(each.cid,) for row, each in enumerate(decode_index(cached.index_raw)) if row in rows]
-        self._db.write("deleting chunk records", lambda: self._db.executemany("DELETE FROM chunks WHERE cid = ?", cids))
+
+        def forget() -> None:
+            self._db.executemany("INSERT OR IGNORE INTO folded VALUES (?, ?)", [(cid, segment_id) for (cid,) in cids])
+            self._db.executemany("DELETE FROM chunks WHERE cid = ?", cids)
+
+        self._db.write("deleting chunk records", forget)
+
+    def segments_with(self, cid: CID) -> list[SegmentID]:
+        """Return a block's location, and the segments that it was folded out of."""
+        query = "SELECT segment FROM folded WHERE cid = ?"
+        folded = self._db.run("looking up chunks", lambda: self._db.execute(query, (cid,)).fetchall())
+        return [*(each.segment_id for each in self.lookup([cid]).values()), *(segment for (segment,) in folded)]
 
     # Unfinished uploads
 

@@ -230,7 +230,7 @@ def older_versions(session: Session, content: CID, path: str | None = None) -> l
         count = "an older version" if len(older) == 1 else f"{len(older):,} older versions"
         end_one = command_hint(f"rm {cid_text(older[0].cid)}", session)
         what = f"{count} of {printable(older[0].name)} {'is' if len(older) == 1 else 'are'}"
-        lines.append(f"note: {what} {billed}; to remove one, run: {end_one}")
+        lines.append(f"note: {what} {billed} (shared data only once); to remove one, run: {end_one}")
         if content in ends and (before_ms := max(ends.get(note.cid, 0) for note in older)) > ends[content] + DAY_MS:
             extend = command_hint(f"renew {cid_text(content)} --term TERM", session)
             lines.append(

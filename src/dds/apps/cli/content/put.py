@@ -58,7 +58,7 @@ IndexOption = Annotated[
 ]
 PRIVATE_NOTE: Final = (
     "private: anyone with this link can read the content, and access cannot be revoked. Show the link again "
-    "with 'dds key list'; back up the key with 'dds key backup'"
+    "with 'dds key list'; one 'dds key backup' covers all links, even later ones"
 )
 NOT_LOGGED_NOTE: Final = (
     "--append-log was not used: it needs a new object of up to 60 KiB in the default class, and a paid log that answers"
@@ -372,6 +372,8 @@ def quote_lines(offer: Offer) -> list[str]:
     otherwise = "; decline it for a quote without the log" if offer.with_log else ""
     if offer.keeps_ms:
         label, otherwise = "quote to keep all that the earlier copy has", "; the copy that is dropped is refunded"
+    if offer.is_extension:
+        return [f"quote to keep what is stored for {length} from now, and go on: at most {short_tokens(quote.total, up=True)}"]
     if offer.per_gib:
         return [
             f"quote: at most {short_tokens(offer.per_gib, up=True)} per GiB for {length}; a stream is paid for as it is read"

@@ -37,6 +37,7 @@ from dds.harness.sim.tester.history import History
 from dds.harness.sim.tester.hosts import HostChanges
 from dds.harness.sim.tester.invariants import Invariants
 from dds.harness.sim.tester.lifetimes import Lifetimes
+from dds.harness.sim.tester.long_work import LONG_REBUILD, LONG_WORK, long_rebuild, put_jobs
 from dds.harness.sim.tester.mishaps import Mishaps
 from dds.harness.sim.tester.objects import Objects
 from dds.harness.sim.tester.paid_reads import PAID_READ, paid_read
@@ -282,11 +283,22 @@ class Run:
                 await disasters.blackout(may_claim=self._rules >= Rules.V9)
             elif story == PAID_READ or (self._is_unguided and users.stream(PAID_READ).random() < PAID_READ_CHANCE):
                 await paid_read(users)
-            elif story != FORWARDED_PUT and random.random() < LAST_LOSSES_CHANCE:
+            elif story not in (FORWARDED_PUT, *LONG_WORK) and random.random() < LAST_LOSSES_CHANCE:
                 await disasters.stated_losses()
             elif story == FORWARDED_PUT or (self._is_unguided and users.stream(FORWARDED_PUT).random() < FORWARDED_PUT_CHANCE):
                 await forwarded_put(users)
+            elif story in LONG_WORK or (self._is_unguided and len(world.nodes) <= AUDITED_DAY_NODES_MAX):
+                await self._long_work(story or users.stream("long work").choice(LONG_WORK), invariants)
         invariants.check_sums()
+
+    async def _long_work(self, story: str, invariants: Invariants) -> None:
+        has_plain_disks = not (self._has_chores or self._prelude or "lost-disks" in self._kinds)
+        if story == LONG_REBUILD and self._rules >= Rules.V10 and has_plain_disks:
+            await long_rebuild(self._users, self._faults, invariants)
+            return
+        if "small-segments" not in self._features:
+            use_small_segments(self._world.history)
+        await put_jobs(self._users)
 
     def _draw_more(self) -> None:
         """These draws leave the run's generator where it is, so that guided seeds do not depend on them."""
@@ -526,7 +538,7 @@ class Run:
         erasing = {story: getattr(self._erasures, story) for name in features for story in ERASURES.get(name, ())}
         self._alone = (*self._alone, *erasing.values())
         if story := self._options.story:
-            comes_later = self._chosen_chore or story in (FORWARDED_PUT, PAID_READ, *ERRANDS, *PRELUDES)
+            comes_later = self._chosen_chore or story in (FORWARDED_PUT, PAID_READ, *LONG_WORK, *ERRANDS, *PRELUDES)
             weights = [(erasing.get(story) or getattr(teller, "put" if comes_later else story), 1)]
             self._traffic = None
         elif not 0 < self._options.steps <= STEPS[1] and self._users.aside(ERASURES_CHANCE):

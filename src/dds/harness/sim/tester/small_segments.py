@@ -13,10 +13,12 @@ from dds.harness.sim.virtual.system import patch
 from dds.primitives.cid import CID
 from dds.primitives.units import KIB, MIB
 from dds.protocol import quote
+from dds.transport import long_outage
 from dds.wire.manifest import INLINE_BODY_BYTES_MAX, Body, Manifest, decode_section, section_cid
 
 SEGMENT_BYTES: Final = MIB + 48 * KIB  # the largest block fits, and the largest file does not
 UNUSED_BYTES: Final = 16 * KIB
+LONG_OUTAGE_S_MAX: Final = 60  # most faults end only after the commands that meet them
 
 _sections: Final[dict[CID, Body]] = {}  # all that were ever written
 
@@ -51,6 +53,7 @@ def use_small_segments(history: History) -> None:
         return cid
 
     history.note("segments are small")
+    patch(long_outage, LONG_OUTAGE_S_MAX=LONG_OUTAGE_S_MAX)
     patch(Geometry, segment_bytes=SEGMENT_BYTES)
     patch(SegmentBuilder, __init__=building)
     patch(publishing.Publishing, publish=published)
