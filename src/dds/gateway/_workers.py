@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import signal
 import socket
 import sys
@@ -30,7 +31,7 @@ from dds.runtime.proxies import Proxies
 from dds.runtime.relay import Relay, receiving
 from dds.storage.node_state.denylist import DenylistFile
 
-HANDED_OVER: Final = b"1"  # on a worker's standard input, whose end stops it
+HANDED_OVER: Final = b"1"  # on a worker's standard input, whose end stops it or ends its lingering
 RESPAWN_S: Final = 1.0
 
 
@@ -67,7 +68,19 @@ class Workers:
         for pipe in self._pipes.values():
             if self._port.is_handed_over and not pipe.is_closing():
                 pipe.write(HANDED_OVER)
-            pipe.close()
+            else:
+                pipe.close()
+
+    async def aclose(self) -> None:
+        self.stop()
+        task = asyncio.current_task()
+        try:
+            if self._port.is_handed_over and not (task and task.cancelling()):
+                await self._port.linger(self.tasks)
+        finally:
+            for pipe in self._pipes.values():
+                pipe.close()
+        await asyncio.gather(*self.tasks)
 
     async def _keep_running(self, number: int) -> None:
         orders = msgspec.structs.replace(self._orders, number=number)
@@ -97,8 +110,7 @@ async def working(handle: Handler, orders: Orders) -> AsyncIterator[Workers]:
         try:
             yield workers
         finally:
-            workers.stop()
-            await asyncio.gather(*workers.tasks)
+            await workers.aclose()
 
 
 class _Worker(Front):
@@ -114,9 +126,21 @@ class _Worker(Front):
 
 async def _work(orders: Orders) -> None:
     port = SharedPort([socket.socket(fileno=fd) for fd in orders.port_fds])
+    loop = asyncio.get_running_loop()
+    stopping = asyncio.Event()
+
+    def on_input() -> None:
+        stopping.set()
+        if os.read(sys.stdin.fileno(), 1) == HANDED_OVER:
+            port.is_handed_over = True
+        else:
+            loop.remove_reader(sys.stdin.fileno())
+            port.successor_left.set()
+
+    loop.add_reader(sys.stdin.fileno(), on_input)
     async with listening(_Worker(orders).handle, "", (), orders.drain_s, port):
         port.close()
-        port.is_handed_over = await asyncio.to_thread(sys.stdin.buffer.read) == HANDED_OVER
+        await stopping.wait()
 
 
 def main(orders: Orders) -> None:

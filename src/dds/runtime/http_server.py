@@ -6,10 +6,10 @@ import asyncio
 import logging
 import os
 import socket
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Any, Final
 
 from aiohttp import web
 
@@ -17,13 +17,14 @@ from dds.primitives.errors import ConfigError
 from dds.primitives.text import counted
 from dds.primitives.units import KIB
 from dds.runtime.logs import TOLD
+from dds.runtime.tasks import cancel_all, wait_for_event
 
 BACKLOG: Final = 1024  # connections that wait to be accepted
 IDLE_S: Final = 75.0  # before an idle connection is closed
 LINE_BYTES_MAX: Final = 8 * KIB
 HEADERS_MAX: Final = 100
 DRAIN_S: Final = 25.0  # for requests in progress at shutdown; systemd and Kubernetes kill a server after 30 s or more
-
+LINGER_S: Final = 3600.0  # for downloads after a restart, while the successor serves
 HANDOVER_S: Final = 0.5  # for the requests of connections that were accepted just before a restart
 
 _QUIET_LOG: Final = logging.getLogger(__name__)  # would log a traceback for each malformed request
@@ -39,6 +40,16 @@ class SharedPort:
     sockets: list[socket.socket] = field(default_factory=list)
     is_handed_over: bool = False  # a successor accepts the connections now
     bound_for: tuple[str, tuple[int, ...]] | None = None  # the host and ports asked for; None if systemd bound them
+    successor_left: asyncio.Event = field(default_factory=asyncio.Event)  # it has stopped, failed or been replaced
+
+    async def linger(self, tasks: Collection[asyncio.Task[Any]]) -> None:
+        """Wait for the tasks, but only while the successor serves: a stop must not wait, and old servers must not pile up."""
+        limit = asyncio.create_task(wait_for_event(self.successor_left, LINGER_S))
+        try:
+            while not limit.done() and (running := next((each for each in tasks if not each.done()), None)):
+                await asyncio.wait([limit, running], return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            await cancel_all([limit])
 
     def copy_for(self, host: str, ports: Sequence[int]) -> SharedPort:
         """For a successor. It has no sockets if that is to listen elsewhere."""
@@ -101,8 +112,9 @@ async def listening(
                 shared.close()
                 if shared.is_handed_over:
                     requests.is_handed_over = True
-                    drain_s = max(drain_s, DRAIN_S)  # nobody waits for it
+                    drain_s = max(drain_s, DRAIN_S)
                     await asyncio.sleep(HANDOVER_S)
+                    await shared.linger(requests.tasks)
             await requests.drain(drain_s)
         finally:
             await runner.cleanup()
@@ -112,12 +124,12 @@ class _Requests:
     """Tracks requests in progress. aiohttp's own shutdown waits for them too, but stops reading their bodies first."""
 
     def __init__(self, handle: Handler) -> None:
-        self._handle, self._tasks, self.is_draining = handle, set[asyncio.Task[object]](), False
+        self._handle, self.tasks, self.is_draining = handle, set[asyncio.Task[object]](), False
         self.is_handed_over = False
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        self._tasks.add(task := asyncio.current_task() or request.task)  # which also sends the response
-        task.add_done_callback(self._tasks.discard)
+        self.tasks.add(task := asyncio.current_task() or request.task)  # which also sends the response
+        task.add_done_callback(self.tasks.discard)
         response = await self._handle(request)
         # A response that is sent cannot announce the close. After a handover the next one, which is relayed, does.
         if self.is_draining and not (response.prepared and self.is_handed_over):
@@ -125,12 +137,12 @@ class _Requests:
         return response
 
     async def drain(self, timeout_s: float) -> None:
-        if self._tasks and timeout_s:
-            logging.getLogger(TOLD).warning("waiting up to %g s for %s to end", timeout_s, counted(len(self._tasks), "request"))
+        if self.tasks and timeout_s:
+            logging.getLogger(TOLD).warning("waiting up to %g s for %s to end", timeout_s, counted(len(self.tasks), "request"))
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
-                while self._tasks:
-                    await asyncio.wait(self._tasks)
+                while self.tasks:
+                    await asyncio.wait(self.tasks)
 
 
 async def _bound(server: web.Server, host: str, ports: Sequence[int]) -> asyncio.Server:

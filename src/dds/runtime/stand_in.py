@@ -10,9 +10,39 @@ import os
 import signal
 import sys
 from contextlib import suppress
+from types import FrameType
 from typing import Final
 
 FAILED: Final = 1
+TERMINAL_VARIABLE: Final = "DDS_ENDS_WITH_TERMINAL"
+
+
+def _foreground_group() -> int | None:
+    """None without a controlling terminal."""
+    try:
+        with open(os.ctermid(), "rb", buffering=0) as terminal:
+            return os.tcgetpgrp(terminal.fileno())
+    except OSError:
+        return None
+
+
+def is_in_foreground() -> bool:
+    return _foreground_group() == os.getpgrp()
+
+
+def end_with_terminal() -> None:
+    """Make SIGHUP act as SIGTERM once the terminal has closed. Otherwise the server would go on paying, unseen."""
+    reload = signal.getsignal(signal.SIGHUP)
+
+    def on_hangup(number: int, frame: FrameType | None) -> None:
+        if _foreground_group() is None:
+            signal.signal(number, signal.SIG_IGN)  # the shell and the kernel each send one, and a second would force the stop
+            signal.raise_signal(signal.SIGTERM)
+        elif callable(reload):
+            reload(number, frame)
+
+    with suppress(ValueError):  # in another thread the signals are not ours
+        signal.signal(signal.SIGHUP, on_hangup)
 
 
 def passed_on() -> tuple[int, ...]:
@@ -31,7 +61,12 @@ def pass_signals_on(lifeline: int) -> None:
 def stand_in(lifeline: int) -> int:
     """Return the exit status, once every process of the server has ended."""
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # leaves no zombies, also as a container's first process
+    with suppress(ChildProcessError):
+        while os.waitpid(-1, os.WNOHANG)[0]:  # those that ended during the drain
+            pass
     pass_signals_on(lifeline)
+    if os.environ.get(TERMINAL_VARIABLE):
+        end_with_terminal()
     signal.pthread_sigmask(signal.SIG_UNBLOCK, passed_on())
     status = FAILED
     with suppress(ConnectionError):  # it has left a signal unread

@@ -51,6 +51,7 @@ class Succession:
     _status_to: ClassVar[socket.socket | None] = None  # the lifeline, while this process is the successor that serves
 
     def __init__(self, host: str, ports: Sequence[int]) -> None:
+        is_nohup = not platforms.IS_WINDOWS and signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
         self._asked = asyncio.Event() if platforms.IS_WINDOWS else reload_requests(signal.SIGHUP, signal.SIGUSR2)
         self._lifeline: socket.socket | None = None
         self._first_end: socket.socket | None = None  # of the lifeline
@@ -66,6 +67,9 @@ class Succession:
                 self.port: SharedPort | None = port.copy_for(host, ports)
         else:
             self.port = None if platforms.IS_WINDOWS else _from_systemd()
+        self._has_terminal = not platforms.IS_WINDOWS and not is_nohup and stand_in.is_in_foreground()
+        if self._has_terminal:
+            stand_in.end_with_terminal()
 
     def __enter__(self) -> Self:
         return self
@@ -76,6 +80,7 @@ class Succession:
         self._lifeline.close()
         self._first_end.set_inheritable(True)
         signal.pthread_sigmask(signal.SIG_BLOCK, stand_in.passed_on())
+        os.environ[stand_in.TERMINAL_VARIABLE] = "1" if self._has_terminal else ""
         command = python_command(stand_in.__name__, str(self._first_end.fileno()), *sys.argv[1:])
         with suppress(OSError):
             os.execv(command[0], command)  # noqa: S606 - our own program, to free this one's memory
@@ -85,7 +90,11 @@ class Succession:
         """Return once a successor serves. Raises as `supervise`."""
         if (port := self.port) is None:
             await supervise()
-        await gate.serve(supervise, port, self._asked, lambda: self._start_successor(gate, port))
+        try:
+            await gate.serve(supervise, port, self._asked, lambda: self._start_successor(gate, port))
+        finally:
+            if self.predecessor is not None:
+                self._line.close()  # which ends its lingering
 
     # ---- as the predecessor
 
@@ -110,6 +119,7 @@ class Succession:
             self._retire(process)
             with suppress(OSError):
                 line.send(b"relieved\n")
+            _set_when_closed(line.detach(), port.successor_left)
 
     def _spawn(self, port: SharedPort) -> tuple[subprocess.Popen[bytes], socket.socket]:
         if self._lifeline is None:
@@ -138,6 +148,8 @@ class Succession:
         if self._first_end is not None:
             loop.remove_signal_handler(signal.SIGTERM)
             stand_in.pass_signals_on(self._first_end.fileno())
+            if self._has_terminal:
+                stand_in.end_with_terminal()
         elif self._lifeline is not None:
             loop.remove_reader(self._lifeline.fileno())
         if self._asked.is_set():  # again, perhaps after the successor had read its settings
@@ -151,8 +163,7 @@ class Succession:
     async def relieve(self, path: str) -> None:
         task = asyncio.current_task()
         assert self._lifeline is not None and task is not None
-        with self._line:
-            await _ask(self._line, path)
+        await _ask(self._line, path)
         Succession._status_to = self._lifeline
         asyncio.get_running_loop().add_reader(self._lifeline.fileno(), self._on_signal, self._lifeline, task)
 
@@ -200,6 +211,15 @@ async def _receive(line: socket.socket) -> str:
             if text.endswith(b"\n"):
                 return os.fsdecode(text[:-1])
     raise UnavailableError("the other process of this restart has ended")
+
+
+def _set_when_closed(fd: int, closed: asyncio.Event) -> None:
+    def on_end() -> None:
+        asyncio.get_running_loop().remove_reader(fd)
+        os.close(fd)
+        closed.set()
+
+    asyncio.get_running_loop().add_reader(fd, on_end)
 
 
 def _inherited(fd: int) -> socket.socket:

@@ -4,9 +4,11 @@ import asyncio
 from contextlib import asynccontextmanager
 
 import aiohttp
+import pytest
 from aiohttp import web
 
 from dds.primitives.errors import ConfigError
+from dds.runtime import http_server
 from dds.runtime.handover import Gate, Restarting
 from dds.runtime.http_server import SharedPort, listening
 from dds.runtime.relay import Relay, receiving
@@ -98,3 +100,22 @@ async def test_a_server_writes_again_when_its_successor_fails_to_take_over(caplo
         assert await (await held) == "old"
         assert "old settings stay in force: no store" in caplog.text and not serving.done()
         await cancel_all([serving])
+
+
+@pytest.mark.parametrize("successor_stays", [True, False])
+async def test_a_download_outlasts_the_drain_only_while_the_successor_serves(monkeypatch, successor_stays):
+    async def slow(request):
+        await (response := web.StreamResponse()).prepare(request)
+        await asyncio.sleep(3 if successor_stays else HANG_S)  # aiohttp's own shutdown waits 2 s
+        finished.set()
+        return response
+
+    monkeypatch.setattr(http_server, "DRAIN_S", 0)
+    shared, finished = SharedPort(is_handed_over=True), asyncio.Event()
+    async with aiohttp.ClientSession() as session:
+        async with listening(slow, "127.0.0.1", [0], 0, shared) as port:
+            download = await session.get(f"http://127.0.0.1:{port}/")
+            if not successor_stays:
+                shared.successor_left.set()
+        download.close()
+    assert finished.is_set() == successor_stays

@@ -80,7 +80,10 @@ class GatewayPart(Part):
                     event(_log, logging.INFO, "gateway serves", host=settings.host, port=hosted.port)
                     self._port = hosted.port
                     start = partial(self._start_successor, session, hosted.gate, port)
-                    await hosted.gate.serve(hosted.supervise_unattended, port, self._asked, start)
+                    try:
+                        await hosted.gate.serve(hosted.supervise_unattended, port, self._asked, start)
+                    finally:
+                        inherited.successor_left.set()
 
     async def _start_successor(self, session: HomeSession, gate: Gate, port: SharedPort) -> None:
         successor = asyncio.create_task(self._run(session, gate, port))
