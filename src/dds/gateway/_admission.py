@@ -125,8 +125,9 @@ class Admission:
         erasures = self._erasures.count()
         self._erasures.check(content)
         await self.load_blob(content)
+        is_confirmed = False
         if not (is_own := self._is_own(held)) and self._only_own:
-            await self._require_listed(held)
+            is_confirmed = await self._require_listed(held)
             is_own = True
         is_part = held.own is not None and held.own.is_part(content)
         await with_rows(self._keeper, lambda: self._check_not_deleted(content, is_part))
@@ -134,7 +135,8 @@ class Admission:
         lease = _Lease(now_ms, now_ms + (OUTAGE_LEASE_MS if self._may_lack_row(content) else CACHE_LEASE_MS), is_own, erasures)
         try:
             async with asyncio.timeout(LOOKUP_S if is_cached else None):
-                await held.confirm()
+                if not is_confirmed:
+                    await held.confirm()
         except (UnavailableError, TimeoutError) as error:
             if isinstance(error, NotFoundError) or not is_cached or self._erasures.is_erased(content):
                 raise
@@ -148,22 +150,29 @@ class Admission:
             self._parts.discard(oldest)
         return lease
 
-    async def _require_listed(self, held: ContentHandle) -> None:
-        """For an object that the catalog does not have yet. Raises NotFoundError, or UnavailableError in an outage."""
-        outage = None
+    async def _require_listed(self, held: ContentHandle) -> bool:
+        """For an object that the catalog does not have yet. Returns whether the nodes have confirmed it along the way.
+
+        Raises:
+            NotFoundError: it is not served here. UnavailableError: nodes that could tell do not answer.
+        """
+        content = held.root.cid
+        failure: Exception = NotFoundError("this gateway serves only its own content and that of the publishers that it lists")
         try:
-            if self.publishers is not None and await self.publishers.have(held.root.cid):
-                return
-        except UnavailableError as error:
-            if held.root.cid in self._leases:
-                return
-            outage = error
+            if self.publishers is not None:
+                async with asyncio.timeout(LOOKUP_S if content in self._leases else None):
+                    await held.confirm()
+                    if await self.publishers.have(content, held.signers):
+                        return True
+        except (UnavailableError, TimeoutError) as error:
+            if content in self._leases and not isinstance(error, NotFoundError):
+                return False  # the last verdict stands
+            failure = error
         await self.refresh_catalog()
         if not self._is_own(held):
-            self._leases.pop(held.root.cid, None)  # or the next outage would bring it back
-            raise outage or NotFoundError(
-                "this gateway serves only its own content and that of the publishers that its operator lists"
-            )
+            self._leases.pop(content, None)  # or the next outage would bring it back
+            raise failure
+        return False
 
     def _is_own(self, held: ContentHandle) -> bool:
         blob = self.blob(content := held.root.cid)

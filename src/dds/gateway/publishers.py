@@ -56,8 +56,10 @@ class Publishers:
                     self._sites = list(dict.fromkeys([*self._sites, name]))
         return record
 
-    async def have(self, content: CID) -> bool:
-        """Raises UnavailableError if only nodes that do not answer could tell."""
+    async def have(self, content: CID, signers: set[bytes]) -> bool:
+        """`signers`: of its manifests that are known. Raises UnavailableError if only nodes that do not answer could tell."""
+        if signers & self._accounts:
+            return True
         outage = None
         for site in None, *self._sites:
             try:

@@ -63,7 +63,7 @@ class Proxies:
             self._has_warned = True
             logging.getLogger(TOLD).warning(
                 "ignoring X-Forwarded headers from %s; if that is your proxy, "
-                "list it with --trusted-proxy (for a node's gateway, gateway_trusted_proxies in node.toml)",
+                "list it with --trusted-proxy (or in gateway.toml; without that file, gateway_trusted_proxies in node.toml)",
                 peer,
             )
 

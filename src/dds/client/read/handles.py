@@ -113,6 +113,11 @@ class ContentHandle:
         self._search = _Search(self._held, self.root.cid, asks_nodes=True)
         await self._searching(_Search.begin)
 
+    @property
+    def signers(self) -> set[bytes]:
+        """The publishers of the manifests that the current search has found. There may be others."""
+        return set() if self._search is None else self._search.signers
+
     def _check_open(self) -> None:
         if self._held.is_closed:
             raise InputError("the client that opened this content is closed")
@@ -180,6 +185,7 @@ class _Search:
         fetcher = Fetcher(held.network, Retry(RETRY_DEADLINE_S), pieces=held.pieces)
         sources = Sources(held.network, content, held.hints(content), fetcher, self._resolver, held.kept)
         sources.asks_nodes = asks_nodes
+        self.signers = sources.signers
         self._further: AsyncGenerator[BlockSource, None] = sources.all(held.own)
         self._next: asyncio.Task[BlockSource | None] | None = None
         self._found: list[BlockSource] = []

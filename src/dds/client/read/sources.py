@@ -65,6 +65,7 @@ class Sources:
         self._fetcher, self._resolver, self._kept = fetcher, resolver, kept
         self.asks_nodes = False  # first, so that no edge or known pack stands in for a withdrawn manifest
         self.likely_nodes: Sequence[NodeID] = ()  # some nodes behind the latest source
+        self.signers: set[bytes] = set()  # of the manifests so far
         self._origin_tried = False
         self._origin: OriginBlocks | None = None
         self._edges: Edges | None = None  # nearby edges, if the network has any
@@ -125,6 +126,7 @@ class Sources:
                 if found is None:
                     break
                 tried += 1
+                self.signers.add(found.manifest.publisher)
                 self.likely_nodes = [node for row in found.manifest.body.segments[:1] for node in row.holders]
                 yield HedgedSource(
                     ContentBlocks(found, self._resolver, self._fetcher, self._kept),

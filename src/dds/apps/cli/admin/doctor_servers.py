@@ -5,6 +5,7 @@ Each answer through the proxy is compared with the server's own, so a record tha
 
 from __future__ import annotations
 
+import asyncio
 import socket
 import ssl
 import time
@@ -17,7 +18,7 @@ from typing import Final, NamedTuple
 import dns.exception
 
 from dds.apps.cli.common.checks import Check, Grade
-from dds.apps.cli.common.session import printable, run_async
+from dds.apps.cli.common.session import printable
 from dds.client.named_links import find_address
 from dds.gateway.configured import settings_of
 from dds.gateway.dnslink import SYSTEM, DnsLinks
@@ -141,7 +142,7 @@ def _site(home: Home, config: GatewayConfig, site: str) -> Iterator[Check]:
 
 def _link(home: Home, config: GatewayConfig, name: str) -> bool:
     try:
-        return run_async(Names(home.names_dir, DnsLinks(config.dns).find if config.dns else None).link(name)) is not None
+        return asyncio.run(Names(home.names_dir, DnsLinks(config.dns).find if config.dns else None).link(name)) is not None
     except Refusal as refusal:
         raise _Broken("dns", refusal.message, "check the key dns in gateway.toml") from None
 
@@ -167,7 +168,7 @@ def _addresses(resolver: str, name: str) -> list[str]:
         if resolver in ("", SYSTEM):
             found = [str(each[4][0]) for each in socket.getaddrinfo(asked, None, type=socket.SOCK_STREAM)]
         else:
-            found = run_async(DnsLinks(resolver).addresses(asked))
+            found = asyncio.run(DnsLinks(resolver).addresses(asked))
     if not found:
         raise _Broken("dns", f"{name} has no address", f"add an A or AAAA record for {name} with this machine's public address")
     return sorted(set(found), key=lambda each: (":" in each, each))[:ADDRESSES_MAX]

@@ -214,7 +214,7 @@ def _install(
     steps = start if units else []
     if had_unit:
         steps = [f"{systemctl} daemon-reload", *steps] if options["force"] else steps
-        steps.append(f"{systemctl} {'reload-or-restart' if was_set_up else 'restart'} {unit.name}")
+        steps.append(f"{systemctl} {'reload-or-restart' if was_set_up and server == 'gateway' else 'restart'} {unit.name}")
     if is_proxy_new or options["public_name"]:
         steps.append(f"{sudo}install --backup=numbered -m 644 {shlex.quote(str(proxy))} {SYSTEM_CADDYFILE}")
         steps.append(f"{sudo}systemctl reload-or-restart caddy")
