@@ -37,7 +37,7 @@ ONLY ?=
 STORY ?=
 unexport PYTHONDONTWRITEBYTECODE # a network of twenty processes would compile the program twenty times
 
-.PHONY: help venv demo lab outages soak decade test test-fast release-check mutants lowest conda windows wheels dist docs fuzz clients lint lint-style lint-types lint-layers compile-tests bench compare compare-gateways minio tahoe kubo cometbft generators abci-proto sim reach reference lock clean
+.PHONY: help venv demo lab outages soak decade test test-fast release-check mutants lowest conda container windows wheels dist docs fuzz clients lint lint-style lint-types lint-layers compile-tests bench compare compare-gateways minio tahoe kubo cometbft generators abci-proto sim reach reference lock clean
 
 help: ## show this
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -107,7 +107,7 @@ test-fast: $(STAMP) ## unit, property and vector tests only
 mutants: $(STAMP) ## plant bugs: a test or the fault tester must notice each (make mutants ONLY=market)
 	$(BIN)/python -m tests.mutants $(if $(ONLY),--only "$(ONLY)") $(ARGS)
 
-RELEASE_CHECKS := docs wheels dist conda windows clients fuzz 'sim SEED=4 RUNS=7' \
+RELEASE_CHECKS := docs wheels dist conda container windows clients fuzz 'sim SEED=4 RUNS=7' \
 	'sim RUNS=2 ARGS="--sampled --nodes 38 --feature objects --feature posts"' mutants
 
 release-check: ## the checks that .ci/run leaves out; installs missing programs with apt-get
@@ -137,6 +137,10 @@ conda: $(STAMP) $(CONDA)/.ready ## run the README's example and the daemon on co
 	$(CONDA)/bin/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation --force-reinstall .
 	$(CONDA)/bin/python -m pip check
 	$(BIN)/python -m tests.conda $(CONDA)/bin
+
+container: $(STAMP) ## build the Dockerfile with buildah, and run a node and a gateway from it; needs root
+	@{ command -v buildah && command -v mmdebstrap; } >/dev/null || { echo "this needs buildah and mmdebstrap; on Debian: apt-get install buildah mmdebstrap" >&2; exit 2; }
+	$(BIN)/python -m tests.container .tools/container
 
 $(WINDOWS)/.ready: requirements/runtime.txt requirements/build.txt requirements/windows.txt | $(STAMP)
 	@command -v micromamba >/dev/null || { echo "installing Windows' Python needs micromamba" >&2; exit 2; }
