@@ -156,7 +156,8 @@ async def host_gateway(client: ClientSession, home: Home, settings: Settings) ->
                 working(gateway.handle_forwarded, Orders(board_fd, *files, settings.drain_s))
             )
         predecessor = settings.predecessor
-        start = partial(_start, client, admission, predecessor, keeper and _Writing(keeper, background, gateway.gate))
+        writing = None if keeper is None else _Writing(keeper, background, gateway.gate)
+        start = partial(_start, client, admission, predecessor, writing)
         inner = "" if predecessor is None else await stack.enter_async_context(receiving(gateway.handle_forwarded, DRAIN_S))
         if predecessor is not None and shared is not None and shared.sockets:
             await start()  # the predecessor accepts the connections meanwhile

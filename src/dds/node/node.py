@@ -153,7 +153,7 @@ class _Runs:
             event(_log, logging.ERROR, NOT_RELOADED, error=error)
             self.proven = None
             return proven
-        if not (isinstance(error, DiskMissingError) and await asyncio.to_thread(journal_copies, self.files)):
+        if not isinstance(error, DiskMissingError) or not await asyncio.to_thread(journal_copies, self.files):
             raise error
         event(_log, logging.ERROR, "restarting on the other disks", error=error)
         return load_node_config(self.files.config_file)

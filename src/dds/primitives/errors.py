@@ -45,7 +45,9 @@ it, a `hint`. A failed proof is a verdict, not an exception: `assert` is for our
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import ClassVar
+from typing import ClassVar, Final
+
+TOLD: Final = "dds.told"  # the logger for messages that the user must see, even without --verbose
 
 
 class DDSError(Exception):

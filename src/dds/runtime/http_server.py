@@ -38,6 +38,7 @@ class SharedPort:
     """Listening sockets that other processes use too. If there are none yet, `listening` adds those that it binds."""
 
     sockets: list[socket.socket] = field(default_factory=list)
+    stays_open: bool = False  # after the server has stopped: connections then wait for the next one
     is_handed_over: bool = False  # a successor accepts the connections now
     bound_for: tuple[str, tuple[int, ...]] | None = None  # the host and ports asked for; None if systemd bound them
     successor_left: asyncio.Event = field(default_factory=asyncio.Event)  # it has stopped, failed or been replaced
@@ -109,7 +110,8 @@ async def listening(
                 listener.close()
             requests.is_draining = True
             if shared is not None:
-                shared.close()
+                if not shared.stays_open:
+                    shared.close()
                 if shared.is_handed_over:
                     requests.is_handed_over = True
                     drain_s = max(drain_s, DRAIN_S)

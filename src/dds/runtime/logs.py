@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from dds import platforms
+from dds.primitives import errors
 from dds.primitives.errors import ConfigError, DDSError
 from dds.primitives.text import printable, printable_lines
 
@@ -43,7 +44,7 @@ class JsonLines(logging.Formatter):
         return json.dumps(line, ensure_ascii=True)
 
 
-TOLD: Final = "dds.told"  # the logger for messages that the user must see, even without --verbose
+TOLD: Final = errors.TOLD
 
 
 class PlainLines(logging.Formatter):

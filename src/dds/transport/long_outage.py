@@ -10,7 +10,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Final
 
-from dds.runtime.logs import TOLD
+from dds.primitives.errors import TOLD
 
 HOUR_S: Final = 3600
 LONG_OUTAGE_S_MAX: Final = 24 * HOUR_S  # since the last progress

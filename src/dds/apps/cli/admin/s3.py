@@ -55,7 +55,7 @@ def app() -> typer.Typer:
     """The `s3` group."""
     made, keys = group("s3", "Serve encrypted buckets to S3 clients."), group("key", "Manage the S3 server's access keys.")
     command(made)(with_s3_file(run))
-    command(made, "setup")(with_options_of(run, s3_setup))
+    command(made, "setup")(with_options_of(run, s3_setup(check_run_options)))
     command(made, "list")(list_buckets)
     command(made)(publish)
     command(made)(repair)

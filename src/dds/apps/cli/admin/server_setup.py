@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import os
 import shlex
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import wraps
 from pathlib import Path
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from dds.apps.cli.admin.service import DirectoryOption, SystemOption, check_files, plan_units, write_files
+from dds.apps.cli.admin.systemd_units import DirectoryOption, SystemOption, check_files, plan_units, write_files
 from dds.apps.cli.common.session import Session, command_hint
 from dds.primitives.errors import InputError
 
@@ -43,7 +43,7 @@ def _shared_options(
 
 def with_options_of(run: Run, setup: Run) -> Run:
     """Declare the shared options and those of `run` as the `**options` of `setup`."""
-    found = {}
+    found: dict[str, inspect.Parameter] = {}
     for function in setup, _shared_options, run:
         found.update(inspect.signature(function, eval_str=True).parameters)
     named = [each for each in found.values() if each.kind is not each.VAR_KEYWORD]
@@ -89,31 +89,33 @@ def gateway_setup(session: Session, **options: Any) -> None:
         )
 
 
-def s3_setup(
-    session: Session,
-    bucket: Annotated[
-        list[str] | None,
-        typer.Option("--bucket", metavar="BUCKET", help="Also get a certificate for BUCKET.DOMAIN; repeatable."),
-    ] = None,
-    **options: Any,
-) -> None:
-    """Set up a public S3 server with HTTPS.
+def s3_setup(check_run_options: Callable[[Sequence[str], dict[str, object]], None]) -> Run:
+    def setup(
+        session: Session,
+        bucket: Annotated[
+            list[str] | None,
+            typer.Option("--bucket", metavar="BUCKET", help="Also get a certificate for BUCKET.DOMAIN; repeatable."),
+        ] = None,
+        **options: Any,
+    ) -> None:
+        """Set up a public S3 server with HTTPS.
 
-    Saves these options in s3.toml, writes a systemd unit and a Caddyfile, and prints the steps that start both. Repeat it to
-    change an option or to add a bucket.
-    """
-    from dds.apps.cli.admin.s3 import check_run_options
-    from dds.runtime.proxies import Proxies
-    from dds.runtime.services import s3_service
-    from dds.storage.homes.server_config import S3Config, s3_config
+        Saves these options in s3.toml, writes a systemd unit and a Caddyfile, and prints the steps that start both.
+        Repeat it to change an option or to add a bucket.
+        """
+        from dds.runtime.proxies import Proxies
+        from dds.runtime.services import s3_service
+        from dds.storage.homes.server_config import S3Config, s3_config
 
-    home = session.open_home()
-    before = s3_config(home) or S3Config()
-    config = replace(_changed(session, before, options), bucket=tuple(dict.fromkeys((*before.bucket, *(bucket or ())))))
-    check_run_options((), _saved_options(home, config))
-    Proxies(config.trusted_proxy)
-    names = [*config.domain, *(f"{each}.{name}" for name in config.domain for each in config.bucket)]
-    _install(session, home, "s3", config, s3_service(home, ()), names, options)
+        home = session.open_home()
+        before = s3_config(home) or S3Config()
+        config = replace(_changed(session, before, options), bucket=tuple(dict.fromkeys((*before.bucket, *(bucket or ())))))
+        check_run_options((), _saved_options(home, config))
+        Proxies(config.trusted_proxy)
+        names = [*config.domain, *(f"{each}.{name}" for name in config.domain for each in config.bucket)]
+        _install(session, home, "s3", config, s3_service(home, ()), names, options)
+
+    return setup
 
 
 def with_s3_file(run: Run) -> Run:
@@ -146,7 +148,8 @@ def _changed(session: Session, before: C, options: Mapping[str, Any]) -> C:
     from dds.storage.disk.config_file import checked, field_types
     from dds.storage.homes.server_config import with_options
 
-    types = field_types(type(before))
+    kind: type = type(before)
+    types = field_types(kind)
     given = {name: options[name] for name in session.given & types.keys() & options.keys()}
     config = with_options(before, given)
     names = [*map(_domain, config.domain)]

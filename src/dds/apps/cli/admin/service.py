@@ -2,28 +2,17 @@
 
 from __future__ import annotations
 
-import os
 import shlex
-from contextlib import suppress
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from dds.apps.cli.common.session import Session, command, command_hint, group
+from dds.apps.cli.admin.systemd_units import DirectoryOption, SystemOption, check_files, plan_units, write_files
+from dds.apps.cli.common.session import Session, command, group
 from dds.primitives.errors import ConfigError, InputError
 
 if TYPE_CHECKING:
     from dds.runtime.services import Service
-
-SystemOption = Annotated[
-    bool | None,
-    typer.Option("--system/--user", help="Write system units or user units. [default: --system for root, otherwise --user]"),
-]
-DirectoryOption = Annotated[
-    Path | None,
-    typer.Option("--dir", metavar="DIR", help="Directory to write the units to. [default: systemd's unit directory]"),
-]
 
 
 def app() -> typer.Typer:
@@ -84,42 +73,6 @@ def install(
         session.say(f"next: {step}")
 
 
-def plan_units(
-    session: Session, services: list[Service], system: bool | None, directory: Path | None, name: str | None
-) -> tuple[dict[Path, str], list[str]]:
-    """Return the units by their paths, and the commands that enable them."""
-    from dds.runtime.services import services_of, unit_text
-    from dds.storage.disk.config_file import checked
-    from dds.storage.homes.home import Label
-
-    home = session.open_home()
-    is_system = os.geteuid() == 0 if system is None else system
-    label = checked(name or home.client_config().network, Label)
-    folder = (directory or _unit_directory(is_system=is_system)).absolute()
-    daemons = [f"dds-{label}-{each.name}.service" for each in services_of(home)]
-    units: dict[Path, str] = {}
-    for service in services:
-        unit = f"dds-{label}-{service.name}.service"
-        after = daemons[: daemons.index(unit)] if unit in daemons else daemons
-        units[folder / unit] = unit_text(service, unit, user=_user() if is_system else None, after=after)
-    steps = [command_hint("service stop", session)] if any(each.module for each in services) else []
-    steps += _system_steps([*units]) if is_system else _user_steps([*units], is_elsewhere=directory is not None)
-    return units, steps
-
-
-def _system_steps(units: list[Path]) -> list[str]:
-    """A system unit is copied, never linked: whoever can edit its file can run anything as root."""
-    sudo, target = "sudo " if os.geteuid() else "", _unit_directory(is_system=True)
-    copy = f"{sudo}install -o root -g root -m 644 {shlex.join(map(str, units))} {target}"
-    enable = f"{sudo}systemctl enable --now {shlex.join(path.name for path in units)}"
-    return [enable] if units[0].parent == target else [copy, enable]
-
-
-def _user_steps(units: list[Path], *, is_elsewhere: bool) -> list[str]:
-    names = shlex.join(str(path) if is_elsewhere else path.name for path in units)
-    return [f"systemctl --user enable --now {names}", "loginctl enable-linger"]
-
-
 def _words(options: str) -> list[str]:
     from dds.apps.cli.admin.s3 import check_run_options
 
@@ -129,38 +82,6 @@ def _words(options: str) -> list[str]:
         raise InputError(f"cannot read --s3-options: {error}", hint="write them as you would in a shell") from None
     check_run_options(words)
     return words
-
-
-def check_files(units: dict[Path, str], *, force: bool, option: str) -> None:
-    """Raises InputError if a unit would replace a different one. `option` chooses another name."""
-    for path, text in units.items():
-        with suppress(OSError):  # it is new, or writing it will fail too
-            if not force and path.read_bytes() != text.encode():
-                raise InputError(f"{path} exists and differs", hint=f"replace it with --force, or choose another {option}")
-
-
-def write_files(units: dict[Path, str]) -> None:
-    try:
-        for path, text in units.items():
-            path.parent.mkdir(parents=True, exist_ok=True)
-            path.write_bytes(text.encode())
-    except OSError as error:
-        raise ConfigError(f"cannot write {error.filename}: {error.strerror}", hint="write them elsewhere: --dir DIR") from None
-
-
-def _unit_directory(*, is_system: bool) -> Path:
-    if is_system:
-        return Path("/etc/systemd/system")
-    return Path(os.environ.get("XDG_CONFIG_HOME") or "~/.config").expanduser() / "systemd" / "user"
-
-
-def _user() -> str:
-    import pwd
-
-    try:
-        return pwd.getpwuid(os.geteuid()).pw_name
-    except KeyError:
-        return str(os.geteuid())
 
 
 def _services(session: Session) -> list[Service]:
